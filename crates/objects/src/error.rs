@@ -54,7 +54,9 @@ impl ObjectStoreError {
             Self::NoQuorum => "too few replicas answer; see diststore nodes",
             Self::Full => "the distributed storage is full; see diststore nodes",
             Self::Lost => "too few replicas have the data intact; see diststore status",
-            Self::LostInRescue => "the volume was lost in a rescue; restore it from a backup",
+            Self::LostInRescue => {
+                "the volume was lost in a rescue or a forced removal; restore it from a backup"
+            }
             Self::NoNode => "no such node; see diststore nodes",
             Self::NoVolume => "no such volume; see diststore volumes",
             Self::NoSnapshot => "no such snapshot; see storage snapshots",

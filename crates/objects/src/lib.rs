@@ -43,6 +43,7 @@ mod page;
 pub mod peer;
 mod quorum;
 mod quota;
+pub mod removal;
 mod repair;
 pub mod replica;
 pub mod s3;

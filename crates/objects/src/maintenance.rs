@@ -5,7 +5,7 @@ use crate::catalog::{Catalog, CatalogEdit, CatalogTable, decode, records_from};
 use crate::chunk::shard_of;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::lease::LeaseKind;
-use crate::map::{ShardMember, ShardPlacement, ShardSet};
+use crate::map::{DrainState, ShardMember, ShardPlacement, ShardSet};
 use crate::node::ObjectNode;
 use crate::objects::ObjectRecord;
 use crate::peer::{ChunkOperation, ReplicaMessage};
@@ -191,6 +191,10 @@ impl PlacementPlanner<'_> {
             edit.change_map(&mut |_, map| {
                 if map.nodes.len() < DISTSTORE_NODES_MAX || map.nodes.contains_key(&number) {
                     let record = map.nodes.entry(number).or_default();
+                    // A blank machine may have taken the number of a removed node.
+                    if record.disk != disk.id && record.drain >= DrainState::Leaving {
+                        record.drain = DrainState::Active;
+                    }
                     record.disk = disk.id;
                     record.pool_bytes = disk.pool_bytes;
                 }
@@ -209,7 +213,7 @@ impl PlacementPlanner<'_> {
                 .node
                 .heartbeat_of(node)
                 .and_then(|it| it.disk)
-                .is_some_and(|it| it.is_writable);
+                .is_some_and(|it| it.is_writable && record.drain != DrainState::Removed);
             let is_overdue = node == self.node.number
                 || now >= self.node.state().peer(node).writable_at + timeout;
             (record.is_out == is_writable && (is_writable || is_overdue))
@@ -257,6 +261,7 @@ impl PlacementPlanner<'_> {
                 let record = map.nodes.entry(own.node).or_default();
                 record.disk = own.disk;
                 record.is_out = false;
+                record.drain = DrainState::Active;
                 for (index, shard) in map.shards.iter().enumerate() {
                     if !shard.members.contains(&own) {
                         map.lost_shards.insert(index, map.epoch);
@@ -272,20 +277,20 @@ impl PlacementPlanner<'_> {
         edit.await
     }
 
+    /// A drain never lowers the number of replicas; only a removal does. Undraining also cancels a removal.
     pub async fn set_drained(&self, node: u8, is_drained: bool) -> ObjectStoreResult<()> {
         self.node.catalog.refresh().await?;
         let edit = self.node.catalog.edit_map(move |map| {
-            map.nodes
-                .get_mut(&node)
-                .ok_or(ObjectStoreError::NoNode)?
-                .is_drained = is_drained;
+            let record = map.nodes.get_mut(&node);
+            let record = record.filter(|it| it.drain != DrainState::Removed);
+            let record = record.ok_or(ObjectStoreError::NoNode)?;
+            record.drain = if is_drained {
+                record.drain.max(DrainState::Drained)
+            } else {
+                DrainState::Active
+            };
             map.plan_moves();
-            let others = map
-                .nodes
-                .values()
-                .filter(|it| !it.is_out && !it.is_drained)
-                .count();
-            if !is_drained || others >= map.replicas {
+            if !is_drained || map.usable_count() >= map.replicas {
                 Ok(())
             } else {
                 Err(ObjectStoreError::TooFewNodes)

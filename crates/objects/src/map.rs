@@ -3,6 +3,9 @@
 //! Every change raises the epoch. Each request carries an epoch, and a replica rejects the request if it has seen a
 //! higher one. Invariant: a shard changes one member at a time, and during the change it needs majorities of both the
 //! old and the new members.
+//!
+//! A shard *shrinks* if a member leaves the cluster and no node can take its place. The remaining members are then the
+//! target of the move in turn, so that each has every write intact before it counts for more.
 
 use crate::DISTSTORE_SHARDS;
 use crate::chunk::{CHUNK_BYTES, CHUNK_COUNT, mix, stripe_from};
@@ -56,9 +59,22 @@ pub struct ChunkExtent {
 pub struct NodeRecord {
     pub disk: u32,
     pub is_out: bool,
-    pub is_drained: bool,
+    pub drain: DrainState,
     /// The weight of the node in the placement.
     pub pool_bytes: u64,
+}
+
+/// In the order in which a node leaves the cluster.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum DrainState {
+    #[default]
+    Active,
+    /// The node's replicas move wherever another node can take them.
+    Drained,
+    /// The node also gives up the replicas that no other node can take.
+    Leaving,
+    /// The node has left the cluster, and never returns with its data.
+    Removed,
 }
 
 named_enum! {
@@ -87,6 +103,7 @@ pub struct ShardPlacement {
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct ReplicaMove {
     pub from: Option<ShardMember>,
+    /// The new member. In a shrink, the remaining member that is checking its replica.
     pub to: ShardMember,
     /// Distinguishes this move from an earlier, cancelled one.
     pub epoch: u64,
@@ -98,6 +115,12 @@ pub struct ShardSet([u128; DISTSTORE_SHARDS / 128]);
 fn at_most<'a, const MAX: u64, D: Deserializer<'a>>(record: D) -> Result<u64, D::Error> {
     let number = Some(u64::deserialize(record)?).filter(|it| *it <= MAX);
     number.ok_or_else(|| D::Error::custom("out of range"))
+}
+
+impl NodeRecord {
+    fn is_usable(&self) -> bool {
+        !self.is_out && self.drain == DrainState::Active
+    }
 }
 
 impl ChunkExtent {
@@ -140,10 +163,12 @@ impl ShardSet {
 impl ShardPlacement {
     /// All replicas that receive writes: the members and the target of a move.
     pub(crate) fn holders(&self) -> impl Iterator<Item = ShardMember> {
-        self.members
-            .iter()
-            .copied()
-            .chain(self.moving.map(|it| it.to))
+        let new = self.moving.filter(|_| !self.is_shrinking());
+        self.members.iter().copied().chain(new.map(|it| it.to))
+    }
+
+    pub(crate) fn is_shrinking(&self) -> bool {
+        self.moving.is_some_and(|it| self.members.contains(&it.to))
     }
 
     pub fn has_replica_on(&self, node: u8) -> bool {
@@ -166,11 +191,15 @@ impl ShardPlacement {
         2 * self.members.iter().filter(|it| agrees(**it)).count() >= self.members.len()
     }
 
+    /// Records that the target of the move has all data. A shrink goes on with the next remaining member.
     pub(crate) fn finish_move(&mut self) {
-        *self = Self {
-            members: self.next_members().collect(),
-            moving: None,
-        };
+        let Some(moving) = self.moving else { return };
+        let members: Vec<_> = self.next_members().collect();
+        let unchecked = members.iter().skip_while(|it| **it != moving.to).nth(1);
+        self.moving = unchecked.map(|&to| ReplicaMove { to, ..moving });
+        if self.moving.is_none() {
+            self.members = members;
+        }
     }
 }
 
@@ -219,13 +248,21 @@ impl PlacementMap {
             .is_none_or(|it| it.is_out || it.disk != member.disk)
     }
 
+    /// A node that is not in the map counts as active.
+    pub fn drain_state(&self, node: u8) -> DrainState {
+        let record = self.nodes.get(&node);
+        record.map_or(DrainState::Active, |it| it.drain)
+    }
+
+    /// The number of nodes to which replicas may move.
+    pub(crate) fn usable_count(&self) -> usize {
+        self.nodes.values().filter(|it| it.is_usable()).count()
+    }
+
     /// The nodes that may hold replicas, each with its share of the shards, from 1 to `FULL_SHARE`.
     fn shares(&self) -> Vec<(ShardMember, u64)> {
         let weight = |record: &NodeRecord| u128::from(record.pool_bytes.max(1));
-        let usable = self
-            .nodes
-            .iter()
-            .filter(|(_, it)| !it.is_out && !it.is_drained);
+        let usable = self.nodes.iter().filter(|(_, it)| it.is_usable());
         let mut usable: Vec<_> = usable.collect();
         usable.sort_unstable_by_key(|(_, it)| Reverse(it.pool_bytes));
         let mut total: u128 = usable.iter().map(|(_, it)| weight(it)).sum();
@@ -255,14 +292,16 @@ impl PlacementMap {
             if self.shards[index].members.is_empty() {
                 self.shards[index].members = wanted.into();
             }
-            let ShardPlacement { members, moving } = &self.shards[index];
+            let shard = &self.shards[index];
             // Cancelling a move is safe, because a majority of the old members has every write.
-            self.shards[index].moving = moving
-                .filter(|it| wanted.contains(&it.to))
-                .or_else(|| self.next_move(members, wanted));
+            self.shards[index].moving = (shard.moving)
+                .filter(|it| wanted.contains(&it.to) && !shard.is_shrinking())
+                .or_else(|| self.next_move(&shard.members, wanted))
+                .or_else(|| self.next_shrink(shard));
         }
         let is_needed = |node| self.shards.iter().any(|it| it.has_replica_on(node));
-        self.nodes.retain(|node, it| !it.is_out || is_needed(*node));
+        self.nodes
+            .retain(|node, it| !it.is_out || it.drain == DrainState::Leaving || is_needed(*node));
     }
 
     /// Whether every replica is on its intended node.
@@ -291,5 +330,30 @@ impl PlacementMap {
             to,
             epoch: self.epoch,
         })
+    }
+
+    /// Continues or starts the shrink of a shard that has a leaving member.
+    fn next_shrink(&self, shard: &ShardPlacement) -> Option<ReplicaMove> {
+        let members = shard.members.iter().copied();
+        let is_leaving =
+            |member: &ShardMember| self.drain_state(member.node) >= DrainState::Leaving;
+        let leaving = members.clone().filter(is_leaving);
+        let from = leaving.max_by_key(|it| self.is_lost(*it))?;
+        let mut remaining = members.filter(|it| *it != from);
+
+        // A node that is merely absent still counts, so that its absence shrinks no quorum.
+        let nodes = self.nodes.values();
+        let active_count = nodes.filter(|it| it.drain == DrainState::Active).count();
+        if shard.members.len() <= active_count || remaining.clone().any(|it| self.is_lost(it)) {
+            return None;
+        }
+
+        let first = ReplicaMove {
+            from: Some(from),
+            to: remaining.next()?,
+            epoch: self.epoch,
+        };
+        let current = shard.moving.filter(|it| it.from == first.from);
+        Some(current.filter(|_| shard.is_shrinking()).unwrap_or(first))
     }
 }

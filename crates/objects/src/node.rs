@@ -335,7 +335,7 @@ impl ObjectNode {
         let shard = &map.shards[index];
         let heartbeat = |node| self.heartbeat_of(node).unwrap_or_default();
         let state = |member: ShardMember| match (
-            shard.moving.filter(|it| it.to == member),
+            (shard.moving).filter(|it| it.to == member && !shard.is_shrinking()),
             heartbeat(member.node),
         ) {
             _ if !self.is_writable(member) => ReplicaState::Failed,

@@ -139,7 +139,9 @@ impl Repairer {
                 Coverage::Unconfirmed
             };
             let cursor = ShardCursor::new(coverage, index);
-            let visited = !is_due(index) || self.sync_shard(member, cursor, scrubs).await;
+            // A shrink drops a copy without making a new one, so the remaining copies must be read.
+            let checks_data = scrubs || (moving.is_some() && map.shards[index].is_shrinking());
+            let visited = !is_due(index) || self.sync_shard(member, cursor, checks_data).await;
             is_done &= visited;
             if visited {
                 moved.extend(moving.map(|it| (index, it)));

@@ -24,8 +24,8 @@ const REFUSAL_TIME: Duration = Duration::from_secs(60);
 /// The stored bytes that the catalog's records stand for. A copy of an object counts again.
 #[derive(Default)]
 pub(crate) struct DataUsage {
-    buckets: BTreeMap<Box<[u8]>, u64>,
-    object_bytes: u64,
+    pub(crate) buckets: BTreeMap<Box<[u8]>, u64>,
+    pub(crate) object_bytes: u64,
 }
 
 /// Space for an object that is not in the catalog yet. Dropping it frees the space.

@@ -6,6 +6,7 @@ mod pages;
 mod placement;
 mod pool;
 mod puts;
+mod removal;
 mod runs;
 mod shares;
 pub(crate) mod simulation;

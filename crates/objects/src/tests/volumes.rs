@@ -11,7 +11,12 @@ use std::ops::Range;
 /// Long enough for a checkpoint, and for the collection of images.
 const SETTLE_MILLIS: u64 = 7000;
 
-fn fill(sim: &mut Simulation, id: u64, blocks: Range<u64>, byte: u8) -> ObjectStoreResult<()> {
+pub(super) fn fill(
+    sim: &mut Simulation,
+    id: u64,
+    blocks: Range<u64>,
+    byte: u8,
+) -> ObjectStoreResult<()> {
     let data = vec![byte; blocks.clone().count() * BLOCK_BYTES];
     sim.run_on(0, async move |node| {
         node.volumes().write(id, blocks, &data).await?;
@@ -24,7 +29,7 @@ fn discard(sim: &mut Simulation, id: u64, blocks: Range<u64>) {
         .unwrap();
 }
 
-fn snapshot(sim: &mut Simulation, name: &'static str) {
+pub(super) fn snapshot(sim: &mut Simulation, name: &'static str) {
     sim.run_on(1, async move |it| {
         it.volumes()
             .snapshot(vec!["disk".into()], name.into(), false)
@@ -443,7 +448,7 @@ fn volumes_are_rolled_back_together_even_if_their_writer_dies() {
     assert_eq!([log, data].map(|it| read(&mut sim, 0, it)), [Ok(0); 2]);
 }
 
-fn damage(sim: &mut Simulation, host: usize, image: u64, block: u64) {
+pub(super) fn damage(sim: &mut Simulation, host: usize, image: u64, block: u64) {
     let pool = &mut sim.hosts[host].pool;
     let blocks = pool.images.get_mut(&image).unwrap();
     blocks.get_mut(&block).unwrap().is_damaged = true;

@@ -313,6 +313,33 @@ impl VolumeClient<'_> {
         changed.await
     }
 
+    /// Takes a node that has left the cluster out of all volumes. This node becomes the writer in its place.
+    pub(crate) async fn forget_node(&self, node: u8) -> ObjectStoreResult<()> {
+        let own = self.node.number;
+        for record in self.list().values().filter(|it| it.involves(node)) {
+            let forgotten = self.edit(record.id, move |_, record| {
+                let members = record.replicas.iter().map(|it| it.member);
+                for member in Vec::from_iter(members.filter(|it| it.node == node)) {
+                    record.remove_replica(member);
+                }
+                record.snapshots.retain(|it| !it.holders.is_empty());
+                if record.in_sync().next().is_none() {
+                    record.contents = HeadContents::Lost;
+                }
+
+                if record.writer == node {
+                    record.attach(own);
+                } else if record.primary == node {
+                    record.primary = record.writer;
+                }
+                record.term += 1;
+                Ok(())
+            });
+            forgotten.await?;
+        }
+        Ok(())
+    }
+
     /// Makes `own` the writer and the only replica of all volumes, with the last consistent state that it has.
     pub(crate) async fn force_sole_replica(&self, own: ShardMember) -> ObjectStoreResult<()> {
         for record in self.list().values() {

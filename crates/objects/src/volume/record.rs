@@ -57,7 +57,7 @@ pub(crate) enum HeadContents {
         origin: Option<u64>,
     },
     Stored,
-    /// The survivor of a rescue had no consistent replica.
+    /// The survivor of a rescue had no consistent replica, or the last node in sync was removed.
     Lost,
 }
 
@@ -119,7 +119,7 @@ impl ReplicaRecord {
 }
 
 impl VolumeRecord {
-    /// Whether a rescue has lost the volume's contents.
+    /// Whether a rescue or a forced removal has lost the volume's contents.
     pub fn is_lost(&self) -> bool {
         self.contents == HeadContents::Lost
     }
@@ -143,6 +143,11 @@ impl VolumeRecord {
 
     pub fn has_replica_on(&self, node: u8) -> bool {
         self.replicas.iter().any(|it| it.member.node == node)
+    }
+
+    /// Whether `node` has a replica, or a role.
+    pub(crate) fn involves(&self, node: u8) -> bool {
+        self.has_replica_on(node) || [self.writer, self.primary].contains(&node)
     }
 
     pub fn snapshot(&self, name: &str) -> ObjectStoreResult<&VolumeSnapshot> {
@@ -181,7 +186,7 @@ impl VolumeRecord {
     }
 
     /// The members that have a replica, and then those that should get one.
-    pub(super) fn members(&self, map: &PlacementMap) -> impl Iterator<Item = ShardMember> {
+    pub(crate) fn members(&self, map: &PlacementMap) -> impl Iterator<Item = ShardMember> {
         let new = self.placement(map).filter(|it| self.replica(*it).is_none());
         self.replicas.iter().map(|it| it.member).chain(new)
     }
@@ -206,6 +211,11 @@ impl VolumeRecord {
             surplus.clear();
         }
         surplus
+    }
+
+    /// Whether a surplus replica has no successor.
+    pub(super) fn is_shrinking(&self, map: &PlacementMap) -> bool {
+        self.placement(map).count() < map.replicas
     }
 
     /// Whether nothing has to be copied or dropped.
@@ -269,6 +279,14 @@ impl VolumeRecord {
             if replica.member == member {
                 *replica = ReplicaRecord::new(member, false);
             }
+        }
+    }
+
+    pub(super) fn remove_replica(&mut self, member: ShardMember) {
+        self.invalidate(member);
+        self.replicas.retain(|it| it.member != member);
+        for snapshot in &mut self.snapshots {
+            snapshot.holders.retain(|it| *it != member);
         }
     }
 

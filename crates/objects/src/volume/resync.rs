@@ -26,6 +26,8 @@ pub(super) enum Repair {
     Join(ShardMember),
     CopySnapshot(Link, u64),
     Drop(ShardMember),
+    /// Drops a replica that has no successor.
+    Shrink(ShardMember),
 }
 
 /// Whether the replica's disk is an older copy of itself, so that its generations mean nothing.
@@ -167,9 +169,10 @@ impl Session {
 
     /// The repairs that are possible now, most urgent first.
     pub(super) fn due_repairs(&self, record: &VolumeRecord) -> Vec<Repair> {
-        let surplus = record.surplus(&self.node.map());
-        if let Some(member) = surplus.first() {
-            return [Repair::Drop(*member)].into();
+        let map = self.node.map();
+        let surplus = record.surplus(&map).first().copied();
+        if let Some(member) = surplus.filter(|_| !record.is_shrinking(&map)) {
+            return [Repair::Drop(member)].into();
         }
         let bad_images = self.data.shared.bad_images.borrow();
         let bad_snapshots = bad_images.iter().filter(|it| it.1 != record.head);
@@ -186,6 +189,8 @@ impl Session {
                 .filter(|it| !it.holders.contains(&link.member));
             repairs.extend(missing.map(|it| Repair::CopySnapshot(link, it.image)));
         }
+        // A shrink may need the other repairs, so it must not keep them from running.
+        repairs.extend(surplus.map(Repair::Shrink));
         repairs
     }
 
@@ -198,6 +203,7 @@ impl Session {
             }
             Repair::CopySnapshot(link, image) => self.copy_snapshot(link, image).await,
             Repair::Drop(member) => self.drop_replica(member).await,
+            Repair::Shrink(member) => self.shrink(member).await,
         }
     }
 
@@ -495,19 +501,41 @@ impl Session {
     }
 
     async fn drop_replica(&self, member: ShardMember) -> ObjectStoreResult<()> {
+        self.unlink(member);
+        self.save().await?;
+        self.remove_if_surplus(member).await
+    }
+
+    /// No copy has read the remaining replicas, so a scrub repairs them while `member` can still be a source.
+    async fn shrink(&self, member: ShardMember) -> ObjectStoreResult<()> {
+        match self.scrub().await {
+            // The block is lost anyway if the leaving replica could not read it either.
+            Err(ObjectStoreError::Lost) if self.links().iter().any(|it| it.member == member) => {
+                self.set_lost_blocks(true).await?
+            }
+            scrubbed => scrubbed?,
+        }
+
+        // If a remaining replica has failed the scrub, this records it as out of sync, and `member` is no longer surplus.
+        self.save().await?;
+        // The quorum may need the link until the record has one replica less.
+        let removed = self.remove_if_surplus(member).await;
+        self.unlink(member);
+        removed
+    }
+
+    fn unlink(&self, member: ShardMember) {
         for link in self.links().into_iter().filter(|it| it.member == member) {
             self.evict(link);
         }
-        self.save().await?;
+    }
+
+    async fn remove_if_surplus(&self, member: ShardMember) -> ObjectStoreResult<()> {
         let node = self.node.clone();
         let dropped = self.edit(move |edit, record| {
             edit.depend_on(MAP_FIELD);
             if record.surplus(&node.map()).contains(&member) {
-                record.invalidate(member);
-                record.replicas.retain(|it| it.member != member);
-                for snapshot in &mut record.snapshots {
-                    snapshot.holders.retain(|it| *it != member);
-                }
+                record.remove_replica(member);
             }
             Ok(())
         });

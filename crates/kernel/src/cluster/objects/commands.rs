@@ -17,7 +17,7 @@ use rayos_base::time::Duration;
 use rayos_objects::catalog::{self, CatalogSwap, MAP_FIELD, decode, encode};
 use rayos_objects::chunk::CHUNK_COUNT;
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
-use rayos_objects::map::{Consistency, PlacementMap};
+use rayos_objects::map::{Consistency, DrainState, PlacementMap};
 use rayos_objects::node::{ObjectNode, ReplicaState};
 use rayos_objects::objects::{ObjectName, ObjectRecord, check_name};
 use rayos_objects::peer::ChunkOperation;
@@ -147,11 +147,12 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
             .any(|it| it.has_replica_on(*number));
         let state = match disk {
             Some(disk) if !disk.is_writable => "read-only",
+            _ if record.drain == DrainState::Removed => "removed",
             _ if record.is_out => "given up",
             None => "down",
-            _ if record.is_drained && (shards > 0 || has_volumes) => "draining",
-            _ if record.is_drained => "drained",
-            _ => "up",
+            _ if record.drain == DrainState::Active => "up",
+            _ if shards > 0 || has_volumes => "draining",
+            _ => "drained",
         };
         table.row(cells! {
             *number, state, shards, disk.map(|it| it.used_bytes), disk.map(|it| it.free_bytes),

@@ -632,7 +632,7 @@ impl Subsystem for ObjectStore {
             }
             if volume.is_lost() {
                 let text = format_args!(
-                    "volume {name} was lost in a rescue; look for it in an earlier backup"
+                    "volume {name} was lost in a rescue or a forced removal; look for it in an earlier backup"
                 );
                 visit("diststore volumes", text);
             }

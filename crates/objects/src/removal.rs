@@ -1,0 +1,271 @@
+//! Takes a node out of distributed storage for good.
+//!
+//! 1. `begin_removal` marks the node as leaving. Its replicas move, or shrink away if no node can take them.
+//! 2. The caller waits until `remaining_on` is empty. If the node is down, it checks `losses_without` instead.
+//! 3. The caller takes the node out of the cluster.
+//! 4. `finish_removal` gives up what the node still has. Only this step can lose data.
+//!
+//! All state is in the catalog, so any node can repeat any step.
+
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::maintenance::PlacementPlanner;
+use crate::map::{DrainState, NodeRecord, PlacementMap, ShardMember, ShardPlacement, ShardSet};
+use crate::space::Coverage;
+use crate::volume::VolumeRecord;
+use crate::{DISTSTORE_NODES_MAX, DISTSTORE_SHARDS};
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// The replicas that a node still has.
+#[derive(Clone, Copy, Default, PartialEq, Debug)]
+pub struct RemainingReplicas {
+    pub shards: u32,
+    pub volumes: usize,
+}
+
+/// The data of which no other running node is known to have an intact and current copy.
+#[derive(Default, PartialEq, Debug)]
+pub struct RemovalLosses {
+    /// Volumes, and snapshots as `VOLUME@NAME`.
+    pub volumes: Vec<String>,
+    pub shards: ShardSet,
+    /// The buckets that may have objects in `shards`. Objects are spread over all shards.
+    pub buckets: Vec<String>,
+}
+
+/// Why a running node cannot hand over its replicas.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum RemovalObstacle {
+    NoOtherNode,
+    /// A node that shares data with it is down, or cannot write.
+    NodeDown(u8),
+    NoRoom {
+        node: u8,
+        missing_bytes: u64,
+    },
+    /// All that is left is damaged on every replica, or was on disks that have been replaced.
+    Damaged,
+}
+
+impl RemovalLosses {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl PlacementMap {
+    /// Where the replicas belong once `node` has left.
+    fn without(&self, node: u8) -> Self {
+        let mut map = self.clone();
+        map.nodes.remove(&node);
+        map.shards.fill(ShardPlacement::default());
+        map.plan_moves();
+        map
+    }
+
+    /// Drops the removed members of the shards that have no majority without them.
+    fn drop_removed_members(&mut self) {
+        for index in 0..self.shards.len() {
+            let shard = &self.shards[index];
+            let is_left = |it: ShardMember| self.drain_state(it.node) != DrainState::Removed;
+            let members = shard.members.iter().copied();
+            let members: Vec<_> = members.filter(|it| is_left(*it)).collect();
+            // One of three members stays until its move ends, because the other two may each have missed writes.
+            if 2 * members.len() > shard.members.len() {
+                continue;
+            }
+
+            if members.is_empty() && !shard.members.is_empty() {
+                self.lost_shards.insert(index, self.epoch);
+            }
+            self.shards[index] = ShardPlacement {
+                members,
+                moving: None,
+            };
+        }
+    }
+}
+
+impl PlacementPlanner<'_> {
+    /// Starts to move a node's replicas away, even if fewer nodes than replicas remain. `set_drained` cancels that.
+    pub async fn begin_removal(&self, node: u8) -> ObjectStoreResult<()> {
+        self.node.catalog.refresh().await?;
+        let edit = self.node.catalog.edit_map(move |map| {
+            // A node that has left the map may still be the writer of a volume.
+            if !map.nodes.contains_key(&node) && map.nodes.len() < DISTSTORE_NODES_MAX {
+                let absent = NodeRecord {
+                    is_out: true,
+                    ..NodeRecord::default()
+                };
+                map.nodes.insert(node, absent);
+            }
+            if let Some(record) = map.nodes.get_mut(&node) {
+                record.drain = record.drain.max(DrainState::Leaving);
+            }
+            map.plan_moves();
+            Ok(())
+        });
+        edit.await
+    }
+
+    /// Gives up the replicas that a leaving node still has. The node must be unable to return.
+    pub async fn finish_removal(&self, node: u8) -> ObjectStoreResult<()> {
+        self.node.catalog.refresh().await?;
+        if self.node.map().drain_state(node) != DrainState::Leaving {
+            return Err(ObjectStoreError::NoNode);
+        }
+
+        // The map comes last, so that it shows an interrupted call as unfinished.
+        self.node.volumes().forget_node(node).await?;
+        let edit = self.node.catalog.edit_map(move |map| {
+            let record = map.nodes.get_mut(&node);
+            let record = record.filter(|it| it.drain == DrainState::Leaving);
+            let record = record.ok_or(ObjectStoreError::NoNode)?;
+            record.drain = DrainState::Removed;
+            record.is_out = true;
+            map.drop_removed_members();
+            map.plan_moves();
+            Ok(())
+        });
+        edit.await
+    }
+
+    pub fn remaining_on(&self, node: u8) -> RemainingReplicas {
+        RemainingReplicas {
+            shards: self.shards_on(node).count(),
+            volumes: self.volumes_on(node).len(),
+        }
+    }
+
+    /// Includes the shards that have moved away, but that the node has yet to free.
+    fn shards_on(&self, node: u8) -> ShardSet {
+        let map = self.node.map();
+        let mut shards = ShardSet::from_fn(|it| map.shards[it].has_replica_on(node));
+        if let Some(heartbeat) = self.node.heartbeat_of(node)
+            && heartbeat.disk.is_some_and(|it| it.is_writable)
+        {
+            shards.add(heartbeat.stored);
+        }
+        shards
+    }
+
+    fn volumes_on(&self, node: u8) -> Vec<(String, Rc<VolumeRecord>)> {
+        let records = self.node.volumes().list();
+        let held = (records.iter()).filter(|(_, it)| it.has_replica_on(node) && !it.is_lost());
+        held.map(|(name, record)| (name.clone(), record.clone()))
+            .collect()
+    }
+
+    fn has_damage(&self, member: ShardMember, shard: usize) -> bool {
+        let heartbeat = self.node.heartbeat_of(member.node);
+        heartbeat.is_some_and(|it| it.damaged.contains(shard))
+    }
+
+    /// What would be lost if `node` vanished now, and the nodes that are down never returned.
+    pub fn losses_without(&self, node: u8) -> RemovalLosses {
+        let map = self.node.map();
+        let stays = |member: ShardMember| member.node != node && self.node.is_up(member);
+        let mut losses = RemovalLosses::default();
+
+        for (name, record) in self.volumes_on(node) {
+            if record.has_lost_blocks || !record.in_sync().any(stays) {
+                losses.volumes.push(name);
+                continue;
+            }
+            for snapshot in &record.snapshots {
+                let mut holders = snapshot.holders.iter().copied();
+                if holders.clone().any(|it| it.node == node) && !holders.any(stays) {
+                    losses.volumes.push(format!("{name}@{}", snapshot.name));
+                }
+            }
+        }
+
+        let space = self.node.catalog.space.borrow();
+        losses.shards = ShardSet::from_fn(|index| {
+            let shard = &map.shards[index];
+            let mut members = shard.members.iter().copied();
+            let is_member = members.clone().any(|it| it.node == node);
+            let has_intact_copy = members.any(|it| stays(it) && !self.has_damage(it, index));
+            if !is_member || (has_intact_copy && shard.intersects_quorums(&stays)) {
+                return false;
+            }
+            let used = space.next_stripe(Coverage::Used, index, 0);
+            !used.is_ok_and(|it| it.is_empty())
+        });
+        if losses.shards.count() > 0 {
+            let names = space.data.buckets.keys();
+            losses.buckets = names.map(|it| String::from_utf8_lossy(it).into()).collect();
+        }
+        losses
+    }
+
+    /// What keeps a running node from handing over the replicas that it still has.
+    pub fn removal_obstacle(&self, node: u8) -> Option<RemovalObstacle> {
+        let map = self.node.map();
+        let shards = self.shards_on(node);
+        let volumes = self.volumes_on(node);
+        if shards.count() == 0 && volumes.is_empty() {
+            return None;
+        }
+
+        let of_shards = shards.iter().flat_map(|it| map.shards[it].holders());
+        let of_volumes = volumes.iter().flat_map(|it| it.1.members(&map));
+        let peers = of_shards.chain(of_volumes).map(|it| it.node);
+        let mut peers = peers.filter(|it| *it != node && map.nodes.contains_key(it));
+        let is_down = |peer: &u8| {
+            let disk = self.node.heartbeat_of(*peer).and_then(|it| it.disk);
+            map.drain_state(*peer) != DrainState::Removed && !disk.is_some_and(|it| it.is_writable)
+        };
+        if let Some(peer) = peers.find(is_down) {
+            return Some(RemovalObstacle::NodeDown(peer));
+        }
+
+        let target = map.without(node);
+        if target.usable_count() == 0 {
+            return Some(RemovalObstacle::NoOtherNode);
+        }
+        let is_damaged = |index: usize| {
+            let mut members = map.shards[index].members.iter();
+            members.all(|it| !self.node.is_up(*it) || self.has_damage(*it, index))
+        };
+        let has_source = |record: &VolumeRecord| record.in_sync().any(|it| self.node.is_up(it));
+        if volumes.iter().all(|it| !has_source(&it.1)) && shards.iter().all(is_damaged) {
+            return Some(RemovalObstacle::Damaged);
+        }
+
+        target.nodes.keys().find_map(|&other| {
+            let free_bytes = self.node.heartbeat_of(other)?.disk?.free_bytes;
+            let missing_bytes = self
+                .incoming_bytes(other, &target)
+                .saturating_sub(free_bytes);
+            (missing_bytes > 0).then_some(RemovalObstacle::NoRoom {
+                node: other,
+                missing_bytes,
+            })
+        })
+    }
+
+    /// An estimate of what `node` has yet to receive until the replicas are placed as in `target`.
+    fn incoming_bytes(&self, node: u8, target: &PlacementMap) -> u64 {
+        let map = self.node.map();
+        let is_new = |index: &usize| {
+            let mut members = map.shards[*index].members.iter();
+            target.shards[*index].has_replica_on(node) && members.all(|it| it.node != node)
+        };
+        let object_bytes = self.node.catalog.space.borrow().data.object_bytes;
+        let shard_count = (0..DISTSTORE_SHARDS).filter(is_new).count() as u64;
+        let mut bytes = object_bytes / DISTSTORE_SHARDS as u64 * shard_count;
+
+        for record in self.node.volumes().list().values() {
+            // A copy that has begun has checked the space itself, and has taken a part of it.
+            let has_begun = record.resyncs.keys().any(|it| it.node == node);
+            let is_placed = target.shards[usize::from(record.shard)].has_replica_on(node);
+            if is_placed && !has_begun && !record.has_replica_on(node) && !record.is_lost() {
+                bytes = bytes.saturating_add(record.used_bytes);
+            }
+        }
+        bytes
+    }
+}
