@@ -12,6 +12,7 @@ mod keys;
 mod large_store;
 mod limits;
 mod pause;
+mod removal;
 mod rescue;
 pub mod s3;
 mod scripts;

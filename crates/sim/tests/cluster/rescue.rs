@@ -56,7 +56,7 @@ fn cluster(founders: usize, spares: &[u8]) -> World {
 }
 
 #[track_caller]
-fn wait_for(world: &mut World, node: usize, line: &str, part: &str, count: usize) {
+pub(super) fn wait_for(world: &mut World, node: usize, line: &str, part: &str, count: usize) {
     let is_shown = (0..60).any(|_| {
         world.run_for(SECOND);
         world.exec(node, line).text.matches(part).count() == count

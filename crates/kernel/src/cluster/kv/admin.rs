@@ -3,13 +3,15 @@
 //! A request is sent once and never retried. After a timeout the operator has to check whether it took effect.
 
 use super::STORE_ADMIN_REQUESTS_MAX;
-use alloc::string::String;
+use super::progress::is_responsive;
+use alloc::format;
+use alloc::string::{String, ToString};
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::fixed::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
-use rayos_raft::{MembershipChange, NodeId, Raft, RaftError};
+use rayos_raft::{Member, Membership, MembershipChange, NodeId, Raft};
 
 /// The timeout of an admin request. The transport allows one second for delivering the request, and one for the reply.
 pub(super) const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,14 +40,40 @@ pub(super) struct AdminQueue {
     refused: u64,
 }
 
+/// A change that the live voters cannot commit would stop the store, and could not be taken back.
+pub(super) fn check_removal(
+    members: &Membership,
+    node: NodeId,
+    is_live: &dyn Fn(Member) -> bool,
+) -> AdminResult {
+    let joint = members.with_changes(&[MembershipChange::Remove(node)]);
+    if !joint.map_err(|why| why.to_string())?.has_majority(is_live) {
+        return Err(format!(
+            "too few voters are up for a majority without node {node}; start or remove those that are down, or see cluster rescue"
+        ));
+    }
+    Ok(())
+}
+
 impl RaftAdminRequest {
-    pub fn execute(self, now: Instant, raft: &mut Raft) -> Result<(), RaftError> {
-        match self {
+    pub fn execute(self, now: Instant, raft: &mut Raft) -> AdminResult {
+        let result = match self {
             Self::Transfer(to) => raft.transfer_leadership(now, to),
-            Self::Remove(node) => raft
-                .change_membership(&[MembershipChange::Remove(node)])
-                .map(drop),
-        }
+            Self::Remove(node) => {
+                // The sender has checked this too, but another removal may have come first.
+                let own = raft.local_member();
+                let is_live = |member: Member| {
+                    let mut peers = raft.peers();
+                    member == own || peers.any(|it| it.member == member && is_responsive(&it, now))
+                };
+                if raft.leader_node() == Some(own.node) {
+                    check_removal(raft.membership(), node, &is_live)?;
+                }
+                raft.change_membership(&[MembershipChange::Remove(node)])
+                    .map(drop)
+            }
+        };
+        result.map_err(|why| why.to_string())
     }
 
     pub fn emit<'a, 'b>(self, out: &'b mut WireWriter<'a>) -> &'b mut WireWriter<'a> {

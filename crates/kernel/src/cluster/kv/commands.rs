@@ -38,8 +38,6 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "clocks" [] "show how far each voter's wall clock is from the store's clock", READ_ONLY, read_only(clocks);
         "create" [] "start a new cluster on this node, whose disk must be empty", ADMINISTER, mutating(bootstrap);
         "transfer" [optional("NODE", NODE)] "hand leadership to another node", ADMINISTER, mutating(transfer);
-        "remove" [required("NODE", NODE)] "remove a node for good, and replace the keys that it knows",
-            ADMINISTER, mutating(remove);
         "skip" [required("ENTRY", ENTRY), SHARD]
             "discard, on all nodes, an entry that has crashed this leader twice", ADMINISTER, mutating(skip);
     },
@@ -265,16 +263,9 @@ fn transfer(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandR
     ))
 }
 
-fn remove(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let node = NodeId(call.number(0).unwrap_or_default() as u8);
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            submit_admin(&mut cx, RaftAdminRequest::Remove(node)).await?;
-            super::keys::report_removal(&mut cx, node).await;
-            Ok(())
-        },
-    ))
+/// Asks the leader to take a node out of the membership. The caller has moved the node's data away.
+pub(crate) async fn remove_member(cx: &mut TaskContext, node: u8) -> Result<(), Failure> {
+    submit_admin(cx, RaftAdminRequest::Remove(NodeId(node))).await
 }
 
 fn skip(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {

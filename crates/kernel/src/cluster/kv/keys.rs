@@ -15,7 +15,6 @@ use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Configuration;
 use rayos_peer::{ClusterKeyring, ClusterSendError, Key, RotationReason};
-use rayos_raft::NodeId;
 use rayos_tls::{AuthorityOrigin, AuthoritySecret};
 
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
@@ -186,7 +185,7 @@ impl Database {
 }
 
 /// Waits until a node that Raft is removing is locked out, and reports the outcome.
-pub(super) async fn report_removal(task: &mut TaskContext, NodeId(node): NodeId) {
+pub(crate) async fn report_removal(task: &mut TaskContext, node: u8) {
     let is_revoked = |cx: &KernelContext| {
         cx.get::<Cluster>()
             .keyring()

@@ -39,6 +39,8 @@ mod watch;
 mod write_spans;
 mod writes;
 
+pub(crate) use commands::remove_member;
+pub(crate) use keys::report_removal;
 pub(crate) use loading::StoreLoad;
 pub use message::ProposalId;
 pub use rayos_redis::state::system::{FieldCondition, SystemError, SystemResult, TableUpdate};
@@ -337,6 +339,24 @@ impl Database {
         Err(Failure::new(format_args!(
             "the store would stop on all nodes: {left} of {all} voters would be left; add --force to do it anyway"
         )))
+    }
+
+    /// Fails unless `node` is a member, and the voters that are up can do without it.
+    pub(crate) fn check_removal(
+        &self,
+        node: u8,
+        is_up: &dyn Fn(u8) -> bool,
+    ) -> Result<(), Failure> {
+        let members = self.running()?.replica.raft.membership();
+        Ok(admin::check_removal(members, NodeId(node), &|it| {
+            is_up(it.node.0)
+        })?)
+    }
+
+    /// A shard of the store that has no majority without `node`.
+    pub(crate) fn shard_that_needs(&self, node: u8) -> Option<ShardId> {
+        let shards = self.running().ok()?.sharding.shards.as_ref()?;
+        shards.hub().shard_that_needs_others(&|it| it != node)
     }
 
     /// Like `check_safe_to_stop`, but says no while this node does not know how the others are doing.

@@ -23,7 +23,7 @@ use crate::cluster::kv::message::ProposalId;
 use crate::cluster::kv::progress;
 use crate::cluster::traces::ClusterTraces;
 use crate::cluster::traces::TraceMessage;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::codec::DecodeError;
@@ -535,7 +535,7 @@ impl RunningStore {
                 send(cluster, leader.0, KvMessage::Admin { number, request });
             } else {
                 let outcome = request.execute(now, raft);
-                admin.complete(number, outcome.map_err(|why| why.to_string()));
+                admin.complete(number, outcome);
             }
         }
         admin.expire(now);
@@ -841,8 +841,7 @@ impl RunningStore {
                     }
                 }
                 Ok(KvMessage::Admin { number, request }) => {
-                    let error = request.execute(now, raft).err();
-                    let error = error.map_or_else(String::new, |why| why.to_string());
+                    let error = request.execute(now, raft).err().unwrap_or_default();
                     let error = error.as_bytes();
                     send(cluster, from, KvMessage::AdminReply { number, error });
                 }

@@ -35,6 +35,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_objects::catalog::{CatalogSwap, CatalogTable};
 use rayos_objects::chunk::BLOCK_BYTES;
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
+use rayos_objects::map::DrainState;
 use rayos_objects::node::{ObjectNode, ObjectStoreEngine};
 use rayos_objects::volume::{SuspendedWrites, VolumeList, WriteKind};
 use rayos_objects::*;
@@ -613,10 +614,17 @@ impl Subsystem for ObjectStore {
             let text = format_args!("bucket {bucket} has no space left in its share of the disks");
             visit("diststore nodes", text);
         }
-        let Some(volumes) = self.node().map(|it| it.volumes().list()) else {
-            return;
-        };
-        for (name, volume) in volumes.iter() {
+        let Some(node) = self.node() else { return };
+        let map = node.map();
+        for number in map.nodes.keys() {
+            if map.drain_state(*number) == DrainState::Leaving {
+                let text = format_args!(
+                    "node {number} is being removed; cluster remove {number} finishes that, and cluster undrain {number} cancels it"
+                );
+                visit("diststore nodes", text);
+            }
+        }
+        for (name, volume) in node.volumes().list().iter() {
             if let Some(snapshot) = volume.stranded_snapshots().next() {
                 let text = format_args!(
                     "snapshot {name}@{} is only on nodes that are away; bring one back, or delete it",

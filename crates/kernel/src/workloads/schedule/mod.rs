@@ -34,6 +34,7 @@ mod projects;
 mod reconciler;
 mod referral;
 pub mod remote;
+mod removal;
 mod resource;
 mod runs;
 mod subsystem;
@@ -44,6 +45,7 @@ pub(crate) mod volumes;
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
+use crate::cluster::objects::ObjectStore;
 use crate::net::Network;
 use crate::security::Security;
 use crate::storage::Storage;
@@ -54,4 +56,4 @@ pub(crate) use cron::report_jobs;
 pub use moves::{drain_this_node, has_replicas_here, movable_replicas};
 pub use subsystem::{ENTRY, Scheduler};
 
-uses!(Scheduler: Security, Storage, Network, Cluster, Containers, Guests, Database);
+uses!(Scheduler: Security, Storage, Network, Cluster, Containers, Guests, Database, ObjectStore);

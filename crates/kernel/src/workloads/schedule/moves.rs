@@ -2,7 +2,7 @@
 
 use super::changes::{commit, refreshed_state, store, store_and_report};
 use super::resource::SchedulerResource;
-use super::{Lookup, Scheduler, subsystem};
+use super::{Lookup, Scheduler, removal, subsystem};
 use crate::cluster::kv::Database;
 use crate::cluster::timeline::{EventKind, TimelineEvent};
 use crate::subsystem::*;
@@ -20,7 +20,7 @@ use rayos_workloads::state::{
 
 /// Timeout of these commands. It is long because other migrations may have to finish first.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
-const NODE: Argument = required("NODE", ArgumentKind::Number { min: 1, max: 254 });
+pub(super) const NODE: Argument = required("NODE", ArgumentKind::Number { min: 1, max: 254 });
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
@@ -216,7 +216,7 @@ fn drain(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
     ))
 }
 
-async fn begin_drain(
+pub(super) async fn begin_drain(
     cx: &mut TaskContext,
     change: &ConfigChange,
     node: NodeNumber,
@@ -253,7 +253,13 @@ pub fn has_replicas_here(cx: &KernelContext) -> bool {
 
 /// This node's containers that are moving away or would fit on another node.
 pub fn movable_replicas(cx: &KernelContext) -> impl Iterator<Item = &Replica> {
-    let node = subsystem::node(cx);
+    movable_replicas_on(subsystem::node(cx), cx)
+}
+
+pub(super) fn movable_replicas_on(
+    node: NodeNumber,
+    cx: &KernelContext,
+) -> impl Iterator<Item = &Replica> {
     let Scheduler { state, .. } = cx.get();
     let here = state.plan.replicas_on(node);
     let is_drained = state.desired.drained.contains(&node);
@@ -300,6 +306,7 @@ fn enable(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let node = member(call, cx)?;
     let change = ConfigChange::by_caller(call, cx);
     command_task(async move |mut cx| {
+        removal::cancel(&mut cx, node).await?;
         commit(&mut cx, &change, Binding::Cluster, &mut |config, _| {
             config.update("", |it: &mut SchedulerResource| it.drained.remove(&node));
             Ok(format!("node {node} is schedulable"))

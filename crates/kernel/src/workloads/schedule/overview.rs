@@ -41,7 +41,7 @@ pub(super) const COMMANDS: CommandTable = &[
     Group::Cluster,
     "cluster",
     "list, add, drain and remove nodes",
-    "A newly installed node without node= is blank, and its screen shows the admit command that adds it. To replace a dead node that has node=, boot a machine with the same node=NUMBER, and run storage format disk0 there. If it does not join by itself, type there what cluster add prints here. Use remove only for a node without a successor, or whose disk was stolen.",
+    "A newly installed node without node= is blank, and its screen shows the admit command that adds it. To replace a dead node that has node=, boot a machine with the same node=NUMBER, and run storage format disk0 there. If it does not join by itself, type there what cluster add prints here. Use remove only for a node without a successor, or whose disk was stolen. It refuses if data would be lost, unless you add --force; undrain cancels it.",
         actions! {
             "nodes" [] "list all nodes with their state, role and workloads", READ_ONLY, read_only(list_nodes);
         },

@@ -14,6 +14,7 @@ use super::leftovers::LeftoverCollector;
 use super::machines::{MachineAgent, MachineMover};
 use super::reconciler::{ContainerMover, ReconcileOutcome, Reconciler, savable_replicas};
 use super::remote::ExecTable;
+use super::removal;
 use super::resource::{self, ConfiguredService};
 use super::runs::{bound_runs, replica_runs};
 use super::{Lookup, confinement, lifecycle, referral};
@@ -57,6 +58,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::apply::COMMANDS,
         super::amend::COMMANDS,
         super::moves::COMMANDS,
+        removal::COMMANDS,
         super::overview::COMMANDS,
         super::projects::COMMANDS,
         super::logs::COMMANDS,
@@ -124,6 +126,7 @@ pub struct Scheduler {
     pub(super) cron: CronAgent,
     pub(super) inventory: Inventory,
     cleanup: Option<Receiver<Result<(), Failure>>>,
+    finishing_removal: Option<Receiver<Result<(), Failure>>>,
     /// See `NodeReport::boot`.
     boot: Option<u64>,
     /// The nodes to whose replicas this node avoids sending requests.
@@ -216,6 +219,7 @@ impl Scheduler {
             self.report_bound(cx);
         }
         self.leftovers.step(&self.inventory, cx);
+        self.finish_removal(cx);
         let interval = if self.is_active { ROUND } else { IDLE_ROUND };
         let mut due = now + interval;
         if is_held && let Some(expiry) = self.leases.expiry() {
@@ -241,6 +245,22 @@ impl Scheduler {
                 }
                 Ok(())
             }));
+        }
+    }
+
+    fn finish_removal(&mut self, cx: &mut KernelContext) {
+        self.finishing_removal.take_if(|it| it.is_ready());
+        if self.finishing_removal.is_none()
+            && cx.get::<Database>().is_leader()
+            && let Some(node) = removal::unfinished_removal(cx)
+        {
+            let task = cx.start_task(removal::STEP_TIMEOUT, async move |mut cx| {
+                if removal::finish(&mut cx, node).await.is_err() {
+                    cx.sleep(IDLE_ROUND).await;
+                }
+                Ok(())
+            });
+            self.finishing_removal = Some(task);
         }
     }
 

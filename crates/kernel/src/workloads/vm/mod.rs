@@ -24,6 +24,7 @@ mod zones;
 
 pub(super) use self::guest::change_volumes;
 pub(super) use self::image::import::ChunkCursor;
+pub(super) use self::resources::machines_of;
 
 use self::devices::disk::GuestDisk;
 use self::guest::{AfterStop, Guest, GuestPhase};

@@ -51,6 +51,11 @@ impl Resource for VmConfig {
     const KIND: Kind = Kind::named("vm").per_node();
 }
 
+/// The names of the machines of the node whose view `config` is.
+pub(crate) fn machines_of(config: &Configuration) -> impl Iterator<Item = &str> {
+    config.of_kind(VmConfig::KIND).into_keys()
+}
+
 impl VmConfig {
     pub(super) fn new(words: &[String], rules: Vec<String>) -> Result<Self, Failure> {
         let words = Vec::from_iter(words.iter().map(String::as_str));

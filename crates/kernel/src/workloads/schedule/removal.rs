@@ -1,0 +1,419 @@
+//! `cluster remove`: moves a node's containers and data away, and then takes it out of the cluster.
+//!
+//! The command keeps no state. The drain is in the configuration, and the catalog marks the node as leaving, so an
+//! interrupted command can be repeated on any node. Once the node is locked out, the leader clears both.
+//!
+//! Invariant: without `--force`, the membership changes only while nothing depends on the node.
+
+use super::Lookup;
+use super::moves::{NODE, begin_drain, movable_replicas_on};
+use super::resource::SchedulerResource;
+use super::subsystem::{self, Scheduler};
+use crate::cluster::Cluster;
+use crate::cluster::kv::{self, Database};
+use crate::cluster::objects::{ObjectStore, has_placement_map};
+use crate::subsystem::*;
+use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::vm::machines_of;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::report::{ByteCount, Report};
+use rayos_base::time::Duration;
+use rayos_config::Configuration;
+use rayos_objects::DISTSTORE_SHARDS;
+use rayos_objects::error::ObjectStoreResult;
+use rayos_objects::map::DrainState;
+use rayos_objects::node::ObjectNode;
+use rayos_objects::removal::{RemainingReplicas, RemovalLosses, RemovalObstacle};
+use rayos_raft::MemberRole;
+use rayos_workloads::state::{Binding, NodeNumber};
+
+const FORCE: Argument = flag("--force");
+/// The timeout of each step that waits for the store.
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long an obstacle must last before it counts. A node that has just booted has not heard the others yet.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+/// How long a removal that has begun waits for a new obstacle to pass, such as an election or a full node.
+const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long `--force` waits for containers whose successors do not get ready.
+const FORCED_DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(super) const COMMANDS: CommandTable = &[extend_command(
+    "raft",
+    actions! {
+        "remove" [NODE, FORCE] "move a node's containers and data away, remove it for good, and replace the keys that it knows",
+            ADMINISTER, mutating(remove);
+    },
+)];
+
+/// What depends on a node at one moment.
+#[derive(Default)]
+struct Dependents {
+    is_up: bool,
+    /// Whether the node's part of distributed storage answers.
+    has_storage: bool,
+    /// The containers that are on their way to other nodes.
+    moving_containers: usize,
+    replicas: RemainingReplicas,
+    /// The workloads, local volumes and shards of the store that cannot leave the node, a sentence for each.
+    stranded: Vec<String>,
+    /// Why its replicas cannot move, and what is lost without them.
+    storage_obstacles: Vec<String>,
+}
+
+impl Dependents {
+    fn of(node: NodeNumber, cx: &KernelContext) -> Result<Self, Failure> {
+        let database = cx.get::<Database>();
+        let joined = cx.get::<Cluster>().joined_nodes();
+        let is_up = |number: NodeNumber| number == subsystem::node(cx) || joined.contains(&number);
+        database.check_removal(node, &is_up)?;
+
+        let mut dependents = Self {
+            is_up: is_up(node),
+            ..Self::default()
+        };
+        dependents.add_bound_workloads(node, cx);
+        if dependents.is_up {
+            dependents.add_replicas(node, cx);
+        } else if let Some(shard) = database.shard_that_needs(node) {
+            let text = format!("shard {shard} of the store has no majority without it");
+            dependents.stranded.push(text);
+        }
+
+        match cx.get::<ObjectStore>().node() {
+            Some(objects) => dependents.add_storage(node, objects),
+            None if has_placement_map(cx) => {
+                return Err("distributed storage has not started on this node; try again".into());
+            }
+            None => {}
+        }
+        Ok(dependents)
+    }
+
+    /// Adds what is configured to run on the node alone. If the node is down, only data counts.
+    fn add_bound_workloads(&mut self, node: NodeNumber, cx: &KernelContext) {
+        let config = cx.config.current().for_node(node);
+        let services = &cx.get::<Scheduler>().state.desired.services;
+        let is_pinned = |name: &str| {
+            let service = services.get(name);
+            service.is_some_and(|it| it.template.needs.node == Some(node))
+        };
+        for (binding, kind) in [(Binding::Cluster, "service"), (Binding::Node, "container")] {
+            for (name, service) in ServiceResource::all(&config, binding) {
+                if binding == Binding::Cluster && !is_pinned(name) {
+                    continue;
+                }
+                if self.is_up {
+                    self.stranded
+                        .push(format!("{kind} {name} can run on no other node"));
+                }
+                let spec = service.spec(&config, binding, name);
+                for volume in spec.iter().flat_map(|it| it.settings.volume_names()) {
+                    let text = format!("local volume {volume} of {name} has no other copy");
+                    self.stranded.push(text);
+                }
+            }
+        }
+        for name in machines_of(&config) {
+            let text = format!("virtual machine {name} and its local disks are on no other node");
+            self.stranded.push(text);
+        }
+    }
+
+    fn add_replicas(&mut self, node: NodeNumber, cx: &KernelContext) {
+        let movable = Vec::from_iter(movable_replicas_on(node, cx).map(|it| it.id));
+        for replica in cx.get::<Scheduler>().state.plan.replicas_on(node) {
+            if replica.is_leaving() || movable.contains(&replica.id) {
+                self.moving_containers += 1;
+            } else if replica.needs.node.is_none() {
+                let text = format!("no other node has room for service {}", replica.service);
+                if !self.stranded.contains(&text) {
+                    self.stranded.push(text);
+                }
+            }
+        }
+    }
+
+    fn add_storage(&mut self, node: NodeNumber, objects: &ObjectNode) {
+        let planner = objects.planner();
+        self.has_storage = objects
+            .heartbeat_of(node)
+            .is_some_and(|it| it.disk.is_some());
+        if self.has_storage {
+            self.replicas = planner.remaining_on(node);
+            let Some(obstacle) = planner.removal_obstacle(node) else {
+                return;
+            };
+            self.storage_obstacles.push(describe_obstacle(obstacle));
+        }
+        let losses = planner.losses_without(node);
+        self.storage_obstacles.extend(describe_losses(&losses));
+    }
+
+    fn obstacles(&self) -> Vec<String> {
+        [&self.stranded[..], &self.storage_obstacles].concat()
+    }
+
+    /// The obstacles that `--force` has not accepted, because they were not there at the start.
+    fn obstacles_beyond(&self, accepted: &Self) -> Vec<String> {
+        let mut obstacles = self.stranded.clone();
+        obstacles.retain(|it| !accepted.stranded.contains(it));
+        if accepted.storage_obstacles.is_empty() {
+            obstacles.extend_from_slice(&self.storage_obstacles);
+        }
+        obstacles
+    }
+}
+
+fn describe_obstacle(obstacle: RemovalObstacle) -> String {
+    match obstacle {
+        RemovalObstacle::NoOtherNode => {
+            "no other node can take its replicas; add or undrain one".into()
+        }
+        RemovalObstacle::NodeDown(node) => {
+            format!("its replicas cannot move while node {node} is down; start or remove that node")
+        }
+        RemovalObstacle::NoRoom {
+            node,
+            missing_bytes,
+        } => format!(
+            "node {node} lacks {} for its replicas; add a node, or delete data",
+            ByteCount(missing_bytes)
+        ),
+        RemovalObstacle::Damaged => {
+            "its last replicas cannot move, because no node has them intact; see diststore status"
+                .into()
+        }
+    }
+}
+
+fn describe_losses(losses: &RemovalLosses) -> Vec<String> {
+    let describe =
+        |name| format!("volume {name} has no intact, current copy on another running node");
+    let mut lines = Vec::from_iter(losses.volumes.iter().map(describe));
+    let count = losses.shards.count();
+    if count > 0 {
+        let mut line = format!(
+            "{count} of {DISTSTORE_SHARDS} shards have too few copies on other running nodes"
+        );
+        if !losses.buckets.is_empty() {
+            line += &format!("; objects may be lost in: {}", losses.buckets.join(", "));
+        }
+        lines.push(line);
+    }
+    lines
+}
+
+fn remove(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let node = call.number(0).unwrap_or_default() as NodeNumber;
+    let is_forced = call.has(FORCE);
+    let change = ConfigChange::by_caller(call, kernel);
+    // This comes before anything that needs a majority, so that the error says if that is missing.
+    Dependents::of(node, kernel)?;
+    Ok(CommandOutcome::wait(STEP_TIMEOUT, async move |mut cx| {
+        ConfigChange::catch_up(&mut cx).await?;
+        let found = settled_dependents(&mut cx, node).await?;
+        let obstacles = found.obstacles();
+        if !obstacles.is_empty() && !is_forced {
+            let text = format!(
+                "the cluster still needs node {node}; add {FORCE} to remove it anyway, and lose what only it has"
+            );
+            return Err(cx.fail_with_details(text, &obstacles));
+        }
+
+        if found.is_up {
+            begin_drain(&mut cx, &change, node).await?;
+            await_containers(&mut cx, node, &found, is_forced).await?;
+        }
+        run_on_storage(&mut cx, async move |it| {
+            it.planner().begin_removal(node).await
+        })
+        .await?;
+        for line in leave_when_empty(&mut cx, node, &found).await? {
+            cx.print_line(format_args!("forced: {line}"));
+        }
+
+        kv::report_removal(&mut cx, node).await;
+        cx.wait_until(|kernel| unfinished_removal(kernel).is_none())
+            .await;
+        Ok(())
+    }))
+}
+
+async fn settled_dependents(cx: &mut TaskContext, node: NodeNumber) -> Result<Dependents, Failure> {
+    let deadline = cx.with(|kernel, _| kernel.now() + SETTLE_TIME);
+    loop {
+        let found = cx.with(|kernel, _| {
+            kernel.with(Scheduler::round);
+            Dependents::of(node, kernel)
+        })?;
+        let has_map = cx.with(|kernel, _| has_placement_map(kernel));
+        let is_unheard = has_map && found.is_up && !found.has_storage;
+        let is_clear = found.obstacles().is_empty() && !is_unheard;
+        if is_clear || cx.with(|kernel, _| kernel.now() >= deadline) {
+            return Ok(found);
+        }
+        cx.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns what depends on the node, once nothing is in the way that was not `accepted`.
+async fn await_no_obstacle(
+    cx: &mut TaskContext,
+    node: NodeNumber,
+    accepted: &Dependents,
+) -> Result<Dependents, Failure> {
+    let deadline = cx.with(|kernel, _| kernel.now() + OBSTACLE_TIMEOUT);
+    loop {
+        let found = cx.with(|kernel, _| Dependents::of(node, kernel))?;
+        let mut obstacles = found.obstacles_beyond(accepted);
+        // The admin has asked to remove a running node, which would have handed over all that it has.
+        if accepted.has_storage && !found.has_storage {
+            obstacles.push(
+                "it has gone down; start it, or repeat the command to remove it as it is".into(),
+            );
+        }
+        let Some(first) = obstacles.first() else {
+            return Ok(found);
+        };
+        if cx.with(|kernel, _| kernel.now() >= deadline) {
+            let text = format!(
+                "node {node} was not removed; repeat the command, or run cluster undrain {node}"
+            );
+            return Err(cx.fail_with_details(text, &obstacles));
+        }
+        cx.set_progress(format!("waiting: {first}"));
+        cx.sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn cancelled(node: NodeNumber) -> Failure {
+    format!("node {node} was undrained, which has cancelled its removal").into()
+}
+
+/// Containers move first, so that the data keeps all its replicas if they find no room.
+async fn await_containers(
+    cx: &mut TaskContext,
+    node: NodeNumber,
+    accepted: &Dependents,
+    is_forced: bool,
+) -> Result<(), Failure> {
+    let deadline = cx.with(|kernel, _| kernel.now() + FORCED_DRAIN_TIMEOUT);
+    loop {
+        let count = await_no_obstacle(cx, node, accepted)
+            .await?
+            .moving_containers;
+        if !cx.with(|kernel, _| is_drained(node, kernel.config.current())) {
+            return Err(cancelled(node));
+        }
+        if count == 0 || (is_forced && cx.with(|kernel, _| kernel.now() >= deadline)) {
+            return Ok(());
+        }
+        cx.set_progress(format!(
+            "moving containers off node {node}: {count} left; see schedule containers"
+        ));
+        cx.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits for the node's replicas to move, and changes the membership. Returns the obstacles that were overridden.
+async fn leave_when_empty(
+    cx: &mut TaskContext,
+    node: NodeNumber,
+    accepted: &Dependents,
+) -> Result<Vec<String>, Failure> {
+    let mut first_attempt_at = None;
+    let mut overridden = Vec::new();
+    // An attempt without an answer may have taken effect, and so may another admin's command.
+    while cx.with(|kernel, _| is_member(node, kernel)) {
+        let found = await_no_obstacle(cx, node, accepted).await?;
+        let RemainingReplicas { shards, volumes } = found.replicas;
+        let has_replicas = found.replicas != RemainingReplicas::default();
+        if has_replicas && !cx.with(|kernel, _| is_leaving(node, kernel)) {
+            return Err(cancelled(node));
+        }
+
+        if has_replicas && found.storage_obstacles.is_empty() {
+            cx.set_progress(format!(
+                "moving data off node {node}: {shards} shards and {volumes} volumes left; see diststore volumes"
+            ));
+        } else {
+            overridden = found.obstacles();
+            let Err(failure) = kv::remove_member(cx, node).await else {
+                break;
+            };
+            let now = cx.with(|kernel, _| kernel.now());
+            if now.since(*first_attempt_at.get_or_insert(now)) >= OBSTACLE_TIMEOUT {
+                return Err(failure);
+            }
+        }
+        cx.sleep(POLL_INTERVAL).await;
+    }
+    Ok(overridden)
+}
+
+/// Does nothing unless distributed storage runs.
+async fn run_on_storage(
+    cx: &mut TaskContext,
+    work: impl AsyncFnOnce(ObjectNode) -> ObjectStoreResult<()> + 'static,
+) -> Result<(), Failure> {
+    let started = cx.with(|kernel, _| Some(kernel.get_mut::<ObjectStore>().node()?.spawn(work)));
+    if let Some(result) = started {
+        result.await??;
+    }
+    Ok(())
+}
+
+fn is_member(node: NodeNumber, cx: &KernelContext) -> bool {
+    let mut members = cx.get::<Database>().member_roles();
+    members.any(|(member, role)| member == node && role != MemberRole::Absent)
+}
+
+fn is_drained(node: NodeNumber, config: &Configuration) -> bool {
+    let settings = config.singleton::<SchedulerResource>();
+    settings.drained.contains(&node)
+}
+
+fn is_leaving(node: NodeNumber, cx: &KernelContext) -> bool {
+    let objects = cx.get::<ObjectStore>().node();
+    objects.is_some_and(|it| it.map().drain_state(node) == DrainState::Leaving)
+}
+
+/// Lets a node keep its replicas of distributed storage, if it was being removed.
+pub(super) async fn cancel(cx: &mut TaskContext, node: NodeNumber) -> Result<(), Failure> {
+    if cx.with(|kernel, _| is_leaving(node, kernel) && is_member(node, kernel)) {
+        run_on_storage(cx, async move |it| {
+            it.planner().set_drained(node, false).await
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// A node that is locked out, but still marked as drained or leaving.
+pub(super) fn unfinished_removal(cx: &KernelContext) -> Option<NodeNumber> {
+    let keys = &cx.get::<Cluster>().keyring().nodes;
+    let revoked = keys.iter().filter(|(_, it)| it.is_revoked);
+    let mut removed = revoked
+        .map(|(node, _)| *node)
+        .filter(|it| !is_member(*it, cx));
+    removed.find(|it| is_leaving(*it, cx) || is_drained(*it, cx.config.current()))
+}
+
+/// Gives up a removed node's replicas, and frees its number for a new machine.
+pub(super) async fn finish(cx: &mut TaskContext, node: NodeNumber) -> Result<(), Failure> {
+    if cx.with(|kernel, _| is_leaving(node, kernel)) {
+        run_on_storage(cx, async move |it| it.planner().finish_removal(node).await).await?;
+    }
+    let mut undrain = |config: &mut Configuration, _: &KernelContext| {
+        config.update("", |it: &mut SchedulerResource| it.drained.remove(&node));
+        Ok(String::new())
+    };
+    if cx.with(|kernel, _| is_drained(node, kernel.config.current())) {
+        let change = ConfigChange::by_kernel("cluster remove");
+        change.commit(cx, &mut undrain).await?;
+    }
+    Ok(())
+}
