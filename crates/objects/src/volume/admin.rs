@@ -152,6 +152,7 @@ impl VolumeClient<'_> {
             resyncs: SortedMap::new(),
             snapshots: Vec::new(),
             pending_image: None,
+            snapshot_sets: Vec::new(),
         })
     }
 

@@ -5,8 +5,9 @@ use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{Consistency, PlacementMap, ShardMember};
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
 use rayos_base::sorted::SortedMap;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// The start of the fields of volumes.
 pub const VOLUME_FOLDER: &str = "v/";
@@ -48,6 +49,13 @@ pub struct VolumeRecord {
     pub snapshots: Vec<VolumeSnapshot>,
     /// The image of a snapshot that is being taken.
     pub(crate) pending_image: Option<u64>,
+    /// For each snapshot, the images of all volumes that it covers. A record may end before this field.
+    #[serde(deserialize_with = "empty_if_absent")]
+    pub(crate) snapshot_sets: Vec<Range<u64>>,
+}
+
+fn empty_if_absent<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Range<u64>>, D::Error> {
+    Ok(Vec::deserialize(input).unwrap_or_default())
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -148,6 +156,20 @@ impl VolumeRecord {
     /// Whether `node` has a replica, or a role.
     pub(crate) fn involves(&self, node: u8) -> bool {
         self.has_replica_on(node) || [self.writer, self.primary].contains(&node)
+    }
+
+    /// The images of all snapshots that were taken at one instant with this one, even if they have been deleted since.
+    pub fn snapshot_set(&self, snapshot: &VolumeSnapshot) -> Range<u64> {
+        let image = snapshot.image;
+        let set = self.snapshot_sets.iter().find(|it| it.contains(&image));
+        set.cloned().unwrap_or(image..image + 1)
+    }
+
+    /// Also forgets the sets of deleted snapshots.
+    pub(super) fn add_snapshot_set(&mut self, images: Range<u64>) {
+        self.snapshot_sets
+            .retain(|set| self.snapshots.iter().any(|it| set.contains(&it.image)));
+        self.snapshot_sets.push(images);
     }
 
     pub fn snapshot(&self, name: &str) -> ObjectStoreResult<&VolumeSnapshot> {

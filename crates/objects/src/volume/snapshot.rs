@@ -207,6 +207,8 @@ impl VolumeClient<'_> {
         name: String,
     ) -> ObjectStoreResult<()> {
         let created_secs = self.node.state().wall_secs;
+        let first = parts.first().map_or(0, |it| it.image);
+        let images = first..first + parts.len() as u64;
         let published = self.transact(move |_, edit| {
             for (part, reply) in parts.iter().zip(&frozen) {
                 let mut record = edit.volume(&part.name)?;
@@ -225,6 +227,7 @@ impl VolumeClient<'_> {
                     charged_bytes: record.bytes,
                     holders: reply.holders.clone(),
                 });
+                record.add_snapshot_set(images.clone());
                 edit.set_volume(&part.name, &record);
             }
             Ok(())
