@@ -63,7 +63,7 @@ async fn create(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
     let project = project_of(cx, exchange, &body).await?.or(inherited);
     let project_name = project.as_ref().map(ToString::to_string);
     let change = exchange.authorize(project_name.as_deref())?;
-    let image = Box::pin(images::find(cx, exchange, &change, reference)).await?;
+    let image = Box::pin(images::find(cx, exchange, reference)).await?;
     let mut new = NewContainer::parse(cx, exchange, &body, image)?;
     new.settings.project = project;
 
@@ -79,7 +79,7 @@ async fn create(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
         .apply_options(&as_strs(&mounts.options), ContainerOptions::All)?;
     new.record.annotations.extend(mounts.annotations.clone());
     let caller = cx.caller();
-    cx.with(|kernel, _| limit_to_author(kernel, caller, &change, &mut new.settings));
+    limit_to_author(cx, caller, &change, &mut new.settings).await?;
 
     let is_pinned = new.placement.iter().any(|(key, _)| key == "node");
     if is_pinned && !new.settings.volumes.is_empty() {

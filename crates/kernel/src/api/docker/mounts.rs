@@ -4,8 +4,11 @@ use super::exchange::Exchange;
 use super::volumes::{VolumeTable, parse_project};
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::anonymous::{subpath_for, unmounted_image_paths};
+use crate::workloads::containers::images::image_with_digest;
 use crate::workloads::containers::volumes::catalog::{VolumeEntry, VolumeResource};
-use crate::workloads::containers::{ProjectName, VolumeMount, is_directory_volume, mount_option};
+use crate::workloads::containers::{
+    ProjectName, VolumeMount, image_defaults, is_directory_volume, mount_option,
+};
 use crate::workloads::schedule::directory::client::{DIRECTORY_MODE, PROJECTS_PATH, ProjectFile};
 use crate::workloads::schedule::inventory::ContainerView;
 use crate::workloads::schedule::volumes;
@@ -117,7 +120,7 @@ pub(super) async fn plan(
             }
         }
     }
-    let of_image = cx.with(|cx, _| unmounted_image_paths(cx.config.current(), image, &targets));
+    let of_image = unmounted_image_paths(&image_defaults::read(cx, image).await?, &targets);
     for path in requests.declared_paths.iter().chain(&of_image) {
         if !targets.contains(path) {
             let mount = plan.volume_mount(cx, &mut table, "", &[], path)?;
@@ -452,7 +455,8 @@ pub(super) fn inspect(config: &Configuration, container: &ContainerView, answer:
         .as_object()
         .into_iter()
         .flat_map(|it| it.keys());
-    let of_image = unmounted_image_paths(config, container.settings.digest, &[]);
+    let image = image_with_digest(config, container.settings.digest).unwrap_or_default();
+    let of_image = unmounted_image_paths(&image, &[]);
     answer["Config"]["Volumes"] = Value::Null;
     for path in declared.chain(&of_image) {
         answer["Config"]["Volumes"][path] = json!({});

@@ -3,7 +3,7 @@
 //! They become ordinary mounts when a service is deployed. Only a project has them, because only its deletion would
 //! remove them.
 
-use super::images::image_with_digest;
+use super::images::ImageResource;
 use super::mounts::VolumeMount;
 use super::service::{ServiceResource, ServiceSpec};
 use super::settings::{ContainerOptions, ContainerSettings};
@@ -11,12 +11,15 @@ use crate::subsystem::{Failure, TaskContext};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_base::digest::Digest;
 use rayos_config::Configuration;
 
 /// Mounts the anonymous volumes of a service whose image is known, or warns that it has none.
-pub(crate) fn mount_or_warn(cx: &mut TaskContext, spec: &mut ServiceSpec) -> Result<(), Failure> {
-    let paths = cx.with(|kernel, _| mount(kernel.config.current(), spec))?;
+pub(crate) fn mount_or_warn(
+    cx: &mut TaskContext,
+    spec: &mut ServiceSpec,
+    image: &ImageResource,
+) -> Result<(), Failure> {
+    let paths = cx.with(|kernel, _| mount(kernel.config.current(), spec, image))?;
     warn(cx, &spec.settings, &paths);
     Ok(())
 }
@@ -31,9 +34,13 @@ pub(super) fn warn(cx: &mut TaskContext, settings: &ContainerSettings, paths: &[
 }
 
 /// Returns the paths that stay without a volume.
-fn mount(config: &Configuration, spec: &mut ServiceSpec) -> Result<Vec<String>, Failure> {
+fn mount(
+    config: &Configuration,
+    spec: &mut ServiceSpec,
+    image: &ImageResource,
+) -> Result<Vec<String>, Failure> {
     let mut mounts = core::mem::take(&mut spec.anonymous_mounts);
-    for path in unmounted_paths(config, &spec.settings) {
+    for path in unmounted_paths(image, &spec.settings) {
         if mounts.iter().all(|it| it.path != path) {
             mounts.push(VolumeMount {
                 path,
@@ -41,7 +48,15 @@ fn mount(config: &Configuration, spec: &mut ServiceSpec) -> Result<Vec<String>, 
             });
         }
     }
-    let old = ServiceResource::get(config, spec.needs.binding, &spec.settings.name);
+
+    let binding = spec.needs.binding;
+    let old = ServiceResource::get(config, binding, &spec.settings.name);
+    if let Some(old) = &old
+        && let Ok(old) = old.spec(config, binding, &spec.settings.name)
+    {
+        check_new_image(&old.settings, &spec.settings, &mounts)?;
+    }
+
     let old_replicas = old.map_or(1, |it| it.stopped.unwrap_or(it.replicas));
     let is_single = spec.replicas.unwrap_or(old_replicas) <= 1;
     let Some(volume) = spec.settings.anonymous_volume().filter(|_| is_single) else {
@@ -58,6 +73,33 @@ fn mount(config: &Configuration, spec: &mut ServiceSpec) -> Result<Vec<String>, 
     Ok(Vec::new())
 }
 
+/// Fails if a new image would start without an anonymous volume of the old one. A database would be empty, and look healthy.
+fn check_new_image(
+    old: &ContainerSettings,
+    new: &ContainerSettings,
+    anonymous_mounts: &[VolumeMount],
+) -> Result<(), Failure> {
+    if old.digest == new.digest {
+        return Ok(());
+    }
+
+    let volume = old.anonymous_volume();
+    let mount_points = mount_points(new);
+    for mount in &old.volumes {
+        let path = &mount.path;
+        let is_kept =
+            is_within(path, &mount_points) || anonymous_mounts.iter().any(|it| it.path == *path);
+        if Some(&mount.volume) == volume.as_ref() && !is_kept {
+            return Err(format!(
+                "{} has an anonymous volume at {path}, but the new image declares none there; list {path} under volumes to keep it, or delete the service first",
+                new.name
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
+
 /// The directories are side by side, even if one mount is inside another.
 pub(crate) fn subpath_for(path: &str) -> String {
     let relative = path.trim_start_matches('/');
@@ -65,60 +107,55 @@ pub(crate) fn subpath_for(path: &str) -> String {
 }
 
 /// Returns the image's volumes that are in no mount.
-pub(super) fn unmounted_paths(config: &Configuration, settings: &ContainerSettings) -> Vec<String> {
-    let tmpfs_paths = settings.linux.tmpfs_mounts.iter().map(|it| &it.path);
-    let mount_points = settings
-        .volumes
-        .iter()
-        .map(|it| &it.path)
-        .chain(tmpfs_paths);
-    unmounted_image_paths(
-        config,
-        settings.digest,
-        &Vec::from_iter(mount_points.cloned()),
-    )
+pub(super) fn unmounted_paths(image: &ImageResource, settings: &ContainerSettings) -> Vec<String> {
+    unmounted_image_paths(image, &mount_points(settings))
 }
 
-pub(crate) fn unmounted_image_paths(
-    config: &Configuration,
-    digest: Digest,
-    mount_points: &[String],
-) -> Vec<String> {
-    let image = image_with_digest(config, digest).unwrap_or_default();
-    let directory = |path: &str| format!("{}/", path.trim_end_matches('/'));
-    let mounted = Vec::from_iter(mount_points.iter().map(|it| directory(it)));
+pub(crate) fn unmounted_image_paths(image: &ImageResource, mount_points: &[String]) -> Vec<String> {
     let declared = image
         .volumes
         .iter()
         .map(|it| format!("/{}", it.trim_matches('/')));
-    let is_mounted = |path: &str| mounted.iter().any(|it| directory(path).starts_with(it));
-    declared.filter(|it| !is_mounted(it)).collect()
+    declared.filter(|it| !is_within(it, mount_points)).collect()
+}
+
+fn mount_points(settings: &ContainerSettings) -> Vec<String> {
+    let tmpfs_paths = settings.linux.tmpfs_mounts.iter().map(|it| &it.path);
+    let volume_paths = settings.volumes.iter().map(|it| &it.path);
+    volume_paths.chain(tmpfs_paths).cloned().collect()
+}
+
+fn is_within(path: &str, mount_points: &[String]) -> bool {
+    mount_points.iter().any(|point| {
+        let rest = path.strip_prefix(point.trim_end_matches('/'));
+        rest.is_some_and(|it| it.is_empty() || it.starts_with('/'))
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::images::ImageResource;
     use super::*;
     use rayos_workloads::state::Binding;
 
     #[test]
     fn an_images_volume_is_kept_for_a_single_replica_of_a_project() {
-        let mut config = Configuration::new(0);
+        let config = Configuration::new(0);
         let image = ImageResource {
-            sha256: "0".repeat(64),
             volumes: ["/var/db/", "/tmp/a"].map(String::from).into(),
             ..ImageResource::default()
         };
-        config.put("db:1", &image);
         let parse = |more: &str| {
             let line = format!("--name p-db --tmpfs /tmp {more}");
             ServiceSpec::parse(Binding::Cluster, "db:1", &Vec::from_iter(line.split(' '))).unwrap()
         };
         for more in ["--replicas 1", "--project p --replicas 2"] {
-            assert_eq!(mount(&config, &mut parse(more)).unwrap(), ["/var/db"]);
+            assert_eq!(
+                mount(&config, &mut parse(more), &image).unwrap(),
+                ["/var/db"]
+            );
         }
         let mut spec = parse("--project p");
-        mount(&config, &mut spec).unwrap();
+        mount(&config, &mut spec, &image).unwrap();
         let expected = parse("--project p -v p-__db/var%2Fdb:/var/db:private");
         assert_eq!(spec.template(0), expected.template(0));
     }

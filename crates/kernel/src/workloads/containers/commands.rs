@@ -3,6 +3,7 @@
 use super::anonymous;
 use super::catalog::find_within_limits;
 use super::container::Container;
+use super::image_defaults;
 use super::image_name::parse_name;
 use super::images::{self, Image, ImageResource, command_task, stem};
 use super::prefetch::PulledImages;
@@ -105,8 +106,8 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
         cx.with(|kernel, _| kernel.get::<Containers>().table.check_name(&settings))?;
         let pulled = PulledImages::default();
         resolve_image(&mut cx, subject, &change, &mut settings, &pulled).await?;
-        let paths =
-            cx.with(|kernel, _| anonymous::unmounted_paths(kernel.config.current(), &settings));
+        let image = image_defaults::read(&mut cx, settings.digest).await?;
+        let paths = anonymous::unmounted_paths(&image, &settings);
         anonymous::warn(&mut cx, &settings, &paths);
         wait_for_program(&mut cx, &settings).await;
         let name = &settings.name;
@@ -197,22 +198,23 @@ pub(crate) async fn resolve_image(
     let image = image_of(cx, subject, change, &settings.image, &settings.name, pulled).await?;
     settings.image = image.name.as_str().into();
     settings.digest = image.digest;
-    cx.with(|kernel, _| limit_to_author(kernel, subject, change, settings));
-    Ok(())
+    limit_to_author(cx, subject, change, settings).await
 }
 
 /// Keeps a container whose image is known within the files and the share of its author.
-pub(crate) fn limit_to_author(
-    cx: &KernelContext,
+pub(crate) async fn limit_to_author(
+    cx: &mut TaskContext,
     subject: Subject,
     change: &ConfigChange,
     settings: &mut ContainerSettings,
-) {
-    settings.restrict_imports(files::owner_for(cx, subject), None);
+) -> Result<(), Failure> {
+    let author = cx.with(|kernel, _| files::owner_for(kernel, subject));
+    settings.restrict_imports(author, None);
     if settings.memory_bytes == 0 && change.has_quota {
-        let image = images::image_with_digest(cx.config.current(), settings.digest);
-        settings.memory_bytes = default_memory_of_user(cx, &image.unwrap_or_default());
+        let image = image_defaults::read(cx, settings.digest).await?;
+        settings.memory_bytes = cx.with(|kernel, _| default_memory_of_user(kernel, &image));
     }
+    Ok(())
 }
 
 /// A user's container needs a fixed limit, because its memory is charged before its program is loaded.

@@ -425,12 +425,8 @@ pub(super) async fn store_image(
     let checked = checked.await?;
     let (digest, shape, bytes) =
         checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
-    let memory_bytes = shape.and_then(|it| it.default_memory_bytes());
-    let memory_mib = memory_bytes
-        .and_then(|bytes| u32::try_from(bytes >> 20).ok())
-        .and_then(NonZeroU32::new);
     let resource = ImageResource {
-        memory_mib,
+        memory_mib: shape.and_then(|it| it.default_memory_mib()),
         manifest: origin.map(|it| format!("{}", Hex(&it.manifest))),
         ..ImageResource::default()
     };

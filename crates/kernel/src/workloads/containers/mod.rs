@@ -26,6 +26,7 @@ mod exec;
 mod footprint;
 pub mod handler;
 mod http_port;
+pub(crate) mod image_defaults;
 pub mod image_name;
 pub(crate) mod images;
 pub(crate) mod initial_files;

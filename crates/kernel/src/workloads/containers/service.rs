@@ -3,7 +3,7 @@
 //! A definition depends only on the configuration. Its section there is its [`Binding`]: `[service.NAME]` is the
 //! cluster's, and `[node.1.service.NAME]` is bound to node 1.
 
-use super::images::{image_with_digest, pinned_reference, resolve_reference};
+use super::images::{ImageResource, image_with_digest, pinned_reference, resolve_reference};
 use super::mounts::VolumeMount;
 use super::record::ContainerRecord;
 use super::resource::node_views;
@@ -644,8 +644,13 @@ impl ServiceSpec {
     /// Tells the planner the image's default memory limit, and makes a Linux service with volumes exclusive.
     pub(crate) fn adopt_image_defaults(&mut self, config: &Configuration) {
         let image = image_with_digest(config, self.settings.digest);
+        self.adopt_defaults_of(image.as_ref());
+    }
+
+    /// A new version of a service needs `image_defaults::read`. A stored one has the defaults among its options.
+    pub(crate) fn adopt_defaults_of(&mut self, image: Option<&ImageResource>) {
         // The template must not change when the image loses its name.
-        self.is_linux = image.as_ref().map_or(self.is_linux, |it| it.is_linux);
+        self.is_linux = image.map_or(self.is_linux, |it| it.is_linux);
         if self.needs.binding == Binding::Node {
             return;
         }
@@ -768,7 +773,6 @@ pub(super) fn exposed_port(config: &Configuration, name: &str) -> Option<u16> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::images::ImageResource;
     use super::*;
 
     #[test]

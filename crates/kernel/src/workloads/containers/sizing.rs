@@ -1,5 +1,6 @@
 //! Default memory limits for components and large modules.
 
+use core::num::NonZeroU32;
 use wasmparser::{BinaryReader, MemorySectionReader};
 
 /// A module of this size probably has a language runtime, such as QuickJS.
@@ -76,6 +77,10 @@ impl ProgramShape {
         };
         let initial = self.initial_memory_bytes.saturating_mul(instances);
         Some(initial.saturating_add(growth))
+    }
+
+    pub(super) fn default_memory_mib(&self) -> Option<NonZeroU32> {
+        NonZeroU32::new(u32::try_from(self.default_memory_bytes()? >> 20).ok()?)
     }
 }
 

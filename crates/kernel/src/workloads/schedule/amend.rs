@@ -9,7 +9,7 @@ use crate::storage::commands::files::owner_for;
 use crate::subsystem::*;
 use crate::workloads::containers::anonymous::mount_or_warn;
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec, group_options};
-use crate::workloads::containers::{as_strs, command_task};
+use crate::workloads::containers::{as_strs, command_task, image_defaults};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -115,7 +115,8 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
         }
         // `--volume` replaces all mounts, also those that the user has never named.
         if spec.settings.project.is_some() {
-            mount_or_warn(&mut cx, &mut spec)?;
+            let image = image_defaults::read(&mut cx, spec.settings.digest).await?;
+            mount_or_warn(&mut cx, &mut spec, &image)?;
         }
         if spec.has_distributed_volumes() {
             ensure_diststore(&mut cx).await?;

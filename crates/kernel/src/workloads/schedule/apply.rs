@@ -327,7 +327,6 @@ impl ProjectUpdate {
             if binding == Binding::Cluster {
                 spec.settings.follow_routes(config);
             }
-            spec.adopt_image_defaults(config);
             changes.push((name, revise(config, state, spec)?));
         }
         let mut edits = Vec::new();

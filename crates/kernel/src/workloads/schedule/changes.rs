@@ -9,12 +9,13 @@ use crate::storage::Storage;
 use crate::storage::bundle;
 use crate::storage::commands::files;
 use crate::subsystem::*;
+use crate::workloads::containers::images::{self, Image};
 use crate::workloads::containers::loader::Preload;
 use crate::workloads::containers::service::{
     OPTIONS, ServiceResource, ServiceSpec, check_dependencies, placement_keys,
 };
 use crate::workloads::containers::{
-    self, ContainerOptions, PulledImages, command_task, image_task,
+    self, ContainerOptions, ContainerSettings, PulledImages, command_task, image_task,
 };
 use crate::workloads::vm;
 use alloc::boxed::Box;
@@ -140,7 +141,6 @@ pub(super) fn deploy(call: &Call, cx: &KernelContext, mut spec: ServiceSpec) -> 
             &change,
             spec.needs.binding,
             &mut |config, state| {
-                spec.adopt_image_defaults(config);
                 keep_project(config, &mut spec);
                 revise_and_describe(config, state, &spec)
             },
@@ -158,7 +158,8 @@ pub(super) async fn prepare(
     pulled: &PulledImages,
 ) -> Result<Option<Rc<Preload>>, Failure> {
     cx.wait_until(files::is_storage_ready).await;
-    let is_bound = spec.needs.binding == Binding::Node;
+    let binding = spec.needs.binding;
+    let is_bound = binding == Binding::Node;
     if !is_bound {
         cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
     }
@@ -177,12 +178,20 @@ pub(super) async fn prepare(
         if is_bound || failure.verdict == Verdict::Forbidden {
             return Err(failure);
         }
-        let known = cx.with(|kernel, _| template_with_image(kernel, &settings.image));
+        let known = cx.with(|kernel, _| {
+            own_image(kernel.config.current(), binding, settings)
+                .or_else(|| planned_image(kernel, &settings.image))
+        });
         let known = known.ok_or(failure)?;
-        settings.image = known.image;
+        settings.image = known.name;
         settings.digest = known.digest;
+    } else {
+        cx.with(|kernel, _| keep_own_program(kernel.config.current(), binding, settings));
     }
-    containers::anonymous::mount_or_warn(cx, spec)?;
+
+    let image = containers::image_defaults::read(cx, spec.settings.digest).await?;
+    containers::anonymous::mount_or_warn(cx, spec, &image)?;
+    spec.adopt_defaults_of(Some(&image));
     if spec.has_distributed_volumes() {
         ensure_diststore(cx).await?;
     }
@@ -208,12 +217,43 @@ pub(super) async fn prepare(
     ))
 }
 
+/// Returns the program that the service has now, if its new `settings` name the same image.
+fn own_image(
+    config: &Configuration,
+    binding: Binding,
+    settings: &ContainerSettings,
+) -> Option<Image> {
+    let old = ServiceResource::get(config, binding, &settings.name)?;
+    let old = old.spec(config, binding, &settings.name).ok()?.settings;
+    is_name_of(&settings.image, &old.image).then_some(Image {
+        name: old.image,
+        digest: old.digest,
+    })
+}
+
 /// A service keeps its program even if the image was removed, or is one that only another node has.
-fn template_with_image(cx: &mut KernelContext, image: &str) -> Option<ServiceTemplate> {
-    let names = [image.into(), format!("{image}:latest")];
+fn planned_image(cx: &mut KernelContext, text: &str) -> Option<Image> {
     let rollouts = refreshed_state(cx).plan.rollouts.values();
     let mut templates = rollouts.flat_map(|it| it.templates());
-    templates.find(|it| names.contains(&it.image)).cloned()
+    let template = templates.find(|it| is_name_of(text, &it.image))?;
+    Some(Image {
+        name: template.image.clone(),
+        digest: template.digest,
+    })
+}
+
+fn is_name_of(text: &str, image: &str) -> bool {
+    image == text || image.strip_suffix(":latest") == Some(text)
+}
+
+/// A user with limits also finds a name that has moved or gone, in any of their services. Each must keep its own program.
+fn keep_own_program(config: &Configuration, binding: Binding, settings: &mut ContainerSettings) {
+    let named = images::find(config, &settings.image);
+    if named.is_none_or(|it| it.digest != settings.digest)
+        && let Some(own) = own_image(config, binding, settings)
+    {
+        settings.digest = own.digest;
+    }
 }
 
 /// Starts distributed storage if this is its first use, and waits until this node has the list of volumes.

@@ -13,6 +13,7 @@ use crate::cluster::kv::Database;
 use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::containers::ContainerSettings;
+use crate::workloads::containers::image_defaults;
 pub(crate) use crate::workloads::containers::record::ContainerRecord;
 use crate::workloads::containers::service::{ReplicaChange, ServiceResource, ServiceSpec};
 use alloc::boxed::Box;
@@ -77,6 +78,7 @@ pub(crate) async fn create(
     if !settings.volumes.is_empty() {
         Box::pin(ensure_diststore(cx)).await?;
     }
+    let image = image_defaults::read(cx, settings.digest).await?;
     check_name_is_unlisted(cx, &record.name)?;
     configure(cx, change, Binding::Cluster, &mut |config, _| {
         check_name_is_free(config, &record.name)?;
@@ -86,7 +88,7 @@ pub(crate) async fn create(
         edit(config, &mut settings, &mut record)?;
         let mut spec = ServiceSpec::new(Binding::Cluster, settings, placement)?;
         spec.has_quota = change.has_quota;
-        spec.adopt_image_defaults(config);
+        spec.adopt_defaults_of(Some(&image));
         Ok(put(config, &spec, 0, record)?)
     })
     .await?;

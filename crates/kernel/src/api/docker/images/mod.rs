@@ -68,23 +68,13 @@ fn entry_of<'a>(catalog: &'a ImageCatalog, reference: &str) -> Result<&'a Catalo
 pub(super) async fn find(
     cx: &mut TaskContext,
     exchange: &Exchange,
-    change: &ConfigChange,
     reference: &str,
 ) -> Result<FoundImage, ApiError> {
     let catalog = visible(cx, exchange);
     let entry = entry_of(&catalog, reference)?;
-    let Image { mut name, digest } = entry.image.clone();
+    let Image { name, digest } = entry.image.clone();
     let contents = ImageContents::wait(cx, &digest).await?;
     let is_linux = matches!(contents, ImageContents::Linux(_));
-    // A new service takes its defaults from the table of images.
-    if cx
-        .with(|cx, _| images::image_with_digest(cx.config.current(), digest))
-        .is_none()
-    {
-        let namespace = catalog::namespace_of(exchange.scope(), cx.caller());
-        name = images::untagged_name(namespace.as_deref(), &entry.id);
-        catalog::tag(cx, change, &entry.image, name.clone()).await?;
-    }
     Ok(FoundImage {
         name,
         digest,
