@@ -17,6 +17,7 @@ use crate::subsystem::{ChangeError, ConfigChange, KernelContext, TaskContext};
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::{Containers, volume_groups};
 use crate::workloads::schedule::directory::sync::{sync_volumes, unsynced_note};
+use crate::workloads::schedule::volumes::release_volumes;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -200,7 +201,7 @@ async fn save(
     let names = task.with(|cx, _| volume_names(cx, storage.as_ref()));
     left_out.extend(sync_volumes(task, &names).await);
     if let Some(node) = &storage {
-        let groups = task.with(|cx, _| volume_groups(cx.config.current()));
+        let groups = task.with(|cx, _| volume_groups(cx));
         *skipped = distributed_volumes::save(node, series, &groups, &mut archive).await?;
     }
     volumes::save(task, &mut archive).await?;
@@ -409,6 +410,10 @@ pub(super) async fn restore(
     // The checks must see the distributed volumes, also right after a boot.
     let storage = object_node(task).await?;
     let selection = task.with(|cx, _| Selection::new(cx, &options, saved, &mut manifest))?;
+    task.with(|cx, _| selection.check_unused(cx, &options))?;
+    if options.is_forced {
+        release_volumes(task, &selection.volumes).await?;
+    }
     task.with(|cx, _| selection.check_conflicts(cx, &options, storage.as_ref()))?;
     if !options.is_selective() {
         check_blank(task, &options).await?;

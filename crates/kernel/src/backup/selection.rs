@@ -2,14 +2,16 @@
 
 use super::{Lookup, volumes};
 use crate::subsystem::{Failure, KernelContext};
-use crate::workloads::containers::{Containers, ProjectParts, storage_names};
+use crate::workloads::containers::{
+    Containers, ProjectCatalog, ProjectName, ProjectParts, storage_names,
+};
 use crate::workloads::vm::Guests;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_backup::{ArchiveEntry, Manifest, Result, SectionKind};
 use rayos_base::digest::Digest;
-use rayos_base::sorted::SortedMap;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::Configuration;
 use rayos_objects::node::ObjectNode;
 use rayos_volumes::{VolumeError, is_valid_name};
@@ -47,7 +49,13 @@ pub(super) struct Selection {
     /// `None` stands for all.
     programs: Option<Vec<Digest>>,
     /// The names that the restored volumes get.
-    volumes: Vec<String>,
+    pub volumes: Vec<String>,
+}
+
+fn volume_names(manifest: &mut Manifest) -> Vec<String> {
+    let sections = manifest.sections.iter_mut();
+    let names = sections.filter_map(|it| it.kind.volume_name_mut().cloned());
+    names.collect()
 }
 
 impl Selection {
@@ -72,18 +80,14 @@ impl Selection {
             SectionKind::Configuration => false,
         });
         if let Some(project) = &options.project {
-            let parts =
-                ProjectParts::find(&selection.resources, project, options.new_name.as_deref())?;
-            selection.keep_project(cx, parts, manifest)?;
+            selection.keep_project(cx, project, options.new_name.as_deref(), manifest)?;
         } else if let Some(volume) = &options.volume {
             let new_name = options.new_name.as_ref().unwrap_or(volume);
             let mut names = SortedMap::new();
             names.insert(volume.clone(), new_name.clone());
             selection.keep_volumes(&names, manifest)?;
         } else {
-            let sections = manifest.sections.iter_mut();
-            let names = sections.filter_map(|it| it.kind.volume_name_mut().cloned());
-            selection.volumes = names.collect();
+            selection.volumes = volume_names(manifest);
         }
         if options.is_local || options.volume.is_some() {
             selection.resources.retain(|_| false);
@@ -117,23 +121,36 @@ impl Selection {
     fn keep_project(
         &mut self,
         cx: &KernelContext,
-        parts: ProjectParts,
+        name: &str,
+        new_name: Option<&str>,
         manifest: &mut Manifest,
     ) -> Result {
+        let parse = |name: &str| ProjectName::parse(name).ok_or("invalid project name");
+        let project = parse(name)?;
+        let new_project = new_name.map(parse).transpose()?;
+        let saved = volume_names(manifest);
+        let parts = ProjectParts::find(&self.resources, &saved, &project, new_project.as_ref())?;
+
         let mut names = SortedMap::new();
-        let directory = parts.directory.as_ref().map(|(old, new)| (old, new));
-        for (name, new_name) in parts.volumes.iter().chain(directory) {
+        for (name, new_name) in &parts.volumes {
             for (old, new) in storage_names(name).into_iter().zip(storage_names(new_name)) {
                 names.insert(old, new);
             }
         }
         self.keep_volumes(&names, manifest)?;
-        for (name, new_name) in &parts.volumes {
-            if !self.has_container_volume(new_name) {
-                let note = format!("volume {name}, which this backup does not have");
-                manifest.left_out.push(note);
-            }
+
+        // A volume that is newer than the backup stays as it is, so the project goes back only in part.
+        let mut expected = SortedSet::from_iter(parts.volumes.values().cloned());
+        let catalog = ProjectCatalog::current(cx);
+        let current = catalog.contents(new_project.as_ref().unwrap_or(&project));
+        for volume in current.volumes.iter().filter(|it| it.is_stored) {
+            expected.insert(volume.key.as_str().into());
         }
+        for name in expected.iter().filter(|it| !self.has_container_volume(it)) {
+            let note = format!("volume {name}, which this backup does not have");
+            manifest.left_out.push(note);
+        }
+
         self.resources.retain(|key| {
             let is_missing = cx.config.current().raw(key).is_none();
             parts.services.contains(key) || (is_missing && parts.shared.contains(key))
@@ -202,13 +219,8 @@ impl Selection {
         Ok(())
     }
 
-    /// Fails if a volume is in use, or if a selective restore would replace something without `--force`.
-    pub(super) fn check_conflicts(
-        &self,
-        cx: &KernelContext,
-        options: &RestoreOptions,
-        storage: Option<&ObjectNode>,
-    ) -> Result {
+    /// Fails if a container uses one of the volumes, or may at any moment.
+    pub(super) fn check_unused(&self, cx: &KernelContext, options: &RestoreOptions) -> Result {
         for name in cx.get::<Containers>().volumes_in_use(cx, options.is_local) {
             if !options.is_selective() || self.has_container_volume(&name) {
                 let advice =
@@ -216,6 +228,17 @@ impl Selection {
                 return Err(format!("volume {name} is in use; {advice}").into());
             }
         }
+        Ok(())
+    }
+
+    /// Fails if a volume is in use, or if a selective restore would replace something without `--force`.
+    pub(super) fn check_conflicts(
+        &self,
+        cx: &KernelContext,
+        options: &RestoreOptions,
+        storage: Option<&ObjectNode>,
+    ) -> Result {
+        self.check_unused(cx, options)?;
         if options.is_forced {
             self.check_machines(cx, options, storage)?;
         }

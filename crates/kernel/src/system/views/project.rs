@@ -7,8 +7,7 @@ use crate::security::users::Scope;
 use crate::storage::Storage;
 use crate::subsystem::*;
 use crate::system::Lookup;
-use crate::workloads::containers::volumes::catalog::VolumeResource;
-use crate::workloads::containers::{ProjectName, directory_volume, routes_to, storage_names};
+use crate::workloads::containers::{ProjectCatalog, ProjectName, routes_to, storage_names};
 use crate::workloads::name::Name;
 use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
 use crate::workloads::schedule::overview::ClusterOverview;
@@ -89,22 +88,20 @@ impl ProjectView {
     fn new(cx: &KernelContext, name: &ProjectName) -> Option<Self> {
         let own = inventory::containers(cx).filter(|it| it.settings.project.as_ref() == Some(name));
         let mut containers = Vec::from_iter(own.cloned());
-        let members = inventory::settings(cx).filter(|it| it.project.as_ref() == Some(name));
-        let mut members = Vec::from_iter(members);
-        if members.is_empty() {
+        if inventory::settings(cx).all(|it| it.project.as_ref() != Some(name)) {
             return None;
         }
         containers.sort_indirect_by_key(|it| (it.service.clone(), it.number));
-        members.sort_indirect_by_key(|it| it.name.to_string());
+
         let mut mounted = Vec::new();
-        for volume in members.iter().flat_map(|it| it.volume_names()) {
-            if !mounted.contains(volume) {
-                mounted.push(volume.clone());
+        let mut unmounted = Vec::new();
+        for volume in ProjectCatalog::current(cx).contents(name).volumes {
+            if volume.is_mounted {
+                mounted.push(volume.key);
+            } else {
+                unmounted.push(volume.key);
             }
         }
-        let mut unmounted = VolumeResource::keys_of(cx.config.current(), name);
-        unmounted.extend(directory_volume(name).ok());
-        unmounted.retain(|it| !mounted.contains(it));
         Some(Self {
             name: name.to_string(),
             containers,

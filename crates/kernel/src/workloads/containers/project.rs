@@ -50,7 +50,7 @@ impl ProjectName {
     }
 
     /// As in LVM, hyphens are doubled, so that `c` of `a-b` differs from `b-c` of `a`.
-    fn prefix(&self) -> String {
+    pub(super) fn prefix(&self) -> String {
         let plain = self.0.replace('-', "--");
         if plain.len() <= PLAIN_PREFIX_BYTES_MAX {
             return plain;

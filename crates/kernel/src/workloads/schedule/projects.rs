@@ -5,10 +5,8 @@
 use super::apply::wait_for;
 use super::changes::commit;
 use super::commands::{service_state, warn};
-use super::directory::server::find_volume;
 use super::overview::ServiceState;
-use super::subsystem::ROUND;
-use super::volumes::{UNMOUNT_TIMEOUT, delete_storage};
+use super::volumes::{delete_storage, release_volumes};
 use super::{Lookup, Scheduler, networks};
 use crate::cluster::objects::{check_no_snapshots, has_placement_map};
 use crate::storage::Storage;
@@ -19,17 +17,15 @@ use crate::workloads::containers::record::is_one_off;
 use crate::workloads::containers::service::{ServiceResource, settings_of};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
-    ContainerSettings, ProjectName, command_task, confirm, directory_volume, storage_names,
+    ContainerSettings, ProjectCatalog, ProjectName, ProjectVolume, command_task, confirm,
+    is_directory_volume, storage_names,
 };
 use crate::workloads::logs;
-use crate::workloads::name::Name;
-use crate::workloads::vm::Guests;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
-use rayos_config::Configuration;
 use rayos_monitoring::logs::LogSelector;
 use rayos_volumes::{VolumeError, VolumeOwner};
 use rayos_workloads::dependency::start_order;
@@ -156,13 +152,21 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let is_forced = call.has(FORCE);
     if deletes_volumes {
         // Refuse before anything is stopped.
-        project.deletable_volumes(cx, is_forced)?;
+        let mut volumes = project.volumes(cx);
+        volumes.retain(|it| project.owns(cx, it));
+        project.storage_to_delete(cx, &volumes, is_forced)?;
     }
     command_task(async move |mut cx| {
         project.stop(&mut cx).await?;
+
+        let (deleted, kept): (Vec<_>, Vec<_>) = cx.with(|kernel, _| {
+            let volumes = project.volumes(kernel).into_iter();
+            volumes.partition(|it| deletes_volumes && project.owns(kernel, it))
+        });
         if deletes_volumes {
-            let volumes = cx.with(|kernel, _| project.deletable_volumes(kernel, is_forced))?;
-            project.release_volumes(&mut cx, &volumes).await?;
+            let volumes =
+                cx.with(|kernel, _| project.storage_to_delete(kernel, &deleted, is_forced))?;
+            release_volumes(&mut cx, &volumes).await?;
             for volume in volumes {
                 delete_storage(&mut cx, &volume).await?;
                 cx.print_line(format_args!("deleted volume {volume}"));
@@ -174,12 +178,11 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
                 }
             }
         }
-        for volume in project.volumes() {
-            if !deletes_volumes || !project.owns(volume) {
-                cx.print_line(format_args!("kept volume {volume}"));
-            }
+
+        for volume in kept {
+            cx.print_line(format_args!("kept volume {}", volume.key));
         }
-        project.remove(&mut cx, deletes_volumes).await
+        project.remove(&mut cx, &deleted).await
     })
 }
 
@@ -226,6 +229,16 @@ fn check_location(
     Ok(())
 }
 
+/// The cluster and a node may each have a project of one name. Returns which of them has left a volume behind.
+fn binding_of_unmounted(cx: &KernelContext, volume: &ProjectVolume) -> Binding {
+    let names = storage_names(&volume.key);
+    if volume.is_recorded || names.iter().any(|it| is_distributed(cx, it)) {
+        Binding::Cluster
+    } else {
+        Binding::Node
+    }
+}
+
 /// A Docker container also starts if it is new or has failed, unless `docker compose run` has made it.
 fn replicas_to_start(
     state: &ScheduleState,
@@ -259,18 +272,16 @@ impl Project {
     /// A project that has only a directory or volumes.
     fn without_services(call: &Call, cx: &KernelContext) -> Result<Self, Failure> {
         let name = Self::name_of(call)?;
-        let has_volumes = !VolumeResource::keys_of(cx.config.current(), &name).is_empty();
-        let is_distributed = has_volumes
-            || find_volume(cx, &name)
-                .map_err(|_| NO_PROJECT)?
-                .is_distributed();
+        let mut volumes = ProjectCatalog::current(cx).contents(&name).volumes;
+        volumes.retain(|it| it.is_own || it.is_recorded);
+        let has_volumes = |binding: &Binding| {
+            volumes
+                .iter()
+                .any(|it| binding_of_unmounted(cx, it) == *binding)
+        };
         Ok(Self {
             name,
-            binding: if is_distributed {
-                Binding::Cluster
-            } else {
-                Binding::Node
-            },
+            binding: BINDINGS.into_iter().find(has_volumes).ok_or(NO_PROJECT)?,
             change: ConfigChange::by_caller(call, cx),
             services: Vec::new(),
         })
@@ -303,22 +314,19 @@ impl Project {
         self.services.iter().map(|it| it.name.as_str())
     }
 
-    fn volumes(&self) -> SortedSet<&str> {
-        let mounts = self.services.iter().flat_map(|it| &it.volumes);
-        mounts.map(|it| it.volume.as_str()).collect()
+    fn volumes(&self, cx: &KernelContext) -> Vec<ProjectVolume> {
+        ProjectCatalog::current(cx).contents(&self.name).volumes
     }
 
-    fn recorded_volumes(&self, config: &Configuration) -> Vec<Name> {
-        match self.binding {
-            Binding::Cluster => VolumeResource::keys_of(config, &self.name),
-            Binding::Node => Vec::new(),
-        }
-    }
-
-    fn owns(&self, volume: &str) -> bool {
-        let mounts = self.services.iter().flat_map(|it| &it.volumes);
-        let mut external = mounts.filter(|it| it.is_external);
-        self.name.owns(volume) && external.all(|it| it.volume.as_str() != volume)
+    /// Whether `--volumes` deletes the volume.
+    fn owns(&self, cx: &KernelContext, volume: &ProjectVolume) -> bool {
+        let has_binding = if volume.is_mounted {
+            let mut mounts = self.services.iter().flat_map(|it| &it.volumes);
+            mounts.any(|it| it.volume == volume.key)
+        } else {
+            is_directory_volume(&volume.key) || binding_of_unmounted(cx, volume) == self.binding
+        };
+        volume.is_own && has_binding
     }
 
     async fn stop(&self, cx: &mut TaskContext) -> Result<(), Failure> {
@@ -377,14 +385,14 @@ impl Project {
         Ok(())
     }
 
-    async fn remove(&self, cx: &mut TaskContext, deletes_volumes: bool) -> Result<(), Failure> {
+    async fn remove(&self, cx: &mut TaskContext, deleted: &[ProjectVolume]) -> Result<(), Failure> {
         commit(cx, &self.change, self.binding, &mut |config, _| {
             for name in self.service_names() {
                 ServiceResource::remove(config, self.binding, name);
             }
-            for volume in self.recorded_volumes(config) {
-                if deletes_volumes && self.owns(&volume) {
-                    config.remove::<VolumeResource>(&volume);
+            for volume in deleted {
+                if volume.is_recorded && self.binding == Binding::Cluster {
+                    config.remove::<VolumeResource>(&volume.key);
                 }
             }
             if self.binding == Binding::Cluster {
@@ -406,38 +414,14 @@ impl Project {
         Ok(())
     }
 
-    /// A Linux machine still has to unmount the volumes after its containers have stopped.
-    async fn release_volumes(
-        &self,
-        cx: &mut TaskContext,
-        volumes: &[String],
-    ) -> Result<(), Failure> {
-        let deadline = cx.with(|kernel, _| kernel.now() + UNMOUNT_TIMEOUT);
-        let released = cx.retry(ROUND, deadline, |kernel| {
-            kernel.get_mut::<Scheduler>().directories.close(&self.name);
-            let guests = kernel.get::<Guests>();
-            volumes
-                .iter()
-                .try_for_each(|it| guests.check_volume_unused(it))
-        });
-        released.await
-    }
-
-    /// Returns the storage names of the project's own volumes. Fails rather than leave one out.
-    fn deletable_volumes(
+    /// Returns the storage names of the volumes. Fails rather than leave one out.
+    fn storage_to_delete(
         &self,
         cx: &KernelContext,
+        volumes: &[ProjectVolume],
         is_forced: bool,
     ) -> Result<Vec<String>, Failure> {
-        // These can exist although nothing mounts them.
-        let anonymous = self.services.iter().filter_map(|it| it.anonymous_volume());
-        let mut implicit = self.recorded_volumes(cx.config.current());
-        implicit.extend(anonymous.chain(directory_volume(&self.name).ok()));
-        let stored = self.stored_anonymous_volumes(cx);
-        let mut own = self.volumes();
-        own.extend(stored.iter().map(String::as_str));
-        own.extend(implicit.iter().map(|it| it.as_str()));
-        own.retain(|it| self.owns(it));
+        let own = SortedSet::from_iter(volumes.iter().map(|it| it.key.as_str()));
         self.check_users(cx, &own)?;
         let storage = &cx.get::<Storage>().volumes;
         if has_placement_map(cx) && storage.distributed.volumes.is_none() {
@@ -456,28 +440,6 @@ impl Project {
             found.push(name);
         }
         Ok(found)
-    }
-
-    /// Includes those of services that the project no longer has.
-    fn stored_anonymous_volumes(&self, cx: &KernelContext) -> Vec<String> {
-        let [_, linux_prefix] = storage_names("");
-        let mut found = Vec::new();
-        let mut add = |stored: &str| {
-            if let Some(name) = stored.strip_prefix(&linux_prefix)
-                && self.name.is_anonymous_volume(name)
-            {
-                found.push(String::from(name));
-            }
-        };
-        let storage = &cx.get::<Storage>().volumes;
-        if self.binding == Binding::Node {
-            storage.visit_volumes(VolumeOwner::Users, &mut |it| add(it.name));
-        } else {
-            for volume in storage.distributed.volumes.iter().flatten() {
-                add(&volume.name);
-            }
-        }
-        found
     }
 
     /// Fails if one of the volumes is mounted from outside the project, or is in the pool of another node.

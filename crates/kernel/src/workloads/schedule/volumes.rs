@@ -13,18 +13,21 @@ use crate::cluster::objects::{check_no_snapshots, has_placement_map};
 use crate::storage::Storage;
 use crate::storage::volume_client::{change_distributed, is_distributed};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
-use crate::workloads::containers::volumes::catalog::{self, VolumeEntry, VolumeResource};
+use crate::workloads::containers::volumes::catalog::{
+    self, VolumeEntry, VolumeResource, key_of_storage,
+};
 use crate::workloads::containers::{Containers, change_local, storage_names};
 use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 use rayos_base::time::Duration;
 use rayos_config::Configuration;
 use rayos_volumes::{DistributedAction, VolumeChange, VolumeError, VolumeName, VolumeOwner};
 use rayos_workloads::state::{Binding, DESIRED_STATE, NodeNumber};
 
-pub(super) const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Adds the resource of a new volume, unless another client was first.
 pub(crate) fn put(config: &mut Configuration, volume: &VolumeEntry) -> Result<(), Failure> {
@@ -169,6 +172,28 @@ pub(super) async fn delete_when_unmounted(
         // Both the client and the leader clean up after a container with `--rm`.
         None => Ok(()),
     }
+}
+
+/// Waits until this node's Linux machines have unmounted volumes whose containers have stopped.
+///
+/// The file server keeps a project's directory mounted for a while after each request, so it is told to let go.
+pub(crate) async fn release_volumes(
+    cx: &mut TaskContext,
+    storage_names: &[String],
+) -> Result<(), Failure> {
+    // The other volumes are disks of users' machines, which do not stop by themselves.
+    let mut names = Vec::from_iter(storage_names);
+    names.retain(|it| key_of_storage(it).is_some());
+
+    let deadline = cx.with(|kernel, _| kernel.now() + UNMOUNT_TIMEOUT);
+    let released = cx.retry(ROUND, deadline, |kernel| {
+        kernel.get_mut::<Scheduler>().directories.close(&names);
+        let guests = kernel.get::<Guests>();
+        names
+            .iter()
+            .try_for_each(|it| guests.check_volume_unused(it))
+    });
+    released.await
 }
 
 pub(super) async fn delete_storage(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {

@@ -230,7 +230,7 @@ impl SnapshotCleanup {
                 node: node.clone(),
                 is_leader: cx.get::<Database>().is_leader(),
                 pools,
-                groups: volume_groups(cx.config.current()),
+                groups: volume_groups(cx),
                 unreachable: Vec::new(),
             };
             self.running = Some(node.spawn(async move |_| pass.run().await));

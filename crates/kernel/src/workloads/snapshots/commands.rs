@@ -3,7 +3,7 @@
 //! Each distributed volume has its own names for snapshots. As in ZFS, the full name is `VOLUME@NAME`.
 
 use super::Lookup;
-use super::target::{TargetResolver, object_node, project_of};
+use super::target::{SnapshotCoverage, TargetResolver, has_snapshot, object_node, project_of};
 use crate::cluster::objects::check_no_snapshots;
 use crate::storage::Storage;
 use crate::storage::commands::volumes::{
@@ -14,6 +14,7 @@ use crate::subsystem::*;
 use crate::workloads::containers::service::running_services;
 use crate::workloads::containers::storage_names;
 use crate::workloads::schedule::directory::sync::sync_volumes;
+use crate::workloads::schedule::volumes::release_volumes;
 use crate::workloads::vm::Guests;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -21,7 +22,6 @@ use alloc::vec::Vec;
 use rayos_backup::volumes::SNAPSHOT_PREFIX as BACKUP_PREFIX;
 use rayos_base::capability::Capability;
 use rayos_base::report::Report;
-use rayos_objects::node::ObjectNode;
 use rayos_volumes::commands::TIMEOUT;
 use rayos_volumes::{
     DistributedAction, VolumeChange, VolumeCommand, VolumeError, VolumeName, VolumeOwner,
@@ -35,7 +35,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
         "snapshot" [VOLUME, NAME] "create a snapshot of a volume, or of project:NAME",
             DISK_WRITE, mutating(snapshot);
         "snapshots" [] "list snapshots", READ_ONLY, read_only(snapshots);
-        "restore" [VOLUME, SNAPSHOT] "roll a volume or project:NAME back to a snapshot",
+        "restore" [VOLUME, SNAPSHOT, FORCE] "roll a volume or project:NAME back to a snapshot, with --force even in part",
             DISK_WRITE, mutating(restore);
         "clone" [SNAPSHOT, NAME] "create a volume from a snapshot",
             DISK_WRITE, mutating(clone);
@@ -57,11 +57,9 @@ impl SnapshotGroup {
             return Ok(None);
         };
         if let Some((target, name)) = word.split_once('@') {
-            let mut volumes = TargetResolver::default().volumes(cx, target)?;
-            volumes.retain(|it| has_snapshot(node, it, name));
-            if volumes.is_empty() {
-                return Err(VolumeError::NoSnapshot.into());
-            }
+            let volumes = TargetResolver::default()
+                .coverage(cx, target, name)?
+                .volumes;
             let name = name.into();
             return Ok(Some(Self { volumes, name }));
         }
@@ -82,11 +80,6 @@ impl SnapshotGroup {
 
 fn ambiguous(name: &str) -> Failure {
     format!("several volumes have that snapshot; use VOLUME@{name}").into()
-}
-
-fn has_snapshot(node: &ObjectNode, volume: &str, name: &str) -> bool {
-    let record = node.volumes().get(volume);
-    record.is_ok_and(|it| it.snapshot(name).is_ok())
 }
 
 fn check_new_name(cx: &KernelContext, name: &VolumeName) -> Result<(), VolumeError> {
@@ -173,6 +166,10 @@ fn check_unused(cx: &KernelContext, volumes: &[String]) -> Result<(), Failure> {
     for volume in volumes {
         cx.get::<Guests>().check_volume_unused(volume)?;
     }
+    check_stopped(cx, volumes)
+}
+
+fn check_stopped(cx: &KernelContext, volumes: &[String]) -> Result<(), Failure> {
     for service in running_services(cx.config.current()) {
         let mut used = service
             .volumes
@@ -198,17 +195,27 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
     }
     let word = call.text(SNAPSHOT).unwrap_or_default();
     let name = String::from(word.strip_prefix(&format!("{target}@")).unwrap_or(word));
-    let volumes = TargetResolver::default().volumes(cx, target)?;
-    let node = object_node(cx)?;
-    if let Some(volume) = volumes.iter().find(|it| !has_snapshot(node, it, &name)) {
-        return Err(format!("{volume} has no such snapshot; see storage snapshots").into());
+    let SnapshotCoverage {
+        volumes,
+        gaps,
+        dangling,
+    } = TargetResolver::default().coverage(cx, target, &name)?;
+    if let Some(gap) = gaps.first()
+        && !call.has(FORCE)
+    {
+        return Err(
+            format!("{gap}; add --force to roll back only the project's other volumes").into(),
+        );
     }
-    check_unused(cx, &volumes)?;
+    check_stopped(cx, &volumes)?;
+
     let is_project = project_of(target).is_some();
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        release_volumes(&mut cx, &volumes).await?;
         // Attaching fences a replica that is still stopping. A single volume may be the disk of a machine that only
         // its writer knows of, so it is not taken over.
         if is_project {
+            cx.with(|kernel, _| check_unused(kernel, &volumes))?;
             for volume in &volumes {
                 change_distributed(&mut cx, volume, DistributedAction::Attach).await?;
             }
@@ -224,6 +231,10 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
         }
         for volume in &volumes {
             cx.print_line(format_args!("rolled {volume} back to {name}"));
+        }
+        print_left_out(&mut cx, &gaps);
+        for volume in dangling {
+            cx.print_line(format_args!("left out: {volume}, which no container uses"));
         }
         Ok(())
     }))

@@ -113,6 +113,7 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
 /// The snapshots of one schedule: `auto:TIME`, or `auto:PROJECT/TIME`. Their names sort by time.
 struct SnapshotSeries {
     volumes: Vec<String>,
+    is_of_project: bool,
     prefix: String,
     keep: usize,
 }
@@ -122,22 +123,32 @@ impl SnapshotSeries {
         format!("{}{}", self.prefix, WallTime::from_secs(unix_secs))
     }
 
-    /// The oldest comes first.
-    fn names_on(&self, node: &ObjectNode, volume: &str) -> ObjectStoreResult<Vec<String>> {
-        let record = node.volumes().get(volume)?;
-        let own = record.snapshots.iter().filter(|snapshot| {
-            let time = snapshot.name.strip_prefix(self.prefix.as_str());
-            time.is_some_and(|it| !it.contains('/'))
-        });
-        Ok(own.map(|it| it.name.clone()).collect())
+    fn includes(&self, name: &str) -> bool {
+        let time = name.strip_prefix(self.prefix.as_str());
+        time.is_some_and(|it| !it.contains('/'))
     }
 
+    /// Deletes whole sets, so that each one that stays can be restored.
     async fn prune(&self, node: &ObjectNode) -> ObjectStoreResult<()> {
-        for volume in &self.volumes {
-            let mut names = self.names_on(node, volume)?;
-            names.truncate(names.len().saturating_sub(self.keep));
-            for name in names {
-                node.volumes().delete_snapshot(volume.clone(), name).await?;
+        let mut oldest_first = SortedMap::new();
+        let mut sets = SortedMap::<String, Vec<String>>::new();
+        for (volume, record) in node.volumes().list().iter() {
+            // The prefix names the project, so this also finds the volumes that have left it.
+            if !self.is_of_project && !self.volumes.contains(volume) {
+                continue;
+            }
+            for snapshot in record.snapshots.iter().filter(|it| self.includes(&it.name)) {
+                oldest_first.insert(snapshot.image, snapshot.name.clone());
+                let set = sets.entry(snapshot.name.clone()).or_default();
+                set.push(volume.clone());
+            }
+        }
+
+        for name in oldest_first.into_values() {
+            if sets.len() > self.keep
+                && let Some(volumes) = sets.remove(&name)
+            {
+                node.volumes().delete_snapshots(volumes, name).await?;
             }
         }
         Ok(())
@@ -206,6 +217,7 @@ impl ScheduleRunner {
         let node = object_node(cx)?;
         let series = SnapshotSeries {
             volumes: resolver.volumes(cx, target)?,
+            is_of_project: project_of(target).is_some(),
             prefix: match project_of(target) {
                 Some(project) => format!("{SCHEDULE_PREFIX}{project}/"),
                 None => SCHEDULE_PREFIX.into(),
@@ -216,11 +228,9 @@ impl ScheduleRunner {
         // The upper bound keeps a clock that was set back from suspending the schedule.
         let current = series.name_at(start_secs)..series.name_at(start_secs + interval_secs);
         for volume in &series.volumes {
-            if series
-                .names_on(node, volume)?
-                .iter()
-                .any(|it| current.contains(it))
-            {
+            let record = node.volumes().get(volume)?;
+            let mut names = record.snapshots.iter().map(|it| &it.name);
+            if names.any(|it| series.includes(it) && current.contains(it)) {
                 return Ok(true);
             }
         }
@@ -255,7 +265,7 @@ impl Subsystem for Snapshots {
             return;
         }
         self.check_at = cx.now() + CHECK_INTERVAL;
-        let resolver = TargetResolver::default();
+        let resolver = TargetResolver::for_schedules();
         for (target, runner) in &mut self.schedules {
             runner.step(cx, &resolver, target);
         }
@@ -303,7 +313,7 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         keep: call.number(KEEP).unwrap_or_default(),
     };
     configure(call, cx, move |config, cx| {
-        TargetResolver::default().volumes(cx, &target)?;
+        TargetResolver::for_schedules().volumes(cx, &target)?;
         config.put(&target, &schedule);
         Ok(format!("scheduled snapshots of {target}"))
     })

@@ -3,22 +3,20 @@
 use super::Lookup;
 use crate::cluster::objects::ObjectStore;
 use crate::subsystem::{Failure, KernelContext};
-use crate::workloads::containers::service::{all_containers, all_services};
-use crate::workloads::containers::{
-    ContainerSettings, ProjectName, directory_volume, storage_names,
-};
+use crate::workloads::containers::{ProjectCatalog, ProjectName, ProjectVolume, storage_names};
 use crate::workloads::name;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cell::OnceCell;
-use rayos_base::sorted::SortedSet;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_objects::node::ObjectNode;
 use rayos_objects::volume::SNAPSHOT_VOLUMES_MAX;
 use rayos_volumes::{VolumeError, is_valid_name};
 
 /// The name prefix of scheduled snapshots.
 pub(super) const SCHEDULE_PREFIX: &str = "auto:";
+const NO_VOLUMES: &str = "no project of that name has volumes; see containers volumes";
 
 pub(super) fn project_of(target: &str) -> Option<&str> {
     target.strip_prefix("project:")
@@ -36,13 +34,57 @@ pub(super) fn object_node(cx: &KernelContext) -> Result<&ObjectNode, VolumeError
     node.ok_or(VolumeError::NeedsCluster)
 }
 
-/// Finds the volumes of targets. It parses the services of the configuration at most once.
+pub(super) fn has_snapshot(node: &ObjectNode, volume: &str, name: &str) -> bool {
+    let record = node.volumes().get(volume);
+    record.is_ok_and(|it| it.snapshot(name).is_ok())
+}
+
+/// Finds the volumes of targets. It parses the configuration at most once.
 #[derive(Default)]
 pub(super) struct TargetResolver {
-    services: OnceCell<Vec<ContainerSettings>>,
+    catalog: OnceCell<ProjectCatalog>,
+    skips_dangling: bool,
+}
+
+/// The volumes of a target that have a certain snapshot.
+#[derive(Default)]
+pub(super) struct SnapshotCoverage {
+    pub volumes: Vec<String>,
+    /// Why a rollback of `volumes` would return only a part of the project to that time.
+    pub gaps: Vec<String>,
+    /// The dangling volumes that lack the snapshot. No container will see them, so they are no gap.
+    pub dangling: Vec<String>,
 }
 
 impl TargetResolver {
+    /// Leaves out dangling volumes. They never change, and with ever new snapshots `docker volume prune` could not delete them.
+    pub(super) fn for_schedules() -> Self {
+        Self {
+            skips_dangling: true,
+            ..Self::default()
+        }
+    }
+
+    fn project_volumes(
+        &self,
+        cx: &KernelContext,
+        project: &str,
+    ) -> Result<Vec<ProjectVolume>, Failure> {
+        let project = ProjectName::parse(project).ok_or(NO_VOLUMES)?;
+        let catalog = self.catalog.get_or_init(|| ProjectCatalog::current(cx));
+        let mut volumes = catalog.contents(&project).volumes;
+
+        // A volume that was only declared has no data.
+        volumes.retain(|it| it.is_mounted || it.is_stored);
+        if self.skips_dangling {
+            volumes.retain(|it| !it.is_dangling);
+        }
+        if volumes.is_empty() {
+            return Err(NO_VOLUMES.into());
+        }
+        Ok(volumes)
+    }
+
     /// Returns at least one volume. Fails rather than leave out one of a project.
     pub(super) fn volumes(&self, cx: &KernelContext, target: &str) -> Result<Vec<String>, Failure> {
         let node = object_node(cx)?;
@@ -50,40 +92,107 @@ impl TargetResolver {
             node.volumes().get(target)?;
             return Ok([target.to_string()].into());
         };
-        let services = self.services.get_or_init(|| {
-            let config = cx.config.current();
-            all_services(config).chain(all_containers(config)).collect()
-        });
-        let members = services.iter().filter(|service| {
-            let own = service.project.as_ref();
-            own.is_some_and(|it| it.to_string() == project)
-        });
-        let mut volumes = SortedSet::new();
-        for volume in members.flat_map(|it| it.volume_names()) {
-            let mut names = Vec::from(storage_names(volume));
-            names.retain(|it| node.volumes().get(it).is_ok());
+
+        let mut volumes = Vec::new();
+        for volume in self.project_volumes(cx, project)? {
+            let names = distributed_names(node, &volume);
             if names.is_empty() {
-                return Err(format!(
-                    "volume {volume} is local, or does not exist yet; see containers volumes"
-                )
-                .into());
+                let why = not_distributed(&volume);
+                return Err(format!("{why}; see containers volumes").into());
             }
             volumes.extend(names);
         }
-        // The directory counts even if no service mounts it.
-        if let Some(Ok(directory)) = ProjectName::parse(project).map(|it| directory_volume(&it)) {
-            let names = storage_names(&directory).into_iter();
-            volumes.extend(names.filter(|it| node.volumes().get(it).is_ok()));
-        }
-        if volumes.is_empty() {
-            return Err("no project of that name has volumes; see containers volumes".into());
-        }
         if volumes.len() > SNAPSHOT_VOLUMES_MAX {
             return Err(format!(
-                "a snapshot covers at most {SNAPSHOT_VOLUMES_MAX} volumes; name them one by one"
+                "a snapshot covers at most {SNAPSHOT_VOLUMES_MAX} volumes; delete unused ones, or name them one by one"
             )
             .into());
         }
-        Ok(volumes.iter().cloned().collect())
+        Ok(volumes)
     }
+
+    /// Fails unless at least one volume has the snapshot.
+    pub(super) fn coverage(
+        &self,
+        cx: &KernelContext,
+        target: &str,
+        snapshot: &str,
+    ) -> Result<SnapshotCoverage, Failure> {
+        let node = object_node(cx)?;
+        let mut coverage = SnapshotCoverage::default();
+        if let Some(project) = project_of(target) {
+            for volume in self.project_volumes(cx, project)? {
+                coverage.add(node, &volume, snapshot);
+            }
+            coverage.check_sets(node, snapshot);
+        } else if node.volumes().get(target)?.snapshot(snapshot).is_ok() {
+            coverage.volumes.push(target.into());
+        }
+
+        if coverage.volumes.is_empty() {
+            return Err(format!("{target} has no such snapshot; see storage snapshots").into());
+        }
+        Ok(coverage)
+    }
+}
+
+impl SnapshotCoverage {
+    fn add(&mut self, node: &ObjectNode, volume: &ProjectVolume, snapshot: &str) {
+        let names = distributed_names(node, volume);
+        if names.is_empty() {
+            self.gaps.push(not_distributed(volume));
+        }
+        for name in names {
+            if has_snapshot(node, &name, snapshot) {
+                self.volumes.push(name);
+            } else if volume.is_dangling {
+                self.dangling.push(name);
+            } else {
+                self.gaps.push(format!("{name} has no snapshot {snapshot}"));
+            }
+        }
+    }
+
+    /// Looks for volumes that were taken together with these, and have since been deleted or have left the project.
+    fn check_sets(&mut self, node: &ObjectNode, snapshot: &str) {
+        let records = node.volumes().list();
+        let mut holders = SortedMap::new();
+        let mut taken = SortedSet::new();
+        for (name, record) in records.iter() {
+            let Ok(found) = record.snapshot(snapshot) else {
+                continue;
+            };
+            holders.insert(found.image, name);
+            if self.volumes.contains(name) {
+                taken.extend(record.snapshot_set(found));
+            }
+        }
+
+        let mut deleted_count = 0;
+        for image in &taken {
+            match holders.get(image) {
+                Some(name) if self.volumes.contains(name) => {}
+                Some(name) => self.gaps.push(format!(
+                    "{name} is part of the snapshot, but not of the project"
+                )),
+                None => deleted_count += 1,
+            }
+        }
+        if deleted_count > 0 {
+            let count = taken.len();
+            self.gaps.push(format!(
+                "the snapshot has lost {deleted_count} of its {count} volumes"
+            ));
+        }
+    }
+}
+
+fn distributed_names(node: &ObjectNode, volume: &ProjectVolume) -> Vec<String> {
+    let mut names = Vec::from(storage_names(&volume.key));
+    names.retain(|it| node.volumes().get(it).is_ok());
+    names
+}
+
+fn not_distributed(volume: &ProjectVolume) -> String {
+    format!("volume {} is local, or does not exist yet", volume.key)
 }

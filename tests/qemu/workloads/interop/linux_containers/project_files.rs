@@ -66,6 +66,14 @@ done
 
 const CHECKS_AFTER_RESTORE: &str = r#"
 expect unsynced http $api1/projects/drill/site/state
+ssh $o -p $ssh1 127.0.0.1 storage snapshot project:drill before
+# After an upload, the file server keeps the directory mounted for a minute.
+for restore in 'storage restore project:drill before' 'backup restore local --project shop --as drill --force'; do
+    ssh $o -p $ssh1 127.0.0.1 diststore attach ext4.drill-_dir
+    http -fT shop/motd $api1/projects/drill/late
+    ssh $o -p $ssh1 127.0.0.1 $restore
+    expect 404 http -i $api1/projects/drill/late
+done
 ssh $o -p $ssh1 127.0.0.1 project delete drill --volumes
 ssh $o -p $ssh1 127.0.0.1 project delete shop --volumes
 expect 404 http -i $api1/projects/shop/motd

@@ -2,42 +2,45 @@
 
 use super::catalog::VolumeResource;
 use super::mount::storage_names;
-use crate::subsystem::Failure;
+use crate::subsystem::{Failure, KernelContext};
+use crate::workloads::containers::ProjectCatalog;
 use crate::workloads::containers::images::{self, ImageResource};
 use crate::workloads::containers::initial_files::InitialFiles;
 use crate::workloads::containers::peers::ConfinedProject;
-use crate::workloads::containers::project::{ProjectName, VOLUME_BYTES_MAX, directory_volume};
+use crate::workloads::containers::project::{ProjectName, VOLUME_BYTES_MAX};
+use crate::workloads::containers::project_contents::{ConfiguredService, ProjectContents};
 use crate::workloads::containers::secrets::Secret;
-use crate::workloads::containers::service::{ServiceResource, all_services, settings_of};
+use crate::workloads::containers::service::ServiceResource;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource, ResourceKey};
-use rayos_workloads::state::Binding;
 
-/// Returns the project, or else the pod or the service, for the stored name of each volume of the cluster's services.
-pub(crate) fn volume_groups(config: &Configuration) -> SortedMap<String, String> {
+/// Returns the project, or else the pod or the service, for the stored name of each volume of containers.
+pub(crate) fn volume_groups(cx: &KernelContext) -> SortedMap<String, String> {
+    let catalog = ProjectCatalog::current(cx);
     let mut groups = SortedMap::new();
-    for (key, volume) in config.all::<VolumeResource>() {
-        if let Some(project) = volume.project {
-            groups.extend(storage_names(key).map(|name| (name, format!("project {project}"))));
+    let mut add = |key: &str, group: &str| {
+        groups.extend(storage_names(key).map(|name| (name, String::from(group))));
+    };
+
+    for ConfiguredService { settings, .. } in &catalog.services {
+        let group = match &settings.pod {
+            Some(pod) => format!("pod {pod}"),
+            None => format!("service {}", settings.name),
+        };
+        for mount in &settings.volumes {
+            add(&mount.volume, &group);
         }
     }
-    for service in all_services(config) {
-        let group = match (&service.project, &service.pod) {
-            (Some(project), _) => format!("project {project}"),
-            (None, Some(pod)) => format!("pod {pod}"),
-            (None, None) => format!("service {}", service.name),
-        };
-        let directory = service
-            .project
-            .as_ref()
-            .and_then(|it| directory_volume(it).ok());
-        let mounted = service.volume_names().into_iter();
-        for name in mounted.chain(&directory).flat_map(|it| storage_names(it)) {
-            groups.insert(name, group.clone());
+
+    // A project takes precedence.
+    for project in catalog.projects() {
+        let group = format!("project {project}");
+        for volume in catalog.contents(&project).volumes {
+            add(&volume.key, &group);
         }
     }
     groups
@@ -52,99 +55,102 @@ pub(crate) struct ProjectParts {
     /// Images and secrets, which other projects may use too.
     pub shared: Vec<ResourceKey>,
     pub programs: Vec<Digest>,
-    /// Like an entry of `volumes`, but the project need not have a directory.
-    pub directory: Option<(String, String)>,
 }
 
 impl ProjectParts {
+    /// `config` and `storage_names` are what the backup has.
+    ///
     /// Under a new name, only the volumes count: copies of the services would take the ports and keys of the originals.
     pub(crate) fn find(
         config: &Configuration,
-        name: &str,
-        new_name: Option<&str>,
+        storage_names: &[String],
+        project: &ProjectName,
+        new_project: Option<&ProjectName>,
     ) -> Result<Self, Failure> {
-        let parse = |name: &str| ProjectName::parse(name).ok_or("invalid project name");
-        let project = parse(name)?;
-        let new_project = new_name.map(parse).transpose()?;
+        let catalog = ProjectCatalog::new(config, storage_names);
+        let contents = catalog.contents(project);
         let mut parts = Self::default();
-        let directories =
-            [&project, new_project.as_ref().unwrap_or(&project)].map(directory_volume);
-        if let [Ok(old), Ok(new)] = directories {
-            parts.directory = Some((old.as_str().into(), new.as_str().into()));
-        }
-        if new_project.is_none() && config.contains::<ConfinedProject>(project.as_str()) {
-            let key = config.key(ConfinedProject::KIND, project.as_str());
-            parts.shared.push(key);
-        }
-        for volume in VolumeResource::keys_of(config, &project) {
-            let restored = match &new_project {
-                Some(new) => new.qualify_within(project.short_name(&volume), VOLUME_BYTES_MAX)?,
-                None => volume.clone(),
+
+        for volume in &contents.volumes {
+            let key = volume.key.as_str();
+            let restored = match new_project {
+                Some(new) => renamed_volume(&contents, key, project, new)?,
+                None => key.into(),
             };
-            parts
-                .volumes
-                .insert(volume.as_str().into(), restored.as_str().into());
-            if new_project.is_none() {
-                parts.shared.push(config.key(VolumeResource::KIND, &volume));
-            }
+            parts.volumes.insert(key.into(), restored);
         }
-        for binding in [Binding::Cluster, Binding::Node] {
-            let services = settings_of(config, binding);
-            for service in services.filter(|it| it.project.as_ref() == Some(&project)) {
-                for volume in service.volume_names() {
-                    if parts.volumes.contains_key(volume.as_str()) {
-                        continue;
-                    }
-                    let is_anonymous = service.anonymous_volume().as_ref() == Some(volume);
-                    let restored = match &new_project {
-                        // Its abbreviation depends on the project, and a Compose file cannot name it.
-                        Some(new) if is_anonymous => {
-                            new.anonymous_volume(project.short_name(&service.name))
-                        }
-                        Some(new) => new.qualify(project.short_name(volume)),
-                        None => Some(volume.clone()),
-                    };
-                    let restored = restored.ok_or("the new name is too long")?;
-                    parts
-                        .volumes
-                        .insert(volume.as_str().into(), restored.as_str().into());
-                }
-                if new_project.is_some() {
-                    continue;
-                }
-                let key = ServiceResource::key(config, binding, &service.name);
-                parts.services.push(key);
-                let resource = ServiceResource::get(config, binding, &service.name);
-                if let Some(record) = resource.and_then(|it| it.container) {
-                    parts
-                        .services
-                        .push(config.key(InitialFiles::KIND, &record.id));
-                }
-                let networks = config
-                    .iter()
-                    .filter(|(key, _)| key.kind == "container-network");
-                let joined = networks.filter(|(key, _)| service.membership(&key.name).is_some());
-                parts.shared.extend(joined.map(|(key, _)| key.clone()));
-                // A job with `exec` has none.
-                if !service.image.is_empty() {
-                    parts.programs.push(service.digest);
-                }
-                // A tag that has moved would name a program that is not restored.
-                if images::find(config, &service.image)
-                    .is_some_and(|it| it.digest == service.digest)
-                {
-                    parts
-                        .shared
-                        .push(config.key(ImageResource::KIND, &service.image));
-                }
-                let image = config.get::<ImageResource>(&service.image);
-                let pull_secret = image.and_then(|it| it.secret);
-                let secrets = service.secrets.iter().map(|it| it.name.as_str());
-                for secret in secrets.chain(pull_secret.as_deref()) {
-                    parts.shared.push(config.key(Secret::KIND, secret));
-                }
+
+        if new_project.is_none() {
+            parts.add_resources(config, &contents);
+            if config.contains::<ConfinedProject>(project.as_str()) {
+                let key = config.key(ConfinedProject::KIND, project.as_str());
+                parts.shared.push(key);
             }
         }
         Ok(parts)
     }
+
+    fn add_resources(&mut self, config: &Configuration, contents: &ProjectContents<'_>) {
+        for volume in contents.volumes.iter().filter(|it| it.is_recorded) {
+            self.shared
+                .push(config.key(VolumeResource::KIND, &volume.key));
+        }
+
+        for ConfiguredService { key, settings } in &contents.services {
+            // Each node restores its own bound services, with their local volumes.
+            if key.node.is_some_and(|it| it != config.node()) {
+                continue;
+            }
+            self.services.push(key.clone());
+            if key.node.is_none()
+                && let Some(resource) = config.get::<ServiceResource>(&key.name)
+                && let Some(record) = resource.container
+            {
+                self.services
+                    .push(config.key(InitialFiles::KIND, &record.id));
+            }
+            let networks = config
+                .iter()
+                .filter(|(key, _)| key.kind == "container-network");
+            let joined = networks.filter(|(key, _)| settings.membership(&key.name).is_some());
+            self.shared.extend(joined.map(|(key, _)| key.clone()));
+            for secret in &settings.secrets {
+                self.shared.push(config.key(Secret::KIND, &secret.name));
+            }
+        }
+
+        for image in &contents.images {
+            self.programs.push(image.digest);
+            // A tag that has moved would name a program that is not restored.
+            if images::find(config, &image.name).is_some_and(|it| it.digest == image.digest) {
+                self.shared
+                    .push(config.key(ImageResource::KIND, &image.name));
+            }
+            let row = config.get::<ImageResource>(&image.name);
+            if let Some(pull_secret) = row.and_then(|it| it.secret) {
+                self.shared.push(config.key(Secret::KIND, &pull_secret));
+            }
+        }
+    }
+}
+
+/// Returns the key under which the same Compose file finds a volume as the project `new`.
+fn renamed_volume(
+    contents: &ProjectContents<'_>,
+    key: &str,
+    old: &ProjectName,
+    new: &ProjectName,
+) -> Result<String, Failure> {
+    let mut services = contents.services.iter().map(|it| &it.settings);
+    let owner = services.find(|service| {
+        old.is_anonymous_volume(key) && service.anonymous_volume().as_deref() == Some(key)
+    });
+    let renamed = match owner {
+        // Its abbreviation depends on the project, and a Compose file cannot name it.
+        Some(service) => new
+            .anonymous_volume(old.short_name(&service.name))
+            .ok_or("the new name is too long")?,
+        None => new.qualify_within(old.short_name(key), VOLUME_BYTES_MAX)?,
+    };
+    Ok(renamed.as_str().into())
 }

@@ -79,13 +79,6 @@ impl VolumeResource {
         resource
     }
 
-    /// The keys of a project's resources.
-    pub(crate) fn keys_of(config: &Configuration, project: &ProjectName) -> Vec<Name> {
-        let project = Some(project.to_string());
-        let own = config.all::<Self>().filter(|(_, it)| it.project == project);
-        own.map(|(key, _)| Name::truncated(key)).collect()
-    }
-
     pub(crate) fn is_anonymous(&self) -> bool {
         self.labels.contains_key(ANONYMOUS_LABEL)
     }

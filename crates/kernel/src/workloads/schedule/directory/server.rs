@@ -139,8 +139,10 @@ impl DirectoryServer {
         Some(queue)
     }
 
-    pub(crate) fn close(&mut self, project: &ProjectName) {
-        self.open.retain(|it| it.project != *project);
+    /// Closes the directories that are on these volumes.
+    pub(crate) fn close(&mut self, storage_names: &[&String]) {
+        self.open
+            .retain(|it| !storage_names.contains(&&volume_of(&it.project)));
     }
 }
 
