@@ -8,7 +8,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::security::users::Authenticator;
 use rayos_kernel::storage::Storage;
-use rayos_sim::framed::Decoder;
+use rayos_sim::framed::{Answer, Decoder};
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{Host, Settings, World};
@@ -23,29 +23,29 @@ use crate::assert_contains;
 
 const WITHIN: Duration = Duration::from_secs(30);
 const CONFIG: &[u8] = br#"{"os":"linux","architecture":"amd64"}"#;
-const REGISTRY: &str = "10.77.0.100:5000";
+pub(super) const REGISTRY: &str = "10.77.0.100:5000";
 const CDN: &str = "10.77.0.101:5000";
 const CHALLENGE: &str = "401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://10.77.0.100:5000/token\",service=\"hub\",scope=\"repository:app:pull\"";
 
 /// Stands in for Docker Hub: a registry, its token server, and the host to which it redirects for blobs.
-struct Hub {
-    peer: Peer,
+pub(super) struct Hub {
+    pub peer: Peer,
     listeners: Vec<SocketHandle>,
     /// Manifests by their tags, and blobs by their digests.
-    files: BTreeMap<String, Vec<u8>>,
+    pub files: BTreeMap<String, Vec<u8>>,
     cdn_requests: Vec<String>,
     /// A connection breaks after this much of a body.
     body_bytes_max: usize,
-    is_private: bool,
+    pub is_private: bool,
     /// A request for a range gets the whole file, and ends the breaking of connections.
     ignores_range: bool,
 }
 
-fn digest(bytes: &[u8]) -> String {
+pub(super) fn digest(bytes: &[u8]) -> String {
     format!("sha256:{}", Hex(&sha256(&[bytes])))
 }
 
-fn descriptor(bytes: &[u8]) -> Value {
+pub(super) fn descriptor(bytes: &[u8]) -> Value {
     json!({"mediaType": "v1.tar", "digest": digest(bytes), "size": bytes.len()})
 }
 
@@ -164,8 +164,12 @@ impl Hub {
         text
     }
 
-    /// Runs a command on the first node. The hub answers only meanwhile.
     fn exec(&mut self, world: &mut World, line: &str) -> String {
+        self.run_command(world, line).text
+    }
+
+    /// Runs a command on the first node. The hub answers only meanwhile.
+    pub fn run_command(&mut self, world: &mut World, line: &str) -> Answer {
         world.serial(0).take_output();
         world.feed(0, format!("{line}\n").as_bytes());
         let mut decoder = Decoder::default();
@@ -174,7 +178,7 @@ impl Hub {
             answers.extend(decoder.decode_answers(&world.serial(0).take_output()));
             !answers.is_empty()
         });
-        answers.pop().expect("the command ends").text
+        answers.pop().expect("the command ends")
     }
 }
 
@@ -211,7 +215,7 @@ impl Host for Hub {
     }
 }
 
-fn boot(node_count: usize) -> (World, Hub) {
+pub(super) fn boot(node_count: usize) -> (World, Hub) {
     let lan = Segment::new(0);
     let nodes = Settings::founding_nodes(&lan, node_count, "token=correct-horse");
     boot_nodes(&lan, nodes)

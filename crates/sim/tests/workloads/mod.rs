@@ -9,6 +9,7 @@ mod handler;
 mod hostile;
 mod layers;
 mod pods;
+mod project_data;
 mod projects;
 mod resources;
 mod schedule;

@@ -1,0 +1,237 @@
+//! A project keeps its data through updates, snapshots, backups and restores.
+//!
+//! The simulator runs no Linux. So the services have no replicas, and the tests create and write their volumes.
+
+mod model;
+
+use super::layers::{self, Hub, REGISTRY, descriptor, digest};
+use crate::api::docker_client::DockerClient;
+use crate::assert_contains;
+use rayos_base::time::Duration;
+use rayos_sim::World;
+use rayos_sim::peer::Response;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+const WITHIN: Duration = Duration::from_secs(30);
+/// What the images declare as a volume.
+const IMAGE_PATH: &str = "/var/db";
+const MOUNTS: [&str; 2] = ["data:/named", "./site:/bind"];
+
+/// The answer to a command or a request, which is an error if that has failed.
+type Outcome = Result<String, String>;
+
+/// The storage name of the volume at each mount point.
+type Mounts = BTreeMap<String, String>;
+
+/// One node, with the images `app:1` and `other:1`, and a user of the project `shop`.
+struct Site {
+    world: World,
+    hub: Hub,
+    user_token: String,
+    pull_count: usize,
+}
+
+fn compose_file(mounts: &[&str]) -> String {
+    format!(
+        "services: {{db: {{image: 'app:1', volumes: {mounts:?}, deploy: {{replicas: 0}}}}}}
+volumes: {{data: {{}}, extra: {{}}}}"
+    )
+}
+
+impl Site {
+    fn new() -> Self {
+        let (mut world, mut hub) = layers::boot(1);
+        hub.is_private = false;
+        world.exec_ok(0, &format!("containers registry set {REGISTRY}"));
+        world.exec_ok(0, "diststore start; backup target add local backups");
+        world.exec_ok(0, "user create ann --role operator --project shop");
+        let created = world.exec_ok(0, "user token create ann --expires never");
+        let mut site = Self {
+            world,
+            hub,
+            user_token: created[..32].into(),
+            pull_count: 0,
+        };
+
+        for name in ["app:1", "other:1"] {
+            site.pull(name, IMAGE_PATH).unwrap();
+        }
+        site
+    }
+
+    fn run(&mut self, line: &str) -> Outcome {
+        let answer = self.hub.run_command(&mut self.world, line);
+        if answer.has_succeeded {
+            Ok(answer.text)
+        } else {
+            Err(answer.text)
+        }
+    }
+
+    fn docker(&mut self, line: &str, body: &str) -> Outcome {
+        let mut client = DockerClient::connect(&mut self.world, 0);
+        client.send(&mut self.world, line, body.as_bytes());
+        let (status, body) = client.response(&mut self.world);
+        outcome_of(status, body)
+    }
+
+    /// Gives the name to a new image. The registry has it only meanwhile, so that any other pull fails.
+    fn pull(&mut self, name: &str, volume_path: &str) -> Outcome {
+        self.pull_count += 1;
+        let process = json!({
+            "Cmd": [format!("version-{}", self.pull_count)],
+            "Volumes": {volume_path: {}},
+        });
+        let config = json!({"os": "linux", "architecture": "amd64", "config": process}).to_string();
+        let layer = b"layer";
+        let manifest =
+            json!({"config": descriptor(config.as_bytes()), "layers": [descriptor(layer)]});
+
+        let files = &mut self.hub.files;
+        files.insert("1".into(), manifest.to_string().into());
+        files.insert(digest(config.as_bytes()), config.into());
+        files.insert(digest(layer), layer.into());
+        let outcome = self.run(&format!("containers pull {REGISTRY}/app:1 {name}"));
+        self.hub.files.clear();
+        outcome
+    }
+
+    fn move_tag(&mut self) -> Outcome {
+        self.docker("POST /images/other:1/tag?repo=app&tag=1", "")
+    }
+
+    fn remove_tag(&mut self) -> Outcome {
+        self.docker("DELETE /images/app:1?force=1", "")
+    }
+
+    fn apply(&mut self, mounts: &[&str]) -> Outcome {
+        let file = compose_file(mounts);
+        self.world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
+        self.run("schedule apply shop.yml")
+    }
+
+    fn apply_as_user(&mut self, mounts: &[&str]) -> Outcome {
+        let file = compose_file(mounts);
+        let request = format!(
+            "PUT /api/v1/schedule/apply/-?name=shop HTTP/1.1\r\nHost: 10.77.0.1\r\nAuthorization: Bearer {}\r\nContent-Length: {}\r\n\r\n{file}",
+            self.user_token,
+            file.len()
+        );
+        let peer = &mut self.hub.peer;
+        let handle = peer.dial(([10, 77, 0, 1], 80), 8192);
+        self.world
+            .run_with_host(peer, WITHIN, |_, peer| peer.socket(handle).may_send());
+        peer.socket(handle).send_slice(request.as_bytes()).unwrap();
+
+        let mut response = None;
+        self.world.run_with_host(peer, WITHIN, |_, peer| {
+            let mut arrived = peer.socket(handle).peek(8192).unwrap_or_default().to_vec();
+            response = Response::take(&mut arrived, false, false).unwrap();
+            response.is_some()
+        });
+        peer.socket(handle).abort();
+        let response = response.expect("the request is answered");
+        outcome_of(response.status, response.body)
+    }
+
+    /// Returns `None` if there is no service.
+    fn mounts(&mut self) -> Option<Mounts> {
+        let config = self.world.kernel(0).cx().config.current();
+        let (_, service) = config.iter().find(|(key, _)| key.kind == "service")?;
+        let service: Value = serde_json::from_str(service).unwrap();
+        let options = match &service["volume"] {
+            Value::Array(options) => options.clone(),
+            single => vec![single.clone()],
+        };
+
+        let mut mounts = Mounts::new();
+        for option in options.iter().filter_map(Value::as_str) {
+            let volume = option.split(['/', ':']).next().unwrap();
+            let path = option.split(':').nth(1).unwrap();
+            mounts.insert(path.into(), format!("ext4.{volume}"));
+        }
+        Some(mounts)
+    }
+
+    fn create_volume(&mut self, name: &str) {
+        self.run(&format!(
+            "storage create {name} --type distributed --size 1M"
+        ))
+        .unwrap();
+    }
+
+    /// Returns a site whose project has been applied, and has its three volumes.
+    fn with_project() -> Self {
+        let mut site = Self::new();
+        site.apply(&MOUNTS).unwrap();
+        for volume in site.mounts().unwrap().values() {
+            site.create_volume(volume);
+        }
+        site
+    }
+}
+
+fn outcome_of(status: u16, body: Vec<u8>) -> Outcome {
+    let text = String::from_utf8(body).unwrap();
+    if status < 300 { Ok(text) } else { Err(text) }
+}
+
+#[test]
+fn an_update_keeps_what_an_image_declares_after_its_tag_has_moved_or_gone() {
+    let mut site = Site::with_project();
+    let mounts = site.mounts();
+    site.apply_as_user(&MOUNTS).unwrap();
+
+    site.move_tag().unwrap();
+    assert_contains(&site.apply_as_user(&MOUNTS).unwrap(), "unchanged shop-db");
+    site.run("schedule set shop-db --volume shop-data:/named --volume shop-_dir/site:/bind")
+        .unwrap();
+    assert_eq!(site.mounts(), mounts);
+
+    // The removed name must not lead to the program of this service.
+    site.run("schedule run app:1 --name blog --replicas 0")
+        .unwrap();
+    site.remove_tag().unwrap();
+    site.apply(&MOUNTS).unwrap();
+    site.run("schedule delete blog").unwrap();
+    assert_eq!(site.mounts(), mounts);
+    let images = site.docker("GET /images/json", "").unwrap();
+    assert_eq!(images.matches("\"Id\"").count(), 2, "{images}");
+}
+
+#[test]
+fn an_image_that_declares_another_volume_does_not_leave_the_data_behind() {
+    let mut site = Site::with_project();
+    site.pull("app:1", "/var").unwrap();
+    assert_contains(&site.apply(&MOUNTS).unwrap_err(), "list /var/db under");
+    site.apply(&[IMAGE_PATH]).unwrap();
+    assert_eq!(site.mounts().unwrap()[IMAGE_PATH], "ext4.shop-__db");
+}
+
+#[test]
+fn a_schedule_keeps_whole_snapshots_of_a_project_that_is_down() {
+    let mut site = Site::with_project();
+    site.run("storage schedules add project:shop --every 10s --keep 2")
+        .unwrap();
+    site.world.run_for(Duration::from_secs(1));
+    site.run("project delete shop").unwrap();
+    site.world.run_for(Duration::from_secs(22));
+
+    let listed = site.run("storage snapshots").unwrap();
+    let names = Vec::from_iter(
+        listed
+            .split_whitespace()
+            .filter(|it| it.starts_with("auto:")),
+    );
+    assert_eq!(names.len(), 2 * 3, "{listed}");
+    for name in names {
+        let answer = site.run(&format!("storage restore project:shop {name}"));
+        assert_eq!(answer.unwrap().matches("rolled").count(), 3);
+    }
+
+    // Only the name of `shop-data` says that it is the project's.
+    let answer = site.run("project delete shop --volumes --force").unwrap();
+    assert_contains(&answer, "deleted volume ext4.shop-__db");
+    assert_contains(&answer, "kept volume shop-data");
+}
