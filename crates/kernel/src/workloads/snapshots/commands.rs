@@ -3,7 +3,9 @@
 //! Each distributed volume has its own names for snapshots. As in ZFS, the full name is `VOLUME@NAME`.
 
 use super::Lookup;
-use super::target::{SnapshotCoverage, TargetResolver, has_snapshot, object_node, project_of};
+use super::target::{
+    SnapshotCoverage, TargetResolver, TargetVolumes, has_snapshot, object_node, project_of,
+};
 use crate::cluster::objects::check_no_snapshots;
 use crate::storage::Storage;
 use crate::storage::commands::volumes::{
@@ -137,7 +139,9 @@ fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
         }));
     }
     check_new_name(cx, &name)?;
-    let volumes = TargetResolver::default().volumes(cx, target)?;
+    let TargetVolumes {
+        volumes, dangling, ..
+    } = TargetResolver::default().resolve(cx, target)?;
     let answer = format!("created snapshot {name} of {}", volumes.join(", "));
     let has_quota = cx.has_quota(call.subject);
     let node = object_node(cx)?.clone();
@@ -151,6 +155,7 @@ fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
         taken.await??;
         cx.print_line(format_args!("{answer}"));
         print_left_out(&mut cx, &left_out);
+        print_dangling(&mut cx, &dangling);
         Ok(())
     }))
 }
@@ -158,6 +163,12 @@ fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
 fn print_left_out(cx: &mut TaskContext, notes: &[String]) {
     for note in notes {
         cx.print_line(format_args!("left out: {note}"));
+    }
+}
+
+fn print_dangling(cx: &mut TaskContext, volumes: &[String]) {
+    for volume in volumes {
+        cx.print_line(format_args!("left out: {volume}, which no container uses"));
     }
 }
 
@@ -233,9 +244,7 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
             cx.print_line(format_args!("rolled {volume} back to {name}"));
         }
         print_left_out(&mut cx, &gaps);
-        for volume in dangling {
-            cx.print_line(format_args!("left out: {volume}, which no container uses"));
-        }
+        print_dangling(&mut cx, &dangling);
         Ok(())
     }))
 }

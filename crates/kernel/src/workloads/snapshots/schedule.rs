@@ -173,6 +173,7 @@ struct ScheduleRunner {
     running: Option<Receiver<ObjectStoreResult<()>>>,
     due_since: Option<Instant>,
     is_overdue: bool,
+    is_paused: bool,
     /// Why the snapshot that is due was not taken, if this node knows.
     failure: Option<String>,
 }
@@ -215,8 +216,16 @@ impl ScheduleRunner {
         let now = cx.clock.at(cx.now()).ok_or("the clock is not set")?;
         let now_secs = now.as_secs();
         let node = object_node(cx)?;
+
+        // Snapshots of a project that is down would all be alike, and displace those from before its problem.
+        let found = resolver.resolve(cx, target)?;
+        self.is_paused = found.is_down;
+        if self.is_paused {
+            return Ok(true);
+        }
+
         let series = SnapshotSeries {
-            volumes: resolver.volumes(cx, target)?,
+            volumes: found.volumes,
             is_of_project: project_of(target).is_some(),
             prefix: match project_of(target) {
                 Some(project) => format!("{SCHEDULE_PREFIX}{project}/"),
@@ -265,7 +274,7 @@ impl Subsystem for Snapshots {
             return;
         }
         self.check_at = cx.now() + CHECK_INTERVAL;
-        let resolver = TargetResolver::for_schedules();
+        let resolver = TargetResolver::default();
         for (target, runner) in &mut self.schedules {
             runner.step(cx, &resolver, target);
         }
@@ -299,8 +308,9 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     for (target, runner) in &cx.get::<Snapshots>().schedules {
         let SnapshotSchedule { every, keep } = &runner.schedule;
         let problem = runner.problem();
+        let state = if runner.is_paused { "paused" } else { "ok" };
         table.row(
-            cells! { target.as_str(), every.as_str(), *keep, problem.as_deref().unwrap_or("ok") },
+            cells! { target.as_str(), every.as_str(), *keep, problem.as_deref().unwrap_or(state) },
         );
     }
     Ok(())
@@ -313,7 +323,7 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         keep: call.number(KEEP).unwrap_or_default(),
     };
     configure(call, cx, move |config, cx| {
-        TargetResolver::for_schedules().volumes(cx, &target)?;
+        TargetResolver::default().resolve(cx, &target)?;
         config.put(&target, &schedule);
         Ok(format!("scheduled snapshots of {target}"))
     })

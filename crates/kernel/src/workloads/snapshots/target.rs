@@ -43,7 +43,16 @@ pub(super) fn has_snapshot(node: &ObjectNode, volume: &str, name: &str) -> bool 
 #[derive(Default)]
 pub(super) struct TargetResolver {
     catalog: OnceCell<ProjectCatalog>,
-    skips_dangling: bool,
+}
+
+/// What a new snapshot covers.
+#[derive(Default)]
+pub(super) struct TargetVolumes {
+    pub volumes: Vec<String>,
+    /// The dangling volumes that it leaves out.
+    pub dangling: Vec<String>,
+    /// Whether the target is a project whose volumes no service mounts.
+    pub is_down: bool,
 }
 
 /// The volumes of a target that have a certain snapshot.
@@ -57,14 +66,6 @@ pub(super) struct SnapshotCoverage {
 }
 
 impl TargetResolver {
-    /// Leaves out dangling volumes. They never change, and with ever new snapshots `docker volume prune` could not delete them.
-    pub(super) fn for_schedules() -> Self {
-        Self {
-            skips_dangling: true,
-            ..Self::default()
-        }
-    }
-
     fn project_volumes(
         &self,
         cx: &KernelContext,
@@ -76,39 +77,51 @@ impl TargetResolver {
 
         // A volume that was only declared has no data.
         volumes.retain(|it| it.is_mounted || it.is_stored);
-        if self.skips_dangling {
-            volumes.retain(|it| !it.is_dangling);
-        }
         if volumes.is_empty() {
             return Err(NO_VOLUMES.into());
         }
         Ok(volumes)
     }
 
-    /// Returns at least one volume. Fails rather than leave out one of a project.
-    pub(super) fn volumes(&self, cx: &KernelContext, target: &str) -> Result<Vec<String>, Failure> {
+    /// Returns at least one volume. Fails rather than leave out one that a project may use again.
+    pub(super) fn resolve(
+        &self,
+        cx: &KernelContext,
+        target: &str,
+    ) -> Result<TargetVolumes, Failure> {
         let node = object_node(cx)?;
+        let mut found = TargetVolumes::default();
         let Some(project) = project_of(target) else {
             node.volumes().get(target)?;
-            return Ok([target.to_string()].into());
+            found.volumes.push(target.to_string());
+            return Ok(found);
         };
 
-        let mut volumes = Vec::new();
-        for volume in self.project_volumes(cx, project)? {
+        let volumes = self.project_volumes(cx, project)?;
+        found.is_down = volumes.iter().all(|it| !it.is_mounted);
+        for volume in volumes {
             let names = distributed_names(node, &volume);
             if names.is_empty() {
                 let why = not_distributed(&volume);
                 return Err(format!("{why}; see containers volumes").into());
+            } else if volume.is_dangling {
+                found.dangling.extend(names);
+            } else {
+                found.volumes.extend(names);
             }
-            volumes.extend(names);
         }
-        if volumes.len() > SNAPSHOT_VOLUMES_MAX {
+
+        // Each `down` leaves more dangling volumes. Only right after it are some of them the project's current data.
+        if found.is_down && found.volumes.len() + found.dangling.len() <= SNAPSHOT_VOLUMES_MAX {
+            found.volumes.append(&mut found.dangling);
+        }
+        if !(1..=SNAPSHOT_VOLUMES_MAX).contains(&found.volumes.len()) {
             return Err(format!(
                 "a snapshot covers at most {SNAPSHOT_VOLUMES_MAX} volumes; delete unused ones, or name them one by one"
             )
             .into());
         }
-        Ok(volumes)
+        Ok(found)
     }
 
     /// Fails unless at least one volume has the snapshot.

@@ -214,11 +214,13 @@ fn a_schedule_keeps_whole_snapshots_of_a_project_that_is_down() {
     let mut site = Site::with_project();
     site.run("storage schedules add project:shop --every 10s --keep 2")
         .unwrap();
-    site.world.run_for(Duration::from_secs(1));
-    site.run("project delete shop").unwrap();
     site.world.run_for(Duration::from_secs(22));
-
+    site.run("project delete shop").unwrap();
     let listed = site.run("storage snapshots").unwrap();
+
+    site.world.run_for(Duration::from_secs(16));
+    assert_eq!(site.run("storage snapshots").unwrap(), listed);
+    assert_contains(&site.run("storage schedules").unwrap(), "paused");
     let names = Vec::from_iter(
         listed
             .split_whitespace()

@@ -220,9 +220,13 @@ impl Trial {
 
     fn snapshot(&mut self) {
         let line = format!("storage snapshot project:shop s{}", self.snapshots.len());
-        let contents = self.state.contents.clone();
+        let mut contents = self.state.contents.clone();
+        if self.state.mounts.is_some() {
+            contents.retain(|volume, _| !self.is_dangling(volume));
+        }
         if let Some(answer) = expect(self.site.run(&line), !contents.is_empty()) {
-            for volume in contents.keys() {
+            // It also names what it leaves out.
+            for volume in self.state.contents.keys() {
                 assert_contains(&answer, volume);
             }
             self.snapshots.push(Snapshot {
