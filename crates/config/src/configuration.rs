@@ -1,24 +1,24 @@
 //! A set of resources, as one node sees it.
 
-use crate::{Kind, Resource, ResourceError, ResourceKey, Scope};
+use crate::{Kind, Resource, ResourceError, ResourceKey, Row, Scope};
 use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::cmp::Ordering;
 use rayos_base::failure::Failure;
-use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
-/// Resources in their stored form, which is JSON with sorted keys.
-pub(crate) type Resources = BTreeMap<ResourceKey, String>;
+pub(crate) type Resources = BTreeMap<ResourceKey, Row>;
 
 /// An upper bound on the bytes that storing a resource adds to its kind, name and value.
 const OVERHEAD_BYTES: usize = 16;
 
 /// The resources of a cluster and of all its nodes. Cloning is cheap.
 ///
-/// The typed methods see the resources that apply to one node. They decode on every call, so keep them off hot paths.
+/// The typed methods see the resources that apply to one node. They decode on every call, so keep them off hot paths,
+/// or use [`Row::cached`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct Configuration {
     node: u8,
@@ -58,12 +58,7 @@ impl Configuration {
     }
 
     pub fn get<T: Resource>(&self, name: &str) -> Option<T> {
-        self.get_of(T::KIND, name)
-    }
-
-    /// Like `get`, through one of the [views](Kind::views) of the type's kind. So are `all_of` and `put_of`.
-    pub fn get_of<T: Resource>(&self, kind: Kind, name: &str) -> Option<T> {
-        serde_json::from_str(self.raw(&self.key(kind, name))?).ok()
+        serde_json::from_str(self.raw(&self.key(T::KIND, name))?).ok()
     }
 
     /// Returns the resource of a singleton kind, or its default.
@@ -73,11 +68,7 @@ impl Configuration {
 
     /// Returns the resources of a kind, sorted by name.
     pub fn all<T: Resource>(&self) -> impl Iterator<Item = (&str, T)> {
-        self.all_of(T::KIND)
-    }
-
-    pub fn all_of<T: Resource>(&self, kind: Kind) -> impl Iterator<Item = (&str, T)> {
-        self.of_kind(kind)
+        self.of_kind(T::KIND)
             .into_iter()
             .filter_map(|(name, json)| Some((name, serde_json::from_str(json).ok()?)))
     }
@@ -87,6 +78,7 @@ impl Configuration {
         self.put_of(T::KIND, name, resource);
     }
 
+    /// Like `put`, through one of the [views](Kind::views) of the type's kind.
     pub fn put_of<T: Resource>(&mut self, kind: Kind, name: &str, resource: &T) {
         let json = serde_json::to_value(resource).unwrap_or_default();
         invariant!(json.is_object(), "a resource is a struct or a map");
@@ -141,36 +133,64 @@ impl Configuration {
     /// Returns the stored form of the resources of a kind that apply to this node, by name.
     pub fn of_kind(&self, kind: Kind) -> SortedMap<&str, &str> {
         let mut found = SortedMap::new();
-        let sections: &[_] = match kind.scope {
-            Scope::Cluster | Scope::Separate => &[None],
-            Scope::Overridable => &[None, Some(self.node)],
-            Scope::Node => &[Some(self.node)],
-        };
-        for &node in sections {
-            let rest = self.resources.range(ResourceKey::new(node, kind, "")..);
-            let same = rest.take_while(|(key, _)| key.node == node && key.kind == kind.name);
-            found.extend(same.map(|(key, json)| (key.name.as_str(), json.as_str())));
-        }
+        found.extend(self.rows(kind).map(|(name, row)| (name, row.json())));
         found
+    }
+
+    /// Returns the rows of a kind with their names: first the cluster's, then this node's, which may override them.
+    pub fn rows(&self, kind: Kind) -> impl Iterator<Item = (&str, &Row)> {
+        let cluster = (kind.scope != Scope::Node).then_some(None);
+        let has_own = matches!(kind.scope, Scope::Node | Scope::Overridable);
+        let own = has_own.then_some(Some(self.node));
+
+        let sections = cluster.into_iter().chain(own);
+        let rows = sections.flat_map(move |node| {
+            let start = ResourceKey::new(node, kind, "");
+            // No kind sorts between these two, so the range holds exactly one kind.
+            let mut end = start.clone();
+            end.kind.push('\0');
+            self.resources.range(start..end)
+        });
+        rows.map(|(key, row)| (key.name.as_str(), row))
     }
 
     /// Returns the stored form of all resources, including those of other nodes.
     pub fn iter(&self) -> impl Iterator<Item = (&ResourceKey, &str)> {
-        self.resources
-            .iter()
-            .map(|(key, json)| (key, json.as_str()))
+        self.resources.iter().map(|(key, row)| (key, row.json()))
+    }
+
+    pub fn row(&self, key: &ResourceKey) -> Option<&Row> {
+        self.resources.get(key)
     }
 
     pub fn raw(&self, key: &ResourceKey) -> Option<&str> {
-        self.resources.get(key).map(String::as_str)
+        self.row(key).map(Row::json)
     }
 
     /// Sets or removes the stored form of a resource, and returns the previous one.
     pub fn set_raw(&mut self, key: ResourceKey, json: Option<String>) -> Option<String> {
+        let previous = self.raw(&key).map(String::from);
+        // An unchanged row keeps its cache.
+        if previous == json {
+            return previous;
+        }
+
         let resources = Rc::make_mut(&mut self.resources);
         match json {
-            Some(json) => resources.insert(key, json),
+            Some(json) => resources.insert(key, Row::new(json)),
             None => resources.remove(&key),
+        };
+        previous
+    }
+
+    /// Takes over the rows of `other` that are equal to its own, and with them their caches.
+    pub(crate) fn share_rows(&mut self, other: &Self) {
+        for (key, row) in Rc::make_mut(&mut self.resources) {
+            if let Some(known) = other.row(key)
+                && known == row
+            {
+                *row = known.clone();
+            }
         }
     }
 
@@ -180,22 +200,28 @@ impl Configuration {
 
     /// Returns the changes that turn this configuration into `target`, sorted by key.
     pub fn changes_to(&self, target: &Self) -> Vec<ResourceChange> {
-        let added = target
-            .resources
-            .keys()
-            .filter(|key| self.raw(key).is_none());
-        let keys = self
-            .resources
-            .keys()
-            .chain(added)
-            .filter(|key| self.raw(key) != target.raw(key));
-        let mut changes = Vec::from_iter(keys.map(|key| ResourceChange {
-            key: key.clone(),
-            old: self.resources.get(key).cloned(),
-            new: target.resources.get(key).cloned(),
-        }));
-        changes.sort_indirect_by(|a, b| a.key.cmp(&b.key));
-        changes
+        let mut old_rows = self.resources.iter().peekable();
+        let mut new_rows = target.resources.iter().peekable();
+        let mut changes = Vec::new();
+        loop {
+            // Both are sorted, so a key that only one has comes up before the other's next key.
+            let (key, order) = match (old_rows.peek(), new_rows.peek()) {
+                (Some(&(old, _)), Some(&(new, _))) => (old.min(new), old.cmp(new)),
+                (Some(&(old, _)), None) => (old, Ordering::Less),
+                (None, Some(&(new, _))) => (new, Ordering::Greater),
+                (None, None) => return changes,
+            };
+            let old = old_rows.next_if(|_| order.is_le()).map(|(_, row)| row);
+            let new = new_rows.next_if(|_| order.is_ge()).map(|(_, row)| row);
+
+            if old != new {
+                changes.push(ResourceChange {
+                    key: key.clone(),
+                    old: old.map(|row| row.json().into()),
+                    new: new.map(|row| row.json().into()),
+                });
+            }
+        }
     }
 
     /// Makes those of the changes whose resource still has its old value.

@@ -49,7 +49,8 @@ impl OptionMap {
         let mut map = SortedMap::new();
         let mut words = words.iter();
         while let Some((name, attached)) = words.next().map(|word| split_option(word)) {
-            let value = match find(choices, key_of(name))?.expected {
+            let (_, choice) = find(choices, key_of(name))?;
+            let value = match choice.expected {
                 "" => Value::Bool(true),
                 _ if name.ends_with('=') => scalar(attached),
                 _ => scalar(words.next().unwrap_or(&"")),
@@ -66,16 +67,15 @@ impl OptionMap {
     /// Returns the options as they would be typed, in the order of `choices`.
     pub fn to_words<T>(&self, choices: &[&[OptionSpec<T>]]) -> Result<Vec<String>, Failure> {
         let mut words = Vec::new();
-        let mut options = Vec::from_iter(&self.0);
-        options.sort_indirect_by_key(|(key, _)| {
-            choices
-                .iter()
-                .copied()
-                .flatten()
-                .position(|it| key_of(it.name) == *key)
-        });
-        for (key, value) in options {
-            let OptionSpec { name, expected, .. } = *find(choices, key)?;
+        let mut options = Vec::new();
+        for (key, value) in &self.0 {
+            let (position, choice) = find(choices, key)?;
+            options.push((position, choice, key, value));
+        }
+        options.sort_indirect_by_key(|(position, ..)| *position);
+
+        for (_, choice, key, value) in options {
+            let OptionSpec { name, expected, .. } = *choice;
             for value in value
                 .as_array()
                 .map_or(core::slice::from_ref(value), Vec::as_slice)
@@ -127,9 +127,16 @@ fn key_of(option: &str) -> &str {
     option.trim_matches(['-', '='])
 }
 
-fn find<'a, T>(choices: &[&'a [OptionSpec<T>]], key: &str) -> Result<&'a OptionSpec<T>, Failure> {
+/// Returns the option for a key, and its position among all choices.
+fn find<'a, T>(
+    choices: &[&'a [OptionSpec<T>]],
+    key: &str,
+) -> Result<(usize, &'a OptionSpec<T>), Failure> {
     let options = || choices.iter().copied().flatten();
-    options().find(|it| key_of(it.name) == key).ok_or_else(|| {
+    // A name is its key after `--` or before `=`. Comparing the lengths first saves trimming most names.
+    let has_key = |name: &str| name.len().abs_diff(key.len()) <= 2 && key_of(name) == key;
+    let found = options().enumerate().find(|(_, it)| has_key(it.name));
+    found.ok_or_else(|| {
         let known = Vec::from_iter(options().map(|it| key_of(it.name))).join(", ");
         Failure::malformed(format_args!(
             "unknown key \"{}\"; options are {known}",

@@ -37,6 +37,7 @@ mod parse;
 mod print;
 mod replica;
 mod resource;
+mod row;
 mod share;
 #[cfg(test)]
 mod tests;
@@ -47,6 +48,7 @@ pub use parse::ConfigFile;
 pub use print::{diff, export};
 pub use replica::{ConfigProposal, ConfigReplica, PendingRevision, Revision, RevisionInfo};
 pub use resource::{Kind, Resource, ResourceError, ResourceKey, Schema, Scope, Visibility};
+pub use row::Row;
 pub use share::{Claim, Claims};
 
 limits! {

@@ -230,6 +230,7 @@ impl ConfigReplica {
             // Fields that a newer kernel has added are skipped.
             table.read_field(field, value);
         }
+        table.committed.share_rows(&self.current);
         table.current = table.committed.clone();
         table
     }

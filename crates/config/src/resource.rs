@@ -1,7 +1,8 @@
 //! Resource types, and the keys that identify resources.
 
-use crate::Claim;
+use crate::{Claim, Row};
 use alloc::format;
+use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -120,7 +121,7 @@ pub struct Schema {
     pub kind: Kind,
     /// Decodes a resource and encodes it again, with its defaults filled in.
     pub(crate) normalize: fn(&str) -> serde_json::Result<Value>,
-    pub(crate) claims: fn(&str) -> Vec<Claim>,
+    decode_claims: fn(&str) -> Option<Vec<Claim>>,
 }
 
 impl Schema {
@@ -128,13 +129,17 @@ impl Schema {
         Self {
             kind: T::KIND,
             normalize: |json| serde_json::to_value(&serde_json::from_str::<T>(json)?),
-            claims: |json| serde_json::from_str::<T>(json).map_or(Vec::new(), |it| it.claims()),
+            decode_claims: |json| Some(serde_json::from_str::<T>(json).ok()?.claims()),
         }
     }
 
     /// Whether this kernel can decode the stored resource.
-    pub fn accepts(&self, json: &str) -> bool {
-        (self.normalize)(json).is_ok()
+    pub fn accepts(&self, row: &Row) -> bool {
+        self.claims(row).is_some()
+    }
+
+    pub(crate) fn claims(&self, row: &Row) -> Option<Rc<Vec<Claim>>> {
+        row.cached(self.decode_claims)
     }
 }
 

@@ -150,9 +150,11 @@ impl Configuration {
 
     /// Adds the claims of this node's resources of a kind.
     fn add_claims(&self, schema: &Schema, claims: &mut Claims) {
-        for (name, json) in self.of_kind(schema.kind) {
-            let own = claims.entry(self.key(schema.kind, name)).or_default();
-            own.extend((schema.claims)(json));
+        for name in self.of_kind(schema.kind).into_keys() {
+            let key = self.key(schema.kind, name);
+            let of_row = self.row(&key).and_then(|row| schema.claims(row));
+            let own = claims.entry(key).or_default();
+            own.extend(of_row.iter().flat_map(|it| it.iter()));
         }
     }
 

@@ -209,3 +209,31 @@ fn large_revisions_of_a_user_push_out_only_that_users() {
     assert_eq!(port(&replica.at_revision(1).unwrap()), 1);
     assert_eq!(replica.missing_after(1), 3);
 }
+
+#[test]
+fn a_row_is_decoded_once_until_it_changes() {
+    let mut decodings = 0;
+    let mut cached_port = |config: &Configuration| {
+        let row = config.row(&config.key(Server::KIND, "a")).unwrap();
+        let server = row.cached(|json| {
+            decodings += 1;
+            serde_json::from_str::<Server>(json).ok()
+        });
+        server.unwrap().port
+    };
+    let mut table = Table::default();
+    let mut replica = ConfigReplica::new(1, SCHEMAS.into());
+
+    for port in [1, 2] {
+        set_port(&mut replica, port);
+        assert_eq!(cached_port(replica.current()), port);
+
+        table.publish(&replica);
+        table.deliver(&mut replica);
+        let mut draft = replica.current().clone();
+        draft.put("a", &server(port, &[]));
+        draft.put("b", &server(9, &[]));
+        assert_eq!(cached_port(&draft), port);
+    }
+    assert_eq!(decodings, 2);
+}

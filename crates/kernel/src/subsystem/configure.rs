@@ -28,6 +28,10 @@ use serde::{Deserialize, Serialize};
 pub const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(40);
 /// How often an edit is repeated because another change was committed first.
 const ATTEMPTS_MAX: usize = 64;
+/// A change that writes more than this is prepared over several steps of the control loop.
+const SMALL_CHANGE_BYTES: usize = 16 << 10;
+/// So is any change by a user with a quota, if the configuration is larger than this.
+const SMALL_CONFIG_BYTES: usize = CONFIG_BYTES_MAX / 2;
 
 /// Keeps a subsystem in line with the resources of some kinds.
 pub struct Controller {
@@ -274,14 +278,19 @@ impl ConfigState {
 fn unreadable_resources(config: &Configuration, schema: &Schema) -> Vec<ResourceError> {
     let mut errors = Vec::new();
     for kind in schema.kind.views() {
-        for (name, json) in config.of_kind(kind) {
-            if !schema.accepts(json) {
-                let key = config.key(kind, name);
+        for name in config.of_kind(kind).into_keys() {
+            let key = config.key(kind, name);
+            if config.row(&key).is_some_and(|row| !schema.accepts(row)) {
                 errors.push(ResourceError::new(key, "it needs a newer version of RayOS"));
             }
         }
     }
     errors
+}
+
+fn written_bytes(changes: &[ResourceChange]) -> usize {
+    let values = changes.iter().filter_map(|it| it.new.as_ref());
+    values.map(String::len).sum()
 }
 
 fn describe(error: &ResourceError) -> String {
@@ -491,7 +500,9 @@ impl ConfigChange {
         let mut is_up_to_date = !task.with(|cx, _| cx.config.is_shared) || self.is_local;
         let mut _turn = None;
         for _ in 0..ATTEMPTS_MAX {
-            let prepared = task.with(|cx, _| self.prepare(cx, edit));
+            let Some(prepared) = self.prepare(task, edit).await.transpose() else {
+                continue;
+            };
             let is_own = matches!(&prepared, Ok((_, it)) if !it.changes.is_empty() && it.changes.iter().all(|change| change.key.node == Some(it.info.node)));
             if !is_own && !is_up_to_date {
                 is_up_to_date = true;
@@ -529,21 +540,57 @@ impl ConfigChange {
         Err(Failure::from("the configuration keeps changing; try again").into())
     }
 
-    fn prepare(
+    /// Makes and checks an edit, and returns its answer and revision, or `None` if another change has come first.
+    async fn prepare(
         &self,
-        cx: &mut KernelContext,
+        task: &mut TaskContext,
         edit: &mut Edit<'_>,
-    ) -> Result<(String, PendingRevision), ChangeError> {
-        let mut draft = cx.config.current().clone();
-        let answer = edit(&mut draft, cx)?;
+    ) -> Result<Option<(String, PendingRevision)>, ChangeError> {
+        let base = task.with(|cx, _| cx.config.current().clone());
+        let mut draft = base.clone();
+        let answer = task.with(|cx, _| edit(&mut draft, cx))?;
+
+        // Each stage reads all new rows, and the check of a share reads all workloads twice. If those are many, one step
+        // with all stages could outlast a lease.
+        let writes_much = written_bytes(&base.changes_to(&draft)) > SMALL_CHANGE_BYTES;
+        let reads_much = self.has_quota && draft.size_bytes() > SMALL_CONFIG_BYTES;
+        let is_large = writes_much || reads_much;
+        let is_overtaken = async |task: &mut TaskContext| {
+            if is_large {
+                task.yield_now().await;
+            }
+            task.with(|cx, _| *cx.config.current() != base)
+        };
+
+        if is_overtaken(task).await {
+            return Ok(None);
+        }
+        task.with(|cx, _| self.authorize(cx, &mut draft))?;
+
+        if is_overtaken(task).await {
+            return Ok(None);
+        }
+        let checked = task.with(|cx, _| cx.config.check(&draft));
+        checked.map_err(ChangeError::Resource)?;
+
+        if is_overtaken(task).await {
+            return Ok(None);
+        }
+        let revision = task.with(|cx, _| self.charged_revision(cx, draft))?;
+
+        if is_overtaken(task).await {
+            return Ok(None);
+        }
+        Ok(Some((answer, revision)))
+    }
+
+    fn authorize(&self, cx: &KernelContext, draft: &mut Configuration) -> Result<(), Failure> {
         if let Some(author) = self.confined {
             for subsystem in cx.subsystems() {
-                subsystem.authorize_change(cx, author, &mut draft)?;
+                subsystem.authorize_change(cx, author, draft)?;
             }
         }
-        check_unconfirmed(cx.config.current(), &draft)?;
-        cx.config.check(&draft).map_err(ChangeError::Resource)?;
-        Ok((answer, self.charged_revision(cx, draft)?))
+        check_unconfirmed(cx.config.current(), draft)
     }
 
     /// Returns the revision that leads to `draft`, if it fits the configuration and the author's share.

@@ -410,6 +410,20 @@ impl TaskContext {
         }
     }
 
+    /// Continues in the next tick, so that long work does not hold up the control loop.
+    pub(crate) async fn yield_now(&mut self) {
+        let mut has_yielded = false;
+        let pause = core::future::poll_fn(|context| {
+            if has_yielded {
+                return Poll::Ready(());
+            }
+            has_yielded = true;
+            context.waker().wake_by_ref();
+            Poll::Pending
+        });
+        pause.await;
+    }
+
     pub async fn sleep(&mut self, duration: Duration) {
         let until = self.with(|cx, _| cx.now() + duration);
         self.0.polls_until.set(Some(until));

@@ -3,7 +3,7 @@
 //! Invariant: a limited user changes only private names, `_NAMESPACE/NAME`, and sees them without that prefix.
 
 use super::image_name::{NameParts, digest_of};
-use super::images::{self, Image, ImageResource};
+use super::images::{self, DecodedImage, Image, ImageResource};
 use super::linux::image::{LinuxImage, RUNTIME_IMAGE};
 use super::linux::layers::POLL_INTERVAL;
 use super::resource::remove_everywhere;
@@ -116,19 +116,21 @@ impl ImageCatalog {
                 used.push((image, settings.name.to_string()));
             }
         }
-        let mut rows = Vec::from_iter(config.all::<ImageResource>());
-        rows.retain(|(name, _)| *name != RUNTIME_IMAGE);
+        let mut names = Vec::from_iter(config.of_kind(ImageResource::KIND).into_keys());
+        names.retain(|name| *name != RUNTIME_IMAGE);
         let is_foreign = |name: &str| {
             NameParts::parse(name).is_none_or(|it| it.namespace != namespace.as_deref())
         };
-        let own = rows.iter().filter(|(name, _)| !is_foreign(name));
-        for (name, resource) in own.chain(rows.iter().filter(|(name, _)| is_foreign(name))) {
+        let own = names.iter().filter(|name| !is_foreign(name));
+        for name in own.chain(names.iter().filter(|name| is_foreign(name))) {
             let Some(mut parts) = NameParts::parse(name) else {
                 continue;
             };
-            let Some(digest) = digest_of(&resource.sha256) else {
+            let Some(row) = DecodedImage::get(config, name) else {
                 continue;
             };
+            let digest = row.digest;
+            let resource = &row.resource;
             let image = Image {
                 name: String::from(*name),
                 digest,

@@ -43,7 +43,7 @@ impl ContainerSettings {
         self.name_in_project(labels.get("com.docker.compose.service")?)
     }
 
-    pub(super) fn served_port(&self) -> Option<u16> {
+    pub(crate) fn served_port(&self) -> Option<u16> {
         if self.http_port.is_some() || self.project.is_some() || !self.memberships.is_empty() {
             return self.http_port;
         }
@@ -131,9 +131,8 @@ pub(crate) fn add_to_mesh(
     port: Option<u16>,
 ) -> Result<Option<ServedPort>, Failure> {
     let mut members = Vec::new();
-    for (key, resource) in config
-        .all::<ServiceResource>()
-        .filter(|(_, it)| it.run.image.is_some())
+    for (key, resource) in
+        ServiceResource::all(config, Binding::Cluster).filter(|(_, it)| it.run.image.is_some())
     {
         let Ok(spec) = resource.spec(config, Binding::Cluster, key) else {
             continue;

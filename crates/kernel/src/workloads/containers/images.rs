@@ -20,6 +20,7 @@ use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::loading::CHECK_ESTIMATE;
 use alloc::format;
+use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::num::NonZeroU32;
@@ -31,7 +32,7 @@ use rayos_base::report::{Report, Value};
 use rayos_base::sorted::SortedSet;
 use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::Duration;
-use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError};
+use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError, Row};
 use rayos_fat::files::{FileError, append_chunk};
 use rayos_policy::{Object, Verb};
 use rayos_workloads::state::Binding;
@@ -74,7 +75,7 @@ pub(crate) struct Image {
     pub digest: Digest,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ImageResource {
     pub sha256: String,
     /// The default memory limit of services. Small modules have none.
@@ -99,6 +100,32 @@ pub(crate) struct ImageResource {
 impl ImageResource {
     pub(super) fn id(&self) -> Option<Digest> {
         digest_of(self.id.as_ref()?)
+    }
+}
+
+/// A valid row of the table of images. Every service looks up its image, so the row caches this.
+pub(super) struct DecodedImage {
+    pub digest: Digest,
+    pub resource: ImageResource,
+}
+
+impl DecodedImage {
+    fn of(row: &Row) -> Option<Rc<Self>> {
+        row.cached(|json| {
+            let resource: ImageResource = serde_json::from_str(json).ok()?;
+            let digest = digest_of(&resource.sha256)?;
+            Some(Self { digest, resource })
+        })
+    }
+
+    pub(super) fn get(config: &Configuration, name: &str) -> Option<Rc<Self>> {
+        Self::of(config.row(&config.key(ImageResource::KIND, name))?)
+    }
+
+    /// Includes the cluster's images that this node overrides.
+    fn all(config: &Configuration) -> impl Iterator<Item = Rc<Self>> {
+        let rows = config.rows(ImageResource::KIND);
+        rows.filter_map(|(_, row)| Self::of(row))
     }
 }
 
@@ -139,7 +166,7 @@ pub(super) fn usage(config: &Configuration) -> Usage {
 /// Finds an image by name; the tag is optional.
 pub(crate) fn find(config: &Configuration, text: &str) -> Option<Image> {
     let name = parse_name(text)?;
-    let digest = digest_of(&config.get::<ImageResource>(&name)?.sha256)?;
+    let digest = DecodedImage::get(config, &name)?.digest;
     Some(Image { name, digest })
 }
 
@@ -153,10 +180,14 @@ fn all(config: &Configuration) -> impl Iterator<Item = Image> {
 /// Returns what the cluster's images say about a program.
 pub(crate) fn image_with_digest(config: &Configuration, digest: Digest) -> Option<ImageResource> {
     let config = config.for_node(0);
-    let images = config.all::<ImageResource>().map(|(_, image)| image);
-    images
-        .filter(|it| digest_of(&it.sha256) == Some(digest))
-        .max_by_key(|it| it.memory_mib)
+    let images = DecodedImage::all(&config).filter(|it| it.digest == digest);
+    let largest = images.max_by_key(|it| it.resource.memory_mib)?;
+    Some(largest.resource.clone())
+}
+
+/// Whether a program has a name in this node's view of the table.
+pub(crate) fn has_name(config: &Configuration, image: &ImageResource) -> bool {
+    DecodedImage::all(config).any(|it| it.resource.sha256 == image.sha256)
 }
 
 /// Returns the user who is charged for the first image of a program, if any.

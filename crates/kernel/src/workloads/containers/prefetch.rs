@@ -41,6 +41,8 @@ impl PulledImages {
             if is_program_file(name) || images::is_runtime(name) || names[..index].contains(name) {
                 continue;
             }
+            // For a limited user, each lookup reads all services and images.
+            cx.yield_now().await;
             let may_pull =
                 cx.with(|kernel, _| matches!(find_within_limits(kernel, subject, name), Ok(None)));
             if !may_pull {

@@ -10,13 +10,15 @@ use super::resource::node_views;
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
 use crate::workloads::{name, vm};
 use alloc::format;
+use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::cell::OnceCell;
 use rayos_base::failure::{Failure, excerpt};
 use rayos_base::membership::parse_node_id;
 use rayos_base::options::OptionSpec;
 use rayos_base::sorted::SortedSet;
-use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceKey};
+use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceKey, Row};
 use rayos_cron::JobSettings;
 use rayos_workloads::state::{
     Binding, Placement, Requirements, Resources, Service, ServiceTemplate,
@@ -154,6 +156,33 @@ pub(crate) struct ServiceResource {
     pub(super) run: RunOptions,
 }
 
+/// What the row of a service caches, because each change of the configuration reads all services several times.
+struct DecodedService {
+    resource: ServiceResource,
+    /// The result of parsing `resource.run`. It has nothing from the table of images, which can change.
+    parsed: OnceCell<ServiceSpec>,
+}
+
+impl DecodedService {
+    fn of(row: &Row) -> Option<Rc<Self>> {
+        row.cached(|json| {
+            Some(Self {
+                resource: serde_json::from_str(json).ok()?,
+                parsed: OnceCell::new(),
+            })
+        })
+    }
+
+    fn get(config: &Configuration, binding: Binding, name: &str) -> Option<Rc<Self>> {
+        Self::of(config.row(&ServiceResource::key(config, binding, name))?)
+    }
+
+    fn all(config: &Configuration, binding: Binding) -> impl Iterator<Item = (&str, Rc<Self>)> {
+        let rows = config.rows(ServiceResource::kind(binding));
+        rows.filter_map(|(name, row)| Some((name, Self::of(row)?)))
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(crate) enum ReplicaChange {
     Start,
@@ -201,14 +230,14 @@ impl ServiceResource {
     }
 
     pub(crate) fn get(config: &Configuration, binding: Binding, name: &str) -> Option<Self> {
-        config.get_of(Self::kind(binding), name)
+        DecodedService::get(config, binding, name).map(|it| it.resource.clone())
     }
 
     pub(crate) fn all(
         config: &Configuration,
         binding: Binding,
     ) -> impl Iterator<Item = (&str, Self)> {
-        config.all_of(Self::kind(binding))
+        DecodedService::all(config, binding).map(|(name, it)| (name, it.resource.clone()))
     }
 
     pub(crate) fn put(&self, config: &mut Configuration, binding: Binding, name: &str) {
@@ -378,7 +407,7 @@ impl ServiceResource {
         };
         let mut spec = match self.run.image {
             Some(_) => self.spec_without_job(config, binding, name)?,
-            None => ServiceSpec::parse(binding, "", &as_strs(&self.container_words(name)?))?,
+            None => self.parse_options(config, binding, name, "")?,
         };
         if self.container.is_some() {
             return Err("a Docker container cannot be a job".into());
@@ -424,12 +453,34 @@ impl ServiceResource {
             Binding::Cluster => resolve_reference(&config.for_node(0), reference)?,
             Binding::Node => resolve_reference(config, reference)?,
         };
-        let words = self.container_words(name)?;
-        let mut spec = ServiceSpec::parse(binding, &image.name, &as_strs(&words))?;
+        let mut spec = self.parse_options(config, binding, name, &image.name)?;
         spec.settings.digest = image.digest;
         spec.settings.is_retained = self.container.is_some();
         spec.needs.is_exclusive |= spec.settings.is_retained;
         spec.adopt_image_defaults(config);
+        Ok(spec)
+    }
+
+    /// `image` is the name in `self.run.image`.
+    fn parse_options(
+        &self,
+        config: &Configuration,
+        binding: Binding,
+        name: &str,
+        image: &str,
+    ) -> Result<ServiceSpec, Failure> {
+        // The caller may have edited its copy of the resource.
+        let stored = DecodedService::get(config, binding, name);
+        let stored = stored.filter(|it| it.resource.run == self.run);
+        if let Some(spec) = stored.as_ref().and_then(|it| it.parsed.get()) {
+            return Ok(spec.clone());
+        }
+
+        let words = self.container_words(name)?;
+        let spec = ServiceSpec::parse(binding, image, &as_strs(&words))?;
+        if let Some(stored) = stored {
+            stored.parsed.get_or_init(|| spec.clone());
+        }
         Ok(spec)
     }
 }
@@ -453,6 +504,7 @@ pub(crate) fn has_exclusive_resource(options: &[String]) -> bool {
 }
 
 /// A service as specified by the user.
+#[derive(Clone)]
 pub(crate) struct ServiceSpec {
     pub settings: ContainerSettings,
     /// The desired number of replicas. `None` keeps the current number.
@@ -736,8 +788,19 @@ pub(crate) fn settings_of(
     config: &Configuration,
     binding: Binding,
 ) -> impl Iterator<Item = ContainerSettings> {
-    let resources = ServiceResource::all(config, binding);
-    resources.filter_map(move |(name, it)| Some(it.spec(config, binding, name).ok()?.settings))
+    settings_where(config, binding, |_| true)
+}
+
+/// The same for the services that `is_wanted` selects.
+pub(crate) fn settings_where(
+    config: &Configuration,
+    binding: Binding,
+    is_wanted: fn(&ServiceResource) -> bool,
+) -> impl Iterator<Item = ContainerSettings> {
+    let services = DecodedService::all(config, binding);
+    let wanted = services.filter(move |(_, it)| is_wanted(&it.resource));
+    wanted
+        .filter_map(move |(name, it)| Some(it.resource.spec(config, binding, name).ok()?.settings))
 }
 
 /// The same for the bound services of all nodes.
@@ -756,10 +819,7 @@ pub(crate) fn all_services(config: &Configuration) -> impl Iterator<Item = Conta
 
 /// The same for the services that have replicas.
 pub(crate) fn running_services(config: &Configuration) -> impl Iterator<Item = ContainerSettings> {
-    all_services(config).filter(|settings| {
-        let service = config.get::<ServiceResource>(&settings.name);
-        service.is_some_and(|it| it.replicas > 0)
-    })
+    settings_where(config, Binding::Cluster, |it| it.replicas > 0)
 }
 
 /// Returns the port at which the replicas of a service take connections.

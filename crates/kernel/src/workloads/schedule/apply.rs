@@ -9,7 +9,7 @@ use super::compose_source::ComposeSource;
 use super::directory::server::find_volume;
 use super::resource::SERVICES_BYTES_MAX;
 use super::subsystem::{ROUND, node};
-use super::{Lookup, Scheduler, confinement};
+use super::{Lookup, Scheduler, confinement, networks};
 use crate::security::users::Scope;
 use crate::subsystem::*;
 use crate::workloads::containers::compose::{ComposeProject, ComposeService};
@@ -166,6 +166,7 @@ impl ProjectUpdate {
         subject: Subject,
         is_detached: bool,
     ) -> Result<Vec<String>, Failure> {
+        cx.yield_now().await;
         cx.with(|kernel, _| self.check(kernel.config.current()))?;
         cx.with(|kernel, _| self.check_directory(kernel))?;
         let with_image = self.services.iter().filter(|it| !it.is_exec_job());
@@ -176,6 +177,7 @@ impl ProjectUpdate {
         let mut programs = Vec::new();
         for spec in &mut self.services {
             programs.push(prepare(cx, subject, &self.change, spec, &pulled).await?);
+            cx.yield_now().await;
         }
         let ended = cx.with(|kernel, _| ended_containers(kernel));
         let mut edits = Vec::new();
@@ -316,6 +318,7 @@ impl ProjectUpdate {
                 changes.push((name, ServiceChange::Removed));
             }
         }
+        let networks = networks::list(config);
         for spec in &mut self.services {
             let name = spec.settings.name.to_string();
             if let Some(old) = ServiceResource::get(config, binding, &name)
@@ -323,7 +326,7 @@ impl ProjectUpdate {
             {
                 spec.replicas.get_or_insert(old.stopped.unwrap_or(1));
             }
-            super::networks::join_external(config, &mut spec.settings);
+            networks::join_external(config, &networks, &mut spec.settings);
             if binding == Binding::Cluster {
                 spec.settings.follow_routes(config);
             }

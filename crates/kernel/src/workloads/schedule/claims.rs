@@ -56,7 +56,7 @@ impl Scheduler {
         }
 
         let bytes_max = options_bytes_max(cx);
-        for (name, service) in config.all::<ServiceResource>() {
+        for (name, service) in ServiceResource::all(config, Binding::Cluster) {
             let Ok(spec) = service.spec(config, Binding::Cluster, name) else {
                 continue;
             };

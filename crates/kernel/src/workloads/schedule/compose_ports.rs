@@ -146,7 +146,7 @@ impl PortTable {
                 table.earlier.push(service);
             }
         };
-        for (name, resource) in config.all::<ServiceResource>() {
+        for (name, resource) in ServiceResource::all(config, Binding::Cluster) {
             if let Ok(spec) = resource.spec(config, Binding::Cluster, name) {
                 let is_dormant = resource.is_dormant();
                 add(

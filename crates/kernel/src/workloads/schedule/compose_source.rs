@@ -73,6 +73,7 @@ impl ComposeSource {
             ));
         }
 
+        cx.yield_now().await;
         let result = cx.with(|kernel, _| {
             translate(project, errors, |project, errors| {
                 choose_ports(kernel.config.current(), binding, project, errors)

@@ -15,6 +15,7 @@ use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{ContainerSettings, ImageResource, ProjectName};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::cell::LazyCell;
 use core::fmt::Display;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
@@ -56,10 +57,9 @@ pub(super) fn check(
     let namespace = namespace_of(&scope, author);
     let owns_image =
         |name: &str| NameParts::parse(name).is_some_and(|it| it.namespace == namespace.as_deref());
-    let may_run = |settings: &ContainerSettings| {
-        let visible = ImageCatalog::new(cx, &scope, author).entries;
-        visible.iter().any(|it| it.image.digest == settings.digest)
-    };
+    let visible = LazyCell::new(|| ImageCatalog::new(cx, &scope, author).entries);
+    let may_run =
+        |settings: &ContainerSettings| visible.iter().any(|it| it.image.digest == settings.digest);
     for change in cx.config.current().changes_to(draft) {
         let key = &change.key;
         if key.kind == ServiceResource::KIND.name {

@@ -9,11 +9,12 @@ use super::{Lookup, Scheduler};
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::ImageResource;
 use crate::workloads::containers::image_name::NameParts;
+use crate::workloads::containers::images::has_name;
 use crate::workloads::containers::record::{Labels, label_bytes};
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::string::String;
-use rayos_config::{Configuration, Resource};
+use rayos_config::Configuration;
 use rayos_workloads::run::{Health, RunState, RunStatus};
 use serde_json::Value;
 
@@ -112,18 +113,12 @@ impl EventLog {
 
     fn on_image(&mut self, before: &Configuration, name: &str, cx: &KernelContext) {
         let after = cx.config.current();
-        let has = |config: &Configuration, image: &ImageResource| {
-            let mut images = config
-                .iter()
-                .filter(|(key, _)| key.kind == ImageResource::KIND.name);
-            images.any(|(_, json)| json.contains(image.sha256.as_str()))
-        };
         let action = match [before, after].map(|it| it.get::<ImageResource>(name)) {
             [Some(old), Some(new)] if old.sha256 == new.sha256 => return,
-            [_, Some(new)] if has(before, &new) => "tag",
+            [_, Some(new)] if has_name(before, &new) => "tag",
             [_, Some(new)] if new.manifest.is_some() => "pull",
             [_, Some(_)] => "load",
-            [Some(old), None] if has(after, &old) => "untag",
+            [Some(old), None] if has_name(after, &old) => "untag",
             [Some(_), None] => "delete",
             [None, None] => return,
         };

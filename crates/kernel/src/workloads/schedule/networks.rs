@@ -258,15 +258,19 @@ pub(crate) fn update_isolation(
 }
 
 /// An external network of a Compose file is one of these, unless a virtual network has its name.
-pub(super) fn join_external(config: &Configuration, settings: &mut ContainerSettings) {
+pub(super) fn join_external(
+    config: &Configuration,
+    all: &SortedMap<String, NetworkView>,
+    settings: &mut ContainerSettings,
+) {
     let Some(name) = settings.network.clone() else {
         return;
     };
     if config.contains::<NetworkResource>(&name) {
         return;
     }
-    let mut all = list(config).into_values().filter(|it| !it.is_built_in());
-    if let Some(network) = all.find(|it| it.resource.name == name.as_str())
+    let mut candidates = all.values().filter(|it| !it.is_built_in());
+    if let Some(network) = candidates.find(|it| it.resource.name == name.as_str())
         && network.admits(settings.project.as_ref())
     {
         settings.network = None;

@@ -14,7 +14,9 @@ use crate::net::directory::{
 use crate::net::network::Network;
 use crate::net::tls::NODE_TLS_PORT;
 use crate::workloads::containers::peers::parse_metrics;
-use crate::workloads::containers::service::{ServiceResource, all_containers, group_options};
+use crate::workloads::containers::service::{
+    ServiceResource, all_containers, group_options, settings_where,
+};
 use crate::workloads::containers::{ContainerSettings, as_strs};
 use crate::workloads::demand::Demand;
 use alloc::format;
@@ -61,8 +63,7 @@ pub(super) fn port_holders(
     config: &Configuration,
     binding: Binding,
 ) -> impl Iterator<Item = ContainerSettings> {
-    let resources = ServiceResource::all(config, binding).filter(|(_, it)| !it.is_dormant());
-    resources.filter_map(move |(name, it)| Some(it.spec(config, binding, name).ok()?.settings))
+    settings_where(config, binding, |it| !it.is_dormant())
 }
 
 /// A conflict with a Docker container names nobody, because its user may see only one project.
@@ -134,8 +135,8 @@ pub(super) fn claims(template: &ServiceTemplate, node_count: usize, cluster: Dem
 /// The number of listeners that a replica takes on its node.
 pub(super) fn listener_count(template: &ServiceTemplate) -> usize {
     let mut count = usize::from(template.is_served) + usize::from(template.has_proxy_port());
-    if let Ok(settings) = ContainerSettings::parse(&template.image, &as_strs(&template.options))
-        && settings.network.is_some()
+    if option_value(template, "--network").is_some()
+        && let Ok(settings) = ContainerSettings::parse(&template.image, &as_strs(&template.options))
     {
         count += settings.listening_ports().count();
     }
@@ -188,7 +189,7 @@ pub(super) fn compose_containers<'a>(
 
 pub(super) fn container_names(config: &Configuration) -> NamesByService {
     let mut all = SortedMap::new();
-    for (service, resource) in config.all::<ServiceResource>() {
+    for (service, resource) in ServiceResource::all(config, Binding::Cluster) {
         if let Some(record) = &resource.container
             && let Ok(spec) = resource.spec(config, Binding::Cluster, service)
         {

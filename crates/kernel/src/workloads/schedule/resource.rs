@@ -18,7 +18,7 @@ use crate::workloads::containers::{
     ContainerSettings, ContainerTable, Containers, HttpPortResource, ImageResource, RestartPolicy,
 };
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::digest::sha256;
 use rayos_base::sorted::{SortedMap, SortedSet};
@@ -95,6 +95,7 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
         Binding::Node
     };
     let mut specs = Vec::new();
+    let mut volume_users = VolumeUsers::new();
     let mut table = ContainerTable::default();
     for (name, resource) in ServiceResource::all(config, binding) {
         let error = |why: Failure| service_error(config, binding, name, why);
@@ -104,10 +105,14 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
             Job::new(job).map_err(|why| error(why.into()).at("cron"))?;
         }
         check_replicas(&spec, &specs).map_err(|why| error(why.into()).at("replicas"))?;
-        check_sharing(&spec, &specs).map_err(|why| error(why.into()))?;
+        check_sharing(&spec, &specs, &volume_users).map_err(|why| error(why.into()))?;
         table
             .add(Instant::ZERO, spec.settings.clone())
             .map_err(error)?;
+        for volume in spec.settings.volume_names() {
+            let users = volume_users.entry(volume.to_string()).or_default();
+            users.push(specs.len());
+        }
         specs.push(spec);
     }
     let settings = specs.iter().map(|it| &it.settings);
@@ -194,9 +199,23 @@ fn service_error(
     ResourceError::new(ServiceResource::key(config, binding, name), why)
 }
 
+/// For each volume, the indices of the services that mount it.
+type VolumeUsers = SortedMap<String, Vec<usize>>;
+
 /// Checks what a service has in common with others: a pod or a volume.
-fn check_sharing(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), String> {
-    for other in others {
+fn check_sharing(
+    spec: &ServiceSpec,
+    others: &[ServiceSpec],
+    volume_users: &VolumeUsers,
+) -> Result<(), String> {
+    let mut common_volumes = alloc::vec![None; others.len()];
+    for volume in spec.settings.volume_names() {
+        for &index in volume_users.get(volume.as_str()).into_iter().flatten() {
+            common_volumes[index].get_or_insert(volume);
+        }
+    }
+
+    for (other, common_volume) in others.iter().zip(common_volumes) {
         let own = &spec.settings;
         let theirs = &other.settings;
         let is_same_node = spec.needs.node == other.needs.node;
@@ -205,7 +224,7 @@ fn check_sharing(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), Strin
             return Err("the services of a pod need the same --node and --priority".into());
         }
         let is_same_project = own.project == theirs.project;
-        let Some(volume) = own.common_volume(theirs) else {
+        let Some(volume) = common_volume else {
             continue;
         };
         let is_distributed = spec.has_distributed_volumes() || other.has_distributed_volumes();
@@ -228,7 +247,6 @@ fn check_sharing(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), Strin
 }
 
 fn check_replicas(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), String> {
-    let template = spec.template(0);
     let replicas = spec.replicas.unwrap_or_default();
     let total = others
         .iter()
@@ -247,13 +265,14 @@ fn check_replicas(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), Stri
         "too many replicas: a job has 1".into()
     } else if is_bound {
         "too many replicas: a service that is bound to its node can have 1; use schedule run".into()
-    } else if (template.is_served || spec.settings.published_ports().next().is_some())
+    } else if (spec.settings.served_port().is_some()
+        || spec.settings.published_ports().next().is_some())
         && replicas > SERVED_REPLICAS_MAX
     {
         format!(
             "too many replicas: a service with --expose or --port can have {SERVED_REPLICAS_MAX}"
         )
-    } else if spec.needs.is_machine() && has_exclusive_resource(&template.options) {
+    } else if spec.needs.is_machine() && has_exclusive_resource(&spec.template(0).options) {
         "too many replicas: a machine with --disk or --mac can have 1".into()
     } else if spec.needs.pod.is_some() {
         "too many replicas: a service with --pod can have 1".into()
@@ -479,8 +498,9 @@ mod tests {
             spec.is_linux = true;
             spec
         };
+        let users = VolumeUsers::from([("v".into(), Vec::from([0]))]);
         let results = ["--name=b", "--project=p", "--tenant=1"]
-            .map(|it| check_sharing(&linux(it), &[linux("--name=a")]).is_ok());
+            .map(|it| check_sharing(&linux(it), &[linux("--name=a")], &users).is_ok());
         assert_eq!(results, [true, false, false]);
     }
 }

@@ -11,6 +11,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
+use rayos_base::sorted::SortedMap;
 use rayos_volumes::VolumeOwner;
 use rayos_wasi::InodeContent;
 
@@ -34,18 +35,22 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let containers = cx.get::<Containers>().table.listed().map(|it| &it.settings);
     let services = Vec::from_iter(all_services(cx.config.current()));
-    let users = Vec::from_iter(containers.filter(|it| !it.is_scheduled()).chain(&services));
+    let mut users = SortedMap::<&str, Vec<&str>>::new();
+    for user in containers.filter(|it| !it.is_scheduled()).chain(&services) {
+        for volume in user.volume_names() {
+            let names = users.entry(volume.as_str()).or_default();
+            names.push(user.name.as_str());
+        }
+    }
+
     let mut table = report.table("volumes", columns![volume location used_bytes used_by]);
     let mut add = |name: &str, location: &str, used_bytes: u64| {
         if let Some(name) = name
             .strip_prefix(PREFIX)
             .or(name.strip_prefix(LINUX_PREFIX))
         {
-            let users = users
-                .iter()
-                .filter(|user| user.volumes.iter().any(|it| it.volume.as_str() == name));
-            let users = Vec::from_iter(users.map(|it| it.name.as_str()));
-            table.row(cells! { name, location, used_bytes, users.join(" ").as_str() });
+            let used_by = users.get(name).map(|it| it.join(" ")).unwrap_or_default();
+            table.row(cells! { name, location, used_bytes, used_by.as_str() });
         }
     };
     let volumes = &cx.get::<Storage>().volumes;
