@@ -24,6 +24,9 @@ pub struct Heap(&'static Counters);
 struct Counters {
     used_bytes: AtomicUsize,
     peak_bytes: AtomicUsize,
+    /// The allocations in the current or last call of `track_allocations`.
+    allocations: AtomicU64,
+    peak_allocations: AtomicU64,
     limit_bytes: AtomicUsize,
     reserved_bytes: AtomicU64,
     failure_one_in: AtomicU64,
@@ -50,7 +53,12 @@ impl Default for Heap {
 impl Heap {
     /// Runs `body` and charges its allocations to this heap until they are freed.
     pub fn track_allocations<R>(self, body: impl FnOnce() -> R) -> R {
-        with_current(Some(self), body)
+        self.0.allocations.store(0, Relaxed);
+        let result = with_current(Some(self), body);
+
+        let count = self.0.allocations.load(Relaxed);
+        self.0.peak_allocations.fetch_max(count, Relaxed);
+        result
     }
 
     pub fn used_bytes(self) -> usize {
@@ -60,6 +68,12 @@ impl Heap {
     /// Returns the highest use since the last call.
     pub fn take_peak_bytes(self) -> usize {
         self.0.peak_bytes.swap(self.used_bytes(), Relaxed)
+    }
+
+    /// Returns the most allocations that one tick has made since the last call. Unlike time, this measures the work of a
+    /// tick in the same way on every host.
+    pub fn take_peak_allocations(self) -> u64 {
+        self.0.peak_allocations.swap(0, Relaxed)
     }
 
     /// The number of bytes left below the limit, or `None` if there is no limit.
@@ -103,6 +117,7 @@ impl Heap {
         }
         let used = self.0.used_bytes.fetch_add(bytes, Relaxed) + bytes;
         self.0.peak_bytes.fetch_max(used, Relaxed);
+        self.0.allocations.fetch_add(1, Relaxed);
         true
     }
 }

@@ -8,6 +8,7 @@ pub mod dhcp;
 mod disk;
 pub mod drill;
 mod frames;
+pub mod full_tables;
 mod heap;
 pub mod hostile;
 pub mod life;

@@ -5,6 +5,7 @@ mod component_queue;
 mod core_suite;
 mod docker_create;
 mod footprint;
+mod full_tables;
 mod handler;
 mod hostile;
 mod layers;

@@ -4,6 +4,7 @@ mod compilers;
 mod components;
 mod containers;
 mod core_suite;
+mod full_tables;
 mod isolation;
 mod linux_containers;
 mod migration;
