@@ -255,6 +255,10 @@ impl ConfigState {
         pending.any(|earlier| revision.changes.iter().any(|it| it.key == earlier.key))
     }
 
+    fn has_queued_change(&self) -> bool {
+        self.last_change.as_ref().is_some_and(|it| !it.is_ready())
+    }
+
     /// Returns what the user must know about the reach of these changes.
     fn caveat(&self, changes: &[ResourceChange]) -> Option<String> {
         if self.disk != ConfigDisk::Loaded {
@@ -498,18 +502,29 @@ impl ConfigChange {
         edit: &mut Edit<'_>,
     ) -> Result<(), ChangeError> {
         let mut is_up_to_date = !task.with(|cx, _| cx.config.is_shared) || self.is_local;
-        let mut _turn = None;
+        let mut turn = None;
+        // Without a cluster, changes queue only behind one that was overtaken.
+        if task.with(|cx, _| !cx.config.is_shared && cx.config.has_queued_change()) {
+            turn = Some(wait_for_turn(task).await);
+        }
+
         for _ in 0..ATTEMPTS_MAX {
             let Some(prepared) = self.prepare(task, edit).await.transpose() else {
+                // Otherwise a series of small changes would overtake this one on every attempt.
+                if turn.is_none() {
+                    turn = Some(wait_for_turn(task).await);
+                }
                 continue;
             };
             let is_own = matches!(&prepared, Ok((_, it)) if !it.changes.is_empty() && it.changes.iter().all(|change| change.key.node == Some(it.info.node)));
             if !is_own && !is_up_to_date {
                 is_up_to_date = true;
                 // This node may not have heard of the change that the edit builds on.
-                match request(task, None).await {
-                    Ok(_) => _turn = Some(wait_for_turn(task).await),
-                    Err(failure) => return Err(prepared.err().unwrap_or(failure.into())),
+                if let Err(failure) = request(task, None).await {
+                    return Err(prepared.err().unwrap_or(failure.into()));
+                }
+                if turn.is_none() {
+                    turn = Some(wait_for_turn(task).await);
                 }
                 if let Ok((_, revision)) = &prepared {
                     // A change that this node has made by itself may still be on its way.

@@ -165,6 +165,41 @@ fn concurrent_changes_queue() {
 }
 
 #[test]
+fn small_changes_do_not_starve_a_large_one() {
+    let world = &mut rayos_sim::World::with_command_line("");
+    world.run_for(Duration::from_secs(1));
+    let put = async |task: &mut rayos_kernel::subsystem::TaskContext, name: &str, value: String| {
+        let key = rayos_config::ResourceKey {
+            node: None,
+            kind: "test".into(),
+            name: name.into(),
+        };
+        let change = ConfigChange::by_kernel("test");
+        change
+            .commit(task, &mut |config, _| {
+                config.set_raw(key.clone(), Some(value.clone()));
+                Ok(String::new())
+            })
+            .await
+    };
+
+    let cx = world.kernel(0).cx();
+    let _small = cx.start_task(CONFIGURE_TIMEOUT, async move |mut task| {
+        for number in 0..1000 {
+            put(&mut task, "small", number.to_string()).await?;
+            task.sleep(Duration::from_micros(1)).await;
+        }
+        Ok(())
+    });
+    let large = cx.start_task(CONFIGURE_TIMEOUT, async move |mut task| {
+        Ok(put(&mut task, "large", "1".repeat(20_000)).await?)
+    });
+    world.wake(0);
+    world.run_until(CONFIGURE_TIMEOUT, |_| large.is_ready());
+    assert!(matches!(large.try_recv(), Some(Ok(Ok(())))));
+}
+
+#[test]
 fn a_reader_changes_nothing_and_sees_no_environment() {
     let mut lab = boot();
     let id = run_two_projects(&mut lab);
