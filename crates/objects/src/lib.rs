@@ -33,6 +33,7 @@ pub mod chunk;
 mod compaction;
 mod confirm;
 pub mod error;
+mod handoff;
 mod hasher;
 mod lease;
 mod maintenance;

@@ -7,6 +7,7 @@
 use crate::catalog::{self, CatalogChanges, CatalogClient, CatalogTable, MAP_FIELD};
 use crate::chunk::{CHUNK_BYTES, StampedBlocks};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::handoff::Handoff;
 use crate::lease::Leases;
 use crate::maintenance::{GarbageCollector, PlacementPlanner};
 use crate::map::{PlacementMap, ShardMember, ShardSet};
@@ -145,7 +146,7 @@ named_enum! {
         Recovering => "recovering",
         /// The replica is being filled to replace a working one on another node.
         Rebalancing => "rebalancing",
-        /// The replica has moved to another node, but its old data has not been freed yet.
+        /// The replica has moved to another node. Its old data is freed once the members have read theirs.
         Archived => "archived",
     }
 }
@@ -450,6 +451,7 @@ impl ObjectStoreEngine {
         node.spawn(ObjectNode::report_misses);
         node.spawn(async |node| Repairer { node }.maintain_shards().await);
         node.spawn(async |node| Repairer { node }.repair_damage().await);
+        node.spawn(async |node| Handoff { node }.run().await);
         node.spawn(async |node| node.volumes().supervise().await);
         node.spawn(async |node| node.volumes().abandon_snapshots().await);
         node.spawn(ObjectNode::confirm_objects);

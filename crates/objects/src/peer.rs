@@ -118,7 +118,7 @@ impl ReplicaMessage {
             Self::Request(
                 _,
                 ChunkRequest {
-                    operation: ChunkOperation::Write(_, blocks),
+                    operation: ChunkOperation::Write(_, blocks) | ChunkOperation::Replace(_, blocks),
                     ..
                 },
             )

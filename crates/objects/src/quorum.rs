@@ -37,7 +37,7 @@ pub(crate) struct QuorumRound {
     deadline: Instant,
     waiting: Vec<(ShardMember, Receiver<ChunkResponse>)>,
     pub responses: Vec<(ShardMember, ChunkContents)>,
-    errors: Vec<ChunkError>,
+    errors: Vec<(ShardMember, ChunkError)>,
 }
 
 impl QuorumRound {
@@ -109,7 +109,7 @@ impl QuorumRound {
                 .unwrap_or(Err(ChunkError::Unavailable))
             {
                 Ok(contents) => self.responses.push((member, contents)),
-                Err(error) => self.errors.push(error),
+                Err(error) => self.errors.push((member, error)),
             }
         }
         true
@@ -120,7 +120,9 @@ impl QuorumRound {
         self.collect(&|_| false).await;
         let shard = self.shard();
         // Count a damaged replica as having answered, because it has no data to contribute.
-        let is_one_silent = self.responses.len() + self.damaged_count() < shard.holders().count();
+        let is_one_silent = shard
+            .holders()
+            .any(|it| self.response_of(it).is_none() && !self.is_damaged_on(it));
         // Comparisons exclude the target of a move.
         let is_one_new = shard
             .moving
@@ -131,10 +133,9 @@ impl QuorumRound {
         }
     }
 
-    /// The number of replicas that have answered that their copy is damaged.
-    pub(crate) fn damaged_count(&self) -> usize {
-        let errors = self.errors.iter();
-        errors.filter(|it| **it == ChunkError::Damaged).count()
+    /// Whether `member` has answered that its copy is damaged.
+    pub(crate) fn is_damaged_on(&self, member: ShardMember) -> bool {
+        self.errors.contains(&(member, ChunkError::Damaged))
     }
 
     pub(crate) fn response_of(&self, member: ShardMember) -> Option<&ChunkContents> {
@@ -205,7 +206,7 @@ impl QuorumRound {
     /// Sleeps before the next round, or fails if retrying is pointless.
     async fn retry(&self, started_at: Instant, deadline: Instant) -> ObjectStoreResult<()> {
         let blocks_majority = |error| {
-            2 * self.errors.iter().filter(|it| **it == error).count()
+            2 * self.errors.iter().filter(|it| it.1 == error).count()
                 >= self.shard().holders().count().max(1)
         };
         if blocks_majority(ChunkError::Full) {
@@ -426,7 +427,7 @@ impl QuorumClient<'_> {
                         return Ok(blocks);
                     }
                     Some(_) => lacking += 1,
-                    None => lacking += usize::from(round.errors == [ChunkError::Damaged]),
+                    None => lacking += usize::from(round.is_damaged_on(source)),
                 }
             }
             if lacking == all.shard().members.len() && all.map.epoch == self.node.map().epoch {

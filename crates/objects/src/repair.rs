@@ -4,12 +4,12 @@
 //! makes those members reject writers that are unaware of the move. All other writers write to the new member directly.
 //! An old member that may have missed writes skips the objects that all replicas have acknowledged.
 //!
-//! Replicas only pull data. An unacknowledged write may exist on a single replica, so a comparison that omitted a
+//! Members only pull data. An unacknowledged write may exist on a single replica, so a comparison that omitted a
 //! replica is repeated once all replicas are up.
 
 use crate::chunk::{CHUNK_BLOCKS, ChunkSpan};
 use crate::error::ObjectStoreResult;
-use crate::map::{PlacementMap, ReplicaMove, ShardMember, ShardSet};
+use crate::map::{ReplicaMove, ShardMember};
 use crate::node::ObjectNode;
 use crate::peer::ChunkOperation;
 use crate::quorum::{QuorumRound, ROUND_TIMEOUT};
@@ -19,17 +19,17 @@ use core::mem::take;
 use core::ops::Range;
 use rayos_base::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Moves are committed in batches, because each new map restarts some requests.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of chunks that are copied concurrently.
 const COPIES: usize = 4;
 pub(crate) const TRIES: usize = 3;
 /// Maximum number of times the retry delay doubles while shards cannot be repaired.
-const BACKOFF_MAX: u32 = 4;
+pub(crate) const BACKOFF_MAX: u32 = 4;
 
 /// Walks through the covered chunks of a shard, a stripe at a time.
-struct ShardCursor {
+pub(crate) struct ShardCursor {
     coverage: Coverage,
     shard: usize,
     next_chunk: u64,
@@ -38,7 +38,7 @@ struct ShardCursor {
 }
 
 impl ShardCursor {
-    fn new(coverage: Coverage, shard: usize) -> Self {
+    pub(crate) fn new(coverage: Coverage, shard: usize) -> Self {
         Self {
             coverage,
             shard,
@@ -47,7 +47,10 @@ impl ShardCursor {
         }
     }
 
-    async fn next(&mut self, node: &ObjectNode) -> ObjectStoreResult<Option<Range<u64>>> {
+    pub(crate) async fn next(
+        &mut self,
+        node: &ObjectNode,
+    ) -> ObjectStoreResult<Option<Range<u64>>> {
         if self.ranges.len() == 0 {
             let coverage = self.coverage;
             let shard = self.shard;
@@ -73,9 +76,7 @@ impl Repairer {
             self.resume_comparisons();
             let own = self.node.state().own;
             let now_epoch = self.node.map().epoch;
-            let has_work = own.stale.count() + own.unscrubbed.count() > 0
-                || epoch != now_epoch
-                || self.archived_shards().count() > 0;
+            let has_work = own.stale.count() + own.unscrubbed.count() > 0 || epoch != now_epoch;
             if has_work && own.disk.is_some_and(|it| it.is_writable) {
                 (epoch, failures) = match self.visit_shards().await {
                     Some(true) => (now_epoch, 0),
@@ -85,15 +86,6 @@ impl Repairer {
                 own.stale.add(take(&mut own.syncing));
             }
         }
-    }
-
-    /// The shards that this node stores although they are not assigned to it. A late write or repair can cause this.
-    fn archived_shards(&self) -> ShardSet {
-        let map = self.node.map();
-        let stored = self.node.state().own.stored;
-        ShardSet::from_fn(|it| {
-            stored.contains(it) && !map.shards[it].has_replica_on(self.node.number)
-        })
     }
 
     /// Repeats the comparisons that omitted a replica, if all replicas are now up.
@@ -112,7 +104,7 @@ impl Repairer {
         }
     }
 
-    /// Syncs, scrubs or drops each shard as needed; returns whether all work is done.
+    /// Syncs or scrubs each shard as needed; returns whether all work is done.
     async fn visit_shards(&self) -> Option<bool> {
         // Read the sets of shards before the extents, so that the extents include every write that the shards missed.
         let map = self.node.map();
@@ -121,7 +113,7 @@ impl Repairer {
         self.node.state().own.syncing = before.stale;
         self.node.state().own.stale = Default::default();
         self.node.catalog.refresh().await.ok()?;
-        let mut is_done = self.drop_shards(member).await.is_some();
+        let mut is_done = true;
         let move_of = |index: usize| map.shards[index].moving.filter(|it| it.to == member);
         let is_full = |index| move_of(index).is_some() || before.unscrubbed.contains(index);
         let is_due = |index: usize| {
@@ -168,20 +160,6 @@ impl Repairer {
             Ok(())
         });
         edit.await.ok()
-    }
-
-    async fn drop_shards(&self, own: ShardMember) -> Option<()> {
-        let epoch = self.node.map().epoch;
-        for shard in self.archived_shards().iter() {
-            let is_away = |map: &PlacementMap| !map.shards[shard].has_replica_on(own.node);
-            let mut cursor = ShardCursor::new(Coverage::Used, shard);
-            while let Some(stripe) = cursor.next(&self.node).await.ok()? {
-                self.node.replica().discard(stripe, &is_away).await?;
-            }
-            let may_be_back = self.node.map().epoch != epoch;
-            self.node.state().own.stored.set(shard, may_be_back);
-        }
-        Some(())
     }
 
     async fn sync_shard(
@@ -236,15 +214,17 @@ impl Repairer {
                 .iter()
                 .filter_map(|it| round.response_of(*it))
         };
-        let differs = |at: usize| {
-            digests[at].is_some() && others().any(|it| it.digests.get(at) != digests.get(at))
+        // `repair_damage` replaces damaged chunks, but a move must not wait for one that nobody can replace.
+        let is_target = round.shard().moving.is_some_and(|it| it.to == own);
+        let mut is_whole = is_target || digests.iter().all(Option::is_some);
+        let differs = |at: usize| match digests[at] {
+            Some(_) => others().any(|it| it.digests.get(at) != digests.get(at)),
+            None => is_target,
         };
         let different: Vec<_> = chunks
             .clone()
             .filter(|it| differs((it - chunks.start) as usize))
             .collect();
-        // `repair_damage` replaces damaged chunks.
-        let mut is_whole = digests.iter().all(Option::is_some);
         for group in different.chunks(COPIES) {
             let copies = group.iter().map(|&chunk| {
                 self.node
@@ -257,21 +237,16 @@ impl Repairer {
         Some(is_whole)
     }
 
-    /// Whether a rebuild may leave out a chunk of a confirmed object, because every remaining replica has lost it.
+    /// Whether a move may leave out a chunk of which no member has sent the final version, because of damage.
     ///
-    /// Otherwise the rest of the shard would stay short of a replica. No copy is dropped, and the catalog tells the new
-    /// replica that it lacks the chunk.
-    fn may_rebuild_without(&self, own: ShardMember, round: &QuorumRound, chunk: u64) -> bool {
+    /// Otherwise the rest of the shard would stay short of a replica. The replica that leaves keeps its copy until it
+    /// has handed it over.
+    fn may_move_without(own: ShardMember, round: &QuorumRound) -> bool {
         let shard = round.shard();
-        let is_rebuild = shard.moving.is_some_and(|moving| {
-            moving.to == own && moving.from.is_none_or(|from| round.map.is_lost(from))
-        });
-        let remaining = shard.members.iter().filter(|it| !round.map.is_lost(**it));
-        let space = self.node.catalog.space.borrow();
-        is_rebuild
-            && round.damaged_count() >= remaining.count().max(1)
-            && round.responses.iter().all(|(member, _)| *member == own)
-            && space.confirmed_epoch_at(chunk).is_some()
+        let mut remaining = shard.members.iter().filter(|it| !round.map.is_lost(**it));
+        shard.moving.is_some_and(|it| it.to == own)
+            && shard.members.iter().any(|it| round.is_damaged_on(*it))
+            && remaining.all(|it| round.is_damaged_on(*it) || round.response_of(*it).is_some())
     }
 
     /// Fetches a chunk if another replica has a newer version.
@@ -282,13 +257,21 @@ impl Repairer {
             with_data: false,
         });
         round.collect_comparison().await;
-        if self.may_rebuild_without(own, &round, chunk) {
+        // A move may have left the chunk out, so even a majority may lack it. A damaged copy may still recover.
+        let is_object = self.node.catalog.space.borrow().may_be_object(chunk);
+        let trusts_majority = round.intersects_quorums() && !(replaces && is_object);
+        if !trusts_majority && !self.has_final_version(&round, chunk).await? {
+            if replaces || !Self::may_move_without(own, &round) {
+                return None;
+            }
+            // This reports the gap, and has `repair_damage` try again.
+            if !round.is_damaged_on(own) {
+                self.node.replica().on_damage(chunk);
+            }
             return Some(());
         }
+
         let newest = round.newest_version()?;
-        if !round.intersects_quorums() && !self.has_final_version(&round, chunk).await? {
-            return None;
-        }
         let span = ChunkSpan::new(chunk, 0, if replaces { CHUNK_BLOCKS } else { newest.len() });
         let is_current = |member| {
             let response = round.response_of(member);
@@ -329,7 +312,7 @@ impl Repairer {
         let responses = round.responses.iter();
         let epoch = responses
             .filter_map(|(_, it)| Some(it.blocks.stamps.first()?.epoch))
-            .max()?;
+            .max();
         self.node.catalog.refresh().await.ok()?;
         let object = self
             .node
@@ -337,7 +320,7 @@ impl Repairer {
             .look_up_space(move |space| space.epoch_at(chunk));
         let object = object.await.ok()?;
         // Any contents will do for a free chunk.
-        Some(object.is_none_or(|it| it == epoch))
+        Some(object.is_none_or(|it| Some(it) == epoch))
     }
 
     pub(crate) async fn repair_damage(self) {

@@ -227,7 +227,7 @@ impl LocalReplica<'_> {
         }
     }
 
-    fn on_damage(&self, chunk: u64) -> ChunkError {
+    pub(crate) fn on_damage(&self, chunk: u64) -> ChunkError {
         self.node.state().counters.damaged += 1;
         let due = self.node.now() + REPAIR_AFTER;
         let mut state = self.state();

@@ -433,6 +433,12 @@ impl SpaceMap {
         }
     }
 
+    /// Whether an object, a part or a page contains `chunk`, or one that has not been scanned yet might.
+    pub(crate) fn may_be_object(&self, chunk: u64) -> bool {
+        let next = self.objects.extents_from(chunk).next();
+        !self.has_scanned_objects() || next.is_some_and(|it| it.0.contains(&chunk))
+    }
+
     /// The epoch of the object, part or page that contains `chunk`, if every replica is known to have acknowledged it.
     pub(crate) fn confirmed_epoch_at(&self, chunk: u64) -> Option<u64> {
         self.reservations().ok()?;

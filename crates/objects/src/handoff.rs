@@ -1,0 +1,188 @@
+//! Frees the shards that have moved away from this node, once their members have the data.
+//!
+//! A move does not wait for a chunk that no remaining member can read, and a sector may go bad while a node is away. So
+//! a former replica may have the last intact copy, however long ago it was replaced. It gives the members what they
+//! lack, as in Dynamo's hinted handoff.
+//!
+//! Invariant: a chunk that is in use is discarded only after the members have read their own copies of it.
+
+use crate::chunk::{BLOCK_BYTES, ChunkSpan, StampedBlocks};
+use crate::map::{PlacementMap, ShardMember, ShardSet};
+use crate::node::ObjectNode;
+use crate::peer::{ChunkContents, ChunkOperation};
+use crate::quorum::{QuorumRound, ROUND_TIMEOUT};
+use crate::repair::{BACKOFF_MAX, POLL_INTERVAL, ShardCursor};
+use crate::space::Coverage;
+use alloc::vec::Vec;
+use core::ops::Range;
+
+pub(crate) struct Handoff {
+    pub(crate) node: ObjectNode,
+}
+
+impl Handoff {
+    pub(crate) async fn run(self) {
+        let mut failures = 0;
+        loop {
+            self.node.tasks.sleep(POLL_INTERVAL.doubled(failures)).await;
+            failures = if self.drop_shards().await == Some(true) {
+                0
+            } else {
+                BACKOFF_MAX.min(failures + 1)
+            };
+        }
+    }
+
+    /// The shards that this node may store although they are not assigned to it.
+    fn archived_shards(&self) -> ShardSet {
+        let map = self.node.map();
+        let stored = self.node.state().own.stored;
+        ShardSet::from_fn(|it| {
+            stored.contains(it) && !map.shards[it].has_replica_on(self.node.number)
+        })
+    }
+
+    /// Returns whether no archived shard is left.
+    async fn drop_shards(&self) -> Option<bool> {
+        let is_writable = self.node.state().own.disk.is_some_and(|it| it.is_writable);
+        let shards = self.archived_shards();
+        if !is_writable || shards.count() == 0 {
+            return Some(true);
+        }
+
+        let own = self.node.member()?;
+        self.node.catalog.refresh().await.ok()?;
+        let mut is_done = true;
+        for shard in shards.iter() {
+            is_done &= self.drop_shard(own, shard).await?;
+        }
+        Some(is_done)
+    }
+
+    async fn drop_shard(&self, own: ShardMember, shard: usize) -> Option<bool> {
+        let epoch = self.node.map().epoch;
+        let mut is_empty = true;
+        let mut cursor = ShardCursor::new(Coverage::Used, shard);
+        while let Some(stripe) = cursor.next(&self.node).await.ok()? {
+            let started_at = self.node.now();
+            let mut outcome = self.drop_stripe(own, stripe.clone()).await;
+            if outcome == Some(false) {
+                outcome = self.drop_stripe(own, stripe).await;
+            }
+            is_empty &= outcome == Some(true);
+            self.node.yield_to_users(started_at).await;
+        }
+
+        let may_be_back = self.node.map().epoch != epoch;
+        let is_dropped = is_empty && !may_be_back;
+        self.node.state().own.stored.set(shard, !is_dropped);
+        Some(is_dropped)
+    }
+
+    /// Discards `chunks` if the members have them, and otherwise hands them over. Returns whether they are gone.
+    async fn drop_stripe(&self, own: ShardMember, chunks: Range<u64>) -> Option<bool> {
+        let digest = |checks_data| ChunkOperation::Digest {
+            chunks: chunks.clone(),
+            checks_data,
+        };
+        let unwritten = StampedBlocks::parse(&[0; BLOCK_BYTES]).map(|it| it.digest());
+        let mut round = QuorumRound::new(&self.node, chunks.start);
+        round.send(own, digest(false));
+        round.collect(&|_| false).await;
+        let digests = round.response_of(own)?.digests.clone();
+        if digests.iter().all(|it| *it == unwritten) {
+            return Some(true);
+        }
+
+        let members = self.members(&round)?;
+        members.iter().for_each(|it| round.send(*it, digest(true)));
+        round.collect(&|_| false).await;
+
+        let mut is_needed = false;
+        for (index, chunk) in chunks.clone().enumerate() {
+            if digests[index] == unwritten {
+                continue;
+            }
+            let mut lacking = Vec::new();
+            for member in &members {
+                lacking.push((*member, *round.response_of(*member)?.digests.get(index)?));
+            }
+            // If this node's copy is damaged, the members must agree on some data.
+            let wanted = digests[index].or(lacking.first()?.1.filter(|it| Some(*it) != unwritten));
+            lacking.retain(|it| wanted.is_none() || it.1 != wanted);
+            if lacking.is_empty() {
+                continue;
+            }
+            let is_leftover = self.is_leftover(own, chunk).await;
+            is_needed |= is_leftover != Some(true);
+            if is_leftover == Some(false) {
+                self.hand_over(own, chunk, &lacking).await;
+            }
+        }
+        if is_needed {
+            return Some(false);
+        }
+
+        // Under a newer map, a member may have counted on this copy in turn.
+        let is_current = |map: &PlacementMap| map.epoch == round.map.epoch;
+        self.node.replica().discard(chunks, &is_current).await?;
+        Some(true)
+    }
+
+    /// The members that must confirm a chunk. `None` if one of them is down, or the shard has come back to this node.
+    fn members(&self, round: &QuorumRound) -> Option<Vec<ShardMember>> {
+        let shard = round.shard();
+        let mut members = shard.members.clone();
+        members.retain(|it| !round.map.is_lost(*it));
+        let are_up = members.iter().all(|it| self.node.is_up(*it));
+        (are_up && !shard.has_replica_on(self.node.number)).then_some(members)
+    }
+
+    /// Whether this node's copy of a chunk is free, or that of a previous owner.
+    async fn is_leftover(&self, own: ShardMember, chunk: u64) -> Option<bool> {
+        let catalog = &self.node.catalog;
+        let owner = catalog.look_up_space(move |it| it.epoch_at(chunk)).await;
+        let Some(owner_epoch) = owner.ok()? else {
+            return Some(true);
+        };
+        let header = ChunkOperation::Read {
+            span: ChunkSpan::whole(chunk),
+            with_data: false,
+        };
+        let stamps = self.call(own, header).await?.blocks.stamps;
+        Some(stamps.first()?.epoch < owner_epoch)
+    }
+
+    /// Sends a chunk to members, each of which has another digest of it, or none because of damage.
+    async fn hand_over(
+        &self,
+        own: ShardMember,
+        chunk: u64,
+        lacking: &[(ShardMember, Option<u64>)],
+    ) -> Option<()> {
+        let span = ChunkSpan::whole(chunk);
+        let read = ChunkOperation::Read {
+            span,
+            with_data: true,
+        };
+        let blocks = self.call(own, read).await?.blocks;
+        let written = ChunkSpan::new(chunk, 0, blocks.version().len());
+        for (member, digest) in lacking {
+            let write = match digest {
+                Some(_) => ChunkOperation::Write(written, blocks.clone().slice(written)),
+                None => ChunkOperation::Replace(span, blocks.clone()),
+            };
+            let is_copied = self.call(*member, write).await.is_some();
+            self.node.state().counters.copied += u64::from(is_copied);
+        }
+        Some(())
+    }
+
+    async fn call(&self, member: ShardMember, operation: ChunkOperation) -> Option<ChunkContents> {
+        let epoch = self.node.map().epoch;
+        let response = self.node.call_replica(member, epoch, operation);
+        let is_answered = || response.try_recv();
+        let response = self.node.tasks.timeout(ROUND_TIMEOUT, is_answered).await;
+        response?.ok()?.ok()
+    }
+}
