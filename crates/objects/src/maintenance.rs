@@ -20,7 +20,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a node may be silent before writes stop waiting for it. If it is in fact alive, it catches up later.
 const DOWN_AFTER: Duration = Duration::from_secs(1);
 /// How long a node may be down before its replicas are rebuilt elsewhere. This is longer than a reboot takes.
-const OUT_AFTER: Duration = Duration::from_secs(60);
+pub(crate) const OUT_AFTER: Duration = Duration::from_secs(60);
 const RESCAN_AFTER: Duration = Duration::from_secs(1);
 /// The interval between garbage collections. Deleted data is kept at least this long, so that reads and writes in
 /// flight can finish.

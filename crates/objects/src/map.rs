@@ -259,6 +259,12 @@ impl PlacementMap {
         self.nodes.values().filter(|it| it.is_usable()).count()
     }
 
+    /// Whether the member's data is gone for good, because its node has registered another disk.
+    pub(crate) fn has_new_disk(&self, member: ShardMember) -> bool {
+        let record = self.nodes.get(&member.node);
+        record.is_some_and(|it| it.disk != member.disk)
+    }
+
     /// The nodes that may hold replicas, each with its share of the shards, from 1 to `FULL_SHARE`.
     fn shares(&self) -> Vec<(ShardMember, u64)> {
         let weight = |record: &NodeRecord| u128::from(record.pool_bytes.max(1));

@@ -182,13 +182,18 @@ impl PlacementPlanner<'_> {
             }
         }
 
+        let heartbeat = self.node.heartbeat_of(node);
+        let stored = heartbeat.map_or(ShardSet::ALL, |it| it.stored);
         let space = self.node.catalog.space.borrow();
         losses.shards = ShardSet::from_fn(|index| {
             let shard = &map.shards[index];
             let mut members = shard.members.iter().copied();
             let is_member = members.clone().any(|it| it.node == node);
+            let has_damage = members.clone().any(|it| self.has_damage(it, index));
             let has_intact_copy = members.any(|it| stays(it) && !self.has_damage(it, index));
-            if !is_member || (has_intact_copy && shard.intersects_quorums(&stays)) {
+            // A former member may still have a chunk that the members have lost.
+            let may_have_copy = is_member || (has_damage && stored.contains(index));
+            if !may_have_copy || (has_intact_copy && shard.intersects_quorums(&stays)) {
                 return false;
             }
             let used = space.next_stripe(Coverage::Used, index, 0);
@@ -231,7 +236,8 @@ impl PlacementPlanner<'_> {
             members.all(|it| !self.node.is_up(*it) || self.has_damage(*it, index))
         };
         let has_source = |record: &VolumeRecord| record.in_sync().any(|it| self.node.is_up(it));
-        if volumes.iter().all(|it| !has_source(&it.1)) && shards.iter().all(is_damaged) {
+        let is_stuck = |record: &VolumeRecord| record.has_lost_blocks || !has_source(record);
+        if volumes.iter().all(|it| is_stuck(&it.1)) && shards.iter().all(is_damaged) {
             return Some(RemovalObstacle::Damaged);
         }
 

@@ -153,6 +153,7 @@ impl VolumeClient<'_> {
             snapshots: Vec::new(),
             pending_image: None,
             snapshot_sets: Vec::new(),
+            stranded_blocks: Vec::new(),
         })
     }
 
@@ -345,7 +346,8 @@ impl VolumeClient<'_> {
     pub(crate) async fn force_sole_replica(&self, own: ShardMember) -> ObjectStoreResult<()> {
         for record in self.list().values() {
             let replica = record.replica(own);
-            let head = match replica.and_then(ReplicaRecord::image_before_resync) {
+            let outdated = replica.filter(|it| !it.is_in_sync);
+            let head = match outdated.and_then(ReplicaRecord::image_before_resync) {
                 Some(image) if self.has_image(own.disk, image).await? => image,
                 _ => record.head,
             };
@@ -359,6 +361,7 @@ impl VolumeClient<'_> {
                 }
                 record.replicas = [ReplicaRecord::new(own, true)].into();
                 record.resyncs.clear();
+                record.stranded_blocks.clear();
                 record.snapshots.retain_mut(|snapshot| {
                     snapshot.holders.retain(|it| *it == own);
                     !snapshot.holders.is_empty()

@@ -1,23 +1,16 @@
 //! Walks through the changed blocks of an image, and copies or compares them.
 
-use super::session::{Link, Session, SessionPhase, UnreadableBlock};
+use super::session::{Link, Session, SessionPhase};
 use super::{
     ALL_BLOCKS, COPIES_MAX, ChangeBase, ImageOperation, VolumeCall, VolumeReply, WriteKind, pieces,
 };
-use crate::chunk::BLOCK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::space::RangeSet;
 use alloc::rc::Rc;
-use alloc::vec;
 use alloc::vec::Vec;
 use core::iter::from_fn;
 use core::ops::Range;
-use rayos_base::time::{Duration, Instant};
-
-/// For how long a copy waits for a silent node that may have the last intact replica of a block.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
-/// How long a copy retries a block that no source can read. A transient disk fault looks like a bad sector.
-const LOST_AFTER: Duration = Duration::from_secs(30);
+use rayos_base::time::Instant;
 
 /// Asks a replica where one of its images has changed.
 #[derive(Clone, Copy)]
@@ -161,11 +154,13 @@ impl Session {
                 }
                 self.copy_blocks(image, blocks, &holders, &[target]).await
             }
-            WalkAction::Scrub => self.scrub_blocks(image, blocks, &holders).await,
+            WalkAction::Scrub => self.scrub_piece(image, blocks, &holders).await,
         }
     }
 
     /// Gives the targets the data and the holes of a source. The caller must hold back other writes.
+    ///
+    /// A block that no source can read does not stop it. It fails in the end if a target was complete before.
     pub(super) async fn copy_blocks(
         &self,
         image: u64,
@@ -180,6 +175,7 @@ impl Session {
         } else {
             WriteKind::Data
         };
+        let mut result = Ok(());
         while !rest.is_empty() {
             let list = ImageOperation::ListChanges(rest.clone(), ChangeBase::Empty);
             let (mut source, mut reply) = self.query_any(sources, image, &list).await?;
@@ -188,19 +184,16 @@ impl Session {
                 Some(mut piece) if piece.start == rest.start => {
                     self.node.state().counters.copied += 1;
                     match self.read_piece(sources, image, &mut piece).await {
-                        Err(ObjectStoreError::Lost) if !is_urgent => {
-                            self.check_loss_has_lasted(image, piece.start)?;
-                            self.accept_loss(sources, image).await?;
-                            reply.data = Rc::new(vec![0; BLOCK_BYTES]);
-                            ImageOperation::Write(piece, WriteKind::Poison)
+                        Err(ObjectStoreError::Lost) => {
+                            if !self.copy_lost_block(image, piece.start, targets).await? {
+                                result = Err(ObjectStoreError::Lost);
+                            }
+                            rest.start = piece.end;
+                            continue;
                         }
-                        read => {
-                            (source, reply) = read?;
-                            let mut unreadable = self.data.shared.unreadable.borrow_mut();
-                            unreadable.take_if(|it| it.image == image && piece.contains(&it.block));
-                            ImageOperation::Write(piece, kind)
-                        }
+                        read => (source, reply) = read?,
                     }
+                    ImageOperation::Write(piece, kind)
                 }
                 Some(piece) => ImageOperation::Discard(rest.start..piece.start),
                 None => ImageOperation::Discard(rest.start..reply.changes.end),
@@ -219,7 +212,7 @@ impl Session {
             }
             rest.start = operation.blocks().end;
         }
-        Ok(())
+        result
     }
 
     /// Shortens `piece` to its first block if no source can read all of it.
@@ -239,44 +232,29 @@ impl Session {
         }
     }
 
-    /// Fails until `LOST_AFTER` has passed since the first unreadable block. Further ones add no delay.
-    fn check_loss_has_lasted(&self, image: u64, block: u64) -> ObjectStoreResult<()> {
-        let now = self.node.now();
-        let mut unreadable = self.data.shared.unreadable.borrow_mut();
-        let first = unreadable.get_or_insert(UnreadableBlock {
-            image,
-            block,
-            since: now,
-        });
-        if now.since(first.since) < LOST_AFTER {
-            return Err(ObjectStoreError::Lost);
+    /// Scrubs a piece. If no holder can read all of it, they may still have lost different blocks.
+    async fn scrub_piece(
+        &self,
+        image: u64,
+        blocks: Range<u64>,
+        holders: &[Link],
+    ) -> ObjectStoreResult<()> {
+        match self.scrub_blocks(image, blocks.clone(), holders).await {
+            Err(ObjectStoreError::Lost) => {}
+            result => return result,
         }
-        Ok(())
-    }
 
-    /// Reports a block that no source can read. Fails while another holder may return with it, because a finished copy
-    /// would replace that one.
-    async fn accept_loss(&self, sources: &[Link], image: u64) -> ObjectStoreResult<()> {
-        self.set_lost_blocks(true).await?;
-        let record = self.record()?;
-        let map = self.node.map();
-        let holders: Vec<_> = if image == record.head {
-            record.in_sync().collect()
-        } else {
-            record.snapshot_with(image)?.holders.clone()
-        };
-        for holder in holders {
-            let was_asked = sources.iter().any(|it| it.member == holder);
-            let has_disk = map
-                .nodes
-                .get(&holder.node)
-                .is_some_and(|it| it.disk == holder.disk);
-            let may_return = has_disk && !self.node.volumes().is_gone(holder.node, GIVE_UP_AFTER);
-            if may_return && !was_asked {
-                return Err(ObjectStoreError::Lost);
+        let mut result = Ok(());
+        for block in blocks {
+            match self.scrub_blocks(image, block..block + 1, holders).await {
+                Err(ObjectStoreError::Lost) => {
+                    self.watch_unreadable(image, block);
+                    result = Err(ObjectStoreError::Lost);
+                }
+                scrubbed => scrubbed?,
             }
         }
-        Ok(())
+        result
     }
 
     async fn scrub_blocks(

@@ -7,10 +7,11 @@
 //! - `client`: reads, writes and flushes, which `primary` orders and retries
 //! - `session`: a primary's term, in which it sends each write to all replicas and evicts those that fail
 //! - `resync` and `copy`: how a session begins, and how replicas catch up
+//! - `salvage`: what happens to a block that no replica in sync can read
 //! - `replica`: the other side, which fences old primaries
 //!
 //! Invariants: a replica that the catalog lists as in sync has every flushed write; a write is acknowledged only while
-//! a majority is in sync.
+//! a majority is in sync; a replica is dropped only after the others have read all of their blocks.
 
 mod admin;
 mod client;
@@ -21,6 +22,7 @@ mod range_lock;
 mod record;
 mod replica;
 mod resync;
+mod salvage;
 mod session;
 mod snapshot;
 

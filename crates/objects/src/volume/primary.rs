@@ -331,11 +331,8 @@ impl Primary {
             self.maybe_start(node, |it| &mut it.repairing, REPAIR_BACKOFF_MAX, repair);
         }
         let is_repairing = self.state().repairing.running.used_permits() > 0;
-        if !needs_repair && !is_repairing {
-            self.shared.unreadable.take();
-        }
         // A replica that is catching up would be left out.
-        if self.state().wants_scrub && !is_repairing {
+        if (self.state().wants_scrub || session.is_scrub_due(&record)) && !is_repairing {
             let scrub = async move |primary: &Rc<Self>, _| primary.scrub(session).await;
             self.maybe_start(node, |it| &mut it.scrubbing, REPAIR_BACKOFF_MAX, scrub);
         }
@@ -374,11 +371,17 @@ impl Primary {
     }
 
     async fn scrub(&self, session: Session) -> ObjectStoreResult<()> {
-        let result = session.scrub().await;
-        let has_lost_blocks = result == Err(ObjectStoreError::Lost);
-        if result.is_ok() || has_lost_blocks {
-            session.set_lost_blocks(has_lost_blocks).await?;
+        if !self.state().wants_scrub && session.is_still_unreadable().await? {
+            return Ok(());
+        }
+        self.state().wants_scrub = true;
+        let result = session.verify().await;
+        if matches!(result, Ok(()) | Err(ObjectStoreError::Lost)) {
             self.state().wants_scrub = false;
+        }
+        // What the scrub has shown gets out of date, so a drop must not wait for the backoff of other repairs.
+        if !session.state().redundant.is_empty() {
+            self.state().repairing.retry_at = Instant::ZERO;
         }
         result
     }

@@ -41,7 +41,8 @@ pub struct VolumeRecord {
     pub(crate) contents: HeadContents,
     /// Whether no replica could read a block, during or since the last scrub.
     pub has_lost_blocks: bool,
-    /// The replicas that have been in sync at some time. They count towards the majority.
+    /// The replicas that have been in sync at some time. They count towards the majority. One that was replaced while
+    /// its node was away stays, so that the node keeps its images when it returns.
     pub(crate) replicas: Vec<ReplicaRecord>,
     /// The resyncs that have not finished, including those of new replicas.
     pub(crate) resyncs: SortedMap<ShardMember, ResyncProgress>,
@@ -49,13 +50,20 @@ pub struct VolumeRecord {
     pub snapshots: Vec<VolumeSnapshot>,
     /// The image of a snapshot that is being taken.
     pub(crate) pending_image: Option<u64>,
-    /// For each snapshot, the images of all volumes that it covers. A record may end before this field.
-    #[serde(deserialize_with = "empty_if_absent")]
+    /// For each snapshot, the images of all volumes that it covers.
+    #[serde(deserialize_with = "or_default")]
     pub(crate) snapshot_sets: Vec<Range<u64>>,
+    /// Blocks that a session could not read when it began, each with a replica that was in sync until then, but away.
+    /// That replica has the block's last flushed write for as long as the entry exists.
+    #[serde(deserialize_with = "or_default")]
+    pub(crate) stranded_blocks: Vec<(u64, ShardMember)>,
 }
 
-fn empty_if_absent<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Range<u64>>, D::Error> {
-    Ok(Vec::deserialize(input).unwrap_or_default())
+/// Reads one of the last fields, which older records do not have.
+fn or_default<'a, T: Deserialize<'a> + Default, D: Deserializer<'a>>(
+    record: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(record).unwrap_or_default())
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -235,18 +243,14 @@ impl VolumeRecord {
         surplus
     }
 
-    /// Whether a surplus replica has no successor.
-    pub(super) fn is_shrinking(&self, map: &PlacementMap) -> bool {
-        self.placement(map).count() < map.replicas
-    }
-
-    /// Whether nothing has to be copied or dropped.
+    /// Whether nothing has to be copied or dropped. A surplus replica waits for its node to return.
     pub(super) fn is_settled(&self, map: &PlacementMap) -> bool {
-        self.placement(map).all(|it| self.is_whole_on(it)) && self.surplus(map).is_empty()
+        let is_away = |member: &ShardMember| map.is_lost(*member) && !map.has_new_disk(*member);
+        self.placement(map).all(|it| self.is_whole_on(it)) && self.surplus(map).iter().all(is_away)
     }
 
     /// The images that the replicas must keep.
-    pub(super) fn images(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn images(&self) -> impl Iterator<Item = u64> {
         let origin = match self.contents {
             HeadContents::New { origin } => origin,
             _ => None,
@@ -281,6 +285,7 @@ impl VolumeRecord {
     pub(super) fn start_from(&mut self, snapshot: &VolumeSnapshot, head: u64) {
         self.head = head;
         self.resyncs.clear();
+        self.stranded_blocks.clear();
         self.bytes = snapshot.bytes;
         let origin = Some(snapshot.image);
         self.contents = HeadContents::New { origin };
@@ -293,6 +298,7 @@ impl VolumeRecord {
     /// Forgets all that is known about the head of `member`, so that it can be replaced.
     pub(super) fn invalidate(&mut self, member: ShardMember) {
         self.resyncs.remove(&member);
+        self.stranded_blocks.retain(|it| it.1 != member);
         for progress in self.resyncs.values_mut() {
             progress.checkpoint.remove(&member);
         }
@@ -315,6 +321,20 @@ impl VolumeRecord {
     pub(super) fn set_consistent(&mut self, member: ShardMember, image: ConsistentImage) {
         for replica in self.replicas.iter_mut().filter(|it| it.member == member) {
             replica.consistent = image;
+        }
+    }
+
+    /// Gives up the clones of the replicas that have all they can get. Until then, a clone may have the last intact copy of a
+    /// block of a snapshot that the replica has missed.
+    pub(super) fn release_clones(&mut self) {
+        let stranded_count = self.stranded_snapshots().count();
+        let is_whole = |member: &ShardMember| {
+            let snapshots = self.snapshots.iter();
+            snapshots.filter(|it| !it.holders.contains(member)).count() == stranded_count
+        };
+        let whole: Vec<_> = self.in_sync().filter(is_whole).collect();
+        for member in whole {
+            self.set_consistent(member, ConsistentImage::Head);
         }
     }
 

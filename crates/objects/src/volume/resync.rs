@@ -16,6 +16,7 @@ use crate::map::ShardMember;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use core::mem::take;
 use rayos_base::time::Instant;
 
 /// One step towards a settled volume.
@@ -25,9 +26,7 @@ pub(super) enum Repair {
     ForgetImage(ShardMember, u64),
     Join(ShardMember),
     CopySnapshot(Link, u64),
-    Drop(ShardMember),
-    /// Drops a replica that has no successor.
-    Shrink(ShardMember),
+    DropSurplus,
 }
 
 /// Whether the replica's disk is an older copy of itself, so that its generations mean nothing.
@@ -170,16 +169,19 @@ impl Session {
     /// The repairs that are possible now, most urgent first.
     pub(super) fn due_repairs(&self, record: &VolumeRecord) -> Vec<Repair> {
         let map = self.node.map();
-        let surplus = record.surplus(&map).first().copied();
-        if let Some(member) = surplus.filter(|_| !record.is_shrinking(&map)) {
-            return [Repair::Drop(member)].into();
+        let surplus = record.surplus(&map);
+        if !self.state().redundant.is_empty() || surplus.iter().any(|it| map.has_new_disk(*it)) {
+            return [Repair::DropSurplus].into();
         }
         let bad_images = self.data.shared.bad_images.borrow();
         let bad_snapshots = bad_images.iter().filter(|it| it.1 != record.head);
         let mut repairs: Vec<_> = bad_snapshots
             .map(|it| Repair::ForgetImage(it.0, it.1))
             .collect();
-        repairs.extend(self.absent_members(record).into_iter().map(Repair::Join));
+        // A surplus replica joins only so that a scrub can repair lost blocks from it.
+        let mut absent = self.absent_members(record);
+        absent.retain(|it| record.has_lost_blocks || !surplus.contains(it));
+        repairs.extend(absent.into_iter().map(Repair::Join));
         // Newest first, because each is built from its successor.
         for link in self.links() {
             let missing = record
@@ -189,8 +191,6 @@ impl Session {
                 .filter(|it| !it.holders.contains(&link.member));
             repairs.extend(missing.map(|it| Repair::CopySnapshot(link, it.image)));
         }
-        // A shrink may need the other repairs, so it must not keep them from running.
-        repairs.extend(surplus.map(Repair::Shrink));
         repairs
     }
 
@@ -199,11 +199,14 @@ impl Session {
             Repair::ForgetImage(member, image) => self.forget_image(member, image).await,
             Repair::Join(member) => {
                 self.join(member).await?;
+                self.data.shared.unreadable.take();
                 self.save().await
             }
-            Repair::CopySnapshot(link, image) => self.copy_snapshot(link, image).await,
-            Repair::Drop(member) => self.drop_replica(member).await,
-            Repair::Shrink(member) => self.shrink(member).await,
+            Repair::CopySnapshot(link, image) => {
+                let copied = self.copy_snapshot(link, image).await;
+                self.make_room(link.member, copied).await
+            }
+            Repair::DropSurplus => self.drop_surplus().await,
         }
     }
 
@@ -219,6 +222,15 @@ impl Session {
             reserved.await?;
         }
         let result = self.resync(member).await;
+        self.make_room(member, result).await
+    }
+
+    /// Gives up the clone of a replica if a copy to it has failed for lack of space. Passes `result` on.
+    async fn make_room(
+        &self,
+        member: ShardMember,
+        result: ObjectStoreResult<()>,
+    ) -> ObjectStoreResult<()> {
         if result == Err(ObjectStoreError::Full)
             && matches!(
                 self.consistent_image(member)?,
@@ -226,7 +238,12 @@ impl Session {
             )
         {
             let dropped = self.edit(move |_, record| {
-                record.set_consistent(member, ConsistentImage::Dropped);
+                let consistent = if record.in_sync().any(|it| it == member) {
+                    ConsistentImage::Head
+                } else {
+                    ConsistentImage::Dropped
+                };
+                record.set_consistent(member, consistent);
                 Ok(())
             });
             dropped.await?;
@@ -474,6 +491,7 @@ impl Session {
             for snapshot in record.snapshots.iter_mut().filter(|it| it.image == image) {
                 snapshot.holders.push(link.member);
             }
+            record.release_clones();
             Ok(())
         });
         // The edit may still take effect, so the image must not be replaced in this term.
@@ -500,37 +518,22 @@ impl Session {
         Ok(())
     }
 
-    async fn drop_replica(&self, member: ShardMember) -> ObjectStoreResult<()> {
-        self.unlink(member);
-        self.save().await?;
-        self.remove_if_surplus(member).await
-    }
-
-    /// No copy has read the remaining replicas, so a scrub repairs them while `member` can still be a source.
-    async fn shrink(&self, member: ShardMember) -> ObjectStoreResult<()> {
-        match self.scrub().await {
-            // The block is lost anyway if the leaving replica could not read it either.
-            Err(ObjectStoreError::Lost) if self.links().iter().any(|it| it.member == member) => {
-                self.set_lost_blocks(true).await?
+    async fn drop_surplus(&self) -> ObjectStoreResult<()> {
+        let redundant = take(&mut self.state().redundant);
+        let map = self.node.map();
+        let record = self.record()?;
+        for member in record.surplus(&map) {
+            let is_redundant = redundant.contains(&member) && !record.has_lost_blocks;
+            if is_redundant || map.has_new_disk(member) {
+                self.drop_replica(member).await?;
             }
-            scrubbed => scrubbed?,
         }
+        Ok(())
+    }
 
-        // If a remaining replica has failed the scrub, this records it as out of sync, and `member` is no longer surplus.
+    async fn drop_replica(&self, member: ShardMember) -> ObjectStoreResult<()> {
+        // If a remaining replica has been evicted, this records it as out of sync, and `member` is no longer surplus.
         self.save().await?;
-        // The quorum may need the link until the record has one replica less.
-        let removed = self.remove_if_surplus(member).await;
-        self.unlink(member);
-        removed
-    }
-
-    fn unlink(&self, member: ShardMember) {
-        for link in self.links().into_iter().filter(|it| it.member == member) {
-            self.evict(link);
-        }
-    }
-
-    async fn remove_if_surplus(&self, member: ShardMember) -> ObjectStoreResult<()> {
         let node = self.node.clone();
         let dropped = self.edit(move |edit, record| {
             edit.depend_on(MAP_FIELD);
@@ -539,7 +542,13 @@ impl Session {
             }
             Ok(())
         });
-        dropped.await
+        let dropped = dropped.await;
+
+        // If the volume shrinks, the quorum needs the link until the record has one replica less.
+        for link in self.links().into_iter().filter(|it| it.member == member) {
+            self.evict(link);
+        }
+        dropped
     }
 
     /// Reads all blocks of all replicas. A block that images share is read once, unless something needed a repair.

@@ -16,7 +16,7 @@ use crate::map::ShardMember;
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
-use core::cell::{RefCell, RefMut};
+use core::cell::{Cell, RefCell, RefMut};
 use core::ops::Range;
 use rayos_base::task::LocalSemaphore;
 use rayos_base::time::{Duration, Instant};
@@ -53,6 +53,8 @@ pub(super) struct SessionState {
     pub full_target: Option<SessionToken>,
     /// Counts the changes of who is in sync.
     pub version: u64,
+    /// The surplus replicas that a scrub has just shown to have nothing that the others lack.
+    pub redundant: Vec<ShardMember>,
     /// The version that the catalog has.
     saved_version: u64,
     saving: LocalSemaphore<1>,
@@ -70,15 +72,15 @@ pub(super) struct SessionShared {
     pub lock: RangeLock,
     /// The images that replicas have reported as missing or beyond repair.
     pub bad_images: RefCell<Vec<(ShardMember, u64)>>,
-    /// The first block that a copy could not read from any source. Cleared when a copy reads it, or no repair is left.
-    pub unreadable: RefCell<Option<UnreadableBlock>>,
+    /// The first block that the last scrub could not read. Only a change there is worth another scrub.
+    pub unreadable: Cell<Option<UnreadableBlock>>,
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct UnreadableBlock {
     pub image: u64,
     pub block: u64,
-    pub since: Instant,
+    pub retry_at: Instant,
 }
 
 /// Holds no node, because the node's state holds it.
@@ -146,6 +148,7 @@ impl Session {
         let state = &mut *self.state();
         for evicted in state.links.extract_if(.., |it| it.token == link.token) {
             state.version += u64::from(evicted.is_in_sync);
+            state.redundant.clear();
         }
     }
 
@@ -233,6 +236,7 @@ impl Session {
         operation: &ImageOperation,
         data: &Rc<Vec<u8>>,
     ) -> ObjectStoreResult<Vec<(Link, VolumeReply)>> {
+        self.forget_stranded(operation.blocks()).await?;
         let quorum = self.quorum()?;
         let links = self.links();
         let sent_at = self.node.now();
@@ -320,7 +324,35 @@ impl Session {
             let with_base = self.holders(*base)?;
             sources.retain(|link| with_base.iter().any(|it| it.token == link.token));
         }
-        Ok(self.query_any(&sources, image, operation).await?.1)
+        let reply = match self.query_any(&sources, image, operation).await {
+            Err(ObjectStoreError::Lost) if operation.blocks().count() > 1 => {
+                self.read_singly(&sources, image, operation.blocks())
+                    .await?
+            }
+            result => result?.1,
+        };
+        if image == self.data.head {
+            self.forget_stranded(operation.blocks()).await?;
+        }
+        Ok(reply)
+    }
+
+    /// Reads one block at a time, because each source may have lost a different one.
+    async fn read_singly(
+        &self,
+        sources: &[Link],
+        image: u64,
+        blocks: Range<u64>,
+    ) -> ObjectStoreResult<VolumeReply> {
+        let mut data = Vec::new();
+        for block in blocks {
+            let read = ImageOperation::Read(block..block + 1);
+            data.extend_from_slice(&self.query_any(sources, image, &read).await?.1.data);
+        }
+        Ok(VolumeReply {
+            data: data.into(),
+            ..VolumeReply::default()
+        })
     }
 
     /// Returns the first link that can answer, and its reply. Repairs the damaged blocks that it finds on the way.
@@ -470,8 +502,14 @@ fn set_in_sync(
         replica.is_in_sync = checkpoint.contains_key(&replica.member);
         if replica.is_in_sync {
             replica.checkpoint = checkpoint.clone();
-            replica.consistent = ConsistentImage::Head;
+            if replica.consistent == ConsistentImage::Dropped {
+                replica.consistent = ConsistentImage::Head;
+            }
         }
     }
+    record
+        .stranded_blocks
+        .retain(|it| !checkpoint.contains_key(&it.1));
+    record.release_clones();
     Ok(())
 }

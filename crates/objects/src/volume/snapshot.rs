@@ -23,7 +23,7 @@ use rayos_base::time::Duration;
 /// The number of volumes that one snapshot may cover.
 pub const SNAPSHOT_VOLUMES_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 64;
-const VOLUME_SNAPSHOTS_MAX: usize = 64;
+pub(super) const VOLUME_SNAPSHOTS_MAX: usize = 64;
 /// Users leave this many of a volume's snapshots to backups.
 const SNAPSHOTS_RESERVED: usize = 4;
 /// A snapshot that is still being taken after this long has lost its node.

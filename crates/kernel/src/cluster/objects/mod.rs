@@ -638,6 +638,13 @@ impl Subsystem for ObjectStore {
                 );
                 visit("diststore volumes", text);
             }
+            if let Some(snapshot) = volume.snapshots.iter().find(|it| it.is_salvage()) {
+                let text = format_args!(
+                    "snapshot {name}@{} may have blocks that the volume has lost; clone or restore it, or delete it",
+                    snapshot.name
+                );
+                visit("storage snapshots", text);
+            }
             if volume.is_lost() {
                 let text = format_args!(
                     "volume {name} was lost in a rescue or a forced removal; look for it in an earlier backup"
