@@ -1,7 +1,9 @@
 //! Simulation tests of distributed storage.
 
 mod catalog_size;
+mod copies;
 mod history;
+mod last_copy;
 mod pages;
 mod placement;
 mod pool;
@@ -79,19 +81,19 @@ fn planted_bugs_are_found() {
     use Bug::*;
     // Each bug is paired with a seed known to expose it.
     for (bug, first) in [
-        (AnswersBeforeDurable, 9),
-        (CountsUnconfirmedWrites, 2),
-        (AcceptsOldTokens, 14),
-        (TrustsWipedDisk, 203),
-        (ForgetsChanges, 1),
-        (ForgetsDiscards, 8),
-        (ReadsDamageAsHole, 33),
+        (AnswersBeforeDurable, 19),
+        (CountsUnconfirmedWrites, 8),
+        (AcceptsOldTokens, 20),
+        (TrustsWipedDisk, 399),
+        (ForgetsChanges, 2),
+        (ForgetsDiscards, 14),
+        (ReadsDamageAsHole, 38),
         (SwapsBlindly, 1),
         (MovesWithoutCopying, 11),
-        (EvictsInSecret, 4),
-        (NeverCatchesUp, 118),
-        (FlushesNothing, 54),
-        (ConfirmsEveryObject, 59),
+        (EvictsInSecret, 13),
+        (NeverCatchesUp, 123),
+        (FlushesNothing, 56),
+        (ConfirmsEveryObject, 72),
     ] {
         let found =
             (first..first + 200).find_map(|seed| Some((seed, runs::run(seed, Some(bug)).err()?)));

@@ -26,7 +26,7 @@ type Contents = Vec<(u64, Rc<[u8]>, bool)>;
 #[derive(Clone, Default)]
 pub(crate) struct Pool {
     pub(super) images: BTreeMap<u64, Image>,
-    durable: BTreeMap<u64, Image>,
+    pub(super) durable: BTreeMap<u64, Image>,
     generation: u64,
     pub read_blocks: u64,
     pub written_blocks: u64,
@@ -57,6 +57,11 @@ impl Pool {
         let blocks = self.images.get(&image)?.iter();
         let mapped = blocks.filter_map(|(at, it)| Some((*at, it.data.clone()?, it.is_damaged)));
         Some(mapped.filter(|it| *it.1 != [0; BLOCK_BYTES]).collect())
+    }
+
+    pub(super) fn has_data(&self, image: u64, blocks: Range<u64>) -> bool {
+        let image = self.images.get(&image);
+        image.is_some_and(|image| image.range(blocks).any(|it| it.1.data.is_some()))
     }
 
     fn image(&mut self, image: u64) -> Result<&mut Image, VolumeFault> {

@@ -227,7 +227,7 @@ impl User {
     /// A snapshot is a read at the time when it was taken.
     async fn read_snapshots(&self, name: &str, first: u64) -> ObjectStoreResult<()> {
         let volume = self.node.volumes().get(name)?;
-        for snapshot in &volume.snapshots {
+        for snapshot in volume.snapshots.iter().filter(|it| !it.is_salvage()) {
             let mut data = self
                 .node
                 .volumes()

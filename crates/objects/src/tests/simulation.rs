@@ -2,16 +2,19 @@
 //!
 //! One seed determines the whole run.
 
+use super::copies::Copies;
 use super::pool::Pool;
 use crate::catalog::{
     CatalogChanges, CatalogSwap, CatalogTable, MAP_FIELD, decode, encode, records_with_prefix,
 };
-use crate::chunk::{BLOCK_BYTES, StampedBlocks};
+use crate::chunk::{BLOCK_BYTES, STORED_CHUNK_BLOCKS, StampedBlocks};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkExtent, PlacementMap, ShardSet};
 use crate::node::{ObjectNode, ObjectStoreEngine, ReplicaIo, ReplicaIoKind};
 use crate::objects::ObjectRecord;
-use crate::peer::{ChunkError, ReplicaDiskStatus, ReplicaMessage, ReplicaPeer};
+use crate::peer::{
+    ChunkContents, ChunkError, ChunkOperation, ReplicaDiskStatus, ReplicaMessage, ReplicaPeer,
+};
 use crate::volume::{
     ChangeBase, ImageIo, ImageOperation, VolumeCall, VolumeFault, VolumeRecord, VolumeReply,
     VolumeResponse,
@@ -40,6 +43,8 @@ pub(crate) enum Bug {
     NeverCatchesUp,
     FlushesNothing,
     ConfirmsEveryObject,
+    ConfirmsWithoutReading,
+    ForgetsAbsentReplicas,
 }
 
 #[derive(Default)]
@@ -55,6 +60,8 @@ pub(crate) struct Host {
     pub disk_reads: u64,
     pub is_full: bool,
     pub is_disk_stuck: bool,
+    /// All written blocks fail to read, but are intact.
+    pub has_read_fault: bool,
     catalog: CatalogTable,
     /// The changes that the engine has not seen yet.
     changes: CatalogChanges,
@@ -62,6 +69,14 @@ pub(crate) struct Host {
     pub is_cut_from_store: bool,
     /// The host catches up only when it waits for a swap.
     pub is_lagging: bool,
+}
+
+impl Host {
+    fn digest(&self, chunk: u64) -> Option<u64> {
+        let header = self.blocks.get(&(chunk * STORED_CHUNK_BLOCKS));
+        let header = header.map_or(Some(&[0; BLOCK_BYTES][..]), Option::as_deref)?;
+        StampedBlocks::parse(header).map(|it| it.digest())
+    }
 }
 
 type Event = Box<dyn FnOnce(&mut Simulation)>;
@@ -84,6 +99,7 @@ pub(crate) struct Simulation {
     pub step_visits_max: u64,
     pub catalog: CatalogTable,
     pub log: Vec<CatalogSwap>,
+    pub copies: Copies,
     /// The scheduled events. An event is dropped if its host has rebooted since it was scheduled.
     events: BTreeMap<(Instant, u64), (usize, u64, Event)>,
 }
@@ -121,6 +137,7 @@ impl Simulation {
             step_visits_max: 0,
             catalog: CatalogTable::ordered_by_name(),
             log: Vec::new(),
+            copies: Copies::default(),
             events: BTreeMap::new(),
         };
         sim.commit(CatalogSwap {
@@ -217,7 +234,7 @@ impl Simulation {
                 .filter(|it| it.key().0 < due.min(end))
             {
                 let ((at, _), (host, boots, event)) = first.remove_entry();
-                self.now = at;
+                self.now = self.now.max(at);
                 if self.hosts[host].boots == boots && self.hosts[host].engine.is_some() {
                     event(self);
                     self.step(host);
@@ -227,6 +244,18 @@ impl Simulation {
                 self.step(host);
             } else {
                 return self.now = end;
+            }
+        }
+    }
+
+    /// Lets time pass at once, as if the hosts that are up had only exchanged heartbeats.
+    pub(crate) fn skip(&mut self, duration: Duration) {
+        self.now = self.now + duration;
+        for engine in self.hosts.iter().flat_map(|it| &it.engine) {
+            let mut state = engine.node.state();
+            for peer in state.peers.values_mut().filter(|it| it.is_up) {
+                peer.last_seen = peer.last_seen + duration;
+                peer.writable_at = peer.writable_at + duration;
             }
         }
     }
@@ -294,7 +323,11 @@ impl Simulation {
         for (request, reply) in take(&mut state.replica.disk_requests) {
             let millis_max = self.disk_millis(host);
             self.schedule(host, millis_max, move |sim| {
-                reply.send(sim.use_disk(host, request))
+                let is_read = matches!(request.operation, ReplicaIoKind::Read);
+                reply.send(sim.use_disk(host, request));
+                if !is_read {
+                    sim.check_copies(host, "a change of chunks");
+                }
             });
         }
         for (io, reply) in take(&mut state.volumes.image_requests) {
@@ -313,6 +346,7 @@ impl Simulation {
             self.swaps += u64::from(!swap.writes.is_empty());
             self.schedule(host, 10, move |sim| {
                 let result = (!sim.hosts[host].is_cut_from_store).then(|| sim.commit(swap));
+                sim.check_copies(host, "a change of the catalog");
                 let result = result.filter(|_| !(sim.is_lossy && sim.prng.one_in(30)));
                 let length = sim.log.len();
                 sim.schedule(host, 10, move |sim| {
@@ -354,6 +388,27 @@ impl Simulation {
                 contents
                     .digests
                     .fill(StampedBlocks::parse(&[0; BLOCK_BYTES]).map(|it| it.digest()));
+            }
+            (Some(Bug::ConfirmsWithoutReading), ReplicaMessage::Request(call, request)) => {
+                if let ChunkOperation::Digest {
+                    chunks,
+                    checks_data: true,
+                } = &request.operation
+                {
+                    let contents = ChunkContents {
+                        digests: chunks
+                            .clone()
+                            .map(|it| self.hosts[from].digest(it))
+                            .collect(),
+                        ..ChunkContents::default()
+                    };
+                    return self.deliver(
+                        to,
+                        from,
+                        1,
+                        ReplicaMessage::Response(*call, Ok(contents)),
+                    );
+                }
             }
             _ => {}
         }
@@ -402,8 +457,8 @@ impl Simulation {
         }
     }
 
-    fn use_pool(&mut self, host: usize, io: ImageIo) -> VolumeResponse {
-        let host = &mut self.hosts[host];
+    fn use_pool(&mut self, number: usize, io: ImageIo) -> VolumeResponse {
+        let host = &mut self.hosts[number];
         self.disk_operations += 1;
         if io.disk != host.disk {
             return Err(VolumeFault::Unavailable);
@@ -416,7 +471,20 @@ impl Simulation {
         if self.bug == Some(Bug::FlushesNothing) && matches!(operation, ImageOperation::Flush) {
             return Ok(VolumeReply::default());
         }
-        let mut reply = match (host.pool.serve(io, host.is_full), &operation) {
+        if let ImageOperation::Read(blocks) = &operation
+            && host.has_read_fault
+            && host.pool.has_data(io.image, blocks.clone())
+        {
+            return Err(VolumeFault::Damaged);
+        }
+        let response = host.pool.serve(io, host.is_full);
+        if matches!(
+            operation,
+            ImageOperation::Flush | ImageOperation::Commit | ImageOperation::Delete
+        ) {
+            self.check_copies(number, "a commit of its pool");
+        }
+        let mut reply = match (response, &operation) {
             (Err(VolumeFault::Damaged), ImageOperation::Read(blocks))
                 if self.bug == Some(Bug::ReadsDamageAsHole) =>
             {
@@ -465,7 +533,7 @@ impl Simulation {
                 host.disk_reads += 1;
                 let mut read = vec![0; blocks.clone().count() * BLOCK_BYTES];
                 for (block, bytes) in host.blocks.range(blocks.clone()) {
-                    match bytes {
+                    match bytes.as_ref().filter(|_| !host.has_read_fault) {
                         Some(bytes) => read[(block - blocks.start) as usize * BLOCK_BYTES..]
                             [..BLOCK_BYTES]
                             .copy_from_slice(bytes),
@@ -499,6 +567,15 @@ impl Simulation {
                     .replicas
                     .iter_mut()
                     .for_each(|it| it.is_in_sync = true);
+                *record = encode(&volume);
+            }
+        }
+        if self.bug == Some(Bug::ForgetsAbsentReplicas) {
+            for (_, record) in swap.writes.iter_mut().filter(|it| it.0.starts_with("v/")) {
+                let (mut volume, _) = decode::<VolumeRecord>(record).unwrap();
+                let is_up = |node: u8| self.hosts[usize::from(node)].engine.is_some();
+                let replicas = &mut volume.replicas;
+                replicas.retain(|it| it.is_in_sync || is_up(it.member.node));
                 *record = encode(&volume);
             }
         }

@@ -1,0 +1,502 @@
+//! Bad sectors together with nodes that are away, join or leave.
+
+use super::copies::{first_word, values_in_image};
+use super::create;
+use super::simulation::{Bug, Host, Simulation};
+use crate::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::map::{DrainState, PlacementMap};
+use crate::node::ObjectNode;
+use crate::objects::ObjectName;
+use crate::removal::{RemainingReplicas, RemovalLosses};
+use crate::volume::VolumeRecord;
+use rayos_base::seeds::{seeds, short_or_long};
+use rayos_base::time::Duration;
+use std::collections::BTreeMap;
+
+const VOLUME: &str = "disk";
+const HOSTS_MAX: usize = 6;
+const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Long enough for a checkpoint, and for the collection of images.
+const SETTLE_MILLIS: u64 = 7000;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Address {
+    Object(u64),
+    Block(u64),
+    /// The image of a snapshot, and a block.
+    Snapshot(u64, u64),
+}
+
+/// A cluster with one volume, and what its users have written.
+struct Cluster {
+    sim: Simulation,
+    volume: u64,
+    /// What each address may hold. There is more than one value after a write has failed.
+    values: BTreeMap<Address, Vec<u64>>,
+    last_value: u64,
+    /// Whether a forced removal has named the volume as lost.
+    has_forced_volume: bool,
+}
+
+impl Cluster {
+    fn new(seed: u64, hosts: usize, replicas: usize) -> Self {
+        let mut sim = Simulation::new(seed, hosts, &PlacementMap::new(1, replicas, CHUNK_COUNT));
+        let volume = create(&mut sim, VOLUME, 32 << 20).unwrap();
+        Self {
+            sim,
+            volume,
+            values: BTreeMap::new(),
+            last_value: 0,
+            has_forced_volume: false,
+        }
+    }
+
+    fn record(&self) -> VolumeRecord {
+        self.sim.volume_records().remove(0)
+    }
+
+    fn running(&self) -> Vec<usize> {
+        let hosts = 0..self.sim.hosts.len();
+        hosts.filter(|it| self.is_running(*it)).collect()
+    }
+
+    fn is_running(&self, host: usize) -> bool {
+        self.sim.hosts[host].engine.is_some()
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.sim.prng.below(choices.len() as u64) as usize]
+    }
+
+    fn update_wanted(&mut self) {
+        let certain = self.values.values().filter(|it| it.len() == 1);
+        self.sim.copies.wanted = certain.map(|it| it[0]).collect();
+        self.sim.accept_copies();
+    }
+
+    /// Writes a new value through `host`, which becomes the volume's writer if that is needed.
+    fn write(&mut self, host: usize, address: Address) -> ObjectStoreResult<u64> {
+        self.last_value += 1;
+        let value = self.last_value;
+        self.values.entry(address).or_insert(vec![0]).push(value);
+        self.update_wanted();
+
+        let id = self.volume;
+        let data = value.to_le_bytes().repeat(BLOCK_BYTES / 8);
+        self.sim.run_on(host, async move |node| match address {
+            Address::Object(key) => node.put_object(object_name(key), &data).await.map(drop),
+            Address::Block(block) | Address::Snapshot(_, block) => {
+                node.volumes().attach_to(VOLUME.into(), node.number).await?;
+                node.volumes().write(id, block..block + 1, &data).await?;
+                node.volumes().flush(id).await
+            }
+        })?;
+
+        self.values.insert(address, vec![value]);
+        self.update_wanted();
+        Ok(value)
+    }
+
+    fn read(&mut self, host: usize, address: Address) -> ObjectStoreResult<u64> {
+        let id = self.volume;
+        let data = self.sim.run_on(host, async move |node| {
+            node.catalog.refresh().await?;
+            match address {
+                Address::Object(key) => {
+                    let object = node.find_object(object_name(key)).await?;
+                    node.read_object(&object, u64::MAX).await
+                }
+                Address::Block(block) => node.volumes().read(id, block..block + 1).await,
+                Address::Snapshot(image, block) => {
+                    let volumes = node.volumes();
+                    volumes.read_snapshot(id, image, block..block + 1).await
+                }
+            }
+        });
+        Ok(first_word(&data?))
+    }
+
+    fn snapshot(&mut self, host: usize) -> ObjectStoreResult<u64> {
+        self.last_value += 1;
+        let name = self.last_value.to_string();
+        let image = self.sim.run_on(host, async move |node| {
+            let volumes = node.volumes();
+            let names = vec![VOLUME.into()];
+            volumes.snapshot(names, name.clone(), false).await?;
+            volumes.get(VOLUME)?.snapshot(&name).map(|it| it.image)
+        })?;
+
+        for (address, values) in self.values.clone() {
+            if let Address::Block(block) = address {
+                self.values.insert(Address::Snapshot(image, block), values);
+            }
+        }
+        Ok(image)
+    }
+
+    fn holders(&self, value: u64) -> Vec<usize> {
+        self.sim.copies.hosts_of(value).collect()
+    }
+
+    /// Gives `host` a bad sector wherever it stores `value`.
+    fn damage(&mut self, host: usize, value: u64) {
+        let host = &mut self.sim.hosts[host];
+        let is_hit = |data: Option<&[u8]>| data.is_some_and(|it| first_word(it) == value);
+        for (block, data) in &mut host.blocks {
+            if block % STORED_CHUNK_BLOCKS == 1 && is_hit(data.as_deref()) {
+                *data = None;
+            }
+        }
+        let images = host.pool.images.values_mut();
+        for image in images.chain(host.pool.durable.values_mut()) {
+            for block in image.values_mut() {
+                block.is_damaged |= is_hit(block.data.as_deref());
+            }
+        }
+        self.sim.accept_copies();
+    }
+
+    /// Lets the others do what they can in `duration`, without simulating all of it.
+    fn wait(&mut self, duration: Duration) {
+        self.sim.run_for(2500);
+        for _ in 0..2 {
+            self.sim.skip(duration);
+            self.sim.run_for(SETTLE_MILLIS);
+        }
+    }
+
+    fn set_drained(&mut self, host: usize, is_drained: bool) -> ObjectStoreResult<()> {
+        self.sim.run_on(self.running()[0], async move |node| {
+            node.planner().set_drained(host as u8, is_drained).await
+        })
+    }
+
+    /// Removes a host as `cluster remove` does, and makes it a blank machine. Returns `None` if that is refused.
+    fn remove(&mut self, host: usize, is_forced: bool) -> Option<()> {
+        let admin = self.running().into_iter().find(|it| *it != host)?;
+        let node = self.sim.node(admin);
+        let number = host as u8;
+        let begin = async move |it: ObjectNode| it.planner().begin_removal(number).await;
+        self.sim.run_on(admin, begin).ok()?;
+        if node.map().drain_state(number) == DrainState::Removed {
+            return None;
+        }
+
+        let is_empty = || node.planner().remaining_on(number) == RemainingReplicas::default();
+        let was_running = self.is_running(host);
+        // The other nodes take a moment to notice that a node is down.
+        self.sim.run_for(2000);
+        let has_left = was_running && self.sim.run_until(20, |_| is_empty());
+        let losses = node.planner().losses_without(number);
+        let is_stuck = node.planner().removal_obstacle(number).is_some();
+        let is_accepted = if was_running {
+            has_left || (is_forced && is_stuck)
+        } else {
+            losses.is_empty() || is_forced
+        };
+        if !is_accepted {
+            self.set_drained(host, false).ok()?;
+            return None;
+        }
+
+        if !has_left {
+            self.give_up(&losses);
+        }
+        self.sim.wipe(host);
+        self.sim.check_copies(host, "its removal");
+        let finish = async move |it: ObjectNode| it.planner().finish_removal(number).await;
+        self.sim.run_on(admin, finish).unwrap();
+        self.update_wanted();
+        Some(())
+    }
+
+    /// Stops wanting, until the next update, what may be lost with a host that has not handed over its replicas.
+    fn give_up(&mut self, losses: &RemovalLosses) {
+        self.has_forced_volume |= losses.volumes.iter().any(|it| it == VOLUME);
+        for (address, values) in &self.values {
+            let is_named = match address {
+                Address::Object(_) => !losses.buckets.is_empty(),
+                Address::Block(_) => self.has_forced_volume,
+                Address::Snapshot(..) => !losses.volumes.is_empty(),
+            };
+            // Nobody can name a bad sector that has not been read.
+            let copies = &mut self.sim.copies;
+            if is_named || copies.destroyed_at.contains_key(&values[0]) {
+                copies.wanted.remove(&values[0]);
+            }
+        }
+    }
+
+    /// Whether all shards and the volume have all their replicas, on nodes that run.
+    fn is_redundant(&self) -> bool {
+        let running = self.running();
+        let map = self.sim.node(running[0]).map();
+        let count = map.replicas.min(running.len());
+        let is_running = |node: u8| running.contains(&node.into());
+        let mut members = map.shards.iter().flat_map(|it| &it.members);
+        let record = self.record();
+        let in_sync = record.in_sync_nodes().into_iter();
+        map.is_balanced()
+            && members.all(|it| is_running(it.node))
+            && (record.is_lost() || in_sync.filter(|it| is_running(*it)).count() >= count)
+    }
+
+    /// Checks that all data that has an intact copy can be read, and that no read returns an older value.
+    fn read_back(&mut self) -> Result<(), String> {
+        let host = self.running()[0];
+        for (address, values) in self.values.clone() {
+            let result = self.read(host, address);
+            let is_legal = match result {
+                Ok(value) => values.contains(&value),
+                Err(_) if values.len() > 1 => true,
+                Err(ObjectStoreError::LostInRescue) => self.has_forced_volume,
+                Err(_) => self.holders(values[0]).is_empty() || self.is_salvaged(values[0]),
+            };
+            if !is_legal {
+                return Err(format!("{address:?} is {result:?}, not one of {values:?}"));
+            }
+        }
+        self.sim.copies.violation.clone().map_or(Ok(()), Err)
+    }
+
+    fn is_salvaged(&self, value: u64) -> bool {
+        let snapshots = self.record().snapshots;
+        snapshots
+            .iter()
+            .filter(|it| it.is_salvage())
+            .any(|snapshot| {
+                let mut hosts = self.sim.hosts.iter();
+                hosts.any(|host| values_in_image(host, snapshot.image).any(|it| it == value))
+            })
+    }
+
+    fn random_write(&mut self) {
+        let running = self.running();
+        let writer = usize::from(self.record().writer);
+        let host = self.pick(&running);
+        let key = self.sim.prng.below(6);
+        // Under faults anything may fail.
+        let _ = self.write(host, Address::Object(key));
+        let host = if running.contains(&writer) {
+            writer
+        } else {
+            host
+        };
+        let _ = self.write(host, Address::Block(key));
+    }
+
+    fn random_event(&mut self) {
+        let running = self.running();
+        let hosts = Vec::from_iter(0..self.sim.hosts.len());
+        let host = self.pick(&hosts);
+        let choice = self.sim.prng.below(22);
+        match choice {
+            0..4 => self.random_write(),
+            4 if self.record().snapshots.len() < 3 => drop(self.snapshot(running[0])),
+            4..9 => {
+                for value in self.sim.copies.wanted.clone() {
+                    // Data without any copy would keep the volume damaged, and so hide what a healthy one does.
+                    let is_spared = self.holders(value) == [host] && !self.sim.prng.one_in(20);
+                    if self.sim.prng.one_in(3) && !is_spared {
+                        self.damage(host, value);
+                    }
+                }
+            }
+            9 if hosts.len() < HOSTS_MAX => {
+                self.sim.hosts.push(Host::default());
+                self.sim.boot(hosts.len());
+            }
+            20 | 21 => {
+                let is_forced = self.sim.prng.one_in(4);
+                self.remove(host, is_forced);
+            }
+            _ if !self.is_running(host) => self.sim.boot(host),
+            9..14 if running.len() > 1 => {
+                self.sim.crash(host);
+                if choice > 10 {
+                    let hours = self.pick(&[1, 12, 84]);
+                    self.wait(Duration::from_secs(hours * 3600));
+                }
+            }
+            14 => {
+                self.sim.hosts[host].has_read_fault = true;
+                let _ = self.set_drained(host, true);
+                self.wait(Duration::from_secs(60));
+                self.sim.hosts[host].has_read_fault = false;
+            }
+            _ => drop(self.set_drained(host, choice < 18)),
+        }
+    }
+
+    /// Brings all hosts back, and lets them repair what they can.
+    fn recover(&mut self) -> Result<(), String> {
+        // A node does not read a chunk again that has failed since it booted.
+        for host in 0..self.sim.hosts.len() {
+            self.sim.crash(host);
+            self.sim.boot(host);
+        }
+        self.sim.run_for(2000);
+        for host in self.running() {
+            let _ = self.set_drained(host, false);
+        }
+
+        for _ in 0..60 {
+            self.sim.run_for(2000);
+            if self.is_redundant() {
+                self.wait(Duration::from_secs(60));
+                return Ok(());
+            }
+        }
+        Err("it does not regain its redundancy".into())
+    }
+}
+
+fn object_name(key: u64) -> ObjectName {
+    ObjectName::parse(&format!("bucket/{key}"))
+}
+
+fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
+    let replicas = 1 + seed as usize % 3;
+    let hosts = replicas.max(2 + seed as usize / 3 % (HOSTS_MAX - 1));
+    let mut cluster = Cluster::new(seed, hosts, replicas);
+    cluster.sim.bug = bug;
+    (0..6).for_each(|_| cluster.random_write());
+
+    for _ in 0..30 {
+        let millis = cluster.pick(&[10, 300, 2000, SETTLE_MILLIS]);
+        cluster.sim.run_for(millis);
+        cluster.random_event();
+        if let Some(why) = cluster.sim.copies.violation.take() {
+            return Err(why);
+        }
+    }
+
+    cluster.recover()?;
+    cluster.read_back()
+}
+
+#[test]
+fn no_node_deletes_the_last_intact_copy_for_any_seed() {
+    for seed in seeds(0..short_or_long(15, 60)) {
+        run(seed, None).unwrap();
+    }
+}
+
+#[test]
+fn a_planted_deletion_of_the_last_copy_is_found() {
+    // Each bug is paired with a seed known to expose it.
+    for (bug, first) in [
+        (Bug::ConfirmsWithoutReading, 4),
+        (Bug::ForgetsAbsentReplicas, 15),
+    ] {
+        let is_found = |seed: &u64| run(*seed, Some(bug)).is_err_and(|it| it.contains("last copy"));
+        let seed = (first..first + 200).find(is_found);
+        let seed = seed.unwrap_or_else(|| panic!("{bug:?} is not found"));
+        assert_eq!(run(seed, None), Ok(()), "seed {seed}");
+        println!("{bug:?}: seed {seed}");
+    }
+}
+
+/// One of two replicas has a bad sector at `address`, and the other is away until it has been replaced.
+///
+/// Returns the value and the absent host. The write is `age_millis` old when that leaves.
+fn strand(cluster: &mut Cluster, address: Address, age_millis: u64) -> (u64, usize) {
+    let value = cluster.write(0, address).unwrap();
+    cluster.sim.run_for(age_millis);
+    let [damaged, absent] = cluster.holders(value).try_into().unwrap();
+    cluster.damage(damaged, value);
+    cluster.sim.crash(absent);
+    cluster.sim.run_for(100_000);
+    cluster.wait(WEEK);
+    assert!(cluster.is_redundant());
+    assert_eq!(cluster.read(damaged, address), Err(ObjectStoreError::Lost));
+    (value, absent)
+}
+
+fn bring_back(cluster: &mut Cluster, host: usize) {
+    cluster.sim.boot(host);
+    cluster.sim.run_for(3 * SETTLE_MILLIS);
+    assert_eq!(cluster.read_back(), Ok(()));
+}
+
+#[test]
+fn a_node_that_was_away_for_a_week_gives_back_a_chunk_that_the_rebuild_left_out() {
+    let mut cluster = Cluster::new(1, 3, 2);
+    let (value, absent) = strand(&mut cluster, Address::Object(0), 0);
+    bring_back(&mut cluster, absent);
+    assert!(cluster.sim.run_until(60, Simulation::is_healthy));
+    assert_eq!(cluster.read(0, Address::Object(0)), Ok(value));
+    assert_eq!(cluster.holders(value).len(), 2);
+}
+
+#[test]
+fn a_node_that_was_away_for_a_week_gives_back_a_block_that_the_copy_poisoned() {
+    // The write is newer or older than the last checkpoint.
+    for age_millis in [0, SETTLE_MILLIS] {
+        let mut cluster = Cluster::new(1, 3, 2);
+        let (value, absent) = strand(&mut cluster, Address::Block(0), age_millis);
+        cluster.write(0, Address::Block(1)).unwrap();
+        bring_back(&mut cluster, absent);
+        assert!(cluster.sim.run_until(60, Simulation::is_healthy));
+        assert_eq!(cluster.read(0, Address::Block(0)), Ok(value));
+        assert_eq!(cluster.holders(value).len(), 2);
+    }
+}
+
+#[test]
+fn a_block_that_was_overwritten_and_lost_again_is_not_repaired_from_an_older_copy() {
+    let mut cluster = Cluster::new(1, 3, 2);
+    let (old, absent) = strand(&mut cluster, Address::Block(0), 0);
+    let new = cluster.write(0, Address::Block(0)).unwrap();
+    for host in cluster.holders(new) {
+        cluster.damage(host, new);
+    }
+    bring_back(&mut cluster, absent);
+    assert_eq!(
+        cluster.read(0, Address::Block(0)),
+        Err(ObjectStoreError::Lost)
+    );
+
+    // The admin decides whether the old value will do.
+    let salvage = Address::Snapshot(cluster.record().snapshots[0].image, 0);
+    assert_eq!(cluster.read(0, salvage), Ok(old));
+    cluster.write(0, Address::Block(0)).unwrap();
+    assert!(cluster.sim.run_until(60, Simulation::is_healthy));
+    assert!(cluster.record().snapshots.is_empty());
+}
+
+#[test]
+fn a_read_fault_of_a_drained_node_loses_nothing_however_long_it_lasts() {
+    let mut cluster = Cluster::new(1, 2, 1);
+    let value = cluster.write(0, Address::Block(0)).unwrap();
+    let host = cluster.holders(value)[0];
+    cluster.sim.hosts[host].has_read_fault = true;
+    cluster.set_drained(host, true).unwrap();
+    cluster.sim.run_for(60_000);
+    cluster.wait(WEEK);
+
+    cluster.sim.hosts[host].has_read_fault = false;
+    assert!(cluster.sim.run_until(60, Simulation::is_healthy));
+    assert_eq!(cluster.read(0, Address::Block(0)), Ok(value));
+    assert_eq!(cluster.holders(value), [1 - host]);
+}
+
+#[test]
+fn replicas_that_have_lost_neighbouring_blocks_repair_each_other() {
+    for scrubs in [false, true] {
+        let mut cluster = Cluster::new(1, 2, 2);
+        let values = [0, 1].map(|it| cluster.write(0, Address::Block(it)).unwrap());
+        (0..2).for_each(|host| cluster.damage(host, values[host]));
+        let id = cluster.volume;
+        if scrubs {
+            cluster.sim.node(0).start_scrub();
+            assert!(cluster.sim.run_until(10, Simulation::is_healthy));
+        } else {
+            let read = cluster
+                .sim
+                .run_on(0, async move |it| it.volumes().read(id, 0..2).await);
+            assert_eq!(read.map(|it| first_word(&it[BLOCK_BYTES..])), Ok(values[1]));
+        }
+    }
+}
