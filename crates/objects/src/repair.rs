@@ -265,7 +265,7 @@ impl Repairer {
                 return None;
             }
             // This reports the gap, and has `repair_damage` try again.
-            if !round.is_damaged_on(own) {
+            if is_object && !round.is_damaged_on(own) {
                 self.node.replica().on_damage(chunk);
             }
             return Some(());

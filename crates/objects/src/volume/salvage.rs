@@ -53,7 +53,8 @@ impl Session {
     ) -> ObjectStoreResult<bool> {
         self.set_lost_blocks(true).await?;
         let is_head = image == self.data.head;
-        if is_head && self.state().phase == SessionPhase::Opening {
+        let is_opening = self.state().phase == SessionPhase::Opening;
+        if is_head && is_opening {
             self.add_stranded(block).await?;
         }
 
@@ -62,8 +63,10 @@ impl Session {
             [target] if sources.iter().all(|it| it.token != target.token) => *target,
             _ => return Ok(false),
         };
-        let stranded = (block, target.member);
-        if is_head && self.record()?.stranded_blocks.contains(&stranded) {
+        let record = self.record()?;
+        // A replica in sync joins like any other if it has missed the start of the session.
+        let is_late = is_opening && record.in_sync().any(|it| it == target.member);
+        if is_head && (is_late || record.stranded_blocks.contains(&(block, target.member))) {
             return Ok(true);
         }
         // A snapshot of a poisoned block may stay unreadable for good, so a reboot is worth the wait.
