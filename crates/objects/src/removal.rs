@@ -236,7 +236,11 @@ impl PlacementPlanner<'_> {
             members.all(|it| !self.node.is_up(*it) || self.has_damage(*it, index))
         };
         let has_source = |record: &VolumeRecord| record.in_sync().any(|it| self.node.is_up(it));
-        let is_stuck = |record: &VolumeRecord| record.has_lost_blocks || !has_source(record);
+        // A lost block holds back only the drop of a replica, not the copy of the rest.
+        let is_copied = |record: &VolumeRecord| !record.surplus(&map).is_empty();
+        let is_stuck = |record: &VolumeRecord| {
+            !has_source(record) || (record.has_lost_blocks && is_copied(record))
+        };
         if volumes.iter().all(|it| is_stuck(&it.1)) && shards.iter().all(is_damaged) {
             return Some(RemovalObstacle::Damaged);
         }

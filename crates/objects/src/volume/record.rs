@@ -234,7 +234,7 @@ impl VolumeRecord {
     }
 
     /// The replicas that have been replaced completely.
-    pub(super) fn surplus(&self, map: &PlacementMap) -> Vec<ShardMember> {
+    pub(crate) fn surplus(&self, map: &PlacementMap) -> Vec<ShardMember> {
         let is_placed = |member: &ShardMember| self.placement(map).any(|it| it == *member);
         let mut surplus: Vec<_> = self.members(map).filter(|it| !is_placed(it)).collect();
         if !surplus.is_empty() && !self.placement(map).all(|it| self.is_whole_on(it)) {
