@@ -83,7 +83,7 @@ fn planted_bugs_are_found() {
     for (bug, first) in [
         (AnswersBeforeDurable, 19),
         (CountsUnconfirmedWrites, 8),
-        (AcceptsOldTokens, 20),
+        (AcceptsOldTokens, 28),
         (TrustsWipedDisk, 399),
         (ForgetsChanges, 2),
         (ForgetsDiscards, 14),

@@ -541,6 +541,35 @@ fn a_copy_waits_for_the_node_with_the_last_intact_block() {
 }
 
 #[test]
+fn a_scrub_reads_shared_blocks_once_despite_repairs_and_deleted_snapshots() {
+    const BLOCKS: u64 = 2000;
+    let (mut sim, id) = sim_with_volume(3);
+    for first in (0..BLOCKS).step_by(100) {
+        fill(&mut sim, id, first..first + 100, 1).unwrap();
+    }
+    damage(&mut sim, 1, id, 0);
+    let names = ["monday", "tuesday", "wednesday"];
+    names.iter().for_each(|it| snapshot(&mut sim, it));
+
+    sim.node(0).start_scrub();
+    let has_finished = names[..2].iter().cycle().take(60).any(|&name| {
+        sim.run_for(500);
+        sim.run_on(0, async move |it| {
+            it.volumes()
+                .delete_snapshot("disk".into(), name.into())
+                .await
+        })
+        .unwrap();
+        snapshot(&mut sim, name);
+        !sim.node(0).is_scrubbing()
+    });
+    assert!(has_finished);
+    assert!(sim.hosts[2].pool.read_blocks < BLOCKS + 200);
+    let image = sim.node(0).volumes().get("disk").unwrap().snapshots[0].image;
+    assert!(!sim.hosts[1].pool.images[&image][&0].is_damaged);
+}
+
+#[test]
 fn the_first_copy_resumes_after_a_power_cut() {
     const BLOCKS: u64 = 7000;
     let (mut sim, id) = sim_with_volume(3);

@@ -14,6 +14,7 @@ use crate::catalog::MAP_FIELD;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::ShardMember;
 use alloc::rc::Rc;
+use alloc::vec;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::mem::take;
@@ -551,45 +552,55 @@ impl Session {
         dropped
     }
 
-    /// Reads all blocks of all replicas. A block that images share is read once, unless something needed a repair.
+    /// Reads all blocks of all replicas. A block that images share is read once; a repair ends the sharing.
+    ///
+    /// The head takes the long pass, because schedules delete the oldest snapshots at any time.
     pub(super) async fn scrub(&self) -> ObjectStoreResult<()> {
-        let record = self.record()?;
-        let repaired = || self.node.state().counters.repaired;
-        let repaired_before = repaired();
-        let mut base = ChangeBase::Empty;
+        let mut images = vec![self.data.head];
+        let mut bases = Vec::new();
         let mut result = Ok(());
-        for image in record
-            .snapshots
-            .iter()
-            .map(|it| it.image)
-            .chain([record.head])
-        {
-            let holders = self.holders(image)?;
-            let queries = |base| {
-                Vec::from_iter(
-                    holders
-                        .iter()
-                        .map(|&link| ChangeQuery { link, image, base }),
-                )
-            };
-            let mut scrubbed = self.walk(image, &queries(base), WalkAction::Scrub).await;
-            // Only a list without a base tells which of two images is bad.
-            if scrubbed == Err(ObjectStoreError::NoQuorum) {
-                scrubbed = self
-                    .walk(image, &queries(ChangeBase::Empty), WalkAction::Scrub)
-                    .await;
-            }
-            match scrubbed {
+        while let Some(image) = images.pop() {
+            match self.scrub_image(image, &bases).await {
+                _ if !self.has_image(image)? => continue,
                 Err(ObjectStoreError::Lost) => result = Err(ObjectStoreError::Lost),
                 scrubbed => scrubbed?,
             }
-            let is_good_base = repaired() == repaired_before && holders.len() == self.links().len();
-            base = if is_good_base {
-                ChangeBase::Image(image)
-            } else {
-                ChangeBase::Empty
-            };
+            if self.holders(image)?.len() == self.links().len() {
+                bases.push(image);
+            }
+            // A snapshot that was taken meanwhile may have a block from before its repair.
+            if image == self.data.head {
+                images.extend(self.record()?.snapshots.iter().map(|it| it.image));
+            }
         }
         result
+    }
+
+    /// Scrubs the blocks that `image` does not share with the last of `bases` that still exists.
+    async fn scrub_image(&self, image: u64, bases: &[u64]) -> ObjectStoreResult<()> {
+        let holders = self.holders(image)?;
+        let queries = |base| {
+            let links = holders.iter();
+            Vec::from_iter(links.map(|&link| ChangeQuery { link, image, base }))
+        };
+        for &base in bases.iter().rev() {
+            if !self.has_image(base)? {
+                continue;
+            }
+            let unshared = queries(ChangeBase::Image(base));
+            match self.walk(image, &unshared, WalkAction::Scrub).await {
+                Err(ObjectStoreError::NoQuorum) if !self.has_image(base)? => {}
+                // Only a list without a base tells which of two images is bad.
+                Err(ObjectStoreError::NoQuorum) if self.has_image(image)? => break,
+                scrubbed => return scrubbed,
+            }
+        }
+        self.walk(image, &queries(ChangeBase::Empty), WalkAction::Scrub)
+            .await
+    }
+
+    /// Whether `image` is the head, or a snapshot that has not been deleted.
+    fn has_image(&self, image: u64) -> ObjectStoreResult<bool> {
+        Ok(self.record()?.snapshot_with(image).is_ok() || image == self.data.head)
     }
 }
