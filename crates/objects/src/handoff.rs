@@ -1,4 +1,4 @@
-//! Frees the shards that have moved away from this node, once their members have the data.
+//! Frees the shards that have moved away, once their members have the data.
 //!
 //! A move does not wait for a chunk that no remaining member can read, and a sector may go bad while a node is away. So
 //! a former replica may have the last intact copy, however long ago it was replaced. It gives the members what they

@@ -7,7 +7,6 @@
 use crate::programs;
 use rayos_base::seeds::short_or_long;
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 /// The settings of the node.
 pub const SETTINGS: &str = "node=1 founders=1 cluster-key=0123456789abcdef0123456789abcdef";
@@ -18,8 +17,6 @@ pub const DISK_MIB: u64 = 4096;
 pub const ADMIN: &str = "admin";
 /// The SSH command that connects to the Docker API.
 pub const DOCKER: &str = "docker system dial-stdio";
-
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/full_tables.txt");
 
 /// A node that runs commands as `ssh USER@NODE COMMAND < INPUT` does.
 pub trait MeasuredNode {
@@ -43,10 +40,10 @@ struct Group {
     requests: Vec<Request>,
 }
 
-/// Runs the session and prints the largest step of each line. Returns what went wrong.
-pub fn run(node: &mut dyn MeasuredNode, step_max: u64) -> Vec<String> {
+/// Runs the session and prints the largest step of each line. The error has a line for each problem.
+pub fn run(node: &mut dyn MeasuredNode, script: &str, step_max: u64) -> Result<(), String> {
     let mut problems = Vec::new();
-    for Group { text, requests } in parse() {
+    for Group { text, requests } in parse(script)? {
         if let Some(problem) = requests.iter().find_map(|it| it.send(node).err()) {
             println!("{text}: {problem}");
             problems.push(format!("{text}: {problem}"));
@@ -60,13 +57,17 @@ pub fn run(node: &mut dyn MeasuredNode, step_max: u64) -> Vec<String> {
             problems.push(format!("{text}: a step of {step} exceeds {step_max}"));
         }
     }
-    problems
+
+    if !problems.is_empty() {
+        return Err(problems.join("\n"));
+    }
+    Ok(())
 }
 
 /// Returns the command lines and Docker requests of the session.
-pub fn lines() -> Vec<String> {
-    let requests = parse().into_iter().flat_map(|it| it.requests);
-    requests.map(|it| it.line).collect()
+pub fn lines(script: &str) -> Result<Vec<String>, String> {
+    let requests = parse(script)?.into_iter().flat_map(|it| it.requests);
+    Ok(requests.map(|it| it.line).collect())
 }
 
 impl Request {
@@ -97,8 +98,7 @@ impl Request {
     }
 }
 
-fn parse() -> Vec<Group> {
-    let script = std::fs::read_to_string(SCRIPT).expect("the script is in the source tree");
+fn parse(script: &str) -> Result<Vec<Group>, String> {
     let mut files = BTreeMap::<&str, String>::new();
     let mut file_name = "";
     let mut groups = Vec::new();
@@ -106,51 +106,56 @@ fn parse() -> Vec<Group> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
+
+        let invalid = || format!("invalid line in the script: {line}");
         if let Some(name) = line.strip_prefix("= ") {
             file_name = name;
+        } else if let Some(name) = line.strip_prefix("+ ") {
+            let included = files.get(name).ok_or_else(invalid)?.clone();
+            files.entry(file_name).or_default().push_str(&included);
         } else if let Some(content) = line.strip_prefix("| ") {
-            let file = files.entry(file_name).or_default();
-            for copy in repeat(content) {
-                writeln!(file, "{copy}").expect("a string has room");
+            for copy in repeat(content).ok_or_else(invalid)? {
+                let file = files.entry(file_name).or_default();
+                file.push_str(&copy);
+                file.push('\n');
             }
         } else {
-            let requests = repeat(line)
-                .into_iter()
-                .map(|it| parse_request(&it, &files));
+            let copies = repeat(line).ok_or_else(invalid)?;
+            let requests = copies.iter().map(|it| parse_request(it, &files));
             groups.push(Group {
                 text: format!("{line:.100}"),
-                requests: requests.collect(),
+                requests: requests.collect::<Option<_>>().ok_or_else(invalid)?,
             });
         }
     }
-    groups
+    Ok(groups)
 }
 
 /// Expands `FIRST..END * TEXT`, or `FIRST..SHORT/LONG * TEXT`. Any other line stands for itself.
-fn repeat(line: &str) -> Vec<String> {
+fn repeat(line: &str) -> Option<Vec<String>> {
     let Some((range, text)) = line.split_once(" * ").filter(|it| it.0.contains("..")) else {
-        return vec![line.into()];
+        return Some(vec![line.into()]);
     };
-    let number = |digits: &str| digits.parse::<u32>().expect(line);
-    let (first, end) = range.split_once("..").expect(line);
+    let (first, end) = range.split_once("..")?;
     let (short, long) = end.split_once('/').unwrap_or((end, end));
 
-    let numbers = number(first)..number(short_or_long(short, long));
-    Vec::from_iter(numbers.map(|it| text.replace('%', &it.to_string())))
+    let numbers = first.parse::<u32>().ok()?..short_or_long(short, long).parse().ok()?;
+    let copies = numbers.map(|it| text.replace('%', &it.to_string()));
+    Some(copies.collect())
 }
 
-fn parse_request(line: &str, files: &BTreeMap<&str, String>) -> Request {
-    let (prompt, rest) = line.split_once(' ').expect(line);
+fn parse_request(line: &str, files: &BTreeMap<&str, String>) -> Option<Request> {
+    let (prompt, rest) = line.split_once(' ')?;
     let (command, source) = rest.split_once(" < ").unwrap_or((rest, ""));
 
     let input = match source.strip_suffix(".wasm") {
-        Some(program) => programs::compile(program).expect(line),
+        Some(program) => programs::compile(program).ok()?,
         None => files.get(source).map_or(source, String::as_str).into(),
     };
-    Request {
+    Some(Request {
         user: prompt.trim_end_matches(['>', '!']).into(),
         line: command.into(),
         must_fail: prompt.ends_with('!'),
         input,
-    }
+    })
 }

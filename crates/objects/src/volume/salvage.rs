@@ -1,4 +1,4 @@
-//! Keeps the copies of a block that no replica in sync can read, and repairs it from them.
+//! Repairs blocks that no replica in sync can read, from older replicas.
 //!
 //! A resync poisons such a block and goes on, so that the rest of the volume regains its redundancy. But a replica that
 //! is away may have the block, or the read error may end. No timeout tells that from a loss. So a replaced replica is

@@ -100,10 +100,16 @@ impl MeasuredNode for SimulatedNode {
     }
 }
 
+fn script() -> String {
+    std::fs::read_to_string("full_tables.txt").unwrap()
+}
+
 #[test]
 fn no_step_is_long_when_all_tables_are_full() {
-    let problems = full_tables::run(&mut SimulatedNode::boot(), STEP_ALLOCATIONS_MAX);
-    assert!(problems.is_empty(), "{}", problems.join("\n"));
+    let node = &mut SimulatedNode::boot();
+    if let Err(problems) = full_tables::run(node, &script(), STEP_ALLOCATIONS_MAX) {
+        panic!("{problems}");
+    }
 }
 
 #[test]
@@ -114,7 +120,7 @@ fn every_command_for_containers_and_storage_runs_with_full_tables() {
     );
     let names = missing.clone();
 
-    for line in full_tables::lines() {
+    for line in full_tables::lines(&script()).unwrap() {
         let line = format!("{line} ");
         // `containers images prune` does not stand for `containers images`.
         let matching = names.iter().filter(|it| line.starts_with(it.as_str()));

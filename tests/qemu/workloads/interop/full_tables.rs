@@ -5,13 +5,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Error, Result};
 use rayos_sim::full_tables::{self, ADMIN, DISK_MIB, MEMORY_MIB, MeasuredNode, SETTINGS};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{GUEST, Lab, shell};
 use xtask::deadline::Deadline;
-use xtask::process;
 use xtask::qemu_options::ICOUNT_ARGS;
+use xtask::{process, workspace};
 
 const STEP_INSTRUCTIONS_MAX: u64 = 100_000_000;
 /// Only detects hangs.
@@ -142,7 +142,6 @@ fn no_step_is_long_when_all_tables_are_full() -> Result<()> {
     let mut node = CountedNode::boot()?;
     node.largest_step()?;
 
-    let problems = full_tables::run(&mut node, STEP_INSTRUCTIONS_MAX);
-    ensure!(problems.is_empty(), "{}", problems.join("\n"));
-    Ok(())
+    let script = std::fs::read_to_string(workspace::root().join("crates/sim/full_tables.txt"))?;
+    full_tables::run(&mut node, &script, STEP_INSTRUCTIONS_MAX).map_err(Error::msg)
 }

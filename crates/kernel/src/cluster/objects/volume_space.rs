@@ -1,4 +1,4 @@
-//! Reports the space and the availability of distributed volumes to their users, and grows them.
+//! Reports the space and availability of distributed volumes, and grows them.
 
 use rayos_base::failure::Failure;
 use rayos_base::sorted::{SortedMap, SortedSet};

@@ -1,4 +1,4 @@
-//! `cluster remove`: moves a node's containers and data away, and then takes it out of the cluster.
+//! `cluster remove`: moves a node's containers and data away, then removes it.
 //!
 //! The command keeps no state. The drain is in the configuration, and the catalog marks the node as leaving, so an
 //! interrupted command can be repeated on any node. Once the node is locked out, the leader clears both.

@@ -183,7 +183,7 @@ impl Trial {
             return None;
         }
         let labels = json!({"com.docker.compose.project": "shop"});
-        let mut binds = vec![String::from("/home/ann/shop/site:/bind")];
+        let mut binds = vec![String::from("/srv/shop/site:/bind")];
         for (name, path) in [("shop_data", "/named"), ("shop_extra", "/extra")] {
             let volume = json!({"Name": name, "Labels": labels}).to_string();
             self.site.docker("POST /volumes/create", &volume).unwrap();
