@@ -109,12 +109,12 @@ impl Resource for ConfinedProject {
     const KIND: Kind = Kind::named("confined-project");
 }
 
-/// The order in which the names and addresses of peers count for a client.
+/// The project of a peer, in the order in which its names and addresses count for a client.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Precedence {
-    OwnProject,
-    OtherProject,
-    ConfinedProject,
+    Own,
+    Trusted,
+    Confined,
 }
 
 /// The way to a peer.
@@ -166,17 +166,15 @@ struct Peers<'a, 'd> {
 impl<'d> Peers<'_, 'd> {
     fn precedence(&self, peer: &Peer<'_, '_>) -> Precedence {
         match &peer.scope.project {
-            project if *project == self.scope.project => Precedence::OwnProject,
-            Some(project) if self.projects.confined.contains(project) => {
-                Precedence::ConfinedProject
-            }
-            _ => Precedence::OtherProject,
+            project if *project == self.scope.project => Precedence::Own,
+            Some(project) if self.projects.confined.contains(project) => Precedence::Confined,
+            _ => Precedence::Trusted,
         }
     }
 
     /// Whether the client is shown this name or alias of a peer.
     fn shows(&self, peer: &Peer<'_, '_>, name: &str) -> bool {
-        if self.precedence(peer) != Precedence::ConfinedProject {
+        if self.precedence(peer) != Precedence::Confined {
             return true;
         }
         if !self.shows_confined || name.contains('.') || name.eq_ignore_ascii_case("localhost") {
@@ -211,7 +209,7 @@ impl<'d> Peers<'_, 'd> {
         }
 
         // Its user also chooses the subnet, which may be that of the LAN.
-        if self.precedence(peer) == Precedence::ConfinedProject {
+        if self.precedence(peer) == Precedence::Confined {
             return None;
         }
         let mut addresses = peer.scope.addresses_for(&self.scope);
@@ -224,7 +222,7 @@ impl<'d> Peers<'_, 'd> {
     fn keep_first(&self, peers: &mut Vec<&Peer<'_, '_>>) -> bool {
         let best = peers.iter().map(|it| self.precedence(it)).min();
         peers.retain(|it| Some(self.precedence(it)) == best);
-        best != Some(Precedence::ConfinedProject)
+        best != Some(Precedence::Confined)
             || peers
                 .iter()
                 .all(|it| it.scope.project == peers[0].scope.project)
@@ -238,7 +236,7 @@ impl<'d> Peers<'_, 'd> {
             let mut own = self
                 .list
                 .iter()
-                .filter(|it| self.precedence(it) == Precedence::OwnProject);
+                .filter(|it| self.precedence(it) == Precedence::Own);
             if own.any(|it| self.has_name(it, &full_name)) {
                 return Some(full_name.as_str().into());
             }
