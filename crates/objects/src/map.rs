@@ -118,6 +118,11 @@ fn at_most<'a, const MAX: u64, D: Deserializer<'a>>(record: D) -> Result<u64, D:
 }
 
 impl NodeRecord {
+    /// Whether the node has reported its disk. A removal adds a record without one for a node that is not in the map.
+    const fn is_registered(&self) -> bool {
+        self.pool_bytes > 0
+    }
+
     fn is_usable(&self) -> bool {
         !self.is_out && self.drain == DrainState::Active
     }
@@ -262,7 +267,7 @@ impl PlacementMap {
     /// Whether the member's data is gone for good, because its node has registered another disk.
     pub(crate) fn has_new_disk(&self, member: ShardMember) -> bool {
         let record = self.nodes.get(&member.node);
-        record.is_some_and(|it| it.disk != member.disk)
+        record.is_some_and(|it| it.is_registered() && it.disk != member.disk)
     }
 
     /// The nodes that may hold replicas, each with its share of the shards, from 1 to `FULL_SHARE`.

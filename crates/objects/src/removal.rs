@@ -93,7 +93,7 @@ impl PlacementPlanner<'_> {
     pub async fn begin_removal(&self, node: u8) -> ObjectStoreResult<()> {
         self.node.catalog.refresh().await?;
         let edit = self.node.catalog.edit_map(move |map| {
-            // A node that has left the map may still be the writer of a volume.
+            // A node that has left the map may still be the writer of a volume, or have a replica of it.
             if !map.nodes.contains_key(&node) && map.nodes.len() < DISTSTORE_NODES_MAX {
                 let absent = NodeRecord {
                     is_out: true,

@@ -304,7 +304,7 @@ impl Cluster {
                 }
             }
             9 if hosts.len() < HOSTS_MAX => {
-                self.sim.hosts.push(Host::default());
+                self.sim.hosts.push(Host::new());
                 self.sim.boot(hosts.len());
             }
             20 | 21 => {
@@ -442,6 +442,18 @@ fn a_node_that_was_away_for_a_week_gives_back_a_block_that_the_copy_poisoned() {
         assert_eq!(cluster.read(0, Address::Block(0)), Ok(value));
         assert_eq!(cluster.holders(value).len(), 2);
     }
+}
+
+#[test]
+fn a_refused_removal_keeps_the_replica_of_a_node_that_has_left_the_map() {
+    let mut cluster = Cluster::new(1, 3, 2);
+    let (value, absent) = strand(&mut cluster, Address::Block(0), 0);
+    let map = cluster.sim.node(cluster.running()[0]).map();
+    assert!(!map.nodes.contains_key(&(absent as u8)));
+
+    assert_eq!(cluster.remove(absent, false), None);
+    bring_back(&mut cluster, absent);
+    assert_eq!(cluster.read(0, Address::Block(0)), Ok(value));
 }
 
 #[test]

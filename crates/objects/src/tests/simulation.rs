@@ -72,6 +72,14 @@ pub(crate) struct Host {
 }
 
 impl Host {
+    /// The disk's ID is not zero, so that a record with a default ID does not match it by chance.
+    pub(super) fn new() -> Self {
+        Self {
+            disk: 1,
+            ..Self::default()
+        }
+    }
+
     fn digest(&self, chunk: u64) -> Option<u64> {
         let header = self.blocks.get(&(chunk * STORED_CHUNK_BLOCKS));
         let header = header.map_or(Some(&[0; BLOCK_BYTES][..]), Option::as_deref)?;
@@ -127,7 +135,7 @@ impl Simulation {
             now: Instant::ZERO,
             prng: Prng::new(seed),
             bug: None,
-            hosts: (0..hosts).map(|_| Host::default()).collect(),
+            hosts: (0..hosts).map(|_| Host::new()).collect(),
             cuts: BTreeSet::new(),
             slow: BTreeSet::new(),
             is_lossy: false,
