@@ -65,11 +65,18 @@ impl PlacementMap {
         map
     }
 
-    /// Drops the removed members of the shards that have no majority without them.
-    fn drop_removed_members(&mut self) {
+    /// Drops the members that never return from the shards of the removed `node` that have no majority without them.
+    fn drop_removed_members(&mut self, node: u8) {
         for index in 0..self.shards.len() {
             let shard = &self.shards[index];
-            let is_left = |it: ShardMember| self.drain_state(it.node) != DrainState::Removed;
+            if shard.members.iter().all(|it| it.node != node) {
+                continue;
+            }
+
+            // A node that was removed earlier counts as active again once a blank machine has taken its number.
+            let is_left = |it: ShardMember| {
+                self.drain_state(it.node) != DrainState::Removed && !self.has_new_disk(it)
+            };
             let members = shard.members.iter().copied();
             let members: Vec<_> = members.filter(|it| is_left(*it)).collect();
             // One of three members stays until its move ends, because the other two may each have missed writes.
@@ -125,7 +132,7 @@ impl PlacementPlanner<'_> {
             let record = record.ok_or(ObjectStoreError::NoNode)?;
             record.drain = DrainState::Removed;
             record.is_out = true;
-            map.drop_removed_members();
+            map.drop_removed_members(node);
             map.plan_moves();
             Ok(())
         });

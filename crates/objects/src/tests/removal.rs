@@ -191,3 +191,19 @@ fn a_forced_removal_loses_what_was_named_and_leaves_storage_that_works() {
     put(&mut sim, "bucket/new");
     assert_eq!(get(&mut sim, "bucket/new").unwrap(), b"text");
 }
+
+#[test]
+fn a_forced_removal_does_not_count_a_replaced_disk_towards_the_majority() {
+    let (mut sim, id) = sim_with_data(3, 3);
+    sim.crash(2);
+    sim.wipe(1);
+    sim.boot(1);
+    sim.run_for(2000);
+    assert_eq!(sim.node(0).planner().losses_without(2).buckets, ["bucket"]);
+
+    begin(&mut sim, 2);
+    finish(&mut sim, 2);
+    assert!(sim.run_until(30, |it| it.node(0).map().is_balanced()));
+    assert_eq!(read(&mut sim, 0, id), Ok(7));
+    assert_eq!(get(&mut sim, "bucket/key").unwrap(), b"text");
+}
