@@ -191,6 +191,7 @@ impl PlacementPlanner<'_> {
 
         let heartbeat = self.node.heartbeat_of(node);
         let stored = heartbeat.map_or(ShardSet::ALL, |it| it.stored);
+        let remaining = self.shards_on(node);
         let space = self.node.catalog.space.borrow();
         losses.shards = ShardSet::from_fn(|index| {
             let shard = &map.shards[index];
@@ -200,7 +201,10 @@ impl PlacementPlanner<'_> {
             let has_intact_copy = members.any(|it| stays(it) && !self.has_damage(it, index));
             // A former member may still have a chunk that the members have lost.
             let may_have_copy = is_member || (has_damage && stored.contains(index));
-            if !may_have_copy || (has_intact_copy && shard.intersects_quorums(&stays)) {
+            let is_covered = has_intact_copy && shard.intersects_quorums(&stays);
+            // A member that is down or has rebooted reports no damage, so only a finished handoff rules that out.
+            let is_handing_over = remaining.contains(index) && !shard.has_replica_on(node);
+            if !is_handing_over && (!may_have_copy || is_covered) {
                 return false;
             }
             let used = space.next_stripe(Coverage::Used, index, 0);

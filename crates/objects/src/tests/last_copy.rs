@@ -495,6 +495,26 @@ fn a_read_fault_of_a_drained_node_loses_nothing_however_long_it_lasts() {
 }
 
 #[test]
+fn a_removal_names_a_chunk_that_was_not_handed_over_to_a_member_that_is_down() {
+    let mut cluster = Cluster::new(1, 2, 1);
+    let value = cluster.write(0, Address::Object(0)).unwrap();
+    let host = cluster.holders(value)[0];
+    cluster.sim.hosts[host].has_read_fault = true;
+    cluster.set_drained(host, true).unwrap();
+    assert!(
+        cluster
+            .sim
+            .run_until(20, |it| it.node(host).map().is_balanced())
+    );
+
+    cluster.sim.crash(1 - host);
+    cluster.sim.run_for(2000);
+    assert_eq!(cluster.holders(value), [host]);
+    let losses = cluster.sim.node(host).planner().losses_without(host as u8);
+    assert_eq!(losses.buckets, ["bucket"]);
+}
+
+#[test]
 fn replicas_that_have_lost_neighbouring_blocks_repair_each_other() {
     for scrubs in [false, true] {
         let mut cluster = Cluster::new(1, 2, 2);
