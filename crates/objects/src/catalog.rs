@@ -34,8 +34,8 @@ use rayos_base::task::ExecutorHandle;
 use rayos_base::time::Duration;
 pub use rayos_redis::state::system::TableChanges as CatalogChanges;
 pub use rayos_redis::state::value::Hash as CatalogTable;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
 
 pub const MAP_FIELD: &str = "map";
 pub(crate) const NEXT_FIELD: &str = "next";
@@ -75,6 +75,13 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> ObjectStoreResult<(T, &[u8])
         .strip_prefix(&[FORMAT])
         .and_then(|it| postcard::take_from_bytes(it).ok());
     value.ok_or(ObjectStoreError::OtherVersion)
+}
+
+/// Reads one of the last fields, which older records do not have.
+pub(crate) fn or_default<'a, T: Deserialize<'a> + Default, D: Deserializer<'a>>(
+    record: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(record).unwrap_or_default())
 }
 
 /// Decodes a record other than an object's. `T` may consist of only the record's leading fields.

@@ -25,7 +25,9 @@ impl Handoff {
         let mut failures = 0;
         loop {
             self.node.tasks.sleep(POLL_INTERVAL.doubled(failures)).await;
-            failures = if self.drop_shards().await == Some(true) {
+            let is_done = self.drop_shards().await == Some(true);
+            let is_recorded = self.record_handoffs().await.is_some();
+            failures = if is_done && is_recorded {
                 0
             } else {
                 BACKOFF_MAX.min(failures + 1)
@@ -40,6 +42,28 @@ impl Handoff {
         ShardSet::from_fn(|it| {
             stored.contains(it) && !map.shards[it].has_replica_on(self.node.number)
         })
+    }
+
+    /// Clears the map's pending handoffs of the shards that this node no longer stores, in one commit.
+    async fn record_handoffs(&self) -> Option<()> {
+        let map = self.node.map();
+        let number = self.node.number;
+        let stored = self.node.state().own.stored;
+        let pending = map.pending_handoffs_of(number);
+        if pending.iter().all(|it| stored.contains(it)) {
+            return Some(());
+        }
+
+        let own = self.node.member()?;
+        let next_epoch = map.epoch.saturating_add(1);
+        let edit = self.node.catalog.edit_map(move |map| {
+            // Under a newer map, a shard may have come back and left again.
+            if map.epoch == next_epoch {
+                map.prune_handoffs(&|member, shard| member == own && !stored.contains(shard));
+            }
+            Ok(())
+        });
+        edit.await.ok()
     }
 
     /// Returns whether no archived shard is left.

@@ -271,6 +271,7 @@ impl PlacementPlanner<'_> {
                     members: [own].into(),
                     moving: None,
                 });
+                map.prune_handoffs(&|_, _| true);
                 Ok(())
             })
         });

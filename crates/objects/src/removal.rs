@@ -73,12 +73,8 @@ impl PlacementMap {
                 continue;
             }
 
-            // A node that was removed earlier counts as active again once a blank machine has taken its number.
-            let is_left = |it: ShardMember| {
-                self.drain_state(it.node) != DrainState::Removed && !self.has_new_disk(it)
-            };
             let members = shard.members.iter().copied();
-            let members: Vec<_> = members.filter(|it| is_left(*it)).collect();
+            let members: Vec<_> = members.filter(|it| !self.is_gone(*it)).collect();
             // One of three members stays until its move ends, because the other two may each have missed writes.
             if 2 * members.len() > shard.members.len() {
                 continue;
@@ -150,6 +146,7 @@ impl PlacementPlanner<'_> {
     fn shards_on(&self, node: u8) -> ShardSet {
         let map = self.node.map();
         let mut shards = ShardSet::from_fn(|it| map.shards[it].has_replica_on(node));
+        shards.add(map.pending_handoffs_of(node));
         if let Some(heartbeat) = self.node.heartbeat_of(node)
             && heartbeat.disk.is_some_and(|it| it.is_writable)
         {
@@ -192,6 +189,7 @@ impl PlacementPlanner<'_> {
         let heartbeat = self.node.heartbeat_of(node);
         let stored = heartbeat.map_or(ShardSet::ALL, |it| it.stored);
         let remaining = self.shards_on(node);
+        let pending = map.pending_handoffs_of(node);
         let space = self.node.catalog.space.borrow();
         losses.shards = ShardSet::from_fn(|index| {
             let shard = &map.shards[index];
@@ -203,7 +201,8 @@ impl PlacementPlanner<'_> {
             let may_have_copy = is_member || (has_damage && stored.contains(index));
             let is_covered = has_intact_copy && shard.intersects_quorums(&stays);
             // A member that is down or has rebooted reports no damage, so only a finished handoff rules that out.
-            let is_handing_over = remaining.contains(index) && !shard.has_replica_on(node);
+            let is_handing_over = pending.contains(index)
+                || (remaining.contains(index) && !shard.has_replica_on(node));
             if !is_handing_over && (!may_have_copy || is_covered) {
                 return false;
             }
@@ -242,9 +241,12 @@ impl PlacementPlanner<'_> {
         if target.usable_count() == 0 {
             return Some(RemovalObstacle::NoOtherNode);
         }
+        // A node that cannot write hands nothing over.
+        let pending = map.pending_handoffs_of(node);
         let is_damaged = |index: usize| {
             let mut members = map.shards[index].members.iter();
-            members.all(|it| !self.node.is_up(*it) || self.has_damage(*it, index))
+            (pending.contains(index) && is_down(&node))
+                || members.all(|it| !self.node.is_up(*it) || self.has_damage(*it, index))
         };
         let has_source = |record: &VolumeRecord| record.in_sync().any(|it| self.node.is_up(it));
         // A lost block holds back only the drop of a replica, not the copy of the rest.

@@ -7,7 +7,7 @@
 //! Members only pull data. An unacknowledged write may exist on a single replica, so a comparison that omitted a
 //! replica is repeated once all replicas are up.
 
-use crate::chunk::{CHUNK_BLOCKS, ChunkSpan};
+use crate::chunk::{CHUNK_BLOCKS, ChunkSpan, shard_of};
 use crate::error::ObjectStoreResult;
 use crate::map::{ReplicaMove, ShardMember};
 use crate::node::ObjectNode;
@@ -133,6 +133,7 @@ impl Repairer {
             let cursor = ShardCursor::new(coverage, index);
             // A shrink drops a copy without making a new one, so the remaining copies must be read.
             let checks_data = scrubs || (moving.is_some() && map.shards[index].is_shrinking());
+            self.node.state().replica.partly_moved.set(index, false);
             let visited = !is_due(index) || self.sync_shard(member, cursor, checks_data).await;
             is_done &= visited;
             if visited {
@@ -151,12 +152,20 @@ impl Repairer {
     }
 
     async fn finish_moves(&self, moved: Vec<(usize, ReplicaMove)>) -> Option<()> {
+        let partly_moved = self.node.state().replica.partly_moved;
         let edit = self.node.catalog.edit_map(move |map| {
             for (index, moving) in &moved {
-                if map.shards[*index].moving == Some(*moving) {
-                    map.shards[*index].finish_move();
+                if map.shards[*index].moving != Some(*moving) {
+                    continue;
+                }
+                map.shards[*index].finish_move();
+                // This node forgets the gap when it reboots.
+                if let Some(from) = moving.from.filter(|_| partly_moved.contains(*index)) {
+                    let shards = map.pending_handoffs.entry(from).or_default();
+                    shards.set(*index, true);
                 }
             }
+            map.prune_handoffs(&|_, _| false);
             Ok(())
         });
         edit.await.ok()
@@ -267,6 +276,10 @@ impl Repairer {
             // This reports the gap, and has `repair_damage` try again.
             if is_object && !round.is_damaged_on(own) {
                 self.node.replica().on_damage(chunk);
+            }
+            if is_object {
+                let replica = &mut self.node.state().replica;
+                replica.partly_moved.set(shard_of(chunk), true);
             }
             return Some(());
         }

@@ -42,6 +42,8 @@ pub struct LocalReplicaState {
     pub(crate) fence: Option<u64>,
     /// Shards that were compared without one of their replicas.
     pub(crate) partly_compared: ShardSet,
+    /// Shards whose current move to this node has left out a chunk.
+    pub(crate) partly_moved: ShardSet,
     locks: Vec<(Range<u64>, Weak<()>)>,
 }
 

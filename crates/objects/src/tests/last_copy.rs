@@ -494,9 +494,8 @@ fn a_read_fault_of_a_drained_node_loses_nothing_however_long_it_lasts() {
     assert_eq!(cluster.holders(value), [1 - host]);
 }
 
-#[test]
-fn a_removal_names_a_chunk_that_was_not_handed_over_to_a_member_that_is_down() {
-    let mut cluster = Cluster::new(1, 2, 1);
+/// Drains the only replica of an object during a read fault. Returns the value, and the host that still has it.
+fn move_without_object(cluster: &mut Cluster) -> (u64, usize) {
     let value = cluster.write(0, Address::Object(0)).unwrap();
     let host = cluster.holders(value)[0];
     cluster.sim.hosts[host].has_read_fault = true;
@@ -506,12 +505,50 @@ fn a_removal_names_a_chunk_that_was_not_handed_over_to_a_member_that_is_down() {
             .sim
             .run_until(20, |it| it.node(host).map().is_balanced())
     );
+    (value, host)
+}
 
+#[test]
+fn a_removal_names_a_chunk_that_was_not_handed_over_to_a_member_that_is_down() {
+    let mut cluster = Cluster::new(1, 2, 1);
+    let (value, host) = move_without_object(&mut cluster);
     cluster.sim.crash(1 - host);
     cluster.sim.run_for(2000);
     assert_eq!(cluster.holders(value), [host]);
     let losses = cluster.sim.node(host).planner().losses_without(host as u8);
     assert_eq!(losses.buckets, ["bucket"]);
+}
+
+#[test]
+fn a_removal_names_a_chunk_that_was_not_handed_over_to_a_member_that_has_rebooted() {
+    for returns in [false, true] {
+        let mut cluster = Cluster::new(1, 2, 1);
+        let (value, host) = move_without_object(&mut cluster);
+        let member = 1 - host;
+        cluster.sim.crash(host);
+        cluster.sim.crash(member);
+        cluster.sim.boot(member);
+        cluster.wait(WEEK);
+        let node = cluster.sim.node(member);
+        assert_eq!(
+            node.planner().losses_without(host as u8).buckets,
+            ["bucket"]
+        );
+        assert_eq!(cluster.remove(host, false), None);
+
+        if returns {
+            cluster.sim.hosts[host].has_read_fault = false;
+            cluster.sim.boot(host);
+            cluster.sim.run_for(1000);
+            cluster.set_drained(host, true).unwrap();
+            cluster.sim.run_for(SETTLE_MILLIS);
+            assert_eq!(cluster.holders(value), [member]);
+        } else {
+            assert_eq!(cluster.remove(host, true), Some(()));
+        }
+        assert!(node.map().pending_handoffs.is_empty());
+        assert_eq!(cluster.sim.copies.violation, None);
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! A volume's record in the catalog.
 
+use crate::catalog::or_default;
 use crate::chunk::BLOCK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{Consistency, PlacementMap, ShardMember};
@@ -7,7 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::sorted::SortedMap;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// The start of the fields of volumes.
 pub const VOLUME_FOLDER: &str = "v/";
@@ -57,13 +58,6 @@ pub struct VolumeRecord {
     /// That replica has the block's last flushed write for as long as the entry exists.
     #[serde(deserialize_with = "or_default")]
     pub(crate) stranded_blocks: Vec<(u64, ShardMember)>,
-}
-
-/// Reads one of the last fields, which older records do not have.
-fn or_default<'a, T: Deserialize<'a> + Default, D: Deserializer<'a>>(
-    record: D,
-) -> Result<T, D::Error> {
-    Ok(T::deserialize(record).unwrap_or_default())
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
