@@ -81,7 +81,7 @@ fn planted_bugs_are_found() {
     use Bug::*;
     // Each bug is paired with a seed known to expose it.
     for (bug, first) in [
-        (AnswersBeforeDurable, 19),
+        (AnswersBeforeDurable, 21),
         (CountsUnconfirmedWrites, 8),
         (AcceptsOldTokens, 28),
         (TrustsWipedDisk, 399),
