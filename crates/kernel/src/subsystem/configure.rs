@@ -30,7 +30,7 @@ pub const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(40);
 const ATTEMPTS_MAX: usize = 64;
 /// A change that writes more than this is prepared over several steps of the control loop.
 const SMALL_CHANGE_BYTES: usize = 16 << 10;
-/// So is any change by a user with a quota, if the configuration is larger than this.
+/// So is any change, if the configuration is larger than this.
 const SMALL_CONFIG_BYTES: usize = CONFIG_BYTES_MAX / 2;
 
 /// Keeps a subsystem in line with the resources of some kinds.
@@ -565,10 +565,10 @@ impl ConfigChange {
         let mut draft = base.clone();
         let answer = task.with(|cx, _| edit(&mut draft, cx))?;
 
-        // Each stage reads all new rows, and the check of a share reads all workloads twice. If those are many, one step
-        // with all stages could outlast a lease.
+        // Each stage reads all new rows, and the checks and the controllers read all workloads. If those are many, one
+        // step with all stages could outlast a lease.
         let writes_much = written_bytes(&base.changes_to(&draft)) > SMALL_CHANGE_BYTES;
-        let reads_much = self.has_quota && draft.size_bytes() > SMALL_CONFIG_BYTES;
+        let reads_much = draft.size_bytes() > SMALL_CONFIG_BYTES;
         let is_large = writes_much || reads_much;
         let is_overtaken = async |task: &mut TaskContext| {
             if is_large {
