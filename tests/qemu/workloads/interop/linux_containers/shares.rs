@@ -42,12 +42,13 @@ fn docker_cp_fails_if_its_data_does_not_reach_the_disk() -> Result<()> {
     copy("first")?;
 
     // The user's share shrinks below what she holds when the admin takes some space, too.
-    site.put_file("filler", &"x".repeat(4 << 20))?;
-    let fill = format!("n=0; while {ssh} vm import filler own$n 2>&1; do n=$((n + 1)); done");
+    site.run("mkdir apps")?;
+    site.put_file("apps/filler", &"x".repeat(4 << 20))?;
+    let fill = format!("n=0; while {ssh} vm import apps/filler own$n 2>&1; do n=$((n + 1)); done");
     let output = docker.run(&fill)?;
     ensure!(output.contains("quota exceeded"), "{output}");
-    site.run("vm import filler a")?;
-    site.run("vm import filler b")?;
+    site.run("vm import apps/filler a")?;
+    site.run("vm import apps/filler b")?;
 
     let result = copy("second").map_err(|error| format!("{error:#}"));
     let is_reported = |error: &String| error.contains("cannot write to the disk");
