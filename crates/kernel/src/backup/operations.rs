@@ -365,6 +365,7 @@ async fn restore_entry(
     task: &mut TaskContext,
     entry: ArchiveEntry,
     archive: &mut Reader<'_>,
+    selection: &mut Selection,
 ) -> Result {
     match entry {
         ArchiveEntry::Directory(path) => {
@@ -381,7 +382,9 @@ async fn restore_entry(
             upload.finish(task).await?;
         }
         ArchiveEntry::Program(digest) => {
-            Containers::store_program(task, digest, archive.read(usize::MAX).await?).await?
+            let program = archive.read(usize::MAX).await?;
+            selection.add_pull_secret(&program);
+            Containers::store_program(task, digest, program).await?
         }
         entry => {
             let node = object_node(task).await?.ok_or(INCOMPLETE)?;
@@ -409,7 +412,7 @@ pub(super) async fn restore(
     let saved = read_config(&mut repository, &manifest, node).await?;
     // The checks must see the distributed volumes, also right after a boot.
     let storage = object_node(task).await?;
-    let selection = task.with(|cx, _| Selection::new(cx, &options, saved, &mut manifest))?;
+    let mut selection = task.with(|cx, _| Selection::new(cx, &options, saved, &mut manifest))?;
     task.with(|cx, _| selection.check_unused(cx, &options))?;
     if options.is_forced {
         release_volumes(task, &selection.volumes).await?;
@@ -442,7 +445,7 @@ pub(super) async fn restore(
                 while let Some(entry) = archive.next_entry().await? {
                     if selection.includes(&entry) {
                         manifest.count(entry.label());
-                        restore_entry(task, entry, archive).await?;
+                        restore_entry(task, entry, archive, &mut selection).await?;
                     }
                 }
             }

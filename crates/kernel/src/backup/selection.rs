@@ -3,7 +3,7 @@
 use super::{Lookup, volumes};
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::{
-    Containers, ProjectCatalog, ProjectName, ProjectParts, storage_names,
+    Containers, ProjectCatalog, ProjectName, ProjectParts, pull_secret_key, storage_names,
 };
 use crate::workloads::vm::Guests;
 use alloc::format;
@@ -46,6 +46,8 @@ impl RestoreOptions {
 
 pub(super) struct Selection {
     pub resources: Configuration,
+    /// For a project, all saved resources that the cluster lacks.
+    missing: Option<Configuration>,
     /// `None` stands for all.
     programs: Option<Vec<Digest>>,
     /// The names that the restored volumes get.
@@ -68,6 +70,7 @@ impl Selection {
     ) -> Result<Self> {
         let mut selection = Self {
             resources: saved,
+            missing: None,
             programs: None,
             volumes: Vec::new(),
         };
@@ -151,10 +154,13 @@ impl Selection {
             manifest.left_out.push(note);
         }
 
+        let mut missing = self.resources.clone();
+        missing.retain(|key| cx.config.current().raw(key).is_none());
         self.resources.retain(|key| {
-            let is_missing = cx.config.current().raw(key).is_none();
+            let is_missing = missing.raw(key).is_some();
             parts.services.contains(key) || (is_missing && parts.shared.contains(key))
         });
+        self.missing = Some(missing);
         self.programs = Some(parts.programs);
         Ok(())
     }
@@ -191,6 +197,16 @@ impl Selection {
         match (entry, &self.programs) {
             (ArchiveEntry::Program(digest), Some(programs)) => programs.contains(digest),
             _ => true,
+        }
+    }
+
+    /// Adds the secret that a project's program names, if the cluster lacks it.
+    pub(super) fn add_pull_secret(&mut self, program: &[u8]) {
+        if let Some(missing) = &self.missing
+            && let Some(key) = pull_secret_key(missing, program)
+            && let Some(json) = missing.raw(&key)
+        {
+            self.resources.set_raw(key, Some(json.into()));
         }
     }
 

@@ -824,6 +824,36 @@ fn the_layers_of_a_service_outlive_its_tag_and_the_node_that_pulled_them() {
 }
 
 #[test]
+fn a_restored_project_gets_the_pull_secret_of_an_image_that_has_lost_its_name() {
+    let (world, hub) = &mut boot(1);
+    hub.push("1", &[b"good"]);
+    assert_contains(&hub.pull(world, "1"), "stored");
+    world.exec_ok(
+        0,
+        "schedule run app:1 --name shop-db --project shop --replicas 0",
+    );
+    let client = &mut DockerClient::connect(world, 0);
+    client.expect(world, "DELETE /images/app:1?force=1", "", 200);
+    world.exec_ok(0, "containers secrets create unrelated login");
+
+    for line in [
+        "backup target add local backups",
+        "backup create local",
+        "project delete shop",
+        "containers secrets delete hub",
+        "containers secrets delete unrelated",
+        "backup restore local --project shop",
+    ] {
+        let answer = hub.run_command(world, line);
+        assert!(answer.has_succeeded, "{line}: {}", answer.text);
+    }
+
+    let secrets = world.exec_ok(0, "containers secrets");
+    assert_contains(&secrets, "hub");
+    assert!(!secrets.contains("unrelated"), "{secrets}");
+}
+
+#[test]
 fn parallel_inspects_queue_and_leave_file_operations_to_others() {
     let (world, hub) = &mut boot(1);
     hub.push("1", &[b"good"]);

@@ -89,7 +89,7 @@ pub(crate) use self::service::as_strs;
 pub use self::settings::ContainerSettings;
 pub(crate) use self::settings::{GRACE_SECONDS_MAX, RestartPolicy, ScheduledReplica};
 pub use self::throttle::ProgramUsage;
-pub(crate) use self::volumes::backup::{ProjectParts, volume_groups};
+pub(crate) use self::volumes::backup::{ProjectParts, pull_secret_key, volume_groups};
 pub(super) use self::volumes::growth::change_local;
 pub(crate) use self::volumes::storage_names;
 pub use pull::MANIFEST_MEDIA_TYPE;

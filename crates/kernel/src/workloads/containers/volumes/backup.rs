@@ -6,9 +6,11 @@ use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::ProjectCatalog;
 use crate::workloads::containers::images::{self, ImageResource};
 use crate::workloads::containers::initial_files::InitialFiles;
+use crate::workloads::containers::linux::image::LinuxImage;
 use crate::workloads::containers::peers::ConfinedProject;
 use crate::workloads::containers::project::{ProjectName, VOLUME_BYTES_MAX};
 use crate::workloads::containers::project_contents::{ConfiguredService, ProjectContents};
+use crate::workloads::containers::pull::RegistrySecret;
 use crate::workloads::containers::secrets::Secret;
 use crate::workloads::containers::service::ServiceResource;
 use alloc::format;
@@ -126,12 +128,15 @@ impl ProjectParts {
                 self.shared
                     .push(config.key(ImageResource::KIND, &image.name));
             }
-            let row = config.get::<ImageResource>(&image.name);
-            if let Some(pull_secret) = row.and_then(|it| it.secret) {
-                self.shared.push(config.key(Secret::KIND, &pull_secret));
-            }
         }
     }
+}
+
+/// Returns the secret with which nodes fetch a program's layers. The image's name may have moved, so no row is asked.
+pub(crate) fn pull_secret_key(config: &Configuration, program: &[u8]) -> Option<ResourceKey> {
+    let secret = LinuxImage::decode(program)?.secret?;
+    let (RegistrySecret::Token(name) | RegistrySecret::Login(name)) = secret;
+    Some(config.key(Secret::KIND, &name))
 }
 
 /// Returns the key under which the same Compose file finds a volume as the project `new`.
