@@ -1,10 +1,11 @@
 //! Downloads layers from a registry, side by side, and resumes broken ones.
 //!
-//! Limits: `IMAGE_DOWNLOADS_MAX` at a time for an image, and `NODE_DOWNLOADS_MAX` for all.
+//! Limits: `IMAGE_DOWNLOADS_MAX` at a time for an image, `PULL_DOWNLOADS_MAX` for pulls, and `NODE_DOWNLOADS_MAX` for all.
 
 use super::image::LinuxImage;
 use super::layers::{self, LayerWriter, POLL_INTERVAL};
 use super::progress::ImageProgress;
+use super::unpack_queue::UnpackShare;
 use crate::security::users::Scope;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::catalog::ImageCatalog;
@@ -16,12 +17,13 @@ use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
 
 const IMAGE_DOWNLOADS_MAX: usize = 2;
 /// The HTTP client's other fetches are left to its other users.
-const NODE_DOWNLOADS_MAX: usize = 4;
+const NODE_DOWNLOADS_MAX: usize = 5;
+/// Pulls leave a permit to the starts of containers, so that a failover does not wait for them.
+const PULL_DOWNLOADS_MAX: usize = NODE_DOWNLOADS_MAX - 1;
 /// A download is given up after this many attempts in a row that add nothing.
 const RETRIES_MAX: u64 = 5;
 /// A slower download is given up, because others may wait for it.
@@ -33,7 +35,7 @@ struct LayerDownload {
     layer: Blob,
     /// The registry must send it even if it is stored, because knowing a digest gives no right to a layer.
     is_hidden: bool,
-    user: Option<UserId>,
+    share: UnpackShare,
     progress: Rc<ImageProgress>,
 }
 
@@ -63,7 +65,7 @@ pub(super) async fn download_layers(
     registry: &RegistryClient,
     name: &str,
     image: &LinuxImage,
-    user: Option<UserId>,
+    share: &UnpackShare,
 ) -> Result<(), Failure> {
     let progress = ImageProgress::start(cx, format!("pulling {name}"), &image.layers);
     let hidden = hidden_layers(cx, &image.layers).await;
@@ -74,7 +76,7 @@ pub(super) async fn download_layers(
             url: layer.url(&image.repository),
             layer: layer.clone(),
             is_hidden: hidden.contains(layer),
-            user,
+            share: share.clone(),
             progress: progress.clone(),
         };
         let work = async move |mut cx: TaskContext| {
@@ -96,35 +98,48 @@ pub(super) async fn download_layers(
     Ok(())
 }
 
-async fn acquire_permit(cx: &mut TaskContext) -> Rc<()> {
+fn try_acquire_permit(permits: &Rc<()>, share: &UnpackShare) -> Option<Rc<()>> {
+    let limit = match share {
+        UnpackShare::Pull(_) => PULL_DOWNLOADS_MAX,
+        UnpackShare::Start(..) => NODE_DOWNLOADS_MAX,
+    };
     // The subsystem holds one reference itself.
-    while cx.with(|cx, _| Rc::strong_count(&cx.get::<Containers>().downloading))
-        > NODE_DOWNLOADS_MAX
-    {
-        cx.sleep(POLL_INTERVAL).await;
-    }
-    cx.with(|cx, _| cx.get::<Containers>().downloading.clone())
+    let taken_count = Rc::strong_count(permits) - 1;
+    (taken_count < limit).then(|| permits.clone())
 }
 
 impl LayerDownload {
     async fn run(mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         let name = layers::volume_of(&self.layer);
-        // A limited user's slow registry must not hold up others who need the layer.
-        let mut lock = None;
-        if !self.is_hidden {
-            lock = Some(layers::lock(cx, &name).await);
-            if cx.with(|cx, _| layers::is_stored(cx, &self.layer)) {
-                self.progress.advance(cx, self.layer.size);
-                return Ok(());
+        let turn = self.registry.wait_for_share(cx, "layer").await;
+        let (lock, permit) = loop {
+            // A limited user's slow registry must not hold up others who need the layer.
+            let mut lock = None;
+            if !self.is_hidden {
+                lock = Some(layers::lock(cx, &name).await);
+                if cx.with(|cx, _| layers::is_stored(cx, &self.layer)) {
+                    self.progress.advance(cx, self.layer.size);
+                    return Ok(());
+                }
             }
-        }
-        let share = self.registry.wait_for_share(cx, "layer").await;
-        let permit = acquire_permit(cx).await;
-        let mut writer = LayerWriter::create(cx, self.layer.size, self.user).await?;
+
+            let permit = cx
+                .with(|cx, _| try_acquire_permit(&cx.get::<Containers>().downloading, &self.share));
+            if let Some(permit) = permit {
+                break (lock, permit);
+            }
+
+            // A start that needs the layer must not wait for a pull that has no permit.
+            drop(lock);
+            cx.sleep(POLL_INTERVAL).await;
+        };
+
+        let mut writer = LayerWriter::create(cx, self.layer.size, self.share.user()).await?;
         self.receive(cx, &mut writer).await?;
-        // The holder of the lock may be waiting for a permit.
+
+        // The lock may be held for the whole of another download.
         drop(permit);
-        drop(share);
+        drop(turn);
         let _lock = match lock {
             Some(lock) => lock,
             None => layers::lock(cx, &name).await,
@@ -168,5 +183,22 @@ impl LayerDownload {
             retries += 1;
             cx.sleep(Duration::from_secs(retries)).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pulls_leave_a_permit_to_starts() {
+        let permits = Rc::new(());
+        let pull = || try_acquire_permit(&permits, &UnpackShare::Pull(None));
+        let start = || try_acquire_permit(&permits, &UnpackShare::Start(None, None));
+        let pulls = Vec::from_iter(core::iter::from_fn(pull));
+        assert_eq!(pulls.len(), PULL_DOWNLOADS_MAX);
+
+        let starts = Vec::from_iter(core::iter::from_fn(start));
+        assert_eq!(starts.len(), 1);
     }
 }

@@ -339,12 +339,13 @@ impl LinuxImage {
         }
         let _pins = Vec::from_iter(self.layers.iter().map(|it| layers::pin(cx, it)));
         cx.wait_until(is_storage_ready).await;
+        let share = UnpackShare::Pull(user);
         if let Some(origin) = &origin {
-            download_layers(cx, origin.registry, &name, self, user).await?;
+            download_layers(cx, origin.registry, &name, self, &share).await?;
         }
         // A node that cannot run the image can still pull it for the others.
         if cx.with(|cx, _| cx.machine.check_virtualization()).is_ok() {
-            Box::pin(self.unpack(cx, &name, UnpackShare::Pull(user))).await?;
+            Box::pin(self.unpack(cx, &name, share)).await?;
         }
         let resource = self.resource(origin.map(|it| it.manifest));
         let digest = self.digest();
@@ -398,7 +399,7 @@ impl LinuxImage {
             registry.namespace = NameParts::parse(name)
                 .and_then(|it| it.namespace)
                 .map(String::from);
-            download_layers(cx, &registry, name, self, user).await?;
+            download_layers(cx, &registry, name, self, &share).await?;
         }
 
         let progress = ImageProgress::start(cx, format!("unpacking {name}"), &self.layers);

@@ -13,7 +13,7 @@ use rayos_base::subject::UserId;
 /// A share gets a second place only if it is alone in the queue, and this much memory is free.
 const SECOND_PLACE_FREE_BYTES: u64 = 4 * INIT_MEMORY_BYTES as u64;
 
-/// For whom an image is unpacked.
+/// For whom an image is downloaded and unpacked.
 #[derive(Clone, PartialEq)]
 pub(super) enum UnpackShare {
     Pull(Option<UserId>),
