@@ -261,6 +261,7 @@ impl Selection {
         if !options.is_selective() {
             return Ok(());
         }
+
         let config = cx.config.current();
         let local = volumes::list(cx);
         let mut existing = Vec::new();
@@ -275,6 +276,7 @@ impl Selection {
                 existing.push(format!("{} {}", key.kind, key.name));
             }
         }
+
         if options.is_forced || existing.is_empty() {
             return Ok(());
         }

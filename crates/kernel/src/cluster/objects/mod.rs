@@ -614,6 +614,7 @@ impl Subsystem for ObjectStore {
             let text = format_args!("bucket {bucket} has no space left in its share of the disks");
             visit("diststore nodes", text);
         }
+
         let Some(node) = self.node() else { return };
         let map = node.map();
         for number in map.nodes.keys() {
@@ -624,6 +625,7 @@ impl Subsystem for ObjectStore {
                 visit("diststore nodes", text);
             }
         }
+
         for (name, volume) in node.volumes().list().iter() {
             if let Some(snapshot) = volume.stranded_snapshots().next() {
                 let text = format_args!(

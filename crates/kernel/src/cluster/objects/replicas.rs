@@ -201,6 +201,7 @@ impl PoolReplicas {
                 images.extend(suffix.trim_start_matches('-').parse::<u64>());
             }
         });
+
         let found = volumes
             .volume_named(OWNER, &name)
             .ok()
@@ -211,6 +212,7 @@ impl PoolReplicas {
         {
             volumes.forget_change(change);
         }
+
         let found = found.map(|(volume, pool)| (volume, volume.number() ^ pool as u32));
         let mut state = node.state();
         if self.volume != found {
@@ -222,6 +224,7 @@ impl PoolReplicas {
             self.damaged_page
                 .take_if(|page| page.has_recovered(volumes, volume, now));
         }
+
         state.volumes.images = images;
         state.own.disk = found
             .filter(|_| is_durable)

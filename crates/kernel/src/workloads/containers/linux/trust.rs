@@ -1,8 +1,8 @@
 //! Which containers may share a kernel.
 //!
 //! A privileged container can take over its machine, and with it the secrets, files and addresses of its neighbours.
-//! Whoever may change one service of a project may change all of them, and so can read all of that anyway. Only a user
-//! without limits can change a service that has no project.
+//! A user who may change one service of a project may change all of them, and so can read the project's secrets and
+//! files anyway. Only a user without limits can change a service that has no project.
 //!
 //! The owner of a service does not count, because that is only the last user who enlarged it.
 
