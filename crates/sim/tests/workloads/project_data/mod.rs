@@ -170,6 +170,20 @@ impl Site {
         }
         site
     }
+
+    /// Adds volumes as `docker compose down` leaves them: with a resource and storage, but without a container.
+    fn leave_volumes(&mut self, prefix: &str, count: usize, is_anonymous: bool) {
+        let mut labels = json!({"com.docker.compose.project": "shop"});
+        if is_anonymous {
+            labels["com.docker.volume.anonymous"] = json!("");
+        }
+        for number in 0..count {
+            let volume = json!({"Name": format!("shop_{prefix}{number}"), "Labels": labels});
+            self.docker("POST /volumes/create", &volume.to_string())
+                .unwrap();
+            self.create_volume(&format!("ext4.shop-{prefix}{number}"));
+        }
+    }
 }
 
 fn outcome_of(status: u16, body: Vec<u8>) -> Outcome {
@@ -236,4 +250,32 @@ fn a_schedule_keeps_whole_snapshots_of_a_project_that_is_down() {
     let answer = site.run("project delete shop --volumes --force").unwrap();
     assert_contains(&answer, "deleted volume ext4.shop-__db");
     assert_contains(&answer, "kept volume shop-data");
+}
+
+#[test]
+fn a_snapshot_of_too_many_volumes_leaves_out_only_dangling_ones_and_names_them() {
+    let mut site = Site::new();
+    site.leave_volumes("data", 1, false);
+    site.leave_volumes("old", 32, true);
+
+    for line in [
+        "storage snapshot project:shop s",
+        "storage restore project:shop s",
+    ] {
+        let answer = site.run(line).unwrap();
+        assert_contains(&answer, "ext4.shop-data0");
+        assert_eq!(answer.matches("left out: ext4.shop-old").count(), 32);
+        assert_eq!(answer.matches("left out").count(), 32, "{answer}");
+    }
+}
+
+#[test]
+fn a_project_with_too_many_named_volumes_gets_no_partial_snapshot_but_can_be_deleted() {
+    let mut site = Site::new();
+    site.leave_volumes("data", 33, false);
+    let refusal = site.run("storage snapshot project:shop s").unwrap_err();
+    assert_contains(&refusal, "at most 32 volumes");
+
+    let answer = site.run("project delete shop --volumes").unwrap();
+    assert_eq!(answer.matches("deleted volume").count(), 33, "{answer}");
 }
