@@ -78,7 +78,9 @@ impl ObjectNode {
         let map = self.map();
         let participants = self.participants();
         let now = self.now();
+        let full_destination = self.volumes().full_destination();
         let state = &mut *self.state();
+        state.own.full_destination = full_destination;
         state.own.damaged = ShardSet::default();
         state
             .replica

@@ -56,6 +56,8 @@ pub struct ReplicaHeartbeat {
     /// Shards with chunks that wait for repair.
     pub damaged: ShardSet,
     pub unscrubbed_volumes: u32,
+    /// A node that had no room when this node copied a leaving node's volume or snapshot to it.
+    pub full_destination: Option<u8>,
     /// Whether the node may be reading the snapshots of backups.
     pub is_backup_running: bool,
 }

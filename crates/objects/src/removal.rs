@@ -45,6 +45,8 @@ pub enum RemovalObstacle {
         node: u8,
         missing_bytes: u64,
     },
+    /// A copy to this node has failed for lack of space. The estimate of `NoRoom` lacks the sizes of snapshots.
+    NodeFull(u8),
     /// All that is left is damaged on every replica, or was on disks that have been replaced.
     Damaged,
 }
@@ -258,7 +260,7 @@ impl PlacementPlanner<'_> {
             return Some(RemovalObstacle::Damaged);
         }
 
-        target.nodes.keys().find_map(|&other| {
+        let no_room = target.nodes.keys().find_map(|&other| {
             let free_bytes = self.node.heartbeat_of(other)?.disk?.free_bytes;
             let missing_bytes = self
                 .incoming_bytes(other, &target)
@@ -267,7 +269,12 @@ impl PlacementPlanner<'_> {
                 node: other,
                 missing_bytes,
             })
-        })
+        });
+        let full_node = volumes.iter().find_map(|(_, record)| {
+            let other = self.node.heartbeat_of(record.primary)?.full_destination?;
+            (!record.is_complete_on(&map, other)).then_some(other)
+        });
+        no_room.or(full_node.map(RemovalObstacle::NodeFull))
     }
 
     /// An estimate of what `node` has yet to receive until the replicas are placed as in `target`.

@@ -1,7 +1,7 @@
 //! Nodes that leave the cluster for good.
 
 use super::simulation::Simulation;
-use super::volumes::{damage, fill, snapshot};
+use super::volumes::{damage, discard, fill, snapshot};
 use super::{create, read, write};
 use crate::chunk::{CHUNK_COUNT, STORED_CHUNK_BLOCKS, shard_of};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
@@ -132,6 +132,46 @@ fn an_absent_node_shrinks_no_quorum() {
         sim.boot(1);
         remove(&mut sim, 2);
     }
+}
+
+#[test]
+fn objects_that_do_not_fit_are_an_obstacle_from_the_start() {
+    // The disks of the simulation report no free space.
+    let (mut sim, _) = sim_with_data(2, 1);
+    let name = ObjectName::parse("bucket/large");
+    sim.run_on(0, async |it| it.put_object(name, &[7; 1 << 16]).await)
+        .unwrap();
+
+    assert!(sim.run_until(30, |it| {
+        let obstacle = it.node(0).planner().removal_obstacle(1);
+        matches!(obstacle, Some(RemovalObstacle::NoRoom { node: 0, .. }))
+    }));
+}
+
+#[test]
+fn a_snapshot_that_does_not_fit_is_an_obstacle_until_there_is_room() {
+    let mut sim = Simulation::new(1, 2, &PlacementMap::new(1, 1, CHUNK_COUNT));
+    let id = create(&mut sim, "disk", 1 << 20).unwrap();
+    fill(&mut sim, id, 0..2, 7).unwrap();
+    snapshot(&mut sim, "monday");
+    discard(&mut sim, id, 0..2);
+    sim.run_for(30_000);
+
+    let leaving = sim.node(0).volumes().get("disk").unwrap().in_sync_nodes()[0];
+    let other = 1 - leaving;
+    let obstacle = |sim: &Simulation| sim.node(0).planner().removal_obstacle(leaving);
+    let full = Some(RemovalObstacle::NodeFull(other));
+    sim.hosts[usize::from(other)].is_full = true;
+    begin(&mut sim, leaving);
+    assert!(sim.run_until(60, |it| obstacle(it) == full));
+    assert!(!sim.run_until(40, |it| obstacle(it) != full));
+
+    // The obstacle ends before the next retry of the copy.
+    sim.hosts[usize::from(other)].is_full = false;
+    let node = sim.node(other.into());
+    node.state().own.disk.as_mut().unwrap().free_bytes = 1 << 39;
+    assert!(sim.run_until(3, |it| obstacle(it).is_none()));
+    assert!(sim.run_until(60, |it| is_empty(it, leaving)));
 }
 
 #[test]

@@ -24,7 +24,7 @@ pub(super) fn fill(
     })
 }
 
-fn discard(sim: &mut Simulation, id: u64, blocks: Range<u64>) {
+pub(super) fn discard(sim: &mut Simulation, id: u64, blocks: Range<u64>) {
     sim.run_on(0, async move |it| it.volumes().discard(id, blocks).await)
         .unwrap();
 }

@@ -4,11 +4,12 @@
 //! writer, even if all replicas lose their caches.
 
 use super::range_lock::{LockMode, RangeTicket};
-use super::session::{Session, SessionData, SessionPhase, SessionShared};
+use super::resync::Repair;
+use super::session::{Link, Session, SessionData, SessionPhase, SessionShared};
 use super::{ImageOperation, POLL_INTERVAL, VolumeClient, VolumeRecord, VolumeReply, WriteKind};
 use crate::chunk::BLOCK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
-use crate::map::Consistency;
+use crate::map::{Consistency, DrainState};
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
 use crate::quorum::RETRY_AFTER;
 use alloc::collections::VecDeque;
@@ -28,6 +29,8 @@ const TAKE_OVER_AFTER: Duration = Duration::from_secs(2);
 /// How often the delay after a failed repair doubles, and that after a failed session.
 const REPAIR_BACKOFF_MAX: u32 = 6;
 const OPEN_BACKOFF_MAX: u32 = 3;
+/// The free space of a busy pool varies. Only a gain of this part of the pool counts as new room.
+const NEW_ROOM_DIVISOR: u64 = 100;
 
 #[derive(Clone)]
 struct UnflushedWrite {
@@ -66,6 +69,25 @@ impl BackgroundJob {
     }
 }
 
+/// A node that had no room for a copy of the volume, or of a snapshot.
+#[derive(Clone, Copy)]
+struct SpaceShortage {
+    node: u8,
+    /// The node's free space before the copy began.
+    free_bytes: u64,
+}
+
+impl SpaceShortage {
+    /// Whether the node needs no more copies, or has gained room. A retry alone does not end a shortage.
+    fn has_ended(self, node: &ObjectNode, record: &VolumeRecord) -> bool {
+        let disk = node.heartbeat_of(self.node).and_then(|it| it.disk);
+        let has_new_room = disk.is_some_and(|it| {
+            it.free_bytes.saturating_sub(self.free_bytes) > it.pool_bytes / NEW_ROOM_DIVISOR
+        });
+        has_new_room || record.is_complete_on(&node.map(), self.node)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct PrimaryState {
     session: Option<Rc<SessionData>>,
@@ -78,6 +100,7 @@ pub(super) struct PrimaryState {
     pub wants_scrub: bool,
     /// The image of a snapshot, and the lock that holds back writes for it.
     pub frozen: Option<(u64, Rc<RangeTicket>)>,
+    shortage: Option<SpaceShortage>,
     opening: BackgroundJob,
     checkpointing: BackgroundJob,
     repairing: BackgroundJob,
@@ -145,6 +168,19 @@ impl VolumeClient<'_> {
     pub(super) fn may_lead(&self, record: &VolumeRecord) -> bool {
         [record.writer, record.primary].contains(&self.node.number)
             || self.is_gone(record.primary, TAKE_OVER_AFTER)
+    }
+
+    /// A node that has no room for a volume which this node leads, and of which a leaving node has a replica.
+    pub(crate) fn full_destination(&self) -> Option<u8> {
+        let map = self.node.map();
+        let primaries = self.state().primaries.clone();
+        primaries.values().find_map(|primary| {
+            let shortage = primary.state().shortage?;
+            let record = self.find(primary.volume).ok()?;
+            let mut holders = record.replicas.iter().map(|it| it.member.node);
+            let is_leaving = holders.any(|it| map.drain_state(it) == DrainState::Leaving);
+            is_leaving.then_some(shortage.node)
+        })
     }
 
     /// The primary for another node's request.
@@ -318,13 +354,17 @@ impl Primary {
         session.evict_rebooted();
         self.maybe_checkpoint(&session);
         let Ok(record) = session.record() else { return };
+        self.state()
+            .shortage
+            .take_if(|it| it.has_ended(node, &record));
+
         let needs_repair = !session.due_repairs(&record).is_empty();
         if needs_repair {
             let session = session.clone();
-            let repair = async move |_: &Rc<Self>, _| {
+            let repair = async move |primary: &Rc<Self>, _| {
                 let mut result = Ok(());
                 for repair in session.due_repairs(&*session.record()?) {
-                    result = result.and(session.repair(repair).await);
+                    result = result.and(primary.repair(&session, repair).await);
                 }
                 result
             };
@@ -336,6 +376,28 @@ impl Primary {
             let scrub = async move |primary: &Rc<Self>, _| primary.scrub(session).await;
             self.maybe_start(node, |it| &mut it.scrubbing, REPAIR_BACKOFF_MAX, scrub);
         }
+    }
+
+    /// Runs one repair, and notes if its destination has no room.
+    async fn repair(&self, session: &Session, repair: Repair) -> ObjectStoreResult<()> {
+        let destination = match repair {
+            Repair::Join(member) | Repair::CopySnapshot(Link { member, .. }, _) => {
+                Some(member.node)
+            }
+            Repair::ForgetImage(..) | Repair::DropSurplus => None,
+        };
+        let shortage = destination.and_then(|node| {
+            let free_bytes = session.node.heartbeat_of(node)?.disk?.free_bytes;
+            Some(SpaceShortage { node, free_bytes })
+        });
+
+        let result = session.repair(repair).await;
+
+        // The first shortage stays, because a later copy may begin before the space of a failed one is free again.
+        if result == Err(ObjectStoreError::Full) && self.state().shortage.is_none() {
+            self.state().shortage = shortage;
+        }
+        result
     }
 
     fn maybe_start(

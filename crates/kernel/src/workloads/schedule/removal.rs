@@ -39,8 +39,6 @@ const SETTLE_TIME: Duration = Duration::from_secs(3);
 const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long `--force` waits for containers whose successors do not get ready.
 const FORCED_DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
-/// When the progress names a likely cause. The catalog lacks the sizes of snapshots, so no check covers them.
-const STALL_HINT_AFTER: Duration = Duration::from_secs(120);
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "raft",
@@ -183,6 +181,9 @@ fn describe_obstacle(obstacle: RemovalObstacle) -> String {
         } => format!(
             "node {node} lacks {} for its replicas; add a node, or delete data",
             ByteCount(missing_bytes)
+        ),
+        RemovalObstacle::NodeFull(node) => format!(
+            "node {node} has no room for its volumes and their snapshots; add a node, or delete snapshots or data"
         ),
         RemovalObstacle::Damaged => {
             "its last replicas cannot move, because no node has them intact; see diststore status"
@@ -328,8 +329,6 @@ async fn leave_when_empty(
 ) -> Result<Vec<String>, Failure> {
     let mut first_attempt_at = None;
     let mut overridden = Vec::new();
-    let mut last_replicas = accepted.replicas;
-    let mut changed_at = cx.with(|kernel, _| kernel.now());
     // An attempt without an answer may have taken effect, and so may another admin's command.
     while cx.with(|kernel, _| is_member(node, kernel)) {
         let found = await_no_obstacle(cx, node, accepted).await?;
@@ -340,19 +339,9 @@ async fn leave_when_empty(
         }
 
         let now = cx.with(|kernel, _| kernel.now());
-        if found.replicas != last_replicas {
-            last_replicas = found.replicas;
-            changed_at = now;
-        }
-
         if has_replicas && found.storage_obstacles.is_empty() {
-            let hint = if volumes > 0 && now.since(changed_at) >= STALL_HINT_AFTER {
-                "a volume is large, or a node has no room for its snapshots; see diststore nodes"
-            } else {
-                "see diststore volumes"
-            };
             cx.set_progress(format!(
-                "moving data off node {node}: {shards} shards and {volumes} volumes left; {hint}"
+                "moving data off node {node}: {shards} shards and {volumes} volumes left; see diststore volumes"
             ));
         } else {
             overridden = found.obstacles();
