@@ -3,6 +3,7 @@
 //! An operation that faults interrupt is repeated until it is complete. Repairs are left to the cluster.
 
 use super::machines::{admit, install, row_of};
+use super::nemesis::BALLAST;
 use super::{Failure, Sim, Task, Workload, join_all};
 use crate::boot::{UPDATE_KEY, UPDATED_CODE, boot_state, update_file};
 use rayos_base::time::Duration;
@@ -290,11 +291,23 @@ async fn revoke(sim: &Sim, id: u64) -> Result<(), String> {
     let line = format!("cluster remove {id}");
     let attempt = async || {
         // The command fails if an earlier attempt has taken effect.
-        let answer = sim.exec(sim.any_member(), &line).await;
+        let mut answer = sim.exec(sim.any_member(), &line).await;
+        if matches!(&answer, Err(Failure::Refused(text)) if may_force(text)) {
+            answer = sim.exec(sim.any_member(), &format!("{line} --force")).await;
+        }
+
         let revoked = expect_state(sim, "cluster keys", id, "revoked").await;
         revoked.map_err(|error| format!("{error}; {line}: {answer:?}"))
     };
     complete(sim, attempt).await
+}
+
+/// Whether a refusal of `cluster remove` names only losses that the workloads allow for.
+fn may_force(refusal: &str) -> bool {
+    let summary = "the cluster still needs node";
+    let allowed = [summary, "the notary's ledger", BALLAST];
+    let is_allowed = |line: &str| line.is_empty() || allowed.iter().any(|it| line.contains(*it));
+    refusal.contains(summary) && refusal.lines().all(is_allowed)
 }
 
 /// Checks that the table which `line` prints shows a node in this state.

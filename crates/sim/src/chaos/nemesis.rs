@@ -53,7 +53,7 @@ const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 const ROTTEN_BLOCKS_MAX: u64 = 8;
 /// Time for a scrub to show in a node's heartbeat.
 const HEARTBEAT_DELAY: Duration = Duration::from_secs(2);
-const BALLAST: &str = "nemesis-ballast";
+pub(super) const BALLAST: &str = "nemesis-ballast";
 const BALLAST_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const BALLAST_RETRY_DELAY: Duration = Duration::from_millis(10);
 

@@ -375,7 +375,7 @@ fn join_ledger(world: &mut World, member: usize, newcomer: usize) {
 }
 
 #[test]
-fn the_end_of_the_ledger_is_reported_and_is_in_the_status_if_it_was_used() {
+fn the_end_of_the_ledger_is_reported_and_takes_force_if_it_was_used() {
     for (is_used, is_shared) in [(false, false), (true, false), (true, true)] {
         let mut world = installed(3);
         (1..3).for_each(|machine| admit(&mut world, machine));
@@ -388,7 +388,13 @@ fn the_end_of_the_ledger_is_reported_and_is_in_the_status_if_it_was_used() {
         for machine in [1, 2] {
             assert!(!world.exec_ok(machine, "bft status").contains(ENDED));
         }
-        world.exec_ok(1, "cluster remove 1");
+        if is_used {
+            expect(&mut world, 2, "cluster remove 1", "ledger ends without it");
+            let answer = world.exec_ok(1, "cluster remove 1 --force");
+            assert!(answer.contains("forced: the notary's ledger"), "{answer}");
+        } else {
+            world.exec_ok(1, "cluster remove 1");
+        }
         world.run_for(SETTLE);
         for machine in [1, 2] {
             expect(&mut world, machine, "bft status", ENDED);

@@ -141,7 +141,9 @@ fn what_cannot_leave_a_node_is_named_and_force_still_moves_the_rest() {
         "schedule run web.wasm --name db --node 1 --expose 80 --volume rows:/data",
     );
     world.exec_ok(0, "containers run web.wasm --name own -d --expose 81");
+    world.exec_ok(0, "storage create unused --size 1M");
     let stranded = [
+        "local volume unused has no other copy",
         "service db can run on no other node",
         "local volume rows of db",
         "container own can run on no other node",
@@ -150,6 +152,7 @@ fn what_cannot_leave_a_node_is_named_and_force_still_moves_the_rest() {
 
     let answer = world.exec_ok(1, "cluster remove 1 --force");
     stranded.iter().for_each(|it| assert_contains(&answer, it));
+    assert!(!answer.contains("fs.rows"), "{answer}");
     world.crash(0);
     assert_has_data(&mut world, 1);
 }

@@ -1,7 +1,8 @@
-//! Finds out whether the removal of nodes has ended the ledger.
+//! Finds out whether the removal of nodes ends the ledger.
 //!
 //! A member compares the ledger's members with the cluster's. Other admitted nodes know nothing of the ledger, so its
-//! members register in a table of the store. That table is only used for messages.
+//! members register in a table of the store. That table is only used for messages, and for refusals that an admin can
+//! override.
 
 use super::{Lookup, Notary, RunningLedger, Stage};
 use crate::cluster::kv::{Database, TableUpdate};
@@ -12,6 +13,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::time::Duration;
+use rayos_pbft::QuorumSizes;
 
 /// Holds `USED`, `EMPTY` or `RETIRED` for each node that has been a member of the current ledger.
 const TABLE: &str = "ledger-members";
@@ -60,11 +62,14 @@ fn removed_registered_nodes(cx: &KernelContext) -> Vec<u8> {
     nodes
 }
 
-/// Whether enough members are still in the cluster.
+/// The ledger's members that are still in the cluster.
+fn survivors(cx: &KernelContext, running: &RunningLedger) -> Vec<u8> {
+    let nodes = running.members().list().iter().map(|it| it.node);
+    nodes.filter(|it| !is_removed(cx, *it)).collect()
+}
+
 fn has_quorum(cx: &KernelContext, running: &RunningLedger) -> bool {
-    let members = running.members();
-    let survivors = members.list().iter().filter(|it| !is_removed(cx, it.node));
-    survivors.count() >= members.sizes().quorum
+    survivors(cx, running).len() >= running.members().sizes().quorum
 }
 
 pub(super) fn has_ended(cx: &KernelContext) -> bool {
@@ -98,6 +103,22 @@ impl Notary {
     pub(crate) fn end_note(&self, cx: &KernelContext) -> Option<&'static str> {
         let was_used = self.has_entries() || any_registered(cx, |_, value| value != EMPTY);
         (was_used && has_ended(cx)).then_some(ENDED)
+    }
+
+    /// Whether the removal of `node` would end a ledger that has entries. Only a member knows that for certain.
+    pub(crate) fn ledger_needs(&self, cx: &KernelContext, node: u8) -> bool {
+        if let Stage::Running(running) = &self.stage
+            && running.is_member()
+        {
+            let nodes = survivors(cx, running);
+            let quorum = running.members().sizes().quorum;
+            return self.has_entries() && nodes.contains(&node) && nodes.len() == quorum;
+        }
+
+        // The table does not show whether removed nodes are still members, so the real quorum may be larger.
+        let mut nodes = Vec::from_iter(cx.get::<Cluster>().keyring().nodes.keys().copied());
+        nodes.retain(|it| !is_removed(cx, *it) && is_registered_as(cx, *it, USED));
+        nodes.contains(&node) && nodes.len() == QuorumSizes::of(nodes.len()).quorum
     }
 
     fn has_entries(&self) -> bool {

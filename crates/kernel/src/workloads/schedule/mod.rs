@@ -45,6 +45,7 @@ pub(crate) mod volumes;
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
+use crate::cluster::notary::Notary;
 use crate::cluster::objects::ObjectStore;
 use crate::net::Network;
 use crate::security::Security;
@@ -56,4 +57,4 @@ pub(crate) use cron::report_jobs;
 pub use moves::{drain_this_node, has_replicas_here, movable_replicas};
 pub use subsystem::{ENTRY, Scheduler};
 
-uses!(Scheduler: Security, Storage, Network, Cluster, Containers, Guests, Database, ObjectStore);
+uses!(Scheduler: Security, Storage, Network, Cluster, Containers, Guests, Database, Notary, ObjectStore);

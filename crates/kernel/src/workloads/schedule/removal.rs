@@ -7,13 +7,17 @@
 
 use super::Lookup;
 use super::moves::{NODE, begin_drain, movable_replicas_on};
+use super::remote::{ContainerFrame, ContainerRequest, LocalState, call_briefly};
 use super::resource::SchedulerResource;
 use super::subsystem::{self, Scheduler};
 use crate::cluster::Cluster;
 use crate::cluster::kv::{self, Database};
+use crate::cluster::notary::Notary;
 use crate::cluster::objects::{ObjectStore, has_placement_map};
+use crate::storage::Storage;
 use crate::subsystem::*;
 use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::containers::storage_names;
 use crate::workloads::vm::machines_of;
 use alloc::format;
 use alloc::string::String;
@@ -27,6 +31,7 @@ use rayos_objects::map::DrainState;
 use rayos_objects::node::ObjectNode;
 use rayos_objects::removal::{RemainingReplicas, RemovalLosses, RemovalObstacle};
 use rayos_raft::MemberRole;
+use rayos_volumes::VolumeOwner;
 use rayos_workloads::state::{Binding, NodeNumber};
 
 const FORCE: Argument = flag("--force");
@@ -57,24 +62,50 @@ struct Dependents {
     /// The containers that are on their way to other nodes.
     moving_containers: usize,
     replicas: RemainingReplicas,
-    /// The workloads, local volumes and shards of the store that cannot leave the node, a sentence for each.
+    /// What cannot leave the node, a sentence for each: workloads, local volumes, shards of the store, and the ledger.
     stranded: Vec<String>,
     /// Why its replicas cannot move, and what is lost without them.
     storage_obstacles: Vec<String>,
 }
 
 impl Dependents {
-    fn of(node: NodeNumber, cx: &KernelContext) -> Result<Self, Failure> {
+    /// Asks the node what only it knows, if it is up, and adds that to what this node knows.
+    async fn find(cx: &mut TaskContext, node: NodeNumber) -> Result<Self, Failure> {
+        let mut local = None;
+        if cx.with(|kernel, _| is_up(node, kernel))
+            && let Some(ContainerFrame::LocalState(state)) =
+                call_briefly(cx, node, ContainerRequest::LocalState).await
+        {
+            local = Some(state);
+        }
+        cx.with(|kernel, _| Self::of(node, local, kernel))
+    }
+
+    fn of(
+        node: NodeNumber,
+        local: Option<LocalState>,
+        cx: &KernelContext,
+    ) -> Result<Self, Failure> {
         let database = cx.get::<Database>();
-        let joined = cx.get::<Cluster>().joined_nodes();
-        let is_up = |number: NodeNumber| number == subsystem::node(cx) || joined.contains(&number);
-        database.check_removal(node, &is_up)?;
+        database.check_removal(node, &|it| is_up(it, cx))?;
 
         let mut dependents = Self {
-            is_up: is_up(node),
+            is_up: is_up(node, cx),
             ..Self::default()
         };
-        dependents.add_bound_workloads(node, cx);
+        if dependents.is_up && local.is_none() {
+            let text = "it is up, but does not list its local volumes";
+            dependents.stranded.push(text.into());
+        }
+
+        let local = local.unwrap_or_default();
+        if local.is_needed_by_ledger || cx.get::<Notary>().ledger_needs(cx, node) {
+            dependents.stranded.push(format!(
+                "the notary's ledger ends without it; first add members, or run bft remove {node}"
+            ));
+        }
+
+        dependents.add_bound_workloads(node, local.volumes, cx);
         if dependents.is_up {
             dependents.add_replicas(node, cx);
         } else if let Some(shard) = database.shard_that_needs(node) {
@@ -92,8 +123,13 @@ impl Dependents {
         Ok(dependents)
     }
 
-    /// Adds what is configured to run on the node alone. If the node is down, only data counts.
-    fn add_bound_workloads(&mut self, node: NodeNumber, cx: &KernelContext) {
+    /// Adds what is configured to run on the node alone, and its other `volumes`. If the node is down, only data counts.
+    fn add_bound_workloads(
+        &mut self,
+        node: NodeNumber,
+        mut volumes: Vec<String>,
+        cx: &KernelContext,
+    ) {
         let config = cx.config.current().for_node(node);
         let services = &cx.get::<Scheduler>().state.desired.services;
         let is_pinned = |name: &str| {
@@ -113,11 +149,19 @@ impl Dependents {
                 for volume in spec.iter().flat_map(|it| it.settings.volume_names()) {
                     let text = format!("local volume {volume} of {name} has no other copy");
                     self.stranded.push(text);
+
+                    let stored = storage_names(volume.as_str());
+                    volumes.retain(|it| !stored.contains(it));
                 }
             }
         }
+
         for name in machines_of(&config) {
             let text = format!("virtual machine {name} and its local disks are on no other node");
+            self.stranded.push(text);
+        }
+        for name in volumes {
+            let text = format!("local volume {name} has no other copy");
             self.stranded.push(text);
         }
     }
@@ -164,6 +208,20 @@ impl Dependents {
             obstacles.extend_from_slice(&self.storage_obstacles);
         }
         obstacles
+    }
+}
+
+/// This node's answer to the node that is about to remove it.
+pub(super) fn local_state(cx: &KernelContext) -> LocalState {
+    let mut volumes = Vec::new();
+    let pool = &cx.get::<Storage>().volumes;
+    pool.visit_volumes(VolumeOwner::Users, &mut |it| {
+        volumes.push(String::from(it.name.as_str()));
+    });
+
+    LocalState {
+        volumes,
+        is_needed_by_ledger: cx.get::<Notary>().ledger_needs(cx, subsystem::node(cx)),
     }
 }
 
@@ -214,7 +272,7 @@ fn remove(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRes
     let is_forced = call.has(FORCE);
     let change = ConfigChange::by_caller(call, kernel);
     // This comes before anything that needs a majority, so that the error says if that is missing.
-    Dependents::of(node, kernel)?;
+    Dependents::of(node, None, kernel)?;
     Ok(CommandOutcome::wait(STEP_TIMEOUT, async move |mut cx| {
         ConfigChange::catch_up(&mut cx).await?;
         let found = settled_dependents(&mut cx, node).await?;
@@ -248,10 +306,8 @@ fn remove(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRes
 async fn settled_dependents(cx: &mut TaskContext, node: NodeNumber) -> Result<Dependents, Failure> {
     let deadline = cx.with(|kernel, _| kernel.now() + SETTLE_TIME);
     loop {
-        let found = cx.with(|kernel, _| {
-            kernel.with(Scheduler::round);
-            Dependents::of(node, kernel)
-        })?;
+        cx.with(|kernel, _| kernel.with(Scheduler::round));
+        let found = Dependents::find(cx, node).await?;
         let has_map = cx.with(|kernel, _| has_placement_map(kernel));
         let is_unheard = has_map && found.is_up && !found.has_storage;
         let is_clear = found.obstacles().is_empty() && !is_unheard;
@@ -270,7 +326,7 @@ async fn await_no_obstacle(
 ) -> Result<Dependents, Failure> {
     let deadline = cx.with(|kernel, _| kernel.now() + OBSTACLE_TIMEOUT);
     loop {
-        let found = cx.with(|kernel, _| Dependents::of(node, kernel))?;
+        let found = Dependents::find(cx, node).await?;
         let mut obstacles = found.obstacles_beyond(accepted);
         // The admin has asked to remove a running node, which would have handed over all that it has.
         if accepted.has_storage && !found.has_storage {
@@ -367,6 +423,10 @@ async fn run_on_storage(
         result.await??;
     }
     Ok(())
+}
+
+fn is_up(node: NodeNumber, cx: &KernelContext) -> bool {
+    node == subsystem::node(cx) || cx.get::<Cluster>().joined_nodes().contains(&node)
 }
 
 fn is_member(node: NodeNumber, cx: &KernelContext) -> bool {

@@ -25,6 +25,8 @@ pub enum ContainerRequest {
     },
     /// Answered with `RootSizes`.
     RootSizes,
+    /// Answered with `LocalState`.
+    LocalState,
 }
 
 /// The messages after the request, in either direction.
@@ -49,6 +51,15 @@ pub enum ContainerFrame {
     Exec(Box<ExecConfig>, ExecState),
     /// The ID and the bytes of each container of the node.
     RootSizes(Vec<(String, u64)>),
+    LocalState(LocalState),
+}
+
+/// What the removal of a node would lose, and other nodes cannot see.
+#[derive(Default, Serialize, Deserialize)]
+pub struct LocalState {
+    /// The names of the users' volumes in the node's pool.
+    pub volumes: Vec<String>,
+    pub is_needed_by_ledger: bool,
 }
 
 /// A container in the table of its node.

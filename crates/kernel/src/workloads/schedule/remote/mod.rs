@@ -12,8 +12,8 @@ pub(crate) use crate::cluster::streams::unexpected_frame;
 pub(super) use execs::ExecTable;
 pub(crate) use execs::{exec_node, new_exec_id};
 pub use message::{
-    ContainerFrame, ContainerRequest, ExecConfig, ExecKey, ExecRequest, ExecState, ProcessRequest,
-    ReplicaRef,
+    ContainerFrame, ContainerRequest, ExecConfig, ExecKey, ExecRequest, ExecState, LocalState,
+    ProcessRequest, ReplicaRef,
 };
 
 use crate::cluster::streams::{self, NodeStream, StreamService};
@@ -54,7 +54,7 @@ pub(crate) async fn call(
 }
 
 /// Like `call`, for an answer that the caller can do without.
-async fn call_briefly(
+pub(super) async fn call_briefly(
     cx: &mut TaskContext,
     node: NodeNumber,
     request: ContainerRequest,

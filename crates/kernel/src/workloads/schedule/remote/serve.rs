@@ -2,7 +2,7 @@
 
 use super::{ContainerFrame, ContainerRequest, ContainerStream, archive, execs, processes, sizes};
 use crate::subsystem::{Failure, TaskContext};
-use crate::workloads::schedule::volumes;
+use crate::workloads::schedule::{removal, volumes};
 
 /// Runs as a task of its own. An error is sent to the client, and the stream closes afterwards.
 pub(super) async fn serve(
@@ -25,6 +25,10 @@ pub(super) async fn serve(
         ContainerRequest::RootSizes => {
             let sizes = cx.with(|cx, _| sizes::local_sizes(cx));
             stream.send(cx, &ContainerFrame::RootSizes(sizes)).await
+        }
+        ContainerRequest::LocalState => {
+            let state = cx.with(|cx, _| removal::local_state(cx));
+            stream.send(cx, &ContainerFrame::LocalState(state)).await
         }
     }
 }
