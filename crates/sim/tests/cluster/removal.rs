@@ -136,13 +136,25 @@ fn a_dead_node_with_the_only_copy_takes_force_which_names_the_loss() {
 #[test]
 fn what_cannot_leave_a_node_is_named_and_force_still_moves_the_rest() {
     let mut world = cluster(2, 0, 1);
+    world.exec_ok(0, "cluster drain 2");
+    world.exec_ok(0, "schedule run web.wasm --name shop --expose 80");
+    wait_for(&mut world, 0, "ps", "ready", 1);
+    let answer = world.exec(1, "cluster remove 1");
+    assert!(!answer.has_succeeded, "{}", answer.text);
+    assert_contains(&answer.text, "no other node has room for service shop");
+    world.exec_ok(0, "schedule delete shop; cluster undrain 2");
+
     world.exec_ok(
         0,
         "schedule run web.wasm --name db --node 1 --expose 80 --volume rows:/data",
     );
     world.exec_ok(0, "containers run web.wasm --name own -d --expose 81");
     world.exec_ok(0, "storage create unused --size 1M");
+    world.exec_ok(0, "storage create root --size 1M");
+    world.exec_ok(0, "vm create guest --disk root --memory 16M");
     let stranded = [
+        "virtual machine guest and its local disks",
+        "local volume root has no other copy",
         "local volume unused has no other copy",
         "service db can run on no other node",
         "local volume rows of db",
@@ -185,4 +197,25 @@ fn a_dead_node_whose_data_is_elsewhere_is_removed_without_force() {
     world.exec_ok(1, "cluster remove 3");
     world.crash(2);
     assert_has_data(&mut world, 1);
+}
+
+#[test]
+fn a_dead_node_is_not_removed_while_a_shard_of_the_store_needs_it() {
+    // Only with five nodes can a shard lose its majority while the cluster keeps its own.
+    let mut world = cluster(5, 0, 3);
+    world.exec_ok(0, "shard split 0");
+    world.run_for(Duration::from_secs(8));
+    let list = world.exec_ok(0, "shard list");
+    let holders = list
+        .split_whitespace()
+        .filter_map(|it| it.strip_suffix(','));
+    let dead = Vec::from_iter(holders.map(|it| it.parse::<usize>().unwrap()));
+    assert_eq!(dead.len(), 2, "{list}");
+
+    dead.iter().for_each(|number| world.crash(number - 1));
+    world.run_for(OUTAGE);
+    let console = (0..5).find(|it| !dead.contains(&(it + 1))).unwrap();
+    let line = format!("cluster remove {}", dead[0]);
+    let reason = "shard 1 of the store has no majority without it";
+    assert_refused(&mut world, console, &line, &[reason]);
 }
