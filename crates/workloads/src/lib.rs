@@ -43,6 +43,7 @@ pub mod state;
 #[cfg(test)]
 mod tests;
 pub mod update;
+pub mod virtual_address;
 
 limits! {
     /// The maximum number of scheduled services. Each can have its own placement group.

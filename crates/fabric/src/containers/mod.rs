@@ -26,7 +26,6 @@ use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use failover::NameServerFailover;
-use rayos_base::crc32::crc32;
 use rayos_base::digest::sha256;
 use rayos_base::network_port::Offload;
 use rayos_base::sorted::{SortedMap, SortedSet};
@@ -74,12 +73,6 @@ const BURST_BYTES_MIN: u64 = 128 << 10;
 pub const fn replica_address(slot: u16) -> Ipv4Addr {
     let [high, low] = slot.to_be_bytes();
     Ipv4Addr::new(10, 79, high, low)
-}
-
-/// The virtual address of a service, in 10.128.0.0/9. It has a meaning only for those who may reach the service.
-pub fn service_address(name: &str) -> Ipv4Addr {
-    let [_, a, b, c] = crc32(name.to_ascii_lowercase().as_bytes()).to_be_bytes();
-    Ipv4Addr::new(10, a | 128, b, c)
 }
 
 pub fn is_name_server(to: SocketAddrV4) -> bool {

@@ -8,6 +8,7 @@ use rayos_base::time::Duration;
 use rayos_socket::packet::{EPHEMERAL_PORT_FIRST, Endpoint};
 use rayos_workloads::peers::PeerScope;
 use rayos_workloads::state::PROXY_PORTS;
+use rayos_workloads::virtual_address::{AddressBlock, service_address};
 
 /// How long a connection to a container may wait for its first byte.
 pub(crate) const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,10 +44,18 @@ pub(crate) struct KnownProjects {
     /// Those that have a service, a volume or a network.
     pub all: SortedSet<String>,
     /// Those in which a user with limits has chosen a name or an address.
-    pub confined: SortedSet<String>,
+    pub confined: SortedMap<String, AddressBlock>,
 }
 
 impl KnownProjects {
+    /// The virtual address that a name in this project stands for.
+    pub(crate) fn address(&self, project: Option<&str>, name: &str) -> Ipv4Addr {
+        match project.and_then(|it| self.confined.get(it)) {
+            Some(block) => block.address(name),
+            None => service_address(name),
+        }
+    }
+
     /// Returns the project that a host name is named after, as `shop-web-1` is after `shop`. The longest one counts.
     pub(crate) fn owner_of(&self, host: &str) -> Option<String> {
         let host = host.to_ascii_lowercase();
@@ -93,6 +102,13 @@ pub(crate) struct PeerService {
 }
 
 impl DirectoryEntries {
+    /// The virtual address of a service that `--connect` names.
+    pub(crate) fn service_address(&self, service: &str) -> Ipv4Addr {
+        let peer = self.peers.get(service);
+        let project = peer.and_then(|it| it.scope.project.as_deref());
+        self.projects.address(project, service)
+    }
+
     /// Whether a replica at `to` would believe a PROXY header from this node. Only the kernel may send one.
     pub(crate) fn is_proxy_port(&self, to: Endpoint) -> bool {
         let is_in_cluster = self.cluster_addresses.contains(&to.address)

@@ -585,6 +585,11 @@ impl ConfigChange {
         if is_overtaken(task).await {
             return Ok(None);
         }
+        task.with(|cx, _| Self::complete(cx, &mut draft))?;
+
+        if is_overtaken(task).await {
+            return Ok(None);
+        }
         let checked = task.with(|cx, _| cx.config.check(&draft));
         checked.map_err(ChangeError::Resource)?;
 
@@ -606,6 +611,13 @@ impl ConfigChange {
             }
         }
         check_unconfirmed(cx.config.current(), draft)
+    }
+
+    fn complete(cx: &KernelContext, draft: &mut Configuration) -> Result<(), Failure> {
+        for subsystem in cx.subsystems() {
+            subsystem.complete_change(cx, draft)?;
+        }
+        Ok(())
     }
 
     /// Returns the revision that leads to `draft`, if it fits the configuration and the author's share.

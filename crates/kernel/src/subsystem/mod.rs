@@ -224,6 +224,15 @@ pub trait Subsystem: Any {
         Ok(())
     }
 
+    /// Adds to `draft` what the subsystem allocates for it, whoever its author is.
+    fn complete_change(
+        &self,
+        _cx: &KernelContext,
+        _draft: &mut Configuration,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// The project of a service of the cluster, for the gate.
     fn project_of_service(&self, _cx: &KernelContext, _service: &str) -> Option<String> {
         None

@@ -4,7 +4,7 @@ use super::exchange::Exchange;
 use crate::security::users::Scope;
 use crate::subsystem::{ConfigChange, TaskContext};
 use crate::workloads::containers::ContainerSettings;
-use crate::workloads::containers::peers::NO_NETWORK;
+use crate::workloads::containers::peers::{ConfinedProject, NO_NETWORK};
 use crate::workloads::name::Name;
 use crate::workloads::schedule::compose_ports::PortTable;
 use crate::workloads::schedule::inventory::ContainerView;
@@ -13,7 +13,7 @@ use crate::workloads::schedule::networks::{self, HOST_NETWORK, NetworkView};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::failure::Failure;
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
@@ -24,9 +24,10 @@ use rayos_docker::networks::{
 };
 use rayos_docker::ports::{ContainerPort, PortMapping, PortsRequest, port_list, port_map};
 use rayos_docker::{ApiError, json};
-use rayos_fabric::containers::{replica_address, service_address};
+use rayos_fabric::containers::replica_address;
 use rayos_workloads::peers::NetworkMembership;
 use rayos_workloads::state::slot_of;
+use rayos_workloads::virtual_address::service_address;
 use serde_json::{Value, json};
 
 /// Holds the spellings of `create`, as a JSON object.
@@ -357,7 +358,11 @@ pub(super) const fn is_attached(view: &ContainerView) -> bool {
 }
 
 /// An address at which the other members of the network reach the container.
-pub(super) fn address(view: &ContainerView, membership: &NetworkMembership) -> Option<IpAddr> {
+pub(super) fn address(
+    config: &Configuration,
+    view: &ContainerView,
+    membership: &NetworkMembership,
+) -> Option<IpAddr> {
     if !is_attached(view) || membership.network == NO_NETWORK {
         return None;
     }
@@ -365,10 +370,22 @@ pub(super) fn address(view: &ContainerView, membership: &NetworkMembership) -> O
     let fixed = membership.addresses.iter().copied().find(is_main);
     let own = match view.replica_id {
         Some(id) if view.is_linux => replica_address(slot_of(id)),
-        _ if view.settings.is_retained => service_address(&view.name),
-        _ => service_address(&view.service),
+        _ => virtual_address(config, view),
     };
     fixed.or(Some(own.into()))
+}
+
+fn virtual_address(config: &Configuration, view: &ContainerView) -> Ipv4Addr {
+    let name = if view.settings.is_retained {
+        &view.name
+    } else {
+        &view.service
+    };
+    let project = view.settings.project.as_ref();
+    match project.and_then(|it| config.get::<ConfinedProject>(it.as_str())) {
+        Some(ConfinedProject(block)) => block.address(name),
+        None => service_address(name),
+    }
 }
 
 /// Go's empty lists are `null`.
@@ -389,7 +406,7 @@ fn endpoints(config: &Configuration, view: &ContainerView, spelling: &Value) -> 
             continue;
         }
         let network = NetworkView::of_member(config, &view.settings, &membership.network);
-        let address = address(view, &membership);
+        let address = address(config, view, &membership);
         let aliases = [&view.settings.aliases[..], &membership.aliases[..]].concat();
         endpoints[&network.resource.name] = json!({
             "NetworkID": network.id(),

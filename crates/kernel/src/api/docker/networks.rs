@@ -14,6 +14,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::wall_time::WallTime;
+use rayos_config::Configuration;
 use rayos_docker::containers::PROJECT_LABEL;
 use rayos_docker::networks::{EndpointRequest, NetworkRequest, network_defaults};
 use rayos_docker::time::rfc3339;
@@ -27,12 +28,14 @@ pub(super) async fn handle(
 ) -> Result<(), ApiError> {
     let body = exchange.json(cx).await?;
     let containers = inventory::list(cx).await;
-    let all = cx.with(|kernel, _| networks::list(kernel.config.current()));
+    let config = cx.with(|kernel, _| kernel.config.current().clone());
+    let all = networks::list(&config);
     let used = cx.with(|kernel, _| {
         let joined = inventory::settings(kernel).flat_map(|it| it.joined_networks());
         SortedSet::from_iter(joined.map(|it| it.network))
     });
     let snapshot = Snapshot {
+        config,
         all,
         containers,
         used,
@@ -66,6 +69,7 @@ pub(super) async fn handle(
 }
 
 struct Snapshot {
+    config: Configuration,
     all: SortedMap<String, NetworkView>,
     containers: Vec<ContainerView>,
     /// The keys of the networks that containers and jobs have joined, whether they run or not.
@@ -144,7 +148,7 @@ fn inspect(
             && networking::is_attached(container)
             && let Some(membership) = container.settings.membership(&network.key)
         {
-            let address = networking::address(container, &membership);
+            let address = networking::address(&snapshot.config, container, &membership);
             answer["Containers"][&container.id] = json!({
                 "Name": container.name,
                 "EndpointID": "",

@@ -26,7 +26,6 @@ use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
-use rayos_fabric::containers::service_address;
 use rayos_fabric::router::ipv4;
 use rayos_http::virtual_hosts::is_web_port;
 use rayos_proxy::proxy_protocol::{ProxiedEndpoints, encode_header, parse_header};
@@ -88,8 +87,8 @@ pub struct OutgoingState {
     pub(super) resolved: SortedMap<String, IpAddr>,
     /// Earlier answers, newest first, which concurrent requests may still use.
     replaced: VecDeque<(String, IpAddr)>,
-    /// The services whose names the program has looked up.
-    pub(super) peers: Vec<String>,
+    /// The virtual addresses of the peers whose names the program has looked up.
+    pub(super) peers: Vec<Ipv4Addr>,
     pub(super) hint_count: u8,
     pub(super) dns_sessions: Vec<DnsSession>,
     pub(super) held_until: Option<Instant>,
@@ -118,11 +117,11 @@ impl OutgoingState {
 
     /// Translates the answer to a lookup into the peer's virtual address.
     fn peer_at(&self, address: IpAddr) -> Option<Ipv4Addr> {
-        let (_, name) = self.peer_addresses().find(|(own, _)| *own == address)?;
-        Some(service_address(name))
+        let (_, peer) = self.peer_addresses().find(|(own, _)| *own == address)?;
+        Some(*peer)
     }
 
-    fn peer_addresses(&self) -> impl Iterator<Item = (Ipv4Addr, &String)> {
+    fn peer_addresses(&self) -> impl Iterator<Item = (Ipv4Addr, &Ipv4Addr)> {
         (PEER_ADDRESSES..).zip(&self.peers)
     }
 
@@ -272,8 +271,10 @@ impl Container {
 
     /// Whether `--connect` or a route of the node, other than the default one, gives this address a meaning.
     pub(super) fn has_host_at(&self, address: Ipv4Addr, network: &Network) -> bool {
+        let directory = network.directory.entries();
         let is_granted = self.settings.destinations.iter().any(|it| {
-            self.outgoing.has_address(it, address.into()) || service_address(&it.host) == address
+            self.outgoing.has_address(it, address.into())
+                || directory.service_address(&it.host) == address
         });
         let route = network.stack().routes.find(address.into(), |_| true);
         is_granted || route.is_some_and(|it| it.prefix.length > 0)
@@ -562,22 +563,23 @@ impl ContainerNetwork {
         if own.outgoing.lookup.is_some() || own.settings.resolve_node_service(&host).is_some() {
             return None;
         }
-        let name = own.resolve_peer(&host, all, cx.get())?;
+        let network = cx.get::<Network>();
+        let target = own.resolve_peer(&host, all, network)?;
         // So does another scheduled service that `--connect` names.
         if let Some(allowed) = own.settings.allowed_host(&host)
-            && allowed != name.as_str()
+            && network.directory.entries().service_address(allowed) != target
             && exposed_port(cx.config.current(), allowed).is_some()
         {
             return None;
         }
         let own = &mut all[index];
-        if !own.outgoing.peers.contains(&name) && own.outgoing.peers.len() < PEERS_MAX {
-            own.outgoing.peers.push(name.clone());
+        if !own.outgoing.peers.contains(&target) && own.outgoing.peers.len() < PEERS_MAX {
+            own.outgoing.peers.push(target);
         }
         let (address, _) = own
             .outgoing
             .peer_addresses()
-            .find(|(_, peer)| **peer == name)?;
+            .find(|(_, peer)| **peer == target)?;
         own.connections()?.lookup = HostLookup::Done(host, Some(address.into()));
         own.due = Some(cx.now());
         Some(())

@@ -7,7 +7,8 @@
 //! - no name or address that they have for a host, or for a peer that is not confined;
 //! - no name that two confined projects have.
 //!
-//! Invariant: a peer's virtual address depends only on the name that was looked up, so it outlasts the container.
+//! Invariant: a peer's virtual address belongs to the name that was looked up, so it outlasts the container. A name that
+//! a user with limits has chosen has its address in the project's `AddressBlock`.
 
 use super::container::Container;
 use super::project::ProjectName;
@@ -23,10 +24,10 @@ use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::options::OptionSpec;
 use rayos_compose::model::DEFAULT_NETWORK;
 use rayos_config::{Kind, Resource};
-use rayos_fabric::containers::service_address;
 use rayos_oci::is_dotted_name;
 use rayos_socket::packet::Endpoint;
 use rayos_workloads::peers::{NetworkMembership, PeerScope};
+use rayos_workloads::virtual_address::AddressBlock;
 use serde::{Deserialize, Serialize};
 
 /// Docker's default network. Each project has its own, and the containers without a project share one.
@@ -103,7 +104,8 @@ fn parse_address(text: &str) -> Option<IpAddr> {
 
 /// Marks a project in which a user with limits has chosen a name or an address. It outlasts that user, as they do.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ConfinedProject {}
+#[serde(transparent)]
+pub(crate) struct ConfinedProject(pub AddressBlock);
 
 impl Resource for ConfinedProject {
     const KIND: Kind = Kind::named("confined-project");
@@ -148,7 +150,7 @@ enum AddressClaim<'a> {
 }
 
 /// The dot keeps an alias from having the address of a service that `--connect` names.
-fn qualify_alias(alias: &str) -> String {
+pub(crate) fn qualify_alias(alias: &str) -> String {
     format!("{alias}.")
 }
 
@@ -167,7 +169,7 @@ impl<'d> Peers<'_, 'd> {
     fn precedence(&self, peer: &Peer<'_, '_>) -> Precedence {
         match &peer.scope.project {
             project if *project == self.scope.project => Precedence::Own,
-            Some(project) if self.projects.confined.contains(project) => Precedence::Confined,
+            Some(project) if self.projects.confined.contains_key(project) => Precedence::Confined,
             _ => Precedence::Trusted,
         }
     }
@@ -193,8 +195,12 @@ impl<'d> Peers<'_, 'd> {
         aliases.any(|it| it == host) && self.shows(peer, host)
     }
 
+    fn address(&self, peer: &Peer<'_, '_>, name: &str) -> Ipv4Addr {
+        self.projects.address(peer.scope.project.as_deref(), name)
+    }
+
     fn claim<'p>(&'p self, peer: &'p Peer<'_, '_>, address: Ipv4Addr) -> Option<AddressClaim<'p>> {
-        if service_address(peer.name) == address && self.shows(peer, peer.name) {
+        if self.address(peer, peer.name) == address && self.shows(peer, peer.name) {
             return Some(AddressClaim::Name {
                 name: peer.name,
                 project: peer.scope.project.as_deref(),
@@ -203,7 +209,7 @@ impl<'d> Peers<'_, 'd> {
 
         let mut aliases = peer.scope.aliases_for(&self.scope);
         let alias = aliases
-            .find(|it| service_address(&qualify_alias(it)) == address && self.shows(peer, it));
+            .find(|it| self.address(peer, &qualify_alias(it)) == address && self.shows(peer, it));
         if let Some(alias) = alias {
             return Some(AddressClaim::Alias(alias));
         }
@@ -228,8 +234,8 @@ impl<'d> Peers<'_, 'd> {
                 .all(|it| it.scope.project == peers[0].scope.project)
     }
 
-    /// Looks for a short name, a full name or an alias, and returns the name whose `service_address` leads there.
-    fn resolve(&self, host: &str) -> Option<String> {
+    /// Looks for a short name, a full name or an alias, and returns its virtual address.
+    fn resolve(&self, host: &str) -> Option<Ipv4Addr> {
         let host = host.to_ascii_lowercase();
         let host = self.scope.link_target(&host).unwrap_or(&host);
         if let Some(full_name) = self.owner.name_in_project(host) {
@@ -237,8 +243,8 @@ impl<'d> Peers<'_, 'd> {
                 .list
                 .iter()
                 .filter(|it| self.precedence(it) == Precedence::Own);
-            if own.any(|it| self.has_name(it, &full_name)) {
-                return Some(full_name.as_str().into());
+            if let Some(peer) = own.find(|it| self.has_name(it, &full_name)) {
+                return Some(self.address(peer, &full_name));
             }
         }
 
@@ -249,9 +255,9 @@ impl<'d> Peers<'_, 'd> {
         if found.is_empty() || !is_uncontested {
             None
         } else if found.iter().any(|it| self.has_name(it, host)) {
-            Some(host.into())
+            Some(self.address(found[0], host))
         } else {
-            Some(qualify_alias(host))
+            Some(self.address(found[0], &qualify_alias(host)))
         }
     }
 
@@ -273,7 +279,7 @@ impl<'d> Peers<'_, 'd> {
         let is_uncontested = self.keep_first(&mut found);
         let first = *found.first()?;
         let claim = self.claim(first, address);
-        // Anybody can find a name with the checksum of another, so a contested address leads nowhere.
+        // Outside the blocks, two names can have one checksum. A contested address leads nowhere.
         if !is_uncontested || found.iter().any(|it| self.claim(it, address) != claim) {
             return Some(PeerRoute::Routed(&[]));
         }
@@ -292,13 +298,13 @@ impl<'d> Peers<'_, 'd> {
 }
 
 impl Container {
-    /// Returns the name whose `service_address` leads to the peer that this container calls `host`.
+    /// Returns the virtual address of the peer that this container calls `host`.
     pub(super) fn resolve_peer(
         &self,
         host: &str,
         all: &[Self],
         network: &Network,
-    ) -> Option<String> {
+    ) -> Option<Ipv4Addr> {
         let mut peers = self.settings.peers(all, network.directory.entries())?;
         peers.shows_confined = !self.has_host_named(host, network);
         peers.resolve(host)
@@ -457,6 +463,7 @@ impl ContainerSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rayos_workloads::virtual_address::service_address;
 
     /// The index of the service that a client of the project `a` reaches as `db`.
     fn reached(services: [&str; 2]) -> Option<usize> {
@@ -484,7 +491,7 @@ mod tests {
             shows_confined: true,
             list: list.collect(),
         };
-        let address = service_address(&peers.resolve("db")?);
+        let address = peers.resolve("db")?;
         let route = peers.route(address, 0)?;
         addresses
             .iter()

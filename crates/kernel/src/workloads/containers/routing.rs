@@ -20,7 +20,7 @@ use rayos_base::capability::Capability;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_fabric::containers::{
-    Decision, EndpointHandle, TUNNEL_PORT, is_name_server, replica_address, service_address,
+    Decision, EndpointHandle, TUNNEL_PORT, is_name_server, replica_address,
 };
 use rayos_fabric::names::NameQuery;
 use rayos_fabric::router::ipv4;
@@ -151,9 +151,9 @@ impl Reach<'_> {
         let address = if settings.resolve_node_service(&host).is_some() {
             GATEWAY
         } else if let Some(name) = service {
-            service_address(name)
-        } else if let Some(name) = self.own.resolve_peer(&host, self.all, self.network) {
-            service_address(&name)
+            directory.service_address(name)
+        } else if let Some(address) = self.own.resolve_peer(&host, self.all, self.network) {
+            address
         } else if granted.is_some() {
             return None;
         } else {
@@ -242,7 +242,7 @@ impl Reach<'_> {
                         .unwrap_or(Decision::Forward(to)),
                 );
             }
-            if service_address(&granted.host) != *to.ip() {
+            if directory.service_address(&granted.host) != *to.ip() {
                 continue;
             }
             if let Some(replicas) = directory.linux_replicas.get(&granted.host) {

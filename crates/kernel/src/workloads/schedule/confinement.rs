@@ -3,25 +3,32 @@
 //! `ConfigChange::commit` applies the check to the final settings of every service that such a user changes, so neither
 //! a command nor an endpoint has to call it.
 
+use super::ports::container_names;
 use super::{Lookup, Scheduler};
 use crate::security::users::{Scope, User, outside_limits};
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::catalog::{ImageCatalog, namespace_of};
 use crate::workloads::containers::image_name::NameParts;
-use crate::workloads::containers::peers::{BRIDGE_NETWORK, ConfinedProject, NO_NETWORK};
+use crate::workloads::containers::peers::{
+    BRIDGE_NETWORK, ConfinedProject, NO_NETWORK, qualify_alias,
+};
 use crate::workloads::containers::secrets::Secret;
-use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
+use crate::workloads::containers::service::{
+    ServiceResource, ServiceSpec, all_containers, all_services,
+};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{ContainerSettings, ImageResource, ProjectName};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cell::LazyCell;
 use core::fmt::Display;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_config::{Configuration, Resource, ResourceKey};
 use rayos_workloads::peers::PeerScope;
 use rayos_workloads::state::Binding;
+use rayos_workloads::virtual_address::AddressBlock;
 
 pub(super) fn project_of(config: &Configuration, service: &str) -> Option<String> {
     let key = ServiceResource::key(config, Binding::Cluster, service);
@@ -78,6 +85,7 @@ pub(super) fn mark_projects(
     current: &Configuration,
     draft: &mut Configuration,
 ) -> Result<(), Failure> {
+    let names = LazyCell::new(|| host_names(current));
     for change in current.changes_to(draft) {
         let key = &change.key;
         if key.kind != ServiceResource::KIND.name {
@@ -88,11 +96,93 @@ pub(super) fn mark_projects(
         };
         let has_new_names = peer_scope_at(current, key)?.as_ref() != Some(&scope)
             || container_name(current, key) != container_name(draft, key);
-        if has_new_names && let Some(project) = &scope.project {
-            draft.put(project, &ConfinedProject {});
+        if has_new_names
+            && let Some(project) = &scope.project
+            && !draft.contains::<ConfinedProject>(project)
+        {
+            let inherited = names.get(project).cloned().unwrap_or_default();
+            let block = AddressBlock::new(project, inherited);
+            draft.put(project, &ConfinedProject(block));
         }
     }
     Ok(())
+}
+
+/// Gives each confined project a block of its own, and each of its names an address of its own.
+pub(super) fn assign_addresses(
+    current: &Configuration,
+    draft: &mut Configuration,
+) -> Result<(), Failure> {
+    let kinds = [ServiceResource::KIND.name, ConfinedProject::KIND.name];
+    let is_relevant = |key: &ResourceKey| kinds.iter().any(|it| key.kind == *it);
+    let has_blocks = draft.rows(ConfinedProject::KIND).next().is_some();
+    if !has_blocks
+        || !current
+            .changes_to(draft)
+            .iter()
+            .any(|it| is_relevant(&it.key))
+    {
+        return Ok(());
+    }
+
+    // A new block gives way, such as one from the backup of another cluster.
+    let all = draft.all::<ConfinedProject>();
+    let (kept, added): (Vec<_>, Vec<_>) = all
+        .map(|(project, it)| (String::from(project), it.0))
+        .partition(|(project, _)| current.contains::<ConfinedProject>(project));
+
+    let old_names = host_names(current);
+    let new_names = host_names(draft);
+    let no_names = SortedSet::new();
+    let mut numbers = SortedSet::new();
+    for (project, stored) in kept.into_iter().chain(added) {
+        let mut block = stored.clone();
+        block.take_number(&mut numbers)?;
+
+        let old = old_names.get(&project).unwrap_or(&no_names);
+        let new = new_names.get(&project).unwrap_or(&no_names);
+        if old != new {
+            block.assign(old, new)?;
+        }
+
+        if block != stored {
+            draft.put(&project, &ConfinedProject(block));
+        }
+    }
+    Ok(())
+}
+
+/// The names in each project that stand for an address, in lower case.
+fn host_names(config: &Configuration) -> SortedMap<String, SortedSet<String>> {
+    let containers = container_names(config);
+    let scheduled = all_services(config).map(|it| (containers.get(it.name.as_str()), it));
+    let bound = all_containers(config).into_iter().map(|it| (None, it));
+
+    let mut by_project = SortedMap::<String, Vec<String>>::new();
+    for (container, settings) in scheduled.chain(bound) {
+        let Some(scope) = settings.peer_scope() else {
+            continue;
+        };
+        let Some(project) = scope.project else {
+            continue;
+        };
+
+        let names = by_project.entry(project).or_default();
+        names.push(settings.name.as_str().to_ascii_lowercase());
+        if let Some(container) = container {
+            names.push(container.name.to_ascii_lowercase());
+            names.push(qualify_alias(&container.short_id));
+        }
+        let in_networks = scope.networks.iter().flat_map(|it| &it.aliases);
+        for alias in scope.aliases.iter().chain(in_networks) {
+            names.push(qualify_alias(alias));
+        }
+    }
+
+    by_project
+        .into_iter()
+        .map(|(project, names)| (project, SortedSet::from_iter(names)))
+        .collect()
 }
 
 fn peer_scope_at(config: &Configuration, key: &ResourceKey) -> Result<Option<PeerScope>, Failure> {

@@ -168,8 +168,8 @@ pub(super) fn report(state: &ScheduleState, report: &mut Report) {
 
 /// The names of a Docker container, which are not in its template.
 pub(super) struct ContainerNames {
-    name: String,
-    short_id: String,
+    pub name: String,
+    pub short_id: String,
     /// The containers of one Compose service are one service of the mesh.
     pub mesh_service: String,
 }

@@ -324,8 +324,8 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
 
 /// A project's volumes outlast `docker compose down`, so its names stay its own meanwhile.
 fn known_projects(config: &Configuration, services: &[ConfiguredService]) -> KnownProjects {
-    let confined = config.of_kind(ConfinedProject::KIND).into_keys();
-    let confined = SortedSet::from_iter(confined.map(String::from));
+    let confined = config.all::<ConfinedProject>();
+    let confined = SortedMap::from_iter(confined.map(|(name, it)| (String::from(name), it.0)));
 
     let templates = services.iter().filter_map(|it| it.template.as_ref());
     let scopes = templates.filter_map(|it| it.peer_scope.as_ref());

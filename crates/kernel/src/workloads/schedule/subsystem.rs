@@ -703,6 +703,14 @@ impl Subsystem for Scheduler {
         confinement::mark_projects(cx.config.current(), draft)
     }
 
+    fn complete_change(
+        &self,
+        cx: &KernelContext,
+        draft: &mut Configuration,
+    ) -> Result<(), Failure> {
+        confinement::assign_addresses(cx.config.current(), draft)
+    }
+
     fn project_of_service(&self, cx: &KernelContext, service: &str) -> Option<String> {
         confinement::project_of(cx.config.current(), service)
     }

@@ -3,8 +3,8 @@
 use super::ports::{GET, Site};
 use crate::api::docker_client::DockerClient;
 use crate::assert_contains;
-use rayos_base::crc32::crc32;
 use rayos_kernel::security::users::Authenticator;
+use rayos_workloads::virtual_address::service_address;
 use serde_json::{Value, json};
 
 impl Site {
@@ -290,6 +290,15 @@ impl Site {
         user
     }
 
+    /// The address that `docker inspect` shows for `PROJECT-web-1` in a network where it has no fixed one.
+    fn inspect_address(&mut self, project: &str) -> String {
+        let body = json!({ "Container": format!("{project}-web-1") }).to_string();
+        self.docker("POST /networks/bridge/connect", &body, 200);
+        let answer = self.docker(&format!("GET /containers/{project}-web-1/json"), "", 200);
+        let address = &answer["NetworkSettings"]["Networks"]["bridge"]["IPAddress"];
+        address.as_str().unwrap().into()
+    }
+
     /// Checks the port at which `client` gets an answer from each host, if at any.
     #[track_caller]
     fn expect_answers(&mut self, client: &str, expected: &[(&str, Option<u16>)]) {
@@ -349,10 +358,9 @@ fn a_limited_user_takes_over_no_name_of_another_project_or_of_the_internet() {
 fn a_limited_user_takes_over_no_address_of_a_host() {
     let mut site = Site::with_proxy();
     site.run_as_user("shop", SHOP, &["app"]);
-    // A user can search for a name whose checksum gives any address in 10.128.0.0/9.
-    let [_, second, third, fourth] = crc32(b"app.").to_be_bytes();
-    let subnet = format!("10.{}.{third}", second | 128);
-    let address = format!("{subnet}.{fourth}");
+    // A user can search for a name whose checksum gives any address in the project's block.
+    let address = site.inspect_address("shop");
+    let (subnet, _) = address.rsplit_once('.').unwrap();
     for options in [
         "near --project shop",
         &format!("backup --connect {address}:81"),
@@ -369,6 +377,43 @@ fn a_limited_user_takes_over_no_address_of_a_host() {
     site.world.exec_ok(0, &line);
     site.wait(1000);
     assert!(!site.reaches("proxy", &address));
+}
+
+#[test]
+fn a_name_with_the_checksum_of_another_neither_blocks_it_nor_takes_it_over() {
+    let mut site = Site::with_proxy();
+    site.run_as_user("wiki", WIKI, &["app"]);
+    // With a dot, their checksums end in the same 23 bits as those of `wiki-web-1` and `blog-web`.
+    let forged = ["x2f5d0d", "xc9f7a3"];
+    site.run_as_user("shop", SHOP, &forged);
+    let wiki = site.inspect_address("wiki");
+    let blog = service_address("blog-web").to_string();
+    site.expect_answers(
+        "proxy",
+        &[
+            ("wiki-web-1", Some(WIKI)),
+            (wiki.as_str(), Some(WIKI)),
+            (blog.as_str(), Some(BLOG)),
+            (forged[0], Some(SHOP)),
+            (forged[1], Some(SHOP)),
+        ],
+    );
+
+    // A proxy may still have the addresses of containers that are gone.
+    site.docker("DELETE /containers/wiki-web-1?force=1", "", 204);
+    site.world.exec_ok(0, "schedule delete blog-web");
+    site.wait(15_000);
+    site.expect_answers("proxy", &[(wiki.as_str(), None), (blog.as_str(), None)]);
+}
+
+#[test]
+fn a_container_keeps_its_address_when_its_project_is_confined() {
+    let mut site = Site::with_proxy();
+    let line = "schedule run web -m 128K --name shop-db --project shop --join shop-lan --expose 83";
+    site.world.exec_ok(0, line);
+    site.run_as_user("shop", SHOP, &["app"]);
+    let address = service_address("shop-db").to_string();
+    assert!(site.reaches_port("proxy", &address, 83));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::workloads::containers::links::{ConnectionLinks, Link, Pipe};
 use crate::workloads::containers::program::{Instance, ProgramError};
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 use rayos_socket::packet::Endpoint;
@@ -31,7 +31,7 @@ pub type SavedContainer = (
 pub struct SavedMetadata {
     call: Option<SavedCall>,
     resolved: SortedMap<String, IpAddr>,
-    peers: Vec<String>,
+    peers: Vec<Ipv4Addr>,
     /// Slots of the connections that cannot migrate.
     broken: Vec<usize>,
     uptime_ns: u64,
