@@ -5,6 +5,7 @@
 
 use super::ports::container_names;
 use super::{Lookup, Scheduler};
+use crate::net::directory::KnownProjects;
 use crate::security::users::{Scope, User, outside_limits};
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::catalog::{ImageCatalog, namespace_of};
@@ -71,6 +72,7 @@ pub(super) fn check(
         let key = &change.key;
         if key.kind == ServiceResource::KIND.name {
             check_service(cx, user, draft, key, &may_run)?;
+            check_container_name(cx, user, draft, key)?;
         } else if key.kind == ImageResource::KIND.name && !owns_image(&key.name) {
             return Err(outside_limits("image", &key.name));
         } else if key.kind == Secret::KIND.name && !user.owns(&key.name) {
@@ -192,6 +194,35 @@ fn peer_scope_at(config: &Configuration, key: &ResourceKey) -> Result<Option<Pee
 fn container_name(config: &Configuration, key: &ResourceKey) -> Option<String> {
     let resource = ServiceResource::get(config, Binding::Cluster, &key.name)?;
     Some(resource.container?.name)
+}
+
+/// A container's name is unique in the cluster, so with `blog-web-1` a user would keep the project `blog` from starting.
+fn check_container_name(
+    cx: &KernelContext,
+    user: &User,
+    draft: &Configuration,
+    key: &ResourceKey,
+) -> Result<(), Failure> {
+    let old = container_name(cx.config.current(), key);
+    let Some(name) = container_name(draft, key).filter(|it| old.as_ref() != Some(it)) else {
+        return Ok(());
+    };
+
+    let mut projects = KnownProjects::default();
+    projects.all.extend(user.projects.iter().cloned());
+    if projects.owner_of(&name).is_some() {
+        return Ok(());
+    }
+
+    projects.all.clone_from(&cx.get::<Scheduler>().projects.all);
+    // The project of another user may have nothing yet.
+    projects
+        .all
+        .extend(draft.all::<User>().flat_map(|(_, it)| it.projects));
+    match projects.owner_of(&name) {
+        Some(_) => Err(outside_limits("container name", &name)),
+        None => Ok(()),
+    }
 }
 
 fn check_service(

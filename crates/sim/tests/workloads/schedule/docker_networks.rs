@@ -407,6 +407,18 @@ fn a_name_with_the_checksum_of_another_neither_blocks_it_nor_takes_it_over() {
 }
 
 #[test]
+fn a_limited_user_names_no_container_after_another_project() {
+    let mut site = Site::with_proxy();
+    let mut shop = site.run_as_user("shop", SHOP, &["app"]);
+    site.world
+        .exec_ok(0, "user create wiki --role operator --project wiki");
+    for (name, status) in [("blog-db-1", 403), ("wiki-db-1", 403), ("shop-blog-1", 204)] {
+        let rename = format!("POST /containers/shop-web-1/rename?name={name}");
+        shop.expect(&mut site.world, &rename, "", status);
+    }
+}
+
+#[test]
 fn a_container_keeps_its_address_when_its_project_is_confined() {
     let mut site = Site::with_proxy();
     let line = "schedule run web -m 128K --name shop-db --project shop --join shop-lan --expose 83";
