@@ -76,18 +76,35 @@ impl PeerScope {
 
     pub fn addresses_for(&self, peer: &Self) -> impl Iterator<Item = &IpAddr> {
         let shared = self.shared_with(peer).flat_map(|it| &it.addresses);
-        // No subnet bounds these, so they must not divert the traffic of other projects.
-        let is_own = self.project == peer.project;
-        self.addresses.iter().filter(move |_| is_own).chain(shared)
+        self.project_addresses_for(peer).iter().chain(shared)
+    }
+
+    /// No subnet bounds these addresses, so they must not divert the traffic of other projects.
+    fn project_addresses_for(&self, peer: &Self) -> &[IpAddr] {
+        if self.project == peer.project {
+            &self.addresses
+        } else {
+            &[]
+        }
     }
 
     /// Returns an address that both have in one network.
     pub fn common_address(&self, other: &Self) -> Option<IpAddr> {
-        if !self.is_peer_of(other) {
-            return None;
+        for own in self.shared_with(other) {
+            let mut networks = other.networks.iter();
+            let theirs = networks.find(|it| it.network == own.network)?;
+            let taken = [other.project_addresses_for(self), &theirs.addresses[..]];
+
+            let mut addresses = self
+                .project_addresses_for(other)
+                .iter()
+                .chain(&own.addresses);
+            let common = addresses.find(|it| taken.iter().any(|list| list.contains(it)));
+            if common.is_some() {
+                return common.copied();
+            }
         }
-        let mut addresses = self.addresses_for(other).copied();
-        addresses.find(|own| other.addresses_for(self).any(|it| it == own))
+        None
     }
 
     /// Returns the name that a link of this service calls `host`.
@@ -122,5 +139,14 @@ mod tests {
         assert_eq!(member_of(&["front"]).common_address(&back), None);
         back.tenant = 1;
         assert!(!both.is_peer_of(&back));
+    }
+
+    #[test]
+    fn an_address_in_one_network_does_not_block_it_in_another() {
+        let mut proxy = member_of(&["front", "back"]);
+        let mut neighbour = proxy.clone();
+        proxy.networks[1].addresses.clear();
+        neighbour.networks[0].addresses.clear();
+        assert_eq!(proxy.common_address(&neighbour), None);
     }
 }
