@@ -569,3 +569,50 @@ fn replicas_that_have_lost_neighbouring_blocks_repair_each_other() {
         }
     }
 }
+
+/// Damages the page of the block maps of `host` that has block 0, which holds `value`.
+fn damage_first_page(cluster: &mut Cluster, host: usize, value: u64) {
+    cluster.damage(host, value);
+    for image in cluster.sim.hosts[host].pool.images.values_mut() {
+        image.get_mut(&0).unwrap().has_damaged_page = true;
+    }
+}
+
+#[test]
+fn a_replica_with_a_damaged_block_map_does_not_bring_back_an_overwritten_block() {
+    let mut cluster = Cluster::new(1, 3, 3);
+    let values = [0, 1].map(|it| cluster.write(0, Address::Block(it)).unwrap());
+    cluster.sim.run_for(SETTLE_MILLIS);
+    damage_first_page(&mut cluster, 2, values[0]);
+    cluster.write(0, Address::Block(0)).unwrap();
+    cluster.sim.crash(2);
+
+    let new = cluster.write(0, Address::Block(1)).unwrap();
+    (0..2).for_each(|host| cluster.damage(host, new));
+    bring_back(&mut cluster, 2);
+    assert_eq!(cluster.record().in_sync_nodes(), [0, 1, 2]);
+}
+
+#[test]
+fn a_replica_with_a_damaged_block_map_repairs_the_others_before_it_is_replaced() {
+    for has_snapshot in [false, true] {
+        let mut cluster = Cluster::new(1, 2, 2);
+        let mut values =
+            Vec::from_iter((0..3).map(|it| cluster.write(0, Address::Block(it)).unwrap()));
+        if has_snapshot {
+            cluster.snapshot(0).unwrap();
+            values.push(cluster.write(0, Address::Block(2)).unwrap());
+        }
+        cluster.sim.run_for(SETTLE_MILLIS);
+
+        for value in &values[1..] {
+            cluster.damage(0, *value);
+        }
+        damage_first_page(&mut cluster, 1, values[0]);
+        cluster.write(0, Address::Block(0)).unwrap();
+
+        cluster.sim.run_until(60, Simulation::is_healthy);
+        assert_eq!(cluster.read_back(), Ok(()));
+        assert!(cluster.sim.is_healthy());
+    }
+}

@@ -18,6 +18,8 @@ pub(super) struct Block {
     /// `None` once it is discarded. Images share a block if they have the same allocation.
     pub data: Option<Rc<[u8]>>,
     pub is_damaged: bool,
+    /// The block's page of the block map is damaged, so the block can be neither listed nor written.
+    pub has_damaged_page: bool,
 }
 
 type Image = BTreeMap<u64, Block>;
@@ -76,11 +78,15 @@ impl Pool {
             birth,
             data,
             is_damaged,
+            has_damaged_page: false,
         };
         match io.operation {
             ImageOperation::Read(blocks) => reply.data = self.read(io.image, blocks)?.into(),
             ImageOperation::Write(blocks, kind) => {
                 let old = self.image(io.image)?.range(blocks.clone());
+                if old.clone().any(|it| it.1.has_damaged_page) {
+                    return Err(VolumeFault::NoImage);
+                }
                 let mapped_count = old.filter(|(_, it)| it.data.is_some()).count();
                 let adds_blocks = mapped_count < blocks.clone().count();
                 if is_full && adds_blocks && kind == WriteKind::Data {
@@ -160,6 +166,9 @@ impl Pool {
         });
         let mut list = ChangeList::default();
         for at in changed.by_ref().take(LISTED_BLOCKS_MAX) {
+            if new.get(&at).is_some_and(|it| it.has_damaged_page) {
+                return Err(VolumeFault::NoImage);
+            }
             list.push(at..at + 1, pointer(new, at).is_none());
         }
         list.end = changed.next().unwrap_or(blocks.end);

@@ -29,6 +29,8 @@ pub(super) enum WalkAction {
     TrimOn(Link),
     /// Repairs the holders that are damaged, or differ from most others.
     Scrub,
+    /// Like `Scrub`, and repairs lost blocks from a replica whose block map is damaged.
+    SalvageFrom(Link),
 }
 
 impl Session {
@@ -65,7 +67,10 @@ impl Session {
                 let batch = ranges.by_ref().take(COPIES_MAX).collect();
                 match (self.visit_batch(image, batch, action).await, action) {
                     // A block that no replica can read must not keep the others from being repaired or used.
-                    (Err(ObjectStoreError::Lost), WalkAction::Scrub | WalkAction::Reconcile) => {
+                    (
+                        Err(ObjectStoreError::Lost),
+                        WalkAction::Scrub | WalkAction::SalvageFrom(_) | WalkAction::Reconcile,
+                    ) => {
                         result = Err(ObjectStoreError::Lost);
                     }
                     (visited, _) => visited?,
@@ -76,7 +81,7 @@ impl Session {
     }
 
     /// Returns the holes and the written blocks that the queries report at the start of `rest`, and advances that.
-    async fn next_changes(
+    pub(super) async fn next_changes(
         &self,
         queries: &[ChangeQuery],
         rest: &mut Range<u64>,
@@ -154,7 +159,12 @@ impl Session {
                 }
                 self.copy_blocks(image, blocks, &holders, &[target]).await
             }
-            WalkAction::Scrub => self.scrub_piece(image, blocks, &holders).await,
+            WalkAction::Scrub => self.scrub_piece(image, blocks, &holders, None).await,
+            WalkAction::SalvageFrom(damaged) => {
+                let holders = self.sound_holders(image)?;
+                self.scrub_piece(image, blocks, &holders, Some(damaged))
+                    .await
+            }
         }
     }
 
@@ -238,6 +248,7 @@ impl Session {
         image: u64,
         blocks: Range<u64>,
         holders: &[Link],
+        damaged: Option<Link>,
     ) -> ObjectStoreResult<()> {
         match self.scrub_blocks(image, blocks.clone(), holders).await {
             Err(ObjectStoreError::Lost) => {}
@@ -248,6 +259,11 @@ impl Session {
         for block in blocks {
             match self.scrub_blocks(image, block..block + 1, holders).await {
                 Err(ObjectStoreError::Lost) => {
+                    if let Some(damaged) = damaged
+                        && self.maybe_salvage_block(damaged, image, block).await?
+                    {
+                        continue;
+                    }
                     self.watch_unreadable(image, block);
                     result = Err(ObjectStoreError::Lost);
                 }

@@ -24,7 +24,7 @@ use rayos_base::time::Instant;
 #[derive(Clone, Copy)]
 pub(super) enum Repair {
     /// Takes a replica off the holders of a snapshot.
-    ForgetImage(ShardMember, u64),
+    ForgetImage(Link, u64),
     Join(ShardMember),
     CopySnapshot(Link, u64),
     DropSurplus,
@@ -174,17 +174,20 @@ impl Session {
         if !self.state().redundant.is_empty() || surplus.iter().any(|it| map.has_new_disk(*it)) {
             return [Repair::DropSurplus].into();
         }
-        let bad_images = self.data.shared.bad_images.borrow();
-        let bad_snapshots = bad_images.iter().filter(|it| it.1 != record.head);
-        let mut repairs: Vec<_> = bad_snapshots
-            .map(|it| Repair::ForgetImage(it.0, it.1))
-            .collect();
+        let links = self.links();
+        let mut repairs = Vec::new();
+        for &(member, image) in self.data.shared.bad_images.borrow().iter() {
+            let link = links
+                .iter()
+                .find(|it| it.member == member && image != record.head);
+            repairs.extend(link.map(|it| Repair::ForgetImage(*it, image)));
+        }
         // A surplus replica joins only so that a scrub can repair lost blocks from it.
         let mut absent = self.absent_members(record);
         absent.retain(|it| record.has_lost_blocks || !surplus.contains(it));
         repairs.extend(absent.into_iter().map(Repair::Join));
         // Newest first, because each is built from its successor.
-        for link in self.links() {
+        for link in links {
             let missing = record
                 .snapshots
                 .iter()
@@ -197,7 +200,7 @@ impl Session {
 
     pub(super) async fn repair(&self, repair: Repair) -> ObjectStoreResult<()> {
         match repair {
-            Repair::ForgetImage(member, image) => self.forget_image(member, image).await,
+            Repair::ForgetImage(link, image) => self.forget_image(link, image).await,
             Repair::Join(member) => {
                 self.join(member).await?;
                 self.data.shared.unreadable.take();
@@ -265,10 +268,13 @@ impl Session {
         let opened = self.open_links([member].into(), false).await.pop();
         let (link, response) = opened.ok_or(ObjectStoreError::NoQuorum)?;
         let record = self.record()?;
-        match response {
-            Ok(reply) if !has_regressed(&record, member, &reply) => {}
-            Ok(_) | Err(VolumeFault::NoImage) => self.on_bad_image(link, record.head),
+        let has_head = match response {
+            Ok(reply) => !has_regressed(&record, member, &reply),
+            Err(VolumeFault::NoImage) => false,
             Err(fault) => return Err(fault.into()),
+        };
+        if !has_head {
+            self.on_bad_image(link, record.head);
         }
         let is_bad = self
             .data
@@ -276,6 +282,10 @@ impl Session {
             .bad_images
             .borrow()
             .contains(&(member, record.head));
+        if is_bad && has_head && record.has_head_on(member) {
+            self.salvage_image(link, record.head).await?;
+        }
+
         let checkpoint = record.replica(member).map(|it| &it.checkpoint);
         let queries: Vec<_> = match checkpoint.filter(|it| !is_bad && !it.is_empty()) {
             Some(checkpoint) => self.differences_since(link, checkpoint)?.into(),
@@ -292,7 +302,7 @@ impl Session {
     }
 
     /// The queries for what a source, and then `target`, have changed.
-    fn differences_since(
+    pub(super) fn differences_since(
         &self,
         target: Link,
         checkpoint: &Checkpoint,
@@ -407,6 +417,9 @@ impl Session {
         let source = *sources.first().ok_or(ObjectStoreError::NoQuorum)?;
         self.invalidate(link.member).await?;
         let origin = self.common_snapshots(record, [source, link]).pop();
+        if let Some(origin) = origin {
+            self.check_block_map(link, origin).await?;
+        }
         self.recreate(link, head, origin).await?;
         // A copy that cannot fit would only take the space of other volumes.
         let disk = self
@@ -421,6 +434,17 @@ impl Session {
             image: head,
             base: origin.map_or(ChangeBase::Empty, ChangeBase::Image),
         })
+    }
+
+    /// Fails, and marks the image as bad, if its block map is damaged. A clone would share the damaged page.
+    async fn check_block_map(&self, link: Link, image: u64) -> ObjectStoreResult<()> {
+        let base = ChangeBase::Empty;
+        let queries = [ChangeQuery { link, image, base }];
+        let mut rest = ALL_BLOCKS;
+        while !rest.is_empty() {
+            self.next_changes(&queries, &mut rest).await?;
+        }
+        Ok(())
     }
 
     /// The images of the snapshots that both replicas have, oldest first.
@@ -499,9 +523,13 @@ impl Session {
         recorded.await.map_err(|_| self.close())
     }
 
-    async fn forget_image(&self, member: ShardMember, image: u64) -> ObjectStoreResult<()> {
-        let holders = self.holders(image).unwrap_or_default();
-        let has_other = holders.iter().any(|it| it.member != member);
+    async fn forget_image(&self, link: Link, image: u64) -> ObjectStoreResult<()> {
+        let member = link.member;
+        let has_other = self.sound_holders(image).is_ok_and(|it| !it.is_empty());
+        if has_other {
+            self.salvage_image(link, image).await?;
+        }
+
         let forgotten = self.edit(move |_, record| {
             for snapshot in &mut record.snapshots {
                 if snapshot.image == image && has_other {
@@ -560,7 +588,11 @@ impl Session {
         let mut bases = Vec::new();
         let mut result = Ok(());
         while let Some(image) = images.pop() {
-            match self.scrub_image(image, &bases).await {
+            let holders = self.holders(image).unwrap_or_default();
+            match self
+                .scrub_image(image, &holders, &bases, WalkAction::Scrub)
+                .await
+            {
                 _ if !self.has_image(image)? => continue,
                 Err(ObjectStoreError::Lost) => result = Err(ObjectStoreError::Lost),
                 scrubbed => scrubbed?,
@@ -577,8 +609,13 @@ impl Session {
     }
 
     /// Scrubs the blocks that `image` does not share with the last of `bases` that still exists.
-    async fn scrub_image(&self, image: u64, bases: &[u64]) -> ObjectStoreResult<()> {
-        let holders = self.holders(image)?;
+    pub(super) async fn scrub_image(
+        &self,
+        image: u64,
+        holders: &[Link],
+        bases: &[u64],
+        action: WalkAction,
+    ) -> ObjectStoreResult<()> {
         let queries = |base| {
             let links = holders.iter();
             Vec::from_iter(links.map(|&link| ChangeQuery { link, image, base }))
@@ -588,15 +625,14 @@ impl Session {
                 continue;
             }
             let unshared = queries(ChangeBase::Image(base));
-            match self.walk(image, &unshared, WalkAction::Scrub).await {
+            match self.walk(image, &unshared, action).await {
                 Err(ObjectStoreError::NoQuorum) if !self.has_image(base)? => {}
                 // Only a list without a base tells which of two images is bad.
                 Err(ObjectStoreError::NoQuorum) if self.has_image(image)? => break,
                 scrubbed => return scrubbed,
             }
         }
-        self.walk(image, &queries(ChangeBase::Empty), WalkAction::Scrub)
-            .await
+        self.walk(image, &queries(ChangeBase::Empty), action).await
     }
 
     /// Whether `image` is the head, or a snapshot that has not been deleted.

@@ -11,7 +11,10 @@
 //! | has not changed since the replica's checkpoint | leaves it alone, and the next scrub repairs the others |
 //! | is among the record's stranded blocks | does the same |
 //! | may have been overwritten | poisons it, and keeps the replica's earlier state as a snapshot for the admin |
+//!
+//! An image whose block map is damaged must be built anew. It first gives the others the current blocks that they lack.
 
+use super::copy::WalkAction;
 use super::record::ReplicaRecord;
 use super::session::{Link, Session, SessionPhase, UnreadableBlock};
 use super::snapshot::VOLUME_SNAPSHOTS_MAX;
@@ -63,10 +66,7 @@ impl Session {
             [target] if sources.iter().all(|it| it.token != target.token) => *target,
             _ => return Ok(false),
         };
-        let record = self.record()?;
-        // A replica in sync joins like any other if it has missed the start of the session.
-        let is_late = is_opening && record.in_sync().any(|it| it == target.member);
-        if is_head && (is_late || record.stranded_blocks.contains(&(block, target.member))) {
+        if is_head && self.has_last_flushed_write(target.member, block)? {
             return Ok(true);
         }
         // A snapshot of a poisoned block may stay unreadable for good, so a reboot is worth the wait.
@@ -80,6 +80,72 @@ impl Session {
         let mut responses = self.run_on_each(&[target], image, &poison, &zeroes).await;
         responses.remove(0)?;
         Ok(true)
+    }
+
+    /// Whether the record says that a replica without a link has the current contents of a block of the head.
+    fn has_last_flushed_write(&self, member: ShardMember, block: u64) -> ObjectStoreResult<bool> {
+        let record = self.record()?;
+        let is_opening = self.state().phase == SessionPhase::Opening;
+        // A replica in sync joins like any other if it has missed the start of the session.
+        let is_late = is_opening && record.in_sync().any(|it| it == member);
+        Ok(is_late || record.stranded_blocks.contains(&(block, member)))
+    }
+
+    /// Must precede the deletion of an image whose block map is damaged. Repairs the other holders from it.
+    pub(super) async fn salvage_image(&self, damaged: Link, image: u64) -> ObjectStoreResult<()> {
+        let holders = self.sound_holders(image)?;
+        // A snapshot is rebuilt from the replica's own head, which has the blocks that the two share.
+        let bases = Vec::from_iter(Some(self.data.head).filter(|it| *it != image));
+        let action = WalkAction::SalvageFrom(damaged);
+        match self.scrub_image(image, &holders, &bases, action).await {
+            Ok(()) | Err(ObjectStoreError::Lost) => {}
+            Err(error) => return Err(error),
+        }
+
+        for holder in holders {
+            self.run_on(holder, image, ImageOperation::Flush).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies a block from `damaged` to the holders, if it is readable and current there. Writes must be held back.
+    pub(super) async fn maybe_salvage_block(
+        &self,
+        damaged: Link,
+        image: u64,
+        block: u64,
+    ) -> ObjectStoreResult<bool> {
+        let read = ImageOperation::Read(block..block + 1);
+        let data = match self.run_on(damaged, image, read).await {
+            Err(VolumeFault::Damaged | VolumeFault::NoImage) => return Ok(false),
+            response => response?.data,
+        };
+        if image == self.data.head && !self.is_current_on(damaged, block).await? {
+            return Ok(false);
+        }
+
+        let write = ImageOperation::Write(block..block + 1, WriteKind::Log);
+        let holders = self.sound_holders(image)?;
+        for response in self.run_on_each(&holders, image, &write, &data).await {
+            response?;
+            self.node.state().counters.repaired += 1;
+        }
+        Ok(true)
+    }
+
+    /// Whether a replica that gets no writes is known to have the current contents of a block of the head.
+    async fn is_current_on(&self, link: Link, block: u64) -> ObjectStoreResult<bool> {
+        if self.has_last_flushed_write(link.member, block)? {
+            return Ok(true);
+        }
+
+        let record = self.record()?;
+        let Some(replica) = record.replica(link.member) else {
+            return Ok(false);
+        };
+        let queries = self.differences_since(link, &replica.checkpoint)?;
+        let (holes, mut written) = self.next_changes(&queries, &mut (block..block + 1)).await?;
+        Ok(holes.is_empty() && written.pop_first().is_none())
     }
 
     /// Whether a replica that has all of `image`, but no link, had a working disk a short while ago.

@@ -135,6 +135,14 @@ impl Session {
         Ok(links)
     }
 
+    /// The holders that have not reported `image` as missing or beyond repair.
+    pub(super) fn sound_holders(&self, image: u64) -> ObjectStoreResult<Vec<Link>> {
+        let bad_images = self.data.shared.bad_images.borrow();
+        let mut holders = self.holders(image)?;
+        holders.retain(|it| !bad_images.contains(&(it.member, image)));
+        Ok(holders)
+    }
+
     pub(super) fn quorum(&self) -> ObjectStoreResult<usize> {
         Ok(self.record()?.quorum(&self.node.map()))
     }
