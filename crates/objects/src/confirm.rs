@@ -13,6 +13,7 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
+use core::ops::Range;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 
@@ -118,23 +119,33 @@ impl ObjectNode {
                 let shard = shard_of(rest.start);
                 let chunks = rest.start..rest.end.min(stripe_from(shard, rest.start).end);
                 rest.start = chunks.end;
-                let mut round = QuorumRound::new(self, chunks.start);
-                round.send_to_all(&|_| ChunkOperation::Digest {
-                    chunks: chunks.clone(),
-                    checks_data: false,
-                });
-                round.collect(&|_| false).await;
-                if round.silent_nodes().next().is_some() {
+                let Some(is_equal) = self.is_stripe_equal(chunks).await else {
                     return false;
-                }
-                let digests = || round.responses.iter().map(|it| &it.1.digests);
-                if digests().any(|it| it.contains(&None) || Some(it) != digests().next()) {
-                    let holders = round.shard().holders();
-                    holders.for_each(|it| self.record_miss(it.node, shard));
-                    are_equal = false;
-                }
+                };
+                are_equal &= is_equal;
             }
         }
         are_equal
+    }
+
+    /// Whether all replicas have the same version of `chunks`, and know of no damage there. `None` if one is silent.
+    pub(crate) async fn is_stripe_equal(&self, chunks: Range<u64>) -> Option<bool> {
+        let mut round = QuorumRound::new(self, chunks.start);
+        round.send_to_all(&|_| ChunkOperation::Digest {
+            chunks: chunks.clone(),
+            checks_data: false,
+        });
+        round.collect(&|_| false).await;
+        if round.silent_nodes().next().is_some() {
+            return None;
+        }
+
+        let digests = || round.responses.iter().map(|it| &it.1.digests);
+        let is_equal = digests().all(|it| !it.contains(&None) && Some(it) == digests().next());
+        if !is_equal {
+            let holders = round.shard().holders();
+            holders.for_each(|it| self.record_miss(it.node, shard_of(chunks.start)));
+        }
+        Some(is_equal)
     }
 }

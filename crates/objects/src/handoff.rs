@@ -26,8 +26,8 @@ impl Handoff {
         loop {
             self.node.tasks.sleep(POLL_INTERVAL.doubled(failures)).await;
             let is_done = self.drop_shards().await == Some(true);
-            let is_recorded = self.record_handoffs().await.is_some();
-            failures = if is_done && is_recorded {
+            let is_checked = self.check_incomplete_shards().await;
+            failures = if is_done && is_checked {
                 0
             } else {
                 BACKOFF_MAX.min(failures + 1)
@@ -44,22 +44,44 @@ impl Handoff {
         })
     }
 
-    /// Clears the map's pending handoffs of the shards that this node no longer stores, in one commit.
-    async fn record_handoffs(&self) -> Option<()> {
+    /// Checks the incomplete shards whose first member this node is. Returns `false` if a check has failed.
+    async fn check_incomplete_shards(&self) -> bool {
         let map = self.node.map();
-        let number = self.node.number;
-        let stored = self.node.state().own.stored;
-        let pending = map.pending_handoffs_of(number);
-        if pending.iter().all(|it| stored.contains(it)) {
-            return Some(());
+        // A member that reports damage is still repairing it.
+        let is_ready = |member: &ShardMember, shard| {
+            let heartbeat = self.node.heartbeat_of(member.node);
+            self.node.is_up(*member) && heartbeat.is_some_and(|it| !it.damaged.contains(shard))
+        };
+
+        let mut is_done = true;
+        for shard in map.incomplete_shards.iter() {
+            let members = &map.shards[shard].members;
+            let is_first = members.first().copied() == self.node.member();
+            if is_first && members.iter().all(|it| is_ready(it, shard)) {
+                is_done &= self.mark_complete(shard).await.is_some();
+            }
+        }
+        is_done
+    }
+
+    /// Marks a shard as complete if all members have its objects. One that lacks a chunk notes it as damaged.
+    async fn mark_complete(&self, shard: usize) -> Option<()> {
+        let compared = self.node.map().shards[shard].clone();
+        self.node.catalog.refresh().await.ok()?;
+        let mut cursor = ShardCursor::new(Coverage::Used, shard);
+        while let Some(stripe) = cursor.next(&self.node).await.ok()? {
+            let started_at = self.node.now();
+            // Without the list of objects, this node would not notice a chunk that all members lack.
+            let knows_objects = self.node.catalog.space.borrow().has_scanned_objects();
+            if !knows_objects || !self.node.is_stripe_equal(stripe).await? {
+                return None;
+            }
+            self.node.yield_to_users(started_at).await;
         }
 
-        let own = self.node.member()?;
-        let next_epoch = map.epoch.saturating_add(1);
         let edit = self.node.catalog.edit_map(move |map| {
-            // Under a newer map, a shard may have come back and left again.
-            if map.epoch == next_epoch {
-                map.prune_handoffs(&|member, shard| member == own && !stored.contains(shard));
+            if map.shards[shard] == compared {
+                map.incomplete_shards.set(shard, false);
             }
             Ok(())
         });

@@ -273,7 +273,6 @@ impl PlacementPlanner<'_> {
                     members: [own].into(),
                     moving: None,
                 });
-                map.prune_handoffs(&|_, _| true);
                 Ok(())
             })
         });

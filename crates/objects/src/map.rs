@@ -13,7 +13,6 @@ use crate::chunk::{CHUNK_BYTES, CHUNK_COUNT, mix, stripe_from};
 use alloc::vec;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
-use core::mem::take;
 use core::ops::Range;
 use rayos_base::sorted::SortedMap;
 use serde::de::Error;
@@ -38,10 +37,11 @@ pub struct PlacementMap {
     pub shards: Vec<ShardPlacement>,
     /// The shards that a rescue had to start empty, each with the epoch of that rescue.
     pub lost_shards: SortedMap<usize, u64>,
-    /// Former members, each with the shards whose move left out a chunk of which it may have the last copy.
+    /// The shards in which a move has left out a chunk, until all members are known to have every object. Any member
+    /// or former member may have the last copy.
     #[serde(deserialize_with = "or_default")]
-    #[serde(skip_serializing_if = "SortedMap::is_empty")]
-    pub(crate) pending_handoffs: SortedMap<ShardMember, ShardSet>,
+    #[serde(skip_serializing_if = "ShardSet::is_empty")]
+    pub(crate) incomplete_shards: ShardSet,
 }
 
 /// The free range from which extents are allocated. Any data left in this range was written before the arena's epoch.
@@ -166,6 +166,10 @@ impl ShardSet {
         self.0 = core::array::from_fn(|at| self.0[at] | other.0[at]);
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
     pub fn count(&self) -> u32 {
         self.0.iter().map(|word| word.count_ones()).sum()
     }
@@ -240,7 +244,7 @@ impl PlacementMap {
             next_image: 1,
             shards: vec![ShardPlacement::default(); DISTSTORE_SHARDS],
             lost_shards: SortedMap::new(),
-            pending_handoffs: SortedMap::new(),
+            incomplete_shards: ShardSet::default(),
         }
     }
 
@@ -284,31 +288,6 @@ impl PlacementMap {
         self.drain_state(member.node) == DrainState::Removed || self.has_new_disk(member)
     }
 
-    /// The shards that `node` has to hand over because their move left out a chunk.
-    pub(crate) fn pending_handoffs_of(&self, node: u8) -> ShardSet {
-        let mut shards = ShardSet::default();
-        for (member, pending) in &self.pending_handoffs {
-            if member.node == node {
-                shards.add(*pending);
-            }
-        }
-        shards
-    }
-
-    /// Forgets the handoffs that `is_done` selects, and those of nodes that are gone or are members again.
-    pub(crate) fn prune_handoffs(&mut self, is_done: &dyn Fn(ShardMember, usize) -> bool) {
-        let mut handoffs = take(&mut self.pending_handoffs);
-        handoffs.retain(|member, shards| {
-            for index in ShardSet::iter(*shards) {
-                let shard = self.shards.get(index);
-                let is_back = shard.is_some_and(|it| it.members.contains(member));
-                shards.set(index, !is_back && !is_done(*member, index));
-            }
-            shards.count() > 0 && !self.is_gone(*member)
-        });
-        self.pending_handoffs = handoffs;
-    }
-
     /// The nodes that may hold replicas, each with its share of the shards, from 1 to `FULL_SHARE`.
     fn shares(&self) -> Vec<(ShardMember, u64)> {
         let weight = |record: &NodeRecord| u128::from(record.pool_bytes.max(1));
@@ -349,7 +328,6 @@ impl PlacementMap {
                 .or_else(|| self.next_move(&shard.members, wanted))
                 .or_else(|| self.next_shrink(shard));
         }
-        self.prune_handoffs(&|_, _| false);
         let is_needed = |node| self.shards.iter().any(|it| it.has_replica_on(node));
         self.nodes
             .retain(|node, it| !it.is_out || it.drain == DrainState::Leaving || is_needed(*node));

@@ -148,13 +148,25 @@ impl PlacementPlanner<'_> {
     fn shards_on(&self, node: u8) -> ShardSet {
         let map = self.node.map();
         let mut shards = ShardSet::from_fn(|it| map.shards[it].has_replica_on(node));
-        shards.add(map.pending_handoffs_of(node));
+        shards.add(self.pending_handoffs_of(node));
         if let Some(heartbeat) = self.node.heartbeat_of(node)
             && heartbeat.disk.is_some_and(|it| it.is_writable)
         {
             shards.add(heartbeat.stored);
         }
         shards
+    }
+
+    /// The incomplete shards of which `node` may have a copy although it is no member.
+    fn pending_handoffs_of(&self, node: u8) -> ShardSet {
+        let map = self.node.map();
+        let heartbeat = self.node.heartbeat_of(node);
+        let stored = heartbeat.map_or(ShardSet::ALL, |it| it.stored);
+        ShardSet::from_fn(|it| {
+            map.incomplete_shards.contains(it)
+                && stored.contains(it)
+                && !map.shards[it].has_replica_on(node)
+        })
     }
 
     fn volumes_on(&self, node: u8) -> Vec<(String, Rc<VolumeRecord>)> {
@@ -191,7 +203,6 @@ impl PlacementPlanner<'_> {
         let heartbeat = self.node.heartbeat_of(node);
         let stored = heartbeat.map_or(ShardSet::ALL, |it| it.stored);
         let remaining = self.shards_on(node);
-        let pending = map.pending_handoffs_of(node);
         let space = self.node.catalog.space.borrow();
         losses.shards = ShardSet::from_fn(|index| {
             let shard = &map.shards[index];
@@ -201,10 +212,10 @@ impl PlacementPlanner<'_> {
             let has_intact_copy = members.any(|it| stays(it) && !self.has_damage(it, index));
             // A former member may still have a chunk that the members have lost.
             let may_have_copy = is_member || (has_damage && stored.contains(index));
-            let is_covered = has_intact_copy && shard.intersects_quorums(&stays);
+            let is_complete = !map.incomplete_shards.contains(index);
+            let is_covered = is_complete && has_intact_copy && shard.intersects_quorums(&stays);
             // A member that is down or has rebooted reports no damage, so only a finished handoff rules that out.
-            let is_handing_over = pending.contains(index)
-                || (remaining.contains(index) && !shard.has_replica_on(node));
+            let is_handing_over = remaining.contains(index) && !shard.has_replica_on(node);
             if !is_handing_over && (!may_have_copy || is_covered) {
                 return false;
             }
@@ -244,7 +255,7 @@ impl PlacementPlanner<'_> {
             return Some(RemovalObstacle::NoOtherNode);
         }
         // A node that cannot write hands nothing over.
-        let pending = map.pending_handoffs_of(node);
+        let pending = self.pending_handoffs_of(node);
         let is_damaged = |index: usize| {
             let mut members = map.shards[index].members.iter();
             (pending.contains(index) && is_down(&node))

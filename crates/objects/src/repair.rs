@@ -160,12 +160,10 @@ impl Repairer {
                 }
                 map.shards[*index].finish_move();
                 // This node forgets the gap when it reboots.
-                if let Some(from) = moving.from.filter(|_| partly_moved.contains(*index)) {
-                    let shards = map.pending_handoffs.entry(from).or_default();
-                    shards.set(*index, true);
+                if partly_moved.contains(*index) {
+                    map.incomplete_shards.set(*index, true);
                 }
             }
-            map.prune_handoffs(&|_, _| false);
             Ok(())
         });
         edit.await.ok()

@@ -189,12 +189,18 @@ impl LocalReplica<'_> {
         Ok(stored.slice(span))
     }
 
-    /// Whether the catalog says that this replica has acknowledged newer data than it has. A hole passes every checksum.
+    /// Whether the catalog says that this replica must have newer data than it has. A hole passes every checksum.
     fn has_lost(&self, chunk: u64, stored: &StampedBlocks) -> bool {
         let map = self.node.map();
         let members = &map.shards[shard_of(chunk)].members;
         let is_member = self.node.member().is_some_and(|it| members.contains(&it));
-        let expected = self.node.catalog.space.borrow().confirmed_epoch_at(chunk);
+        let space = self.node.catalog.space.borrow();
+        // A move may have left out any chunk, so even a majority that lacks one must not count as its replicas.
+        let expected = if map.incomplete_shards.contains(shard_of(chunk)) {
+            space.object_epoch_at(chunk)
+        } else {
+            space.confirmed_epoch_at(chunk)
+        };
         let found = stored.stamps.first().map_or(0, |it| it.epoch);
         is_member && expected.is_some_and(|epoch| found < epoch)
     }
@@ -202,8 +208,9 @@ impl LocalReplica<'_> {
     /// A disk that has silently lost one chunk may have lost any, so no shard counts as healthy until it is scrubbed.
     fn on_loss(&self, chunk: u64) -> ChunkError {
         let error = self.on_damage(chunk);
+        let is_left_out = self.node.map().incomplete_shards.contains(shard_of(chunk));
         let own = &mut self.node.state().own;
-        if own.unscrubbed.count() == 0 {
+        if !is_left_out && own.unscrubbed.count() == 0 {
             own.unscrubbed = ShardSet::ALL;
             own.stale = ShardSet::ALL;
         }

@@ -439,14 +439,20 @@ impl SpaceMap {
         !self.has_scanned_objects() || next.is_some_and(|it| it.0.contains(&chunk))
     }
 
-    /// The epoch of the object, part or page that contains `chunk`, if every replica is known to have acknowledged it.
-    pub(crate) fn confirmed_epoch_at(&self, chunk: u64) -> Option<u64> {
+    /// The epoch of the object, part or page that contains `chunk`.
+    pub(crate) fn object_epoch_at(&self, chunk: u64) -> Option<u64> {
         self.reservations().ok()?;
         let (chunks, epoch) = self.objects.extents_from(chunk).next()?;
+        chunks.contains(&chunk).then_some(epoch)
+    }
+
+    /// Like `object_epoch_at`, but only if every replica is known to have acknowledged the chunk.
+    pub(crate) fn confirmed_epoch_at(&self, chunk: u64) -> Option<u64> {
+        let epoch = self.object_epoch_at(chunk)?;
         let in_table = self.unconfirmed.extents_from(chunk).next().map(|it| it.0);
         let in_pages = self.unconfirmed_in_pages.ranges_from(chunk).next();
         let mut unconfirmed = in_table.into_iter().chain(in_pages);
-        let is_confirmed = chunks.contains(&chunk) && !unconfirmed.any(|it| it.contains(&chunk));
+        let is_confirmed = !unconfirmed.any(|it| it.contains(&chunk));
         is_confirmed.then_some(epoch)
     }
 

@@ -543,12 +543,58 @@ fn a_removal_names_a_chunk_that_was_not_handed_over_to_a_member_that_has_reboote
             cluster.set_drained(host, true).unwrap();
             cluster.sim.run_for(SETTLE_MILLIS);
             assert_eq!(cluster.holders(value), [member]);
+            assert!(node.map().incomplete_shards.is_empty());
         } else {
             assert_eq!(cluster.remove(host, true), Some(()));
         }
-        assert!(node.map().pending_handoffs.is_empty());
         assert_eq!(cluster.sim.copies.violation, None);
     }
+}
+
+#[test]
+fn a_removal_names_a_chunk_that_a_move_could_not_read_from_the_member_that_stayed() {
+    let mut cluster = Cluster::new(1, 3, 2);
+    let value = cluster.write(0, Address::Object(0)).unwrap();
+    let [faulty, replaced] = cluster.holders(value).try_into().unwrap();
+    let new = 3 - faulty - replaced;
+    cluster.sim.hosts[faulty].has_read_fault = true;
+    cluster.sim.wipe(replaced);
+    cluster.wait(WEEK);
+    assert!(cluster.sim.node(new).map().is_balanced());
+
+    cluster.sim.crash(faulty);
+    cluster.sim.crash(new);
+    cluster.sim.boot(new);
+    cluster.sim.run_for(SETTLE_MILLIS);
+    let losses = cluster.sim.node(new).planner().losses_without(faulty as u8);
+    assert_eq!(losses.buckets, ["bucket"]);
+
+    // The new member finds its gap again without a scrub.
+    cluster.sim.hosts[faulty].has_read_fault = false;
+    cluster.sim.boot(faulty);
+    assert!(
+        cluster
+            .sim
+            .run_until(30, |it| it.copies.hosts_of(value).count() == 2)
+    );
+}
+
+#[test]
+fn a_removal_no_longer_names_a_shard_once_its_members_have_every_object() {
+    let mut cluster = Cluster::new(1, 3, 2);
+    let value = cluster.write(0, Address::Object(0)).unwrap();
+    let [faulty, absent] = cluster.holders(value).try_into().unwrap();
+    cluster.sim.hosts[faulty].has_read_fault = true;
+    cluster.sim.crash(absent);
+    cluster.wait(WEEK);
+    let losses = |sim: &Simulation| sim.node(faulty).planner().losses_without(absent as u8);
+    assert_eq!(losses(&cluster.sim).buckets, ["bucket"]);
+
+    cluster.sim.hosts[faulty].has_read_fault = false;
+    cluster.sim.crash(faulty);
+    cluster.sim.boot(faulty);
+    assert!(cluster.sim.run_until(60, |it| losses(it).is_empty()));
+    assert_eq!(cluster.holders(value).len(), 3);
 }
 
 #[test]
