@@ -12,7 +12,7 @@ use crate::error::ObjectStoreResult;
 use crate::map::{ReplicaMove, ShardMember};
 use crate::node::ObjectNode;
 use crate::peer::ChunkOperation;
-use crate::quorum::{QuorumRound, ROUND_TIMEOUT};
+use crate::quorum::QuorumRound;
 use crate::space::{Coverage, SpaceMap};
 use alloc::vec::{self, Vec};
 use core::mem::take;
@@ -336,22 +336,32 @@ impl Repairer {
 
     pub(crate) async fn repair_damage(self) {
         loop {
+            let Some((chunk, own)) = self.next_due_repair().zip(self.node.member()) else {
+                self.node.tasks.sleep(POLL_INTERVAL).await;
+                continue;
+            };
+
+            // A sector that has failed once is better rewritten than trusted.
+            if self.copy(own, chunk, true).await.is_none() {
+                self.node.replica().reread(chunk, own.disk).await;
+            }
+
             let now = self.node.now();
-            let due = self
-                .node
-                .state()
-                .replica
-                .damaged
-                .iter_mut()
-                .find(|(_, at)| **at <= now)
-                .map(|(chunk, at)| {
-                    *at = now + ROUND_TIMEOUT;
-                    *chunk
-                });
-            match due.zip(self.node.member()) {
-                Some((chunk, own)) => drop(self.copy(own, chunk, true).await),
-                None => self.node.tasks.sleep(POLL_INTERVAL).await,
+            if let Some(damaged) = self.node.state().replica.damaged.get_mut(&chunk) {
+                damaged.on_failed_repair(now);
             }
         }
+    }
+
+    /// The damaged chunk whose repair has been due for the longest time.
+    fn next_due_repair(&self) -> Option<u64> {
+        let now = self.node.now();
+        let state = self.node.state();
+        let (chunk, damaged) = state
+            .replica
+            .damaged
+            .iter()
+            .min_by_key(|it| it.1.repair_at)?;
+        (damaged.repair_at <= now).then_some(*chunk)
     }
 }

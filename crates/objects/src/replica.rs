@@ -1,7 +1,7 @@
 //! The local replica, which keeps the newest version of each chunk.
 //!
 //! Invariants: Only durable data is returned. Once a request has accessed a chunk, no request from an older epoch may
-//! access that chunk. A damaged chunk serves no requests until it has been replaced.
+//! access that chunk. A damaged chunk serves no requests until it has been replaced, or reads again.
 
 use crate::chunk::{
     CHUNK_BLOCKS, ChunkSpan, STORED_CHUNK_BLOCKS, StampedBlocks, is_stripe, shard_of,
@@ -25,6 +25,20 @@ pub const CHUNK_LOCKS_MAX: usize = 32;
 /// The delay before a damaged chunk is repaired. It lets any write that this replica has acknowledged reach a majority
 /// first.
 const REPAIR_AFTER: Duration = ROUND_TIMEOUT.saturating_add(Duration::from_secs(1));
+/// How often the delay after a failed repair doubles, to about 5 min. A bad sector may stall its disk on every read.
+const REPAIR_BACKOFF_MAX: u32 = 6;
+
+pub struct DamagedChunk {
+    pub(crate) repair_at: Instant,
+    pub(crate) failures: u32,
+}
+
+impl DamagedChunk {
+    pub(crate) fn on_failed_repair(&mut self, now: Instant) {
+        self.repair_at = now + ROUND_TIMEOUT.doubled(self.failures);
+        self.failures = REPAIR_BACKOFF_MAX.min(self.failures + 1);
+    }
+}
 
 /// An exclusive lock on a range of local chunks.
 struct Lock {
@@ -35,8 +49,7 @@ struct Lock {
 #[derive(Default)]
 pub struct LocalReplicaState {
     pub disk_requests: VecDeque<(ReplicaIo, ReplicaIoSender)>,
-    /// Damaged chunks, each with its earliest repair time.
-    pub damaged: BTreeMap<u64, Instant>,
+    pub damaged: BTreeMap<u64, DamagedChunk>,
     pub served: LocalSemaphore<DISTSTORE_SERVED_MAX>,
     /// The highest epoch seen so far. After a boot, this is `None` until the catalog has been refreshed.
     pub(crate) fence: Option<u64>,
@@ -238,12 +251,29 @@ impl LocalReplica<'_> {
 
     pub(crate) fn on_damage(&self, chunk: u64) -> ChunkError {
         self.node.state().counters.damaged += 1;
-        let due = self.node.now() + REPAIR_AFTER;
+        let damaged = DamagedChunk {
+            repair_at: self.node.now() + REPAIR_AFTER,
+            failures: 0,
+        };
         let mut state = self.state();
         if state.damaged.len() < DISTSTORE_DAMAGED_MAX {
-            state.damaged.insert(chunk, due);
+            state.damaged.insert(chunk, damaged);
         }
         ChunkError::Damaged
+    }
+
+    /// Reads a damaged chunk again, and takes it back into service if it has its owner's data.
+    pub(crate) async fn reread(&self, chunk: u64, disk: u32) -> Option<()> {
+        let epoch = self.node.map().epoch;
+        let lock = self.lock(chunk..chunk + 1, epoch, disk).await.ok()?;
+        let read = self.disk_io(&lock, chunk, STORED_CHUNK_BLOCKS, ReplicaIoKind::Read);
+        let found = read.await.ok()?.stamps.first()?.epoch;
+
+        let expected = self.node.catalog.space.borrow().epoch_at(chunk).ok()?;
+        if expected.is_none_or(|it| it == found) {
+            self.state().damaged.remove(&chunk);
+        }
+        Some(())
     }
 
     async fn store(

@@ -331,7 +331,7 @@ impl Cluster {
 
     /// Brings all hosts back, and lets them repair what they can.
     fn recover(&mut self) -> Result<(), String> {
-        // A node does not read a chunk again that has failed since it booted.
+        // A reboot also ends the backoff of repairs.
         for host in 0..self.sim.hosts.len() {
             self.sim.crash(host);
             self.sim.boot(host);
@@ -595,6 +595,26 @@ fn a_removal_no_longer_names_a_shard_once_its_members_have_every_object() {
     cluster.sim.boot(faulty);
     assert!(cluster.sim.run_until(60, |it| losses(it).is_empty()));
     assert_eq!(cluster.holders(value).len(), 3);
+}
+
+#[test]
+fn a_chunk_is_read_again_after_a_read_fault_but_ever_less_often() {
+    let mut cluster = Cluster::new(1, 2, 1);
+    let value = cluster.write(0, Address::Object(0)).unwrap();
+    let host = cluster.holders(value)[0];
+    cluster.sim.hosts[host].has_read_fault = true;
+    assert_eq!(
+        cluster.read(0, Address::Object(0)),
+        Err(ObjectStoreError::Lost)
+    );
+
+    let reads = cluster.sim.hosts[host].disk_reads;
+    cluster.sim.run_for(60_000);
+    assert!(cluster.sim.hosts[host].disk_reads <= reads + 4);
+
+    cluster.sim.hosts[host].has_read_fault = false;
+    assert!(cluster.sim.run_until(60, Simulation::is_healthy));
+    assert_eq!(cluster.read(0, Address::Object(0)), Ok(value));
 }
 
 #[test]

@@ -175,8 +175,6 @@ fn an_unreadable_page_costs_no_data_and_stops_neither_other_keys_nor_a_rebuild()
     assert!(stored_chunks(&sim, 2).is_superset(&(0..5).collect()));
     assert_eq!(get(&mut sim, 0, 2), Ok(2));
     sim.hosts[0].blocks.insert(header, saved);
-    // A node does not read a chunk again that it knows to be damaged.
-    reboot(&mut sim, 0);
     assert!(sim.run_until(60, Simulation::is_healthy));
     (0..6).for_each(|key| assert_eq!(get(&mut sim, 0, key), Ok(key)));
 }
