@@ -223,7 +223,15 @@ impl Repairer {
         };
         // `repair_damage` replaces damaged chunks, but a move must not wait for one that nobody can replace.
         let is_target = round.shard().moving.is_some_and(|it| it.to == own);
-        let mut is_whole = is_target || digests.iter().all(Option::is_some);
+        // A scrub waits only for the first attempt, or it would read the shard again and again.
+        let is_given_up = |chunk: u64| {
+            let state = self.node.state();
+            let damaged = state.replica.damaged.get(&chunk);
+            damaged.is_some_and(|it| it.failures > 0)
+        };
+        let mut own_digests = chunks.clone().zip(digests);
+        let mut is_whole =
+            is_target || own_digests.all(|(chunk, digest)| digest.is_some() || is_given_up(chunk));
         let differs = |at: usize| match digests[at] {
             Some(_) => others().any(|it| it.digests.get(at) != digests.get(at)),
             None => is_target,

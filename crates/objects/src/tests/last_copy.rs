@@ -682,3 +682,18 @@ fn a_replica_with_a_damaged_block_map_repairs_the_others_before_it_is_replaced()
         assert!(cluster.sim.is_healthy());
     }
 }
+
+#[test]
+fn a_scrub_ends_although_a_chunk_is_lost() {
+    let mut cluster = Cluster::new(1, 2, 1);
+    let value = cluster.write(0, Address::Object(0)).unwrap();
+    let host = cluster.holders(value)[0];
+    cluster.damage(host, value);
+    cluster.sim.node(host).start_scrub();
+    assert!(
+        cluster
+            .sim
+            .run_until(30, |it| !it.node(host).is_scrubbing())
+    );
+    assert_eq!(cluster.sim.node(host).health().name(), "damaged");
+}
