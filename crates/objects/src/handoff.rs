@@ -16,6 +16,9 @@ use crate::space::Coverage;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+/// How often the delay doubles while the map stays the same, to about a minute. An attempt walks whole shards.
+const IDLE_BACKOFF_MAX: u32 = 8;
+
 pub(crate) struct Handoff {
     pub(crate) node: ObjectNode,
 }
@@ -23,14 +26,26 @@ pub(crate) struct Handoff {
 impl Handoff {
     pub(crate) async fn run(self) {
         let mut failures = 0;
+        let mut epoch = 0;
         loop {
-            self.node.tasks.sleep(POLL_INTERVAL.doubled(failures)).await;
+            let tasks = &self.node.tasks;
+            tasks
+                .sleep(POLL_INTERVAL.doubled(failures.min(BACKOFF_MAX)))
+                .await;
+            if failures > BACKOFF_MAX {
+                let has_new_map = || (self.node.map().epoch != epoch).then_some(());
+                tasks
+                    .timeout(POLL_INTERVAL.doubled(failures), has_new_map)
+                    .await;
+            }
+
+            epoch = self.node.map().epoch;
             let is_done = self.drop_shards().await == Some(true);
             let is_checked = self.check_incomplete_shards().await;
             failures = if is_done && is_checked {
                 0
             } else {
-                BACKOFF_MAX.min(failures + 1)
+                IDLE_BACKOFF_MAX.min(failures + 1)
             };
         }
     }

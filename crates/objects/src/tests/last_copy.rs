@@ -697,3 +697,16 @@ fn a_scrub_ends_although_a_chunk_is_lost() {
     );
     assert_eq!(cluster.sim.node(host).health().name(), "damaged");
 }
+
+#[test]
+fn a_handoff_that_cannot_succeed_is_tried_about_once_a_minute() {
+    let mut cluster = Cluster::new(1, 2, 1);
+    let (_, host) = move_without_object(&mut cluster);
+    cluster.sim.run_for(120_000);
+
+    // Each attempt has the member read a stripe of 16 chunks twice.
+    let scrubbed = |sim: &Simulation| sim.node(1 - host).state().counters.scrubbed;
+    let before = scrubbed(&cluster.sim);
+    cluster.sim.run_for(60_000);
+    assert!(scrubbed(&cluster.sim) <= before + 2 * 16);
+}
