@@ -445,6 +445,20 @@ fn a_node_that_was_away_for_a_week_gives_back_a_block_that_the_copy_poisoned() {
 }
 
 #[test]
+fn a_returning_node_also_gives_back_a_block_of_a_snapshot_that_it_has_missed() {
+    let mut cluster = Cluster::new(1, 3, 2);
+    let (value, absent) = strand(&mut cluster, Address::Block(0), SETTLE_MILLIS);
+    let reader = cluster.running()[0];
+    let image = cluster.snapshot(reader).unwrap();
+
+    // The first read that succeeds comes before the snapshot is copied.
+    cluster.sim.boot(absent);
+    assert!((0..10_000).any(|_| cluster.read(reader, Address::Block(0)).is_ok()));
+    assert!(cluster.sim.run_until(60, Simulation::is_healthy));
+    assert_eq!(cluster.read(reader, Address::Snapshot(image, 0)), Ok(value));
+}
+
+#[test]
 fn a_refused_removal_keeps_the_replica_of_a_node_that_has_left_the_map() {
     let mut cluster = Cluster::new(1, 3, 2);
     let (value, absent) = strand(&mut cluster, Address::Block(0), 0);

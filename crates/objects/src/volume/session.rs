@@ -374,6 +374,7 @@ impl Session {
         for &source in sources {
             match self.run_on(source, image, operation.clone()).await {
                 Ok(reply) => {
+                    damaged.retain(|it| !self.has_snapshot_for(*it, source));
                     let write = ImageOperation::Write(operation.blocks(), WriteKind::Data);
                     let repairs = self.run_on_each(&damaged, image, &write, &reply.data).await;
                     self.node.state().counters.repaired += repairs.iter().flatten().count() as u64;
@@ -387,6 +388,17 @@ impl Session {
             return Err(ObjectStoreError::Lost);
         }
         Err(ObjectStoreError::NoQuorum)
+    }
+
+    /// Whether `holder` has a snapshot that `target` has yet to build from its own blocks.
+    ///
+    /// Only the blocks that `holder` shares between its images are known to be equal, and a repair ends that sharing.
+    fn has_snapshot_for(&self, holder: Link, target: Link) -> bool {
+        let Ok(record) = self.record() else {
+            return false;
+        };
+        let mut holders = record.snapshots.iter().map(|it| &it.holders);
+        holders.any(|it| it.contains(&holder.member) && !it.contains(&target.member))
     }
 
     pub(super) async fn set_lost_blocks(&self, has_lost_blocks: bool) -> ObjectStoreResult<()> {
