@@ -194,7 +194,8 @@ impl PlacementPlanner<'_> {
                 if map.nodes.len() < DISTSTORE_NODES_MAX || map.nodes.contains_key(&number) {
                     let record = map.nodes.entry(number).or_default();
                     // A blank machine may have taken the number of a removed node.
-                    if record.disk != disk.id && record.drain >= DrainState::Leaving {
+                    let has_new_disk = record.is_registered() && record.disk != disk.id;
+                    if has_new_disk && record.drain >= DrainState::Leaving {
                         record.drain = DrainState::Active;
                     }
                     record.disk = disk.id;

@@ -125,7 +125,7 @@ fn at_most<'a, const MAX: u64, D: Deserializer<'a>>(record: D) -> Result<u64, D:
 
 impl NodeRecord {
     /// Whether the node has reported its disk. A removal adds a record without one for a node that is not in the map.
-    const fn is_registered(&self) -> bool {
+    pub(crate) const fn is_registered(&self) -> bool {
         self.pool_bytes > 0
     }
 

@@ -471,6 +471,19 @@ fn a_refused_removal_keeps_the_replica_of_a_node_that_has_left_the_map() {
 }
 
 #[test]
+fn a_node_that_has_left_the_map_does_not_cancel_its_removal_by_returning() {
+    let mut cluster = Cluster::new(1, 3, 2);
+    let (_, absent) = strand(&mut cluster, Address::Block(0), 0);
+    let admin = cluster.running()[0];
+    let begin = async move |it: ObjectNode| it.planner().begin_removal(absent as u8).await;
+    cluster.sim.run_on(admin, begin).unwrap();
+
+    bring_back(&mut cluster, absent);
+    let map = cluster.sim.node(admin).map();
+    assert_eq!(map.drain_state(absent as u8), DrainState::Leaving);
+}
+
+#[test]
 fn a_block_that_was_overwritten_and_lost_again_is_not_repaired_from_an_older_copy() {
     let mut cluster = Cluster::new(1, 3, 2);
     let (old, absent) = strand(&mut cluster, Address::Block(0), 0);
