@@ -4,7 +4,7 @@
 //! find a name with the checksum of another, and a secret key would not stop trial and error. So each project whose
 //! users are not trusted has an [`AddressBlock`], and their choice of a name only selects an address inside it.
 //!
-//! Limits: 256 blocks, each with `MOVED_MAX` names whose checksums collide.
+//! Limits: 256 blocks, each with `BLOCK_SIZE` names.
 //! Invariant: the blocks are in 10.192.0.0/10, and all other virtual addresses in 10.128.0.0/10.
 
 use alloc::string::String;
@@ -18,7 +18,6 @@ const TRUSTED_FIRST: Ipv4Addr = Ipv4Addr::new(10, 128, 0, 0);
 const TRUSTED_COUNT: u32 = 1 << 22;
 const BLOCKS_FIRST: Ipv4Addr = Ipv4Addr::new(10, 192, 0, 0);
 const BLOCK_SIZE: u32 = 1 << 14;
-const MOVED_MAX: u8 = u8::MAX;
 
 /// The virtual address of a name outside the blocks. It has a meaning only for those who may reach the service.
 pub fn service_address(name: &str) -> Ipv4Addr {
@@ -34,7 +33,7 @@ pub struct AddressBlock {
     /// The names that are older than the block. They keep their `service_address`, which clients may have cached.
     inherited: SortedSet<String>,
     /// The offsets of the names whose checksum gives the address of an older name.
-    moved: SortedMap<String, u8>,
+    moved: SortedMap<String, u32>,
 }
 
 impl AddressBlock {
@@ -60,7 +59,7 @@ impl AddressBlock {
 
     fn offset(&self, name: &str) -> u32 {
         match self.moved.get(name) {
-            Some(offset) => u32::from(*offset),
+            Some(offset) => *offset % BLOCK_SIZE,
             None => crc32(name.as_bytes()) % BLOCK_SIZE,
         }
     }
@@ -85,12 +84,13 @@ impl AddressBlock {
         let kept = new.iter().filter(|it| old.contains(*it));
         let added = new.iter().filter(|it| !old.contains(*it));
         let mut is_taken = vec![false; BLOCK_SIZE as usize];
+        let mut spares = 0..BLOCK_SIZE;
         for name in kept.chain(added) {
             if self.inherited.contains(name) {
                 continue;
             }
             if is_taken[self.offset(name) as usize] {
-                let free = (0..MOVED_MAX).find(|it| !is_taken[usize::from(*it)]);
+                let free = spares.find(|it| !is_taken[*it as usize]);
                 let free = free.ok_or("too many host names in the project; remove aliases")?;
                 self.moved.insert(name.clone(), free);
             }
@@ -122,6 +122,18 @@ mod tests {
             assert!(addresses.insert(block.address(FORGED)));
         }
         assert!(AddressBlock::default().take_number(&mut taken).is_err());
+    }
+
+    #[test]
+    fn a_block_has_room_for_as_many_names_as_it_has_addresses() {
+        let mut block = AddressBlock::default();
+        let mut all = SortedSet::from_iter((0..BLOCK_SIZE).map(|it| alloc::format!("{it:05}")));
+        block.assign(&names(&[]), &all).unwrap();
+        let addresses = SortedSet::from_iter(all.iter().map(|it| block.address(it)));
+        assert_eq!(addresses.len(), all.len());
+
+        all.insert(NAME.into());
+        assert!(block.assign(&names(&[]), &all).is_err());
     }
 
     #[test]

@@ -118,12 +118,11 @@ pub(super) fn assign_addresses(
     let kinds = [ServiceResource::KIND.name, ConfinedProject::KIND.name];
     let is_relevant = |key: &ResourceKey| kinds.iter().any(|it| key.kind == *it);
     let has_blocks = draft.rows(ConfinedProject::KIND).next().is_some();
-    if !has_blocks
-        || !current
-            .changes_to(draft)
-            .iter()
-            .any(|it| is_relevant(&it.key))
-    {
+    if !has_blocks {
+        return Ok(());
+    }
+    let changes = current.changes_to(draft);
+    if !changes.iter().any(|it| is_relevant(&it.key)) {
         return Ok(());
     }
 
@@ -209,19 +208,14 @@ fn check_container_name(
     };
 
     let mut projects = KnownProjects::default();
-    projects.all.extend(user.projects.iter().cloned());
-    if projects.owner_of(&name).is_some() {
-        return Ok(());
-    }
-
     projects.all.clone_from(&cx.get::<Scheduler>().projects.all);
-    // The project of another user may have nothing yet.
-    projects
-        .all
-        .extend(draft.all::<User>().flat_map(|(_, it)| it.projects));
+    // The project of a user may have nothing yet.
+    let of_users = draft.all::<User>().flat_map(|(_, it)| it.projects);
+    projects.all.extend(of_users);
+
     match projects.owner_of(&name) {
-        Some(_) => Err(outside_limits("container name", &name)),
-        None => Ok(()),
+        Some(owner) if !user.has_project(&owner) => Err(outside_limits("container name", &name)),
+        _ => Ok(()),
     }
 }
 

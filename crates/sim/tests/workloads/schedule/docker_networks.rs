@@ -410,9 +410,14 @@ fn a_name_with_the_checksum_of_another_neither_blocks_it_nor_takes_it_over() {
 fn a_limited_user_names_no_container_after_another_project() {
     let mut site = Site::with_proxy();
     let mut shop = site.run_as_user("shop", SHOP, &["app"]);
-    site.world
-        .exec_ok(0, "user create wiki --role operator --project wiki");
-    for (name, status) in [("blog-db-1", 403), ("wiki-db-1", 403), ("shop-blog-1", 204)] {
+    let line = "user create wiki --role operator --project wiki --project shop-eu";
+    site.world.exec_ok(0, line);
+    for (name, status) in [
+        ("blog-db-1", 403),
+        ("wiki-db-1", 403),
+        ("shop-eu-db-1", 403),
+        ("shop-blog-1", 204),
+    ] {
         let rename = format!("POST /containers/shop-web-1/rename?name={name}");
         shop.expect(&mut site.world, &rename, "", status);
     }
