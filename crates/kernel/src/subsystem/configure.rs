@@ -586,6 +586,7 @@ impl ConfigChange {
             return Ok(None);
         }
         task.with(|cx, _| Self::complete(cx, &mut draft))?;
+        check_unconfirmed(&base, &draft)?;
 
         if is_overtaken(task).await {
             return Ok(None);
@@ -610,10 +611,11 @@ impl ConfigChange {
                 subsystem.authorize_change(cx, author, draft)?;
             }
         }
-        check_unconfirmed(cx.config.current(), draft)
+        Ok(())
     }
 
-    fn complete(cx: &KernelContext, draft: &mut Configuration) -> Result<(), Failure> {
+    /// Adds what the subsystems allocate for `draft`. Doing that twice changes nothing.
+    pub(crate) fn complete(cx: &KernelContext, draft: &mut Configuration) -> Result<(), Failure> {
         for subsystem in cx.subsystems() {
             subsystem.complete_change(cx, draft)?;
         }

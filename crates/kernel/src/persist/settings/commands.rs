@@ -340,7 +340,7 @@ impl Replacement {
         }
         answer += &revoked;
         if let Some((id, timeout)) = self.confirm {
-            confirmation::require(cx.config.current(), draft, id, timeout)?;
+            confirmation::require(cx, draft, id, timeout)?;
             answer +=
                 &format!("temporary: run config confirm from a new connection within {timeout}\n");
         }

@@ -3,21 +3,25 @@
 //! The undo record is a resource, so every node has it on its disk and runs its own timer. The change is therefore undone
 //! even if it has cut the nodes off from each other. A reboot restarts the node's timer.
 
-use crate::subsystem::{Controller, Failure, KernelContext, Unconfirmed};
+use crate::subsystem::{ConfigChange, Controller, Failure, KernelContext, Unconfirmed};
 use rayos_base::log::Level;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, Schema};
 
 pub(super) const CONTROLLER: Controller = Controller::passive(&[Schema::of::<Unconfirmed>()]);
 
-/// Adds to `draft` the record that leads back to `current`.
+/// Adds to `draft` the record that leads back to the current configuration.
 pub(super) fn require(
-    current: &Configuration,
+    cx: &KernelContext,
     draft: &mut Configuration,
     id: u64,
     timeout: Duration,
 ) -> Result<(), Failure> {
+    let current = cx.config.current();
     check_confirmed(current)?;
+
+    // The record must also undo what the subsystems add to the change.
+    ConfigChange::complete(cx, draft)?;
     let undo = draft.changes_to(current);
     draft.put(
         "",
