@@ -111,8 +111,9 @@ fn try_acquire_permit(permits: &Rc<()>, share: &UnpackShare) -> Option<Rc<()>> {
 impl LayerDownload {
     async fn run(mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         let name = layers::volume_of(&self.layer);
-        let turn = self.registry.wait_for_share(cx, "layer").await;
-        let (lock, permit) = loop {
+        let (turn, lock, permit) = loop {
+            let turn = self.registry.wait_for_share(cx, "layer").await;
+
             // A limited user's slow registry must not hold up others who need the layer.
             let mut lock = None;
             if !self.is_hidden {
@@ -126,11 +127,12 @@ impl LayerDownload {
             let permit = cx
                 .with(|cx, _| try_acquire_permit(&cx.get::<Containers>().downloading, &self.share));
             if let Some(permit) = permit {
-                break (lock, permit);
+                break (turn, lock, permit);
             }
 
-            // A start that needs the layer must not wait for a pull that has no permit.
+            // A start that needs the layer or the turn must not wait for a pull that has no permit.
             drop(lock);
+            drop(turn);
             cx.sleep(POLL_INTERVAL).await;
         };
 
