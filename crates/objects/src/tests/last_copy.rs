@@ -459,6 +459,32 @@ fn a_returning_node_also_gives_back_a_block_of_a_snapshot_that_it_has_missed() {
 }
 
 #[test]
+fn a_scrub_repairs_a_snapshot_that_the_returning_node_has_no_room_for() {
+    let mut cluster = Cluster::new(1, 3, 2);
+    let (value, absent) = strand(&mut cluster, Address::Block(0), SETTLE_MILLIS);
+    let host = cluster.running()[0];
+
+    // Only the snapshot needs room, for a block that the head has discarded.
+    cluster.write(host, Address::Block(1)).unwrap();
+    let image = cluster.snapshot(host).unwrap();
+    let id = cluster.volume;
+    let discard = async move |it: ObjectNode| it.volumes().discard(id, 1..2).await;
+    cluster.sim.run_on(host, discard).unwrap();
+    cluster.values.remove(&Address::Block(1));
+
+    cluster.sim.hosts[absent].is_full = true;
+    cluster.sim.boot(absent);
+    cluster.sim.run_for(3 * SETTLE_MILLIS);
+    assert_eq!(cluster.record().snapshots[0].holders.len(), 2);
+    assert_eq!(cluster.holders(value).len(), 3);
+
+    cluster.sim.hosts[absent].is_full = false;
+    cluster.sim.run_until(60, Simulation::is_healthy);
+    assert_eq!(cluster.read(host, Address::Snapshot(image, 0)), Ok(value));
+    assert!(cluster.sim.is_healthy());
+}
+
+#[test]
 fn a_refused_removal_keeps_the_replica_of_a_node_that_has_left_the_map() {
     let mut cluster = Cluster::new(1, 3, 2);
     let (value, absent) = strand(&mut cluster, Address::Block(0), 0);

@@ -2,7 +2,8 @@
 
 use super::session::{Link, Session, SessionPhase};
 use super::{
-    ALL_BLOCKS, COPIES_MAX, ChangeBase, ImageOperation, VolumeCall, VolumeReply, WriteKind, pieces,
+    ALL_BLOCKS, COPIES_MAX, ChangeBase, ImageOperation, VolumeCall, VolumeFault, VolumeReply,
+    WriteKind, pieces,
 };
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::space::RangeSet;
@@ -304,9 +305,56 @@ impl Session {
             };
             group.push(*link);
         }
-        if !bad.is_empty() {
-            self.copy_blocks(image, blocks, &good, &bad).await?;
-            self.node.state().counters.repaired += bad.len() as u64;
+        if bad.is_empty() {
+            return Ok(());
+        }
+
+        for &holder in &bad {
+            for &source in &good {
+                self.repair_shared_blocks(image, blocks.clone(), source, holder)
+                    .await?;
+            }
+        }
+        self.copy_blocks(image, blocks, &good, &bad).await?;
+        self.node.state().counters.repaired += bad.len() as u64;
+        Ok(())
+    }
+
+    /// Repairs the snapshots that `source` lacks, where `holder` shares an unreadable block between them and `image`.
+    ///
+    /// Must precede the repair of `image`, after which nothing shows that `source` has the snapshots' data.
+    async fn repair_shared_blocks(
+        &self,
+        image: u64,
+        blocks: Range<u64>,
+        source: Link,
+        holder: Link,
+    ) -> ObjectStoreResult<()> {
+        for snapshot in self.snapshots_for(holder, source) {
+            for block in blocks.clone().map(|it| it..it + 1) {
+                let list = ImageOperation::ListChanges(block.clone(), ChangeBase::Image(image));
+                let is_shared = match self.run_on(holder, snapshot, list).await {
+                    // A snapshot with a damaged block map must not keep `image` from being repaired.
+                    Err(VolumeFault::NoImage) => false,
+                    listed => listed?.changes.extents.is_empty(),
+                };
+                if !is_shared {
+                    continue;
+                }
+
+                let read = ImageOperation::Read(block.clone());
+                let own = self.run_on(holder, snapshot, read.clone()).await;
+                if !matches!(own, Err(VolumeFault::Damaged)) {
+                    continue;
+                }
+
+                let data = self.run_on(source, image, read).await?.data;
+                let write = ImageOperation::Write(block, WriteKind::Log);
+                let mut responses = self.run_on_each(&[holder], snapshot, &write, &data).await;
+                responses.remove(0)?;
+                self.run_on(holder, snapshot, ImageOperation::Flush).await?;
+                self.node.state().counters.repaired += 1;
+            }
         }
         Ok(())
     }

@@ -374,7 +374,8 @@ impl Session {
         for &source in sources {
             match self.run_on(source, image, operation.clone()).await {
                 Ok(reply) => {
-                    damaged.retain(|it| !self.has_snapshot_for(*it, source));
+                    // A repair would end the sharing, so it is left to a scrub, which repairs the snapshots first.
+                    damaged.retain(|it| self.snapshots_for(*it, source).is_empty());
                     let write = ImageOperation::Write(operation.blocks(), WriteKind::Data);
                     let repairs = self.run_on_each(&damaged, image, &write, &reply.data).await;
                     self.node.state().counters.repaired += repairs.iter().flatten().count() as u64;
@@ -390,15 +391,17 @@ impl Session {
         Err(ObjectStoreError::NoQuorum)
     }
 
-    /// Whether `holder` has a snapshot that `target` has yet to build from its own blocks.
+    /// The snapshots that `holder` has, and that `target` has yet to build from its own blocks.
     ///
     /// Only the blocks that `holder` shares between its images are known to be equal, and a repair ends that sharing.
-    fn has_snapshot_for(&self, holder: Link, target: Link) -> bool {
+    pub(super) fn snapshots_for(&self, holder: Link, target: Link) -> Vec<u64> {
         let Ok(record) = self.record() else {
-            return false;
+            return Vec::new();
         };
-        let mut holders = record.snapshots.iter().map(|it| &it.holders);
-        holders.any(|it| it.contains(&holder.member) && !it.contains(&target.member))
+        let missing = record.snapshots.iter().filter(|snapshot| {
+            snapshot.holders.contains(&holder.member) && !snapshot.holders.contains(&target.member)
+        });
+        missing.map(|it| it.image).collect()
     }
 
     pub(super) async fn set_lost_blocks(&self, has_lost_blocks: bool) -> ObjectStoreResult<()> {
