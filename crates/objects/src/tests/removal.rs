@@ -161,15 +161,20 @@ fn a_snapshot_that_does_not_fit_is_an_obstacle_until_there_is_room() {
     let other = 1 - leaving;
     let obstacle = |sim: &Simulation| sim.node(0).planner().removal_obstacle(leaving);
     let full = Some(RemovalObstacle::NodeFull(other));
+    let destination = sim.node(other.into());
+    let set_free_bytes = |bytes| destination.state().own.disk.as_mut().unwrap().free_bytes = bytes;
+    set_free_bytes(1 << 39);
     sim.hosts[usize::from(other)].is_full = true;
     begin(&mut sim, leaving);
     assert!(sim.run_until(60, |it| obstacle(it) == full));
+
+    // Other copies take more space than the owner will free.
+    set_free_bytes(1 << 30);
     assert!(!sim.run_until(40, |it| obstacle(it) != full));
 
     // The obstacle ends before the next retry of the copy.
     sim.hosts[usize::from(other)].is_full = false;
-    let node = sim.node(other.into());
-    node.state().own.disk.as_mut().unwrap().free_bytes = 1 << 39;
+    set_free_bytes(1 << 38);
     assert!(sim.run_until(3, |it| obstacle(it).is_none()));
     assert!(sim.run_until(60, |it| is_empty(it, leaving)));
 }

@@ -73,11 +73,24 @@ impl BackgroundJob {
 #[derive(Clone, Copy)]
 struct SpaceShortage {
     node: u8,
-    /// The node's free space before the copy began.
+    /// The node's free space before the latest failed attempt began.
     free_bytes: u64,
 }
 
 impl SpaceShortage {
+    /// The shortage to note if `repair`, which is about to begin, finds no room.
+    fn before(node: &ObjectNode, repair: Repair) -> Option<Self> {
+        let member = match repair {
+            Repair::Join(member) | Repair::CopySnapshot(Link { member, .. }, _) => member,
+            Repair::ForgetImage(..) | Repair::DropSurplus => return None,
+        };
+        let disk = node.heartbeat_of(member.node)?.disk?;
+        Some(Self {
+            node: member.node,
+            free_bytes: disk.free_bytes,
+        })
+    }
+
     /// Whether the node needs no more copies, or has gained room. A retry alone does not end a shortage.
     fn has_ended(self, node: &ObjectNode, record: &VolumeRecord) -> bool {
         let disk = node.heartbeat_of(self.node).and_then(|it| it.disk);
@@ -361,13 +374,7 @@ impl Primary {
         let needs_repair = !session.due_repairs(&record).is_empty();
         if needs_repair {
             let session = session.clone();
-            let repair = async move |primary: &Rc<Self>, _| {
-                let mut result = Ok(());
-                for repair in session.due_repairs(&*session.record()?) {
-                    result = result.and(primary.repair(&session, repair).await);
-                }
-                result
-            };
+            let repair = async move |primary: &Rc<Self>, _| primary.repair(session).await;
             self.maybe_start(node, |it| &mut it.repairing, REPAIR_BACKOFF_MAX, repair);
         }
         let is_repairing = self.state().repairing.running.used_permits() > 0;
@@ -378,24 +385,21 @@ impl Primary {
         }
     }
 
-    /// Runs one repair, and notes if its destination has no room.
-    async fn repair(&self, session: &Session, repair: Repair) -> ObjectStoreResult<()> {
-        let destination = match repair {
-            Repair::Join(member) | Repair::CopySnapshot(Link { member, .. }, _) => {
-                Some(member.node)
+    /// Runs the repairs that are due, and notes if a destination has no room.
+    async fn repair(&self, session: Session) -> ObjectStoreResult<()> {
+        let mut result = Ok(());
+        let mut has_found_shortage = false;
+        for repair in session.due_repairs(&*session.record()?) {
+            let shortage = SpaceShortage::before(&session.node, repair);
+            let repaired = session.repair(repair).await;
+
+            // Only a round's first shortage counts, because the next copy begins before a failed one's space is free.
+            if repaired == Err(ObjectStoreError::Full) && shortage.is_some() && !has_found_shortage
+            {
+                self.state().shortage = shortage;
+                has_found_shortage = true;
             }
-            Repair::ForgetImage(..) | Repair::DropSurplus => None,
-        };
-        let shortage = destination.and_then(|node| {
-            let free_bytes = session.node.heartbeat_of(node)?.disk?.free_bytes;
-            Some(SpaceShortage { node, free_bytes })
-        });
-
-        let result = session.repair(repair).await;
-
-        // The first shortage stays, because a later copy may begin before the space of a failed one is free again.
-        if result == Err(ObjectStoreError::Full) && self.state().shortage.is_none() {
-            self.state().shortage = shortage;
+            result = result.and(repaired);
         }
         result
     }
