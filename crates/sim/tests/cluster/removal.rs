@@ -170,6 +170,18 @@ fn what_cannot_leave_a_node_is_named_and_force_still_moves_the_rest() {
 }
 
 #[test]
+fn a_running_node_that_cannot_read_its_pool_is_not_taken_for_empty() {
+    let mut world = cluster(3, 0, 3);
+    world.exec_ok(2, "storage create unused --size 1M");
+    world.run_until(SECOND, |it| it.machine(2).disks[0].view().in_flight == 0);
+    world.machine(2).disks.clear();
+    world.run_for(OUTAGE);
+
+    let reason = "does not list its local volumes";
+    assert_refused(&mut world, 0, "cluster remove 3", &[reason]);
+}
+
+#[test]
 fn an_interrupted_removal_is_in_the_status_and_can_be_cancelled_or_repeated() {
     let mut world = cluster(3, 0, 3);
     for is_cancelled in [true, false] {

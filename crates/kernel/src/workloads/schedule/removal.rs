@@ -15,6 +15,7 @@ use crate::cluster::kv::{self, Database};
 use crate::cluster::notary::Notary;
 use crate::cluster::objects::{ObjectStore, has_placement_map};
 use crate::storage::Storage;
+use crate::storage::commands::pool::PoolProblem;
 use crate::subsystem::*;
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::storage_names;
@@ -93,19 +94,19 @@ impl Dependents {
             is_up: is_up(node, cx),
             ..Self::default()
         };
-        if dependents.is_up && local.is_none() {
+        let local = local.unwrap_or_default();
+        if dependents.is_up && local.volumes.is_none() {
             let text = "it is up, but does not list its local volumes";
             dependents.stranded.push(text.into());
         }
 
-        let local = local.unwrap_or_default();
         if local.is_needed_by_ledger || cx.get::<Notary>().ledger_needs(cx, node) {
             dependents.stranded.push(format!(
                 "the notary's ledger ends without it; first add members, or run bft remove {node}"
             ));
         }
 
-        dependents.add_bound_workloads(node, local.volumes, cx);
+        dependents.add_bound_workloads(node, local.volumes.unwrap_or_default(), cx);
         if dependents.is_up {
             dependents.add_replicas(node, cx);
         } else if let Some(shard) = database.shard_that_needs(node) {
@@ -213,16 +214,29 @@ impl Dependents {
 
 /// This node's answer to the node that is about to remove it.
 pub(super) fn local_state(cx: &KernelContext) -> LocalState {
-    let mut volumes = Vec::new();
-    let pool = &cx.get::<Storage>().volumes;
-    pool.visit_volumes(VolumeOwner::Users, &mut |it| {
-        volumes.push(String::from(it.name.as_str()));
-    });
-
     LocalState {
-        volumes,
+        volumes: local_volumes(cx.get::<Storage>()),
         is_needed_by_ledger: cx.get::<Notary>().ledger_needs(cx, subsystem::node(cx)),
     }
+}
+
+/// Returns `None` if the node may have a pool that it cannot read, such as one that is mounting, failed or locked.
+fn local_volumes(storage: &Storage) -> Option<Vec<String>> {
+    let may_have_pool = storage.has_system_disk()
+        || storage.has_lost_system_disk()
+        || storage.is_preparing()
+        || PoolProblem::of(storage).is_some();
+    if may_have_pool && !storage.volumes.is_ready() {
+        return None;
+    }
+
+    let mut names = Vec::new();
+    storage
+        .volumes
+        .visit_volumes(VolumeOwner::Users, &mut |it| {
+            names.push(String::from(it.name.as_str()));
+        });
+    Some(names)
 }
 
 fn describe_obstacle(obstacle: RemovalObstacle) -> String {

@@ -57,8 +57,8 @@ pub enum ContainerFrame {
 /// What the removal of a node would lose, and other nodes cannot see.
 #[derive(Default, Serialize, Deserialize)]
 pub struct LocalState {
-    /// The names of the users' volumes in the node's pool.
-    pub volumes: Vec<String>,
+    /// The names of the users' volumes in the node's pool, or `None` if it cannot read that pool.
+    pub volumes: Option<Vec<String>>,
     pub is_needed_by_ledger: bool,
 }
 
