@@ -5,14 +5,14 @@ use super::create;
 use super::simulation::{Bug, Host, Simulation};
 use crate::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
-use crate::map::{DrainState, PlacementMap};
+use crate::map::{DrainState, PlacementMap, ShardMember};
 use crate::node::ObjectNode;
 use crate::objects::ObjectName;
 use crate::removal::{RemainingReplicas, RemovalLosses};
 use crate::volume::VolumeRecord;
 use rayos_base::seeds::{seeds, short_or_long};
 use rayos_base::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const VOLUME: &str = "disk";
 const HOSTS_MAX: usize = 6;
@@ -37,6 +37,8 @@ struct Cluster {
     last_value: u64,
     /// Whether a forced removal has named the volume as lost.
     has_forced_volume: bool,
+    /// The blocks of snapshots whose last copy a fault has destroyed. Another image may still have the same value.
+    destroyed: BTreeSet<Address>,
 }
 
 impl Cluster {
@@ -49,6 +51,7 @@ impl Cluster {
             values: BTreeMap::new(),
             last_value: 0,
             has_forced_volume: false,
+            destroyed: BTreeSet::new(),
         }
     }
 
@@ -70,7 +73,8 @@ impl Cluster {
     }
 
     fn update_wanted(&mut self) {
-        let certain = self.values.values().filter(|it| it.len() == 1);
+        let kept = self.values.iter().filter(|it| !self.is_destroyed(*it.0));
+        let certain = kept.map(|it| it.1).filter(|it| it.len() == 1);
         self.sim.copies.wanted = certain.map(|it| it[0]).collect();
         self.sim.accept_copies();
     }
@@ -139,8 +143,51 @@ impl Cluster {
         self.sim.copies.hosts_of(value).collect()
     }
 
+    /// The blocks of snapshots that have an intact copy.
+    ///
+    /// A copy in another image counts only while no holder of the snapshot has one: a holder gets it by a repair, which
+    /// leaves no trace that the two images shared the block.
+    fn intact_snapshot_blocks(&self) -> BTreeSet<Address> {
+        let record = self.record();
+        let mut intact = BTreeSet::new();
+        for (address, values) in &self.values {
+            let Address::Snapshot(image, _) = *address else {
+                continue;
+            };
+            let snapshot = record.snapshots.iter().find(|it| it.image == image);
+            let holders = snapshot.map_or(&[][..], |it| &it.holders);
+            let is_holder = |number: usize| {
+                let node = number as u8;
+                let disk = self.sim.hosts[number].disk;
+                holders.contains(&ShardMember { node, disk })
+            };
+            let mut hosts = self.holders(values[0]);
+            let has_copy = !hosts.is_empty();
+            hosts.retain(|it| is_holder(*it));
+
+            let is_in_snapshot = |host: &usize| {
+                values_in_image(&self.sim.hosts[*host], image).any(|it| it == values[0])
+            };
+            if hosts.iter().any(is_in_snapshot) || (has_copy && hosts.is_empty()) {
+                intact.insert(*address);
+            }
+        }
+        intact
+    }
+
+    /// Must follow a fault that destroys data. `before` is what was intact until then.
+    fn note_destroyed(&mut self, before: &BTreeSet<Address>) {
+        let intact = self.intact_snapshot_blocks();
+        self.destroyed.extend(before.difference(&intact));
+    }
+
+    fn is_destroyed(&self, address: Address) -> bool {
+        self.destroyed.contains(&address) && !self.intact_snapshot_blocks().contains(&address)
+    }
+
     /// Gives `host` a bad sector wherever it stores `value`.
     fn damage(&mut self, host: usize, value: u64) {
+        let intact = self.intact_snapshot_blocks();
         let host = &mut self.sim.hosts[host];
         let is_hit = |data: Option<&[u8]>| data.is_some_and(|it| first_word(it) == value);
         for (block, data) in &mut host.blocks {
@@ -154,7 +201,9 @@ impl Cluster {
                 block.is_damaged |= is_hit(block.data.as_deref());
             }
         }
+
         self.sim.accept_copies();
+        self.note_destroyed(&intact);
     }
 
     /// Lets the others do what they can in `duration`, without simulating all of it.
@@ -200,6 +249,7 @@ impl Cluster {
             return None;
         }
 
+        let intact = self.intact_snapshot_blocks();
         if !has_left {
             self.give_up(&losses);
         }
@@ -208,6 +258,9 @@ impl Cluster {
         let finish = async move |it: ObjectNode| it.planner().finish_removal(number).await;
         self.sim.run_on(admin, finish).unwrap();
         self.update_wanted();
+        if !has_left {
+            self.note_destroyed(&intact);
+        }
         Some(())
     }
 
@@ -251,6 +304,7 @@ impl Cluster {
                 Ok(value) => values.contains(&value),
                 Err(_) if values.len() > 1 => true,
                 Err(ObjectStoreError::LostInRescue) => self.has_forced_volume,
+                Err(_) if self.is_destroyed(address) => true,
                 Err(_) => self.holders(values[0]).is_empty() || self.is_salvaged(values[0]),
             };
             if !is_legal {
@@ -482,6 +536,23 @@ fn a_scrub_repairs_a_snapshot_that_the_returning_node_has_no_room_for() {
     cluster.sim.run_until(60, Simulation::is_healthy);
     assert_eq!(cluster.read(host, Address::Snapshot(image, 0)), Ok(value));
     assert!(cluster.sim.is_healthy());
+}
+
+#[test]
+fn a_repaired_head_does_not_count_as_a_copy_of_a_snapshot() {
+    let mut cluster = Cluster::new(1, 2, 2);
+    let value = cluster.write(0, Address::Block(0)).unwrap();
+    let image = cluster.snapshot(0).unwrap();
+    cluster.damage(0, value);
+    assert_eq!(cluster.read(0, Address::Block(0)), Ok(value));
+    cluster.write(0, Address::Block(1)).unwrap();
+    assert!(cluster.destroyed.is_empty());
+
+    cluster.damage(1, value);
+    assert_eq!(cluster.destroyed, [Address::Snapshot(image, 0)].into());
+    assert_eq!(cluster.read_back(), Ok(()));
+    cluster.write(0, Address::Block(0)).unwrap();
+    assert_eq!(cluster.read_back(), Ok(()));
 }
 
 #[test]
