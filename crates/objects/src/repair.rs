@@ -224,11 +224,7 @@ impl Repairer {
         // `repair_damage` replaces damaged chunks, but a move must not wait for one that nobody can replace.
         let is_target = round.shard().moving.is_some_and(|it| it.to == own);
         // A scrub waits only for the first attempt, or it would read the shard again and again.
-        let is_given_up = |chunk: u64| {
-            let state = self.node.state();
-            let damaged = state.replica.damaged.get(&chunk);
-            damaged.is_some_and(|it| it.failures > 0)
-        };
+        let is_given_up = |chunk: u64| self.node.replica().is_given_up(chunk);
         let mut own_digests = chunks.clone().zip(digests);
         let mut is_whole =
             is_target || own_digests.all(|(chunk, digest)| digest.is_some() || is_given_up(chunk));

@@ -262,6 +262,17 @@ impl LocalReplica<'_> {
         ChunkError::Damaged
     }
 
+    /// Whether a damaged chunk's repair has failed, or the queue is full of such chunks and so has no room for it.
+    pub(crate) fn is_given_up(&self, chunk: u64) -> bool {
+        let queue = &self.state().damaged;
+        match queue.get(&chunk) {
+            Some(damaged) => damaged.failures > 0,
+            None => {
+                queue.len() >= DISTSTORE_DAMAGED_MAX && queue.values().all(|it| it.failures > 0)
+            }
+        }
+    }
+
     /// Reads a damaged chunk again, and takes it back into service if it has its owner's data.
     pub(crate) async fn reread(&self, chunk: u64, disk: u32) -> Option<()> {
         let epoch = self.node.map().epoch;

@@ -3,15 +3,17 @@
 use super::copies::{first_word, values_in_image};
 use super::create;
 use super::simulation::{Bug, Host, Simulation};
+use crate::DISTSTORE_DAMAGED_MAX;
 use crate::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{DrainState, PlacementMap, ShardMember};
 use crate::node::ObjectNode;
 use crate::objects::ObjectName;
 use crate::removal::{RemainingReplicas, RemovalLosses};
+use crate::replica::DamagedChunk;
 use crate::volume::VolumeRecord;
 use rayos_base::seeds::{seeds, short_or_long};
-use rayos_base::time::Duration;
+use rayos_base::time::{Duration, Instant};
 use std::collections::{BTreeMap, BTreeSet};
 
 const VOLUME: &str = "disk";
@@ -820,6 +822,27 @@ fn a_scrub_ends_although_a_chunk_is_lost() {
             .run_until(30, |it| !it.node(host).is_scrubbing())
     );
     assert_eq!(cluster.sim.node(host).health().name(), "damaged");
+}
+
+#[test]
+fn a_scrub_ends_although_lost_chunks_fill_the_repair_queue() {
+    let mut cluster = Cluster::new(1, 2, 1);
+    let value = cluster.write(0, Address::Object(0)).unwrap();
+    let host = cluster.holders(value)[0];
+    cluster.damage(host, value);
+    let node = cluster.sim.node(host);
+    for index in 1..=DISTSTORE_DAMAGED_MAX as u64 {
+        let lost = DamagedChunk {
+            repair_at: Instant::FAR_FUTURE,
+            failures: 1,
+        };
+        let damaged = &mut node.state().replica.damaged;
+        damaged.insert(CHUNK_COUNT - index, lost);
+    }
+
+    node.start_scrub();
+    assert!(cluster.sim.run_until(30, |_| !node.is_scrubbing()));
+    assert_eq!(node.health().name(), "damaged");
 }
 
 #[test]
