@@ -846,6 +846,45 @@ fn a_scrub_ends_although_lost_chunks_fill_the_repair_queue() {
 }
 
 #[test]
+fn a_snapshot_without_a_readable_block_map_does_not_restart_the_scrub() {
+    for (replicas, recovers) in [(1, false), (1, true), (2, false), (2, true)] {
+        let mut cluster = Cluster::new(1, 2, replicas);
+        let old = cluster.write(0, Address::Block(0)).unwrap();
+        let image = cluster.snapshot(0).unwrap();
+        cluster.write(0, Address::Block(0)).unwrap();
+        let holders = cluster.holders(cluster.last_value);
+        let set_damage = |sim: &mut Simulation, host: usize, is_damaged| {
+            let blocks = sim.hosts[host].pool.images.get_mut(&image).unwrap();
+            blocks.get_mut(&0).unwrap().has_damaged_page = is_damaged;
+        };
+        for host in &holders {
+            set_damage(&mut cluster.sim, *host, true);
+        }
+
+        let node = cluster.sim.node(cluster.record().primary.into());
+        node.start_scrub();
+        cluster.sim.run_for(30_000);
+        assert!(!node.is_scrubbing());
+        let reads = |sim: &Simulation| sim.hosts[holders[0]].pool.read_blocks;
+        let before = reads(&cluster.sim);
+        cluster.sim.run_for(70_000);
+        assert_eq!(reads(&cluster.sim), before);
+        assert_eq!(node.health().name(), "damaged");
+
+        if recovers {
+            set_damage(&mut cluster.sim, holders[0], false);
+            assert_eq!(cluster.read(0, Address::Snapshot(image, 0)), Ok(old));
+        } else {
+            let name = cluster.record().snapshots[0].name.clone();
+            let delete =
+                async move |it: ObjectNode| it.volumes().delete_snapshot(VOLUME.into(), name).await;
+            cluster.sim.run_on(0, delete).unwrap();
+        }
+        assert!(cluster.sim.run_until(90, Simulation::is_healthy));
+    }
+}
+
+#[test]
 fn a_handoff_that_cannot_succeed_is_tried_about_once_a_minute() {
     let mut cluster = Cluster::new(1, 2, 1);
     let (_, host) = move_without_object(&mut cluster);

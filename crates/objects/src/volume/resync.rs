@@ -18,6 +18,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::mem::take;
+use core::ops::Range;
 use rayos_base::time::Instant;
 
 /// One step towards a settled volume.
@@ -177,6 +178,10 @@ impl Session {
         let links = self.links();
         let mut repairs = Vec::new();
         for &(member, image) in self.data.shared.bad_images.borrow().iter() {
+            // No replica could build the snapshot anew.
+            if self.is_bad_on_all_holders(image) {
+                continue;
+            }
             let link = links
                 .iter()
                 .find(|it| it.member == member && image != record.head);
@@ -418,7 +423,7 @@ impl Session {
         self.invalidate(link.member).await?;
         let origin = self.common_snapshots(record, [source, link]).pop();
         if let Some(origin) = origin {
-            self.check_block_map(link, origin).await?;
+            self.check_block_map(link, origin, ALL_BLOCKS).await?;
         }
         self.recreate(link, head, origin).await?;
         // A copy that cannot fit would only take the space of other volumes.
@@ -437,10 +442,14 @@ impl Session {
     }
 
     /// Fails, and marks the image as bad, if its block map is damaged. A clone would share the damaged page.
-    async fn check_block_map(&self, link: Link, image: u64) -> ObjectStoreResult<()> {
+    pub(super) async fn check_block_map(
+        &self,
+        link: Link,
+        image: u64,
+        mut rest: Range<u64>,
+    ) -> ObjectStoreResult<()> {
         let base = ChangeBase::Empty;
         let queries = [ChangeQuery { link, image, base }];
-        let mut rest = ALL_BLOCKS;
         while !rest.is_empty() {
             self.next_changes(&queries, &mut rest).await?;
         }
@@ -468,11 +477,7 @@ impl Session {
             self.on_bad_image(link, origin);
         }
         created?;
-        self.data
-            .shared
-            .bad_images
-            .borrow_mut()
-            .retain(|it| *it != (link.member, image));
+        self.clear_bad_image(link, image);
         Ok(())
     }
 
@@ -539,11 +544,7 @@ impl Session {
             Ok(())
         });
         forgotten.await?;
-        self.data
-            .shared
-            .bad_images
-            .borrow_mut()
-            .retain(|it| *it != (member, image));
+        self.clear_bad_image(link, image);
         Ok(())
     }
 
@@ -632,7 +633,19 @@ impl Session {
                 scrubbed => return scrubbed,
             }
         }
-        self.walk(image, &queries(ChangeBase::Empty), action).await
+
+        let all = queries(ChangeBase::Empty);
+        let mut rest = ALL_BLOCKS;
+        let scrubbed = self
+            .walk_until(image, &all, action, &mut rest, Instant::FAR_FUTURE)
+            .await;
+        // A salvage must fail instead, or the damaged image would be deleted.
+        let is_scrub = matches!(action, WalkAction::Scrub);
+        if is_scrub && scrubbed.is_err() && self.is_bad_on_all_holders(image) {
+            self.watch_unreadable(image, rest.start);
+            return Err(ObjectStoreError::Lost);
+        }
+        scrubbed
     }
 
     /// Whether `image` is the head, or a snapshot that has not been deleted.

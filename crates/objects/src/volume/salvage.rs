@@ -18,7 +18,9 @@ use super::copy::WalkAction;
 use super::record::ReplicaRecord;
 use super::session::{Link, Session, SessionPhase, UnreadableBlock};
 use super::snapshot::VOLUME_SNAPSHOTS_MAX;
-use super::{ChangeBase, ImageOperation, VolumeFault, VolumeRecord, VolumeSnapshot, WriteKind};
+use super::{
+    ALL_BLOCKS, ChangeBase, ImageOperation, VolumeFault, VolumeRecord, VolumeSnapshot, WriteKind,
+};
 use crate::chunk::BLOCK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::maintenance::OUT_AFTER;
@@ -278,13 +280,26 @@ impl Session {
         unreadable.set(Some(first));
     }
 
-    /// Reads the block that the last scrub could not, which costs less than another scrub.
+    /// Reads the block or the block map that the last scrub could not, which costs less than another scrub.
     pub(super) async fn is_still_unreadable(&self) -> ObjectStoreResult<bool> {
         let Some(UnreadableBlock { image, block, .. }) = self.data.shared.unreadable.take() else {
             return Ok(false);
         };
         // The snapshot may have been deleted.
         let sources = self.holders(image).unwrap_or_default();
+        if self.is_bad_on_all_holders(image) {
+            let rest = block..ALL_BLOCKS.end;
+            for source in sources {
+                let checked = self.check_block_map(source, image, rest.clone()).await;
+                if checked.is_ok() {
+                    self.clear_bad_image(source, image);
+                    return Ok(false);
+                }
+            }
+            self.watch_unreadable(image, block);
+            return Ok(true);
+        }
+
         let _paused = self.pause_writes(block..block + 1).await?;
         let read = ImageOperation::Read(block..block + 1);
         let result = self.query_any(&sources, image, &read).await;

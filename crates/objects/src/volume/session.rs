@@ -143,6 +143,12 @@ impl Session {
         Ok(holders)
     }
 
+    /// Whether `image` has holders, and all have reported it as missing or beyond repair.
+    pub(super) fn is_bad_on_all_holders(&self, image: u64) -> bool {
+        let has_holders = self.holders(image).is_ok_and(|it| !it.is_empty());
+        has_holders && self.sound_holders(image).is_ok_and(|it| it.is_empty())
+    }
+
     pub(super) fn quorum(&self) -> ObjectStoreResult<usize> {
         Ok(self.record()?.quorum(&self.node.map()))
     }
@@ -214,6 +220,11 @@ impl Session {
         if image == self.data.head {
             self.evict(link);
         }
+    }
+
+    pub(super) fn clear_bad_image(&self, link: Link, image: u64) {
+        let mut bad_images = self.data.shared.bad_images.borrow_mut();
+        bad_images.retain(|it| *it != (link.member, image));
     }
 
     pub(super) async fn run_on_each(
