@@ -541,6 +541,12 @@ fn a_scrub_repairs_a_snapshot_that_the_returning_node_has_no_room_for() {
 }
 
 #[test]
+fn a_node_that_returns_while_a_snapshot_is_taken_gives_back_its_block() {
+    // With this seed, the node is back in sync after the others have cloned their heads, and before the commit.
+    assert_eq!(run(1_799_053_401_608_803, None), Ok(()));
+}
+
+#[test]
 fn a_repaired_head_does_not_count_as_a_copy_of_a_snapshot() {
     let mut cluster = Cluster::new(1, 2, 2);
     let value = cluster.write(0, Address::Block(0)).unwrap();

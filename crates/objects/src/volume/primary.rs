@@ -378,8 +378,10 @@ impl Primary {
             self.maybe_start(node, |it| &mut it.repairing, REPAIR_BACKOFF_MAX, repair);
         }
         let is_repairing = self.state().repairing.running.used_permits() > 0;
-        // A replica that is catching up would be left out.
-        if (self.state().wants_scrub || session.is_scrub_due(&record)) && !is_repairing {
+        // A replica that is catching up would be left out. One that has missed a pending snapshot must build it first,
+        // because a repair ends the sharing of blocks.
+        let must_wait = is_repairing || record.pending_image.is_some();
+        if (self.state().wants_scrub || session.is_scrub_due(&record)) && !must_wait {
             let scrub = async move |primary: &Rc<Self>, _| primary.scrub(session).await;
             self.maybe_start(node, |it| &mut it.scrubbing, REPAIR_BACKOFF_MAX, scrub);
         }
