@@ -14,6 +14,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use rayos_anomaly::predict::trend::{SpaceTrend, TREND_DAYS, TREND_STEP};
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_monitoring::archive::{Chart, Metric, MetricQuery, NodeRows, SubjectKind};
 use rayos_volumes::{BLOCK_BYTES, DistributedVolume, VolumeOwner};
@@ -100,11 +101,11 @@ impl HistoryReader {
 
     fn update_spaces(&mut self, cx: &KernelContext) {
         let before = core::mem::take(&mut self.spaces);
+        let before = SortedMap::from_iter(before.iter().map(|it| (it.name.as_str(), it)));
         let mut add = |name: &str, location: Location, used_bytes: u64, size_bytes: u64| {
             let project = cx.get::<MetricArchiver>().project_of_volume(name);
-            let known = before
-                .iter()
-                .find(|it| it.name == name && it.project.as_deref() == project);
+            let known = before.get(name);
+            let known = known.filter(|it| it.project.as_deref() == project);
             self.spaces.push(SpaceForecast {
                 name: name.into(),
                 project: project.map(String::from),
@@ -115,6 +116,7 @@ impl HistoryReader {
                 read_in: known.and_then(|it| it.read_in),
             });
         };
+
         let storage = cx.get::<Storage>();
         if let Some((used_bytes, size_bytes)) = storage.pool_space() {
             add(POOL, Location::Local, used_bytes, size_bytes);
@@ -131,6 +133,7 @@ impl HistoryReader {
                     );
                 }
             });
+
         let distributed = storage.volumes.distributed.volumes.iter().flatten();
         for volume in distributed.filter(|it| key_of_storage(&it.name).is_some()) {
             let location = Location::Distributed {
