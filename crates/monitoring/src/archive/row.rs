@@ -56,10 +56,18 @@ impl Row {
     /// Finds or adds a series. A full row still takes totals.
     pub(super) fn series(&mut self, subject: &str, metric: Metric) -> Option<&mut Series> {
         let has_room = self.series_count < PROJECT_SERIES_MAX || subject == TOTAL;
-        if has_room && subject.len() <= SUBJECT_BYTES_MAX && !self.subjects.contains_key(subject) {
-            self.subjects.insert(subject.into(), Vec::new());
-        }
-        let all = self.subjects.get_mut(subject)?;
+        // Every value is also added to `TOTAL`, which sorts first and so needs no search.
+        let is_first = self.subjects.keys().next().is_some_and(|it| it == subject);
+        let all = if is_first {
+            self.subjects.values_mut().next()?
+        } else {
+            let may_add = has_room && subject.len() <= SUBJECT_BYTES_MAX;
+            if may_add && !self.subjects.contains_key(subject) {
+                self.subjects.insert(subject.into(), Vec::new());
+            }
+            self.subjects.get_mut(subject)?
+        };
+
         if has_room && all.iter().all(|it| it.metric != metric) {
             all.reserve_exact(1);
             all.push(Series {
