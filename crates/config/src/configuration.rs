@@ -5,6 +5,8 @@ use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::any::Any;
+use core::cell::RefCell;
 use core::cmp::Ordering;
 use rayos_base::failure::Failure;
 use rayos_base::sorted::SortedMap;
@@ -18,12 +20,34 @@ const OVERHEAD_BYTES: usize = 16;
 /// The resources of a cluster and of all its nodes. Cloning is cheap.
 ///
 /// The typed methods see the resources that apply to one node. They decode on every call, so keep them off hot paths,
-/// or use [`Row::cached`].
+/// or use [`Row::cached`] or [`Configuration::cached_index`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct Configuration {
     node: u8,
     pub(crate) resources: Rc<Resources>,
+    indexes: IndexCache,
 }
+
+/// Values that were built from all rows of one kind, each with the name of that kind.
+#[derive(Clone, Default)]
+struct IndexCache(Rc<RefCell<Vec<(&'static str, Rc<dyn Any>)>>>);
+
+impl IndexCache {
+    /// Returns the cache for a configuration in which the rows of `kind` have changed.
+    fn without(&self, kind: &str) -> Self {
+        let mut indexes = self.0.borrow().clone();
+        indexes.retain(|(name, _)| *name != kind);
+        Self(Rc::new(RefCell::new(indexes)))
+    }
+}
+
+impl PartialEq for IndexCache {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for IndexCache {}
 
 /// The creation, change or removal of a resource.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +62,7 @@ impl Configuration {
         Self {
             node,
             resources: Rc::default(),
+            indexes: IndexCache::default(),
         }
     }
 
@@ -154,6 +179,21 @@ impl Configuration {
         rows.map(|(key, row)| (key.name.as_str(), row))
     }
 
+    /// Returns the result of `build`, which runs again only after a row of `kind` has changed.
+    ///
+    /// The result must depend only on the rows of that kind. `build` sees the cluster's, without any node's own.
+    pub fn cached_index<T: 'static>(&self, kind: Kind, build: impl FnOnce(&Self) -> T) -> Rc<T> {
+        for (_, index) in self.indexes.0.borrow().iter() {
+            if let Ok(known) = index.clone().downcast() {
+                return known;
+            }
+        }
+
+        let index = Rc::new(build(&self.for_node(0)));
+        self.indexes.0.borrow_mut().push((kind.name, index.clone()));
+        index
+    }
+
     /// Returns the stored form of all resources, including those of other nodes.
     pub fn iter(&self) -> impl Iterator<Item = (&ResourceKey, &str)> {
         self.resources.iter().map(|(key, row)| (key, row.json()))
@@ -175,6 +215,7 @@ impl Configuration {
             return previous;
         }
 
+        self.indexes = self.indexes.without(&key.kind);
         let resources = Rc::make_mut(&mut self.resources);
         match json {
             Some(json) => resources.insert(key, Row::new(json)),
@@ -195,6 +236,7 @@ impl Configuration {
     }
 
     pub fn retain(&mut self, mut keep: impl FnMut(&ResourceKey) -> bool) {
+        self.indexes = IndexCache::default();
         Rc::make_mut(&mut self.resources).retain(|key, _| keep(key));
     }
 

@@ -237,3 +237,28 @@ fn a_row_is_decoded_once_until_it_changes() {
     }
     assert_eq!(decodings, 2);
 }
+
+#[test]
+fn an_index_is_built_again_only_after_its_kind_has_changed() {
+    let mut builds = 0;
+    let mut count = |config: &Configuration| {
+        *config.cached_index(Server::KIND, |it| {
+            builds += 1;
+            it.rows(Server::KIND).count()
+        })
+    };
+    let mut config = Configuration::new(1);
+    config.put("a", &server(1, &[]));
+    assert_eq!(count(&config), 1);
+
+    let mut draft = config.clone();
+    draft.set_owner(&config.key(Server::KIND, "a"), "alice");
+    assert_eq!(count(&draft), 1);
+    draft.put("b", &server(2, &[]));
+    assert_eq!(count(&draft), 2);
+    assert_eq!(count(&config), 1);
+
+    draft.retain(|_| false);
+    assert_eq!(count(&draft), 0);
+    assert_eq!(builds, 3);
+}

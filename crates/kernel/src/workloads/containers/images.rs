@@ -29,7 +29,7 @@ use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::job::JobOptions;
 use rayos_base::metric::Usage;
 use rayos_base::report::{Report, Value};
-use rayos_base::sorted::SortedSet;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::Duration;
 use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError, Row};
@@ -179,10 +179,20 @@ fn all(config: &Configuration) -> impl Iterator<Item = Image> {
 
 /// Returns what the cluster's images say about a program.
 pub(crate) fn image_with_digest(config: &Configuration, digest: Digest) -> Option<ImageResource> {
-    let config = config.for_node(0);
-    let images = DecodedImage::all(&config).filter(|it| it.digest == digest);
-    let largest = images.max_by_key(|it| it.resource.memory_mib)?;
-    Some(largest.resource.clone())
+    let index = config.cached_index(ImageResource::KIND, index_by_digest);
+    Some(index.get(&digest)?.resource.clone())
+}
+
+/// If a program has several names, the one with the largest default memory limit counts.
+fn index_by_digest(config: &Configuration) -> SortedMap<Digest, Rc<DecodedImage>> {
+    let mut index = SortedMap::<Digest, Rc<DecodedImage>>::new();
+    for image in DecodedImage::all(config) {
+        let known = index.get(&image.digest);
+        if known.is_none_or(|it| it.resource.memory_mib <= image.resource.memory_mib) {
+            index.insert(image.digest, image);
+        }
+    }
+    index
 }
 
 /// Whether a program has a name in this node's view of the table.
