@@ -19,7 +19,7 @@ use rayos_docker::system::{EngineInfo, version};
 use rayos_docker::{ApiError, StatusCode, SystemRoute};
 use rayos_http::JSON_CONTENT_TYPE;
 use rayos_workloads::run::RunState;
-use serde_json::{Value, json};
+use serde_json::json;
 
 pub(super) async fn handle(
     cx: &mut TaskContext,
@@ -49,13 +49,15 @@ pub(super) async fn handle(
 
 async fn disk_usage(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiError> {
     let table = VolumeTable::read(cx, exchange).await;
-    let volumes = Value::from_iter(table.visible().map(volumes::disk_usage));
     let (images, bytes) = Box::pin(images::disk_usage(cx, exchange)).await;
-    let head = format!(
-        r#"{{"LayersSize":{bytes},"Images":{images},"Volumes":{volumes},"BuildCache":[],"Containers":"#
-    );
+
+    let head = format!(r#"{{"LayersSize":{bytes},"Images":{images},"BuildCache":[],"Volumes":"#);
     exchange.start_stream(JSON_CONTENT_TYPE);
     exchange.write(cx, head.as_bytes()).await?;
+    let mut entries = table.visible().map(volumes::disk_usage);
+    volumes::write_array(cx, exchange, &mut entries).await?;
+
+    exchange.write(cx, br#","Containers":"#).await?;
     Box::pin(inspect::write_disk_usage(cx, exchange)).await?;
     exchange.write(cx, b"}\n").await
 }

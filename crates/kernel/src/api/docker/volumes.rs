@@ -21,7 +21,11 @@ use rayos_docker::json::{pairs, text};
 use rayos_docker::time::rfc3339;
 use rayos_docker::volumes::{DRIVER, check_driver};
 use rayos_docker::{ApiError, ApiVersion, Filters, StatusCode, UNKNOWN, VolumeRoute};
+use rayos_http::JSON_CONTENT_TYPE;
 use serde_json::{Value, json};
+
+/// How much of a list is made in one step of the control loop.
+const STEP_BYTES: usize = 16 << 10;
 
 /// The volumes of the cluster, for one caller.
 pub(super) struct VolumeTable {
@@ -118,7 +122,7 @@ pub(super) async fn handle(
     let mut table = VolumeTable::read(cx, exchange).await;
     let not_found = |name: &str| ApiError::not_found(format!("get {name}: no such volume"));
     match route {
-        VolumeRoute::List => list(exchange, &table)?,
+        VolumeRoute::List => Box::pin(list(cx, exchange, &table)).await?,
         VolumeRoute::Create => {
             let volume = Box::pin(create(cx, exchange, &mut table, &body)).await?;
             exchange.reply_json(StatusCode::CREATED, &describe(&volume));
@@ -165,7 +169,11 @@ fn has_labels(volume: &VolumeEntry, filters: &Filters) -> bool {
     filters.matches_labels(|key| volume.resource.labels.get(key).map(String::as_str))
 }
 
-fn list(exchange: &mut Exchange, table: &VolumeTable) -> Result<(), ApiError> {
+async fn list(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    table: &VolumeTable,
+) -> Result<(), ApiError> {
     let filters = exchange
         .query()
         .filters(&["dangling", "driver", "label", "name"])?;
@@ -176,12 +184,37 @@ fn list(exchange: &mut Exchange, table: &VolumeTable) -> Result<(), ApiError> {
             && filters.matches_pattern("name", &volume.resource.name)
             && has_labels(volume, &filters)
     });
-    let listed = Value::from_iter(listed.map(describe));
-    exchange.reply_json(
-        StatusCode::OK,
-        &json!({ "Volumes": listed, "Warnings": null }),
-    );
-    Ok(())
+
+    exchange.start_stream(JSON_CONTENT_TYPE);
+    exchange
+        .write(cx, br#"{"Warnings":null,"Volumes":"#)
+        .await?;
+    write_array(cx, exchange, &mut listed.map(describe)).await?;
+    exchange.write(cx, b"}\n").await
+}
+
+/// Sends a JSON array a few entries at a time, because a node can have thousands of volumes.
+pub(super) async fn write_array(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    entries: &mut dyn Iterator<Item = Value>,
+) -> Result<(), ApiError> {
+    let mut text = String::from("[");
+    for (index, entry) in entries.enumerate() {
+        if index > 0 {
+            text.push(',');
+        }
+        text += &entry.to_string();
+
+        if text.len() >= STEP_BYTES {
+            exchange.write(cx, text.as_bytes()).await?;
+            text.clear();
+            cx.yield_now().await;
+        }
+    }
+
+    text.push(']');
+    exchange.write(cx, text.as_bytes()).await
 }
 
 async fn create(
