@@ -1,6 +1,6 @@
 //! `project show`: a project's services, addresses, volumes and backups.
 
-use super::tables::{ClusterRows, TIMEOUT, VOLUMES};
+use super::tables::{ClusterRows, Row, TIMEOUT, VOLUMES};
 use crate::backup::coverage::{BackupRecord, latest_backups};
 use crate::net::Network;
 use crate::security::users::Scope;
@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 use core::net::{IpAddr, SocketAddr};
 use rayos_base::report::{Report, Value};
 use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedMap;
 use rayos_base::wall_time::WallTime;
 use rayos_proxy::gateway::MESH_PORT;
 use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
@@ -50,6 +51,9 @@ fn show(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         Ok(())
     }))
 }
+
+/// The volumes in the pools of all nodes, by name. Several nodes can have a volume of one name.
+type LocalVolumes<'a> = SortedMap<&'a str, Vec<&'a Row>>;
 
 struct ProjectView {
     name: String,
@@ -115,7 +119,7 @@ impl ProjectView {
             .containers
             .iter()
             .any(|it| it.kind == ContainerKind::Bound);
-        let no_pools = ClusterRows::default();
+        let no_pools = LocalVolumes::new();
         is_bound
             || self
                 .mounted
@@ -129,9 +133,16 @@ impl ProjectView {
     }
 
     fn volumes(&self, cx: &KernelContext, pools: &ClusterRows) -> Vec<ProjectVolume> {
+        let mut local = LocalVolumes::new();
+        for row in pools.of(VOLUMES) {
+            if row.text("owner") == VolumeOwner::Users.name() {
+                local.entry(row.text("name")).or_default().push(row);
+            }
+        }
+
         let mut volumes = Vec::new();
         for name in self.mounted.iter().chain(&self.unmounted) {
-            let found = find_volumes(cx, pools, name);
+            let found = find_volumes(cx, &local, name);
             if found.is_empty() && self.mounted.contains(name) {
                 volumes.push(ProjectVolume {
                     name: name.to_string(),
@@ -265,8 +276,7 @@ fn entry_addresses(
     nodes.filter_map(|it| it.address).collect()
 }
 
-/// Several nodes can have a local volume of one name.
-fn find_volumes(cx: &KernelContext, pools: &ClusterRows, name: &str) -> Vec<ProjectVolume> {
+fn find_volumes(cx: &KernelContext, local: &LocalVolumes<'_>, name: &str) -> Vec<ProjectVolume> {
     let distributed = &cx.get::<Storage>().volumes.distributed.volumes;
     let mut found = Vec::new();
     for stored in storage_names(name) {
@@ -286,14 +296,12 @@ fn find_volumes(cx: &KernelContext, pools: &ClusterRows, name: &str) -> Vec<Proj
         {
             add(None, volume.blocks * BLOCK_BYTES as u64, volume.used_bytes);
         }
-        for row in pools.of(VOLUMES) {
-            if row.text("name") == stored && row.text("owner") == VolumeOwner::Users.name() {
-                add(
-                    Some(row.count("node")),
-                    row.count("size_bytes"),
-                    row.count("used_bytes"),
-                );
-            }
+        for row in local.get(stored.as_str()).into_iter().flatten() {
+            add(
+                Some(row.count("node")),
+                row.count("size_bytes"),
+                row.count("used_bytes"),
+            );
         }
     }
     found
