@@ -36,6 +36,8 @@ pub struct Kernel {
     remotes: Vec<RemoteSession>,
     /// Whether the machine has powered off or rebooted. Only a simulated machine keeps executing afterwards.
     is_stopped: bool,
+    /// Whether the last tick was long, and so ran no commands.
+    has_deferred_shell: bool,
 }
 
 /// The console that a session is attached to.
@@ -105,6 +107,7 @@ impl Kernel {
             sessions,
             remotes: Vec::new(),
             is_stopped: false,
+            has_deferred_shell: false,
         }
     }
 
@@ -224,6 +227,12 @@ impl Kernel {
 
     /// Runs background tasks and shell commands.
     fn shell(&mut self) {
+        // The long steps of a subsystem and of a command must not add up. Commands still run in every second tick.
+        self.has_deferred_shell = !self.has_deferred_shell && self.cx.is_tick_long();
+        if self.has_deferred_shell {
+            return self.cx.request_tick();
+        }
+
         self.cx.poll_background_tasks();
         // A line that arrives in this tick runs in the next one.
         if all_sessions(&self.sessions, &self.remotes).any(ShellSession::may_run) {

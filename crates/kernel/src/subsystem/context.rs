@@ -309,7 +309,7 @@ impl KernelContext {
     /// Selects the subsystems that this tick visits.
     pub fn begin_tick(&mut self, now: Instant) {
         self.tick.ticks += 1;
-        self.sampling.begin_tick();
+        self.sampling.begin_tick(now);
         self.wake_set.begin_tick(now);
         if !self.has_started {
             self.has_started = self.accepts_commands();
@@ -456,6 +456,11 @@ impl KernelContext {
     pub fn maybe_claim_sampling(&mut self) -> bool {
         let now = self.now();
         self.sampling.maybe_claim(now)
+    }
+
+    /// Whether this tick has lasted so long that work which can wait should go to the next one.
+    pub(crate) fn is_tick_long(&self) -> bool {
+        self.sampling.is_tick_long(self.now())
     }
 
     /// Whether devices and subsystems are ready for commands to be accepted.
