@@ -2,6 +2,7 @@
 
 use super::rescue::wait_for;
 use crate::assert_contains;
+use rayos_base::disk::Disk;
 use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World, programs};

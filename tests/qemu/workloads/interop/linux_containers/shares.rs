@@ -41,14 +41,22 @@ fn docker_cp_fails_if_its_data_does_not_reach_the_disk() -> Result<()> {
     let copy = |name: &str| docker.run(&format!("docker cp Cargo.lock $(docker ps -q):/{name}"));
     copy("first")?;
 
-    // The user's share shrinks below what she holds when the admin takes some space, too.
+    // The files are so large that the user runs out of blocks before she runs out of volumes.
     site.run("mkdir apps")?;
-    site.put_file("apps/filler", &"x".repeat(4 << 20))?;
+    site.put_file("apps/filler", &"x".repeat(12 << 20))?;
     let fill = format!("n=0; while {ssh} vm import apps/filler own$n 2>&1; do n=$((n + 1)); done");
     let output = docker.run(&fill)?;
-    ensure!(output.contains("quota exceeded"), "{output}");
-    site.run("vm import apps/filler a")?;
-    site.run("vm import apps/filler b")?;
+    ensure!(output.contains("share of the blocks"), "{output}");
+
+    // Her share shrinks as the admin takes space too, until it has no room for one block.
+    docker.run(&format!("{ssh} storage create probe --size 1M"))?;
+    for number in 0.. {
+        site.run(&format!("vm import apps/filler other{number}"))?;
+        let write = format!("{ssh} storage write probe {} x 2>&1 || :", number * 4096);
+        if docker.run(&write)?.contains("quota exceeded") {
+            break;
+        }
+    }
 
     let result = copy("second").map_err(|error| format!("{error:#}"));
     let is_reported = |error: &String| error.contains("cannot write to the disk");
