@@ -7,6 +7,9 @@ use rayos_base::seeds::{seeds, short_or_long};
 use serde_json::json;
 use std::collections::BTreeMap;
 
+/// The model knows no full disk. The node's pool has 128 rows for distributed volumes and their snapshots.
+const VOLUME_SNAPSHOTS_MAX: usize = 80;
+
 /// The text in each volume, by its storage name.
 type Contents = BTreeMap<String, String>;
 
@@ -219,6 +222,11 @@ impl Trial {
     }
 
     fn snapshot(&mut self) {
+        let taken_count: usize = self.snapshots.iter().map(|it| it.volume_count).sum();
+        if taken_count >= VOLUME_SNAPSHOTS_MAX {
+            return;
+        }
+
         let line = format!("storage snapshot project:shop s{}", self.snapshots.len());
         let mut contents = self.state.contents.clone();
         if self.state.mounts.is_some() {
