@@ -173,7 +173,8 @@ pub fn train() -> Result<String, String> {
             text,
             "\n/// Weights fitted to {count} samples, of which {failing} preceded a failure."
         );
-        let _ = writeln!(text, "#[rustfmt::skip]\npub const {name}: Weights = [");
+        let _ = writeln!(text, "#[rustfmt::skip]");
+        let _ = writeln!(text, "pub(super) const {name}: FeatureWeights = [");
         for (weight, (feature, meaning)) in fit_weights(&examples)
             .into_iter()
             .zip([("bias", "always")].into_iter().chain(FEATURE_LABELS))
