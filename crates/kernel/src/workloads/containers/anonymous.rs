@@ -1,7 +1,8 @@
 //! Anonymous volumes: those of a Compose file, and an image's `VOLUME`.
 //!
-//! They become ordinary mounts when a service is deployed. Only a project has them, because only its deletion would
-//! remove them.
+//! An anonymous volume is a path that needs storage, but names no volume. When a service is deployed, each such path
+//! becomes an ordinary mount of a directory in one volume of that service. Only the services of a project get this
+//! volume, because nothing but the deletion of a project would remove it.
 
 use super::images::ImageResource;
 use super::mounts::VolumeMount;
@@ -13,7 +14,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_config::Configuration;
 
-/// Mounts the anonymous volumes of a service whose image is known, or warns that it has none.
+/// Adds mounts for the anonymous volumes of a service to `spec`. Warns about each path that cannot get a volume,
+/// because the service has several replicas or no project.
 pub(crate) fn mount_or_warn(
     cx: &mut TaskContext,
     spec: &mut ServiceSpec,
@@ -33,7 +35,7 @@ pub(super) fn warn(cx: &mut TaskContext, settings: &ContainerSettings, paths: &[
     }
 }
 
-/// Returns the paths that stay without a volume.
+/// Adds mounts for the anonymous volumes to `spec`. Returns the paths that stay without a volume.
 fn mount(
     config: &Configuration,
     spec: &mut ServiceSpec,
@@ -73,7 +75,8 @@ fn mount(
     Ok(Vec::new())
 }
 
-/// Fails if a new image would start without an anonymous volume of the old one. A database would be empty, and look healthy.
+/// Fails if a service's new image would start without an anonymous volume that its old image had. A database would
+/// otherwise start empty, and look healthy.
 fn check_new_image(
     old: &ContainerSettings,
     new: &ContainerSettings,
@@ -100,13 +103,14 @@ fn check_new_image(
     Ok(())
 }
 
-/// The directories are side by side, even if one mount is inside another.
+/// Returns the name of the directory that holds the anonymous volume for `path`. Slashes are escaped, so that the
+/// directories are siblings even if one mount point is inside another.
 pub(crate) fn subpath_for(path: &str) -> String {
     let relative = path.trim_start_matches('/');
     relative.replace('%', "%25").replace('/', "%2F")
 }
 
-/// Returns the image's volumes that are in no mount.
+/// Returns the image's `VOLUME` paths that no volume or tmpfs in `settings` covers.
 pub(super) fn unmounted_paths(image: &ImageResource, settings: &ContainerSettings) -> Vec<String> {
     unmounted_image_paths(image, &mount_points(settings))
 }

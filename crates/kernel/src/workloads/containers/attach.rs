@@ -1,8 +1,10 @@
 //! The clients that are attached to the standard streams of a process.
 //!
-//! Invariants: a client gets all output from its attachment on, and then one exit. It shares only its own queues with
-//! the process, so it can read on after the container was removed. While it lags, the process's writes block.
-//! The one exception is `detach_full`.
+//! A client, such as `docker attach` or `exec`, holds an `Attachment`, and the container holds `AttachedClients`. The
+//! two ends share only the client's queues, so a client can go on reading after the container was removed.
+//!
+//! Invariants: a client gets all output from the moment it attaches, and then one exit. To lose no output, the
+//! process's writes block while a client lags. The one exception is `detach_full`, which cuts a client off.
 
 use super::terminal::LineDiscipline;
 use crate::subsystem::KernelContext;
@@ -16,38 +18,39 @@ use rayos_oci::{SIGKILL, WindowSize, signal_exit_code};
 
 const CLIENTS_MAX: usize = 8;
 pub(super) const INPUT_BYTES_MAX: usize = 64 << 10;
-/// A client that lags this much holds the output back.
+/// When a client has this much unread output, the node stops taking output from the process.
 const HOLD_BYTES: usize = 64 << 10;
-/// Leaves room for what is under way by then, and for what the pipes have when the process ends.
+/// The most unread output of a client. The margin above `HOLD_BYTES` is for output that is already under way, and for
+/// what is left in the process's pipes when it ends.
 const QUEUED_BYTES_MAX: usize = 512 << 10;
 const CUT_NOTICE: &[u8] =
     b"\n[the container was stopped before all output was read; see its logs]\n";
 
 pub enum ProcessEvent {
-    /// At most 16 KiB.
+    /// A piece of output, of at most 16 KiB.
     Output(OutputStream, Vec<u8>),
-    /// Follows all output, and repeats from then on.
+    /// The process has ended. This event follows all output, and every later call returns it again.
     Exited(ProcessExit),
 }
 
 #[derive(Clone)]
 pub struct ProcessExit {
     pub code: u8,
-    /// Why it could not start, or was ended by the node.
+    /// Why the process could not start, or why the node ended it.
     pub error: Option<String>,
 }
 
 #[derive(Clone, Copy, Default)]
 pub struct ProcessStatus {
-    /// Set once it has started. A WebAssembly program is process 1.
+    /// The process ID, once the process has started. A WebAssembly program is process 1.
     pub pid: Option<u32>,
     pub exit_code: Option<u8>,
 }
 
-/// A client's end. Dropping it detaches the client, and ends its input.
+/// A client's connection to the streams of a process. Dropping it detaches the client, and ends the client's input.
 pub struct Attachment {
     queues: Rc<RefCell<ClientQueues>>,
-    /// A clone stays current after the client has detached.
+    /// The status of the process. A clone of this `Rc` is still updated after the client has detached.
     pub status: Rc<Cell<ProcessStatus>>,
 }
 
@@ -64,7 +67,7 @@ struct ClientQueues {
     new_size: Option<WindowSize>,
 }
 
-/// The process's end, for one run.
+/// The clients that are attached to a process. Each run of a container has a new set.
 #[derive(Default)]
 pub(super) struct AttachedClients {
     all: Vec<Rc<RefCell<ClientQueues>>>,
@@ -73,9 +76,9 @@ pub(super) struct AttachedClients {
     pub has_input_ended: bool,
     /// Whether the process is to be killed when its client detaches.
     pub needs_client: bool,
-    /// The size that the terminal has yet to get.
+    /// A window size that a client has asked for, and that is not yet applied to the terminal.
     pub new_size: Option<WindowSize>,
-    /// Only for a WebAssembly program.
+    /// The emulated terminal of a WebAssembly program. Linux processes do not use it.
     pub terminal: LineDiscipline,
 }
 
@@ -90,7 +93,8 @@ impl Attachment {
         Some(event)
     }
 
-    /// Returns how many bytes fit. Input that the process cannot get is discarded.
+    /// Queues input for the process, and returns how many bytes were taken. If the process cannot get input from this
+    /// client, the bytes are discarded and count as taken.
     pub fn write(&self, cx: &mut KernelContext, bytes: &[u8]) -> usize {
         let count = self.queues.borrow_mut().write(bytes);
         if count > 0 {
@@ -99,7 +103,8 @@ impl Attachment {
         count
     }
 
-    /// An `exec` command, or a container with `--stdin-once`, then reads the end of its input, unless it has a terminal.
+    /// Ends this client's input. An `exec` command, or a container with `--stdin-once`, then reads end of file, unless
+    /// it has a terminal.
     pub fn close_input(&self, cx: &mut KernelContext) {
         let mut queues = self.queues.borrow_mut();
         if !queues.has_input_ended {
@@ -124,7 +129,7 @@ impl Drop for Attachment {
 }
 
 impl ClientQueues {
-    /// While the heap is short, any unread output counts as that much.
+    /// Whether the client has at least `bytes` of unread output. While the heap is short, any unread output is enough.
     fn lags_by(&self, bytes: usize) -> bool {
         self.queued_bytes >= bytes || (self.queued_bytes > 0 && !is_spare(HOLD_BYTES))
     }
@@ -160,6 +165,7 @@ impl AttachedClients {
         if self.all.len() == CLIENTS_MAX {
             return Err("too many clients are attached to the container; follow its logs instead");
         }
+
         let queues = Rc::new(RefCell::new(ClientQueues {
             has_input,
             ..ClientQueues::default()
@@ -187,7 +193,7 @@ impl AttachedClients {
         }
     }
 
-    /// Only the first exit counts.
+    /// Reports the exit to all clients, and detaches them. If this is called again, the first exit code stays.
     pub(crate) fn on_exit(&mut self, code: u8, error: Option<&str>) {
         let mut status = self.status.get();
         status.exit_code.get_or_insert(code);
@@ -208,7 +214,8 @@ impl AttachedClients {
             .any(|it| it.borrow().lags_by(QUEUED_BYTES_MAX))
     }
 
-    /// A full queue hides the exit of a Linux process, and a stop must not wait for a client.
+    /// Cuts off the clients whose queues are full, with a notice and the exit code of SIGKILL. A full queue would keep
+    /// the node from seeing the exit of a Linux process, and a stop must not wait for a client.
     pub(crate) fn detach_full(&mut self) {
         self.all.retain(|client| {
             let mut client = client.borrow_mut();
@@ -270,6 +277,7 @@ mod tests {
         }
         clients.on_exit(3, None);
         drop(clients);
+
         let mut read = 0;
         let code = loop {
             match slow.queues.borrow_mut().next_event().unwrap() {

@@ -28,7 +28,8 @@ pub struct ContainerBehaviour<'a> {
 }
 
 impl Container {
-    /// A Linux container's peers reach all of its ports, whether they are declared or not.
+    /// Whether anybody can connect to the container. A Linux container always counts, because its peers in a network
+    /// reach all of its ports, declared or not.
     pub(super) fn may_have_clients(&self) -> bool {
         self.is_linux() || self.settings.listening_ports().next().is_some()
     }
@@ -43,6 +44,7 @@ impl Container {
     ) -> Duration {
         let wasi = slice.instance.wasi_mut();
         self.behaviour.clock_reads += core::mem::take(&mut wasi.clock_reads);
+
         let mut report = |action| {
             evidence.push(now, Suspect::Container(self.settings.name.clone()), action);
         };
@@ -56,6 +58,7 @@ impl Container {
                 &mut wasi.bad_buffers,
             )));
         }
+
         let since = now.since(self.behaviour.slice_ended);
         self.behaviour.slice_ended = now;
         let cpu_time = match &slice.outcome {
@@ -70,6 +73,7 @@ impl Container {
             _ => slice.elapsed,
         };
         self.behaviour.cpu_time = self.behaviour.cpu_time.saturating_add(cpu_time);
+
         match self.behaviour.cpu_cap {
             Some(cap) => Duration::from_nanos(cpu_time.as_nanos() * (100 - cap) / cap),
             None => Duration::ZERO,

@@ -1,6 +1,14 @@
 //! The cluster's images by their IDs, and what each caller sees of them.
 //!
-//! Invariant: a limited user changes only private names, `_NAMESPACE/NAME`, and sees them without that prefix.
+//! Docker's clients find an image by a name or by its *ID*, which for a Linux image is the digest of its OCI
+//! configuration. The cluster stores a table from names to program digests, which all users share. `ImageCatalog` is
+//! one caller's view of that table.
+//!
+//! A user who is limited to projects must not replace the images of others, so such a user's names are *private*: they
+//! are stored as `_NAMESPACE/NAME`. Anybody can upload an image with the ID of another, so a lookup by ID prefers any
+//! other match to somebody else's private image.
+//!
+//! Invariant: a limited user changes only private names, and sees them without their prefix.
 
 use super::image_name::{NameParts, digest_of};
 use super::images::{self, DecodedImage, Image, ImageResource};
@@ -22,12 +30,13 @@ use rayos_config::{Configuration, Resource};
 use serde_json::{Value, json};
 
 const NOT_ARRIVED: &str = "the image has not reached this node; see status";
-/// A shorter word is more likely the name of an image that is missing, such as `db`.
+/// The shortest prefix by which an ID is looked up. A shorter word, such as `db`, is more likely the name of a missing
+/// image.
 const ID_DIGITS_MIN: usize = 4;
 
 /// What a container needs of its image.
 pub(crate) struct FoundImage {
-    /// With `digest`, this is what `ContainerSettings` has of an image.
+    /// The image's name. `ContainerSettings` refers to an image by this name and `digest`.
     pub name: String,
     pub digest: Digest,
     pub is_linux: bool,
@@ -35,15 +44,16 @@ pub(crate) struct FoundImage {
     pub config: Value,
 }
 
-/// A row of the table of images, or a program that a service has kept after its name has gone.
+/// An image in the catalog: a name in the table of images, or a program that has lost its name but is still used by a
+/// service.
 pub(crate) struct CatalogEntry {
     pub image: Image,
     pub id: Digest,
     /// `NAME:TAG`, as the caller spells it.
     pub tag: Option<String>,
-    /// `NAME@sha256:DIGEST`, if it was pulled.
+    /// `NAME@sha256:DIGEST`, if the image was pulled from a registry.
     pub repo_digest: Option<String>,
-    /// Whether it is in the caller's namespace, which for a caller without limits is the common one.
+    /// Whether the image's name is in the caller's namespace. A caller without limits owns the names that have none.
     pub is_own: bool,
     pub is_removable: bool,
 }
@@ -55,7 +65,8 @@ struct ImageUser {
 
 #[derive(Default)]
 pub(crate) struct ImageCatalog {
-    /// In the order of lookups. An ID proves nothing about compressed layers, so other people's names come last.
+    /// The images in the order in which lookups try them. Other people's names come last, because an ID does not prove
+    /// what the compressed layers contain.
     pub entries: Vec<CatalogEntry>,
     users: Vec<ImageUser>,
 }
@@ -72,7 +83,7 @@ impl CatalogEntry {
         }
     }
 
-    /// Whether it is a private image of somebody else, who may have given it the ID of another.
+    /// Whether this is somebody else's private image. Its owner may have given it the ID of another image.
     fn is_untrusted(&self) -> bool {
         !self.is_own && NameParts::parse(&self.image.name).is_some_and(|it| it.namespace.is_some())
     }
@@ -88,13 +99,15 @@ impl CatalogEntry {
     }
 }
 
-/// Returns the namespace of a limited user. The users of one project share theirs. A user of several gets another, so
-/// that nobody can plant an image in a project of others.
+/// Returns the namespace for the private image names of a limited user, or `None` for any other caller.
+///
+/// The users who are limited to the same single project share a namespace. Any other limited user gets a personal one,
+/// so that nobody can plant an image in somebody else's project.
 pub(crate) fn namespace_of(scope: &Scope, caller: Subject) -> Option<String> {
     scope.limited_user()?;
     Some(match scope.only_project() {
         Some(project) => project.into(),
-        // No project has a dot in its name.
+        // The dot avoids a clash with the namespace of a project, whose name cannot contain one.
         None => format!(".{caller}"),
     })
 }
@@ -104,6 +117,7 @@ impl ImageCatalog {
         let config = cx.config.current();
         let namespace = namespace_of(scope, caller);
         let mut catalog = Self::default();
+
         let mut used = Vec::new();
         for settings in all_services(config).chain(all_containers(config)) {
             let project = settings.project.as_ref().map(ToString::to_string);
@@ -116,11 +130,14 @@ impl ImageCatalog {
                 used.push((image, settings.name.to_string()));
             }
         }
+
+        // The caller's own names are added first, so that they win if two images show the same tag.
         let mut names = Vec::from_iter(config.of_kind(ImageResource::KIND).into_keys());
         names.retain(|name| *name != RUNTIME_IMAGE);
         let is_foreign = |name: &str| {
             NameParts::parse(name).is_none_or(|it| it.namespace != namespace.as_deref())
         };
+
         let own = names.iter().filter(|name| !is_foreign(name));
         for name in own.chain(names.iter().filter(|name| is_foreign(name))) {
             let Some(mut parts) = NameParts::parse(name) else {
@@ -131,6 +148,7 @@ impl ImageCatalog {
             };
             let digest = row.digest;
             let resource = &row.resource;
+
             let image = Image {
                 name: String::from(*name),
                 digest,
@@ -138,9 +156,11 @@ impl ImageCatalog {
             let mut entry = CatalogEntry::nameless(image, resource.id().unwrap_or(digest));
             entry.is_own = !is_foreign(name);
             entry.is_removable = entry.is_own || !scope.is_limited();
+
             if !entry.is_removable && used.iter().all(|(image, _)| *image != entry.image) {
                 continue;
             }
+
             if entry.is_own {
                 parts.namespace = None;
             }
@@ -148,6 +168,8 @@ impl ImageCatalog {
             entry.tag.take_if(|tag| catalog.named(tag).is_some());
             catalog.entries.push(entry);
         }
+
+        // A service keeps its program after the image's name has been removed or moved.
         for (image, service) in used {
             let known = catalog.entries.iter().find(|it| {
                 it.image.digest == image.digest && (!it.is_untrusted() || it.image == image)
@@ -168,7 +190,7 @@ impl ImageCatalog {
             .find(|it| it.tag == name || it.repo_digest == name)
     }
 
-    /// Finds an image by a name, or by the beginning of its ID if no other ID has that.
+    /// Finds an image by its name, or by a prefix of its ID that matches no other ID.
     pub(crate) fn find(&self, text: &str) -> Option<&CatalogEntry> {
         if let Some(entry) = self.named(text) {
             return Some(entry);
@@ -177,6 +199,7 @@ impl ImageCatalog {
         if digits.len() < ID_DIGITS_MIN {
             return None;
         }
+
         let mut matches = self
             .entries
             .iter()
@@ -218,7 +241,7 @@ pub(super) fn find_within_limits(
         return Ok(None);
     }
     let catalog = ImageCatalog::new(cx, &scope, caller);
-    // `schedule set` passes the name that the service has stored.
+    // `schedule set` passes the name as the service has stored it, which includes the namespace.
     let stored = catalog.entries.iter().find(|it| it.image.name == text);
     let entry = catalog
         .named(text)
@@ -227,9 +250,9 @@ pub(super) fn find_within_limits(
     Ok(Some(entry.image.clone()))
 }
 
-/// Returns Docker's ID of a program, also if it has lost its name.
+/// Returns Docker's image ID for a program, even if the program no longer has a name.
 ///
-/// That of a WebAssembly program is its own digest, because many share the configuration `{}`.
+/// The ID of a WebAssembly program is the program's own digest, because many have the same OCI configuration, `{}`.
 pub(crate) fn image_id(cx: &KernelContext, digest: &Digest) -> Digest {
     let known = cx.get::<Containers>().layers.ids.get(digest).copied();
     let id = known.or_else(|| images::image_with_digest(cx.config.current(), *digest)?.id());
@@ -247,7 +270,7 @@ impl ImageContents {
         cx.get::<Containers>().programs.contains(digest)
     }
 
-    /// Gives a program that another node has just received the time to arrive.
+    /// Like `read`, but first waits for the program's file, which may still be on its way from another node.
     pub(crate) async fn wait(cx: &mut TaskContext, digest: &Digest) -> Result<Self, Failure> {
         cx.wait_until(|it| Self::has_arrived(it, digest)).await;
         Self::read(cx, digest).await
@@ -286,7 +309,8 @@ impl ImageContents {
     }
 }
 
-/// Hundreds of Docker requests may read at once, so they queue for one file operation. Dropping the result ends the turn.
+/// Waits until this task may read a program's file, and returns a ticket whose drop ends the turn. Hundreds of Docker
+/// requests may want to read at once, so they take turns.
 async fn wait_for_turn(cx: &mut TaskContext) -> Rc<()> {
     let ticket = Rc::new(());
     cx.with(|cx, _| {
@@ -294,13 +318,14 @@ async fn wait_for_turn(cx: &mut TaskContext) -> Rc<()> {
         queue.retain(|it| it.strong_count() > 0);
         queue.push(Rc::downgrade(&ticket));
     });
+
     let is_first = |cx: &KernelContext| {
         let queue = &cx.get::<Containers>().program_readers;
         let first = queue.iter().find_map(Weak::upgrade);
         first.is_some_and(|it| Rc::ptr_eq(&it, &ticket))
     };
     while !cx.with(|cx, _| is_first(cx)) {
-        // A reader that is cancelled causes no tick.
+        // Poll as well, because no tick follows when the reader ahead of this one is cancelled.
         cx.wait_at_most(POLL_INTERVAL, &is_first).await;
     }
     ticket
@@ -338,10 +363,12 @@ pub(crate) async fn tag(
             image.resource(None)
         }
     };
+
     let names = NameParts::parse(&source.name).zip(NameParts::parse(&name));
     if !names.is_some_and(|(old, new)| old.has_repository_of(&new)) {
         resource.manifest = None;
     }
+
     let image = Image {
         name,
         digest: source.digest,
@@ -349,7 +376,7 @@ pub(crate) async fn tag(
     images::put_name(cx, change, &image, resource).await
 }
 
-/// Removes names, unless they have been given to other programs meanwhile. Services keep their programs.
+/// Removes the names of `entries`, except those that now name another program. Services keep their programs.
 pub(crate) async fn untag(
     cx: &mut TaskContext,
     change: &ConfigChange,

@@ -64,6 +64,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let now = cx.now();
     let mut table = report.table("containers", columns);
     let containers = cx.get::<Containers>();
+
     for container in containers.table.listed() {
         let state = if containers.loader.is_compiling(container) {
             "compiling"
@@ -85,6 +86,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             container.exit_reason.as_str()
         });
     }
+
     for progress in containers
         .image_progress
         .iter()
@@ -101,19 +103,23 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
     let (image, arguments) = super::docker::split_image(call.arguments)
         .ok_or("missing IMAGE; most options take a value")?;
     let mut settings = ContainerSettings::parse(image, &arguments)?;
+
     images::image_task(async move |mut cx| {
         cx.wait_until(files::is_storage_ready).await;
         cx.with(|kernel, _| kernel.get::<Containers>().table.check_name(&settings))?;
+
         let pulled = PulledImages::default();
         resolve_image(&mut cx, subject, &change, &mut settings, &pulled).await?;
         let image = image_defaults::read(&mut cx, settings.digest).await?;
         let paths = anonymous::unmounted_paths(&image, &settings);
         anonymous::warn(&mut cx, &settings, &paths);
         wait_for_program(&mut cx, &settings).await;
+
         let name = &settings.name;
         cx.with(|kernel, _| check_dependencies(kernel.config.current(), Binding::Node, &settings))?;
         let resource = ServiceResource::of_container(&settings, if is_started { 1 } else { 0 })?;
         let put = |config: &mut Configuration| resource.put(config, Binding::Node, name);
+
         if !is_started || !settings.dependencies.is_empty() {
             cx.with(|kernel, _| {
                 let table = &kernel.get::<Containers>().table;
@@ -122,7 +128,8 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
             edit(&mut cx, &change, &put).await?;
             return confirm(&mut cx, &change, &format!("created {name}")).await;
         }
-        // The reconciler adopts the container in the same tick. Adding it here gives the result of its start.
+
+        // Add the container here, to learn the result of its start. The reconciler adopts it in the same tick.
         let started = run_container(&mut cx, settings.clone())?;
         let result = match edit(&mut cx, &change, &put).await {
             Ok(()) => wait_for_start(&mut cx, name, started).await,
@@ -132,24 +139,26 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
             let _ = discard_container(&mut cx, &change, name).await;
             return result;
         }
+
         confirm(&mut cx, &change, &format!("started {name}")).await
     })
 }
 
-/// Gives a program that another node has just received the time to arrive.
+/// Waits for the file of the container's program, which may still be on its way from another node.
 pub(crate) async fn wait_for_program(cx: &mut TaskContext, settings: &ContainerSettings) {
     cx.wait_until(|it| it.get::<Containers>().programs.contains(&settings.digest))
         .await;
 }
 
-/// Returns a change that needs no quorum, even if it turns out to change nothing.
+/// Returns a copy of `change` that is marked as local to this node. It needs no quorum, even if its edit turns out to
+/// change nothing.
 fn local(change: &ConfigChange) -> ConfigChange {
     let mut change = change.clone();
     change.is_local = true;
     change
 }
 
-/// Edits this node's containers.
+/// Applies `edit` to the configuration as a local change, and prints nothing. It is for this node's bound services.
 async fn edit(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -162,7 +171,8 @@ async fn edit(
     Ok(local(change).commit(cx, &mut silent).await?)
 }
 
-/// Prints an answer once the states of the containers are on the disk. They are saved with each generation.
+/// Prints `answer` once the states of the containers are on the disk. The states are saved with each generation of the
+/// configuration, so this starts a new generation.
 pub(crate) async fn confirm(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -174,7 +184,7 @@ pub(crate) async fn confirm(
         .await?)
 }
 
-/// Records whether a container is to run, if it is that of a bound service.
+/// Sets the replica count, 0 or 1, of the container's service, if that service is bound to this node.
 async fn scale(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -201,7 +211,8 @@ pub(crate) async fn resolve_image(
     limit_to_author(cx, subject, change, settings).await
 }
 
-/// Keeps a container whose image is known within the files and the share of its author.
+/// Applies the limits of the command's author to `settings`, whose image must be resolved. Volumes import only
+/// directories that the author may read, and an author with a quota gets a default memory limit.
 pub(crate) async fn limit_to_author(
     cx: &mut TaskContext,
     subject: Subject,
@@ -217,10 +228,11 @@ pub(crate) async fn limit_to_author(
     Ok(())
 }
 
-/// A user's container needs a fixed limit, because its memory is charged before its program is loaded.
+/// Returns the default memory limit for a user with a quota. The limit cannot depend on the loaded program, because the
+/// memory is charged before the program is loaded.
 fn default_memory_of_user(cx: &KernelContext, image: &ImageResource) -> usize {
     let is_compiled = image.is_linux || bundle::has_compiler(cx);
-    // Not `budget_bytes`, which follows the open volumes: the same Compose file must give the same limit again.
+    // `budget_bytes` would vary with the open volumes, but the same Compose file must always give the same limit.
     let memory = &cx.get::<Containers>().memory;
     let budget = if is_compiled {
         memory.compiled_bytes
@@ -240,10 +252,12 @@ async fn image_of(
     container: &Name,
     pulled: &PulledImages,
 ) -> Result<Image, Failure> {
-    // A Compose file must not replace the runtime in passing.
+    // Importing an image under the name of the Linux runtime would replace the runtime, which a Compose file must not
+    // do as a side effect.
     if images::is_runtime(argument) || images::is_runtime(container) {
         return Err(images::RUNTIME_RESERVED.into());
     }
+
     if let Some(image) = cx.with(|kernel, _| find_within_limits(kernel, subject, argument))? {
         return Ok(image);
     }
@@ -257,6 +271,7 @@ async fn image_of(
     if !is_program_file(argument) {
         return pull_by_name(cx, subject, change, argument).await;
     }
+
     let bytes = images::read_program(cx, argument).await?;
     let name = parse_name(stem(argument)).or_else(|| parse_name(container));
     images::store_image(cx, change, name.ok_or(Containers::NO_IMAGE)?, bytes, None).await
@@ -293,6 +308,7 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .text("exit_reason", &container.exit_reason)
         .text("image", &settings.image)
         .value("sha256", Value::Format(format_args!("{digest}")));
+
     let limit_bytes = if container.is_linux() {
         settings.memory_bytes
     } else {
@@ -306,6 +322,7 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         0 => fields.unknown("memory_limit_bytes"),
         bytes => fields.value("memory_limit_bytes", bytes),
     };
+
     fields
         .text("cpu_limit", &cpu_limit)
         .value(
@@ -317,6 +334,7 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
             "tenant",
             Some(container.tenant().index()).filter(|it| *it > 0),
         );
+
     let mut table = report.table("options", columns![option value]);
     let arguments = settings.to_arguments();
     for option in group_options(&as_strs(&arguments)) {
@@ -379,6 +397,7 @@ impl Operation {
                 if matches!(self, Self::Stop | Self::Restart | Self::StopAndRemove) {
                     stop_container(&mut cx, name).await;
                 }
+
                 let (result, verb) = match self {
                     Self::Start => (start_container(&mut cx, &change, name).await, "started"),
                     Self::Restart => (start_container(&mut cx, &change, name).await, "restarted"),
@@ -388,6 +407,7 @@ impl Operation {
                         (discard_container(&mut cx, &change, name).await, "removed")
                     }
                 };
+
                 result?;
                 confirm(&mut cx, &change, &format!("{verb} {name}")).await?;
             }
@@ -471,6 +491,7 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     if container.settings.is_scheduled() {
         return Err("this container is a replica; update its service with schedule set".into());
     }
+
     let is_later =
         container.state.is_alive() && !container.is_linux() && arguments.contains(&"--memory");
     let mut settings = container.settings.clone();
@@ -480,6 +501,7 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     if container.is_linux() && is_lowered {
         return Err("the volumes of a Linux container cannot shrink".into());
     }
+
     let change = local(&ConfigChange::by_caller(call, cx));
     let mut edit = move |config: &mut Configuration, _: &KernelContext| {
         let resource = ServiceResource::get(config, Binding::Node, &settings.name);
@@ -514,7 +536,7 @@ fn resume(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     Ok(CommandOutcome::Done)
 }
 
-/// Stops and removes a container and its resource, either of which may be gone already.
+/// Stops and removes a container, and removes its service from the configuration. Either may be gone already.
 async fn discard_container(
     cx: &mut TaskContext,
     change: &ConfigChange,

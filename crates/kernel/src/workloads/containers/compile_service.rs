@@ -13,7 +13,8 @@ use rayos_boot::CodeSignature;
 
 const UNSIGNED: &str = "the code has no valid signature";
 
-/// Has a module compiled, and measures the compiler that the service has used.
+/// Sends a module to the compile service, and verifies the signature of the returned code. The digest of the service's
+/// compiler is added to this node's measurements, for attestation.
 pub(super) async fn compile(
     cx: &mut TaskContext,
     service: CompileService,
@@ -30,6 +31,7 @@ pub(super) async fn compile(
         Ok((Program::from_trusted_code(code)?, compiler))
     })
     .await?;
+
     cx.with(|kernel, _| {
         let now = kernel.now();
         kernel

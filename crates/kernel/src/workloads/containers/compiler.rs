@@ -50,6 +50,7 @@ fn run(compiler: &Program, module: &[u8]) -> Result<Vec<u8>, ProgramError> {
         clock: Box::new(|| Instant::ZERO),
         wall: WallClock::default(),
     });
+
     let mut copy = Vec::new();
     copy.try_grow_exact(module.len())
         .map_err(|_| "not enough memory to compile the program; see mem")?;
@@ -57,6 +58,7 @@ fn run(compiler: &Program, module: &[u8]) -> Result<Vec<u8>, ProgramError> {
     let content = InodeContent::File(copy);
     let written = wasi.files.create(InodeId::ROOT, MODULE_NAME, content, 0);
     written.map_err(|_| "the module is too large for the compiler")?;
+
     let mut instance = compiler.start(wasi, MEMORY_BYTES_MAX)?;
     let mut diagnostics = Vec::new();
     loop {
@@ -76,6 +78,7 @@ fn run(compiler: &Program, module: &[u8]) -> Result<Vec<u8>, ProgramError> {
             }
         }
     }
+
     let files = &mut instance.wasi_mut().files;
     let entries = files.entries(InodeId::ROOT);
     let id = entries

@@ -31,6 +31,7 @@ impl Program {
         static LINKER: Once<ComponentLinker> = Once::new();
         let engine = ENGINE.try_call_once(|| new_engine(LARGE_STACK_BYTES))?;
         let linker = LINKER.try_call_once(|| ComponentLinker::new(engine))?;
+
         let heap_bytes = instance_heap_bytes(code.program())?;
         let component = code.load_component(engine)?;
         let trap = code.load_trap(engine)?;
@@ -38,6 +39,7 @@ impl Program {
             .resources_required()
             .and_then(|it| it.max_initial_memory_size);
         let memory_bytes = pages.unwrap_or(0).saturating_mul(PAGE_BYTES) as usize;
+
         Ok(Self {
             linked: linker.link(&component)?,
             platform: Arc::new(KernelPlatform {
@@ -70,7 +72,7 @@ impl EngineModule for Program {
         self.linked.is_http_handler()
     }
 
-    /// The exports of its core modules are private.
+    /// Always `false`, because a component does not expose the exports of its core modules.
     fn exports(&self, _: &str) -> bool {
         false
     }
@@ -158,7 +160,7 @@ impl Fiber for KernelFiber {
 
 impl Drop for KernelFiber {
     fn drop(&mut self) {
-        // An unfinished fiber unwinds on this core.
+        // Dropping an unfinished fiber unwinds its stack on this core, whose TLB must therefore be current.
         sync_tlb();
     }
 }

@@ -1,6 +1,11 @@
 //! Translates a Compose project into the options of `containers run`.
 //!
-//! Values go through the setters of those options, so there is one validator. Unknown keys are errors.
+//! `rayos_compose` parses a file into a `Project`, and this module turns each of its services into `ContainerSettings`.
+//! Values go through the setters of the command-line options, so both have one validator. Errors are collected with
+//! their lines, so that the user sees all of them at once. Unknown keys are errors.
+//!
+//! In a file, services, volumes and secrets have *short* names. The cluster has one namespace for all projects, so a
+//! short name is *qualified* with the project's name: `db` in the project `shop` gets the full name `shop-db`.
 
 mod mounts;
 mod networks;
@@ -45,16 +50,17 @@ pub type DeployOptions = Vec<(String, String)>;
 #[derive(Debug)]
 pub struct ComposeProject {
     pub name: ProjectName,
-    /// Dependencies come first.
+    /// The services in start order: each comes after the services that it depends on.
     pub services: Vec<ComposeService>,
-    /// The secrets that the project brings along, by their full names.
+    /// The values of the secrets that the Compose file itself supplies, by their full names.
     pub secrets: SortedMap<String, Vec<u8>>,
-    /// Where the result differs from Docker's.
+    /// Messages for the user about where the result differs from what Docker would do.
     pub notes: Vec<String>,
 }
 
 impl ComposeProject {
-    /// The keys `deploy` and `cron` hand a file to the cluster, whatever the command asks for.
+    /// Returns whether the project is bound to this node or scheduled by the cluster. If any service has the key
+    /// `deploy` or `cron`, the project is scheduled, whatever the command has `requested`.
     pub(crate) fn binding(&self, requested: Binding) -> Binding {
         if self
             .services
@@ -71,9 +77,9 @@ impl ComposeProject {
 pub struct ComposeService {
     pub settings: ContainerSettings,
     pub deploy: DeployOptions,
-    /// They get a volume once the number of replicas is known.
+    /// The service's anonymous volumes. They are given storage later, once the number of replicas is known.
     pub anonymous_mounts: Vec<VolumeMount>,
-    /// One for each of the settings' `ports`.
+    /// Where each entry of `settings.ports` comes from in the file.
     pub port_origins: Vec<PortOrigin>,
     pub always_pulls: bool,
     pub job: Option<JobSettings>,
@@ -82,7 +88,7 @@ pub struct ComposeService {
 #[derive(Clone, Debug)]
 pub struct PortOrigin {
     pub line: usize,
-    /// Whether the file names only the container's port.
+    /// Whether the file names only the container's port, so that any port of the node may be published for it.
     pub is_any: bool,
 }
 
@@ -113,7 +119,8 @@ pub(crate) fn input_of<'a>(path: &str, text: &'a str) -> ComposeInput<'a> {
     input
 }
 
-/// `adapt` fits the project to the cluster. Its errors are shown with all others.
+/// Translates a parsed Compose file. The callback `adapt` then fits the result to the cluster, and its errors are
+/// returned together with all others.
 pub(crate) fn translate(
     mut project: Project,
     mut errors: ComposeErrors,
@@ -122,12 +129,14 @@ pub(crate) fn translate(
     let mut notes = unpublish_loopback_ports(&mut project);
     notes.extend(project.services.iter_mut().filter_map(unpublish_http3));
     check_support(&mut project, &mut errors);
+
     let parse_name = |it: &Located<String>| {
         errors.check(it.line, ProjectName::parse(&it.value).ok_or(INVALID_NAME))
     };
     let Some(name) = project.name.as_ref().and_then(parse_name) else {
         return Err(errors);
     };
+
     let mut secrets = SortedMap::new();
     let mut services = Vec::new();
     for service in &project.services {
@@ -145,6 +154,7 @@ pub(crate) fn translate(
         };
         services.push(translator.translate(service));
     }
+
     let all = services.iter().map(|it| &it.settings);
     let graph = Vec::from_iter(all.map(|it| (it.name.as_str(), &it.dependencies[..])));
     let order = start_order(&graph).unwrap_or_else(|index| {
@@ -153,6 +163,7 @@ pub(crate) fn translate(
     });
     let mut slots = Vec::from_iter(services.into_iter().map(Some));
     let services = Vec::from_iter(order.into_iter().filter_map(|index| slots[index].take()));
+
     let mut project = ComposeProject {
         name,
         services,
@@ -166,7 +177,8 @@ pub(crate) fn translate(
     Ok(project)
 }
 
-/// Such a port is meant for a proxy on the host, which here is the mesh. Returns a note for each service that had any.
+/// Turns the ports that are published on a loopback address into exposed ports. Such a port is meant for a reverse
+/// proxy on the host, and here the mesh has that role. Returns a note for each service that had any.
 fn unpublish_loopback_ports(project: &mut Project) -> Vec<String> {
     let mut notes = Vec::new();
     for service in &mut project.services {
@@ -186,7 +198,7 @@ fn unpublish_loopback_ports(project: &mut Project) -> Vec<String> {
     notes
 }
 
-/// Returns a note if the service had that port.
+/// Removes a published port 443/udp, on which the nodes serve HTTP/3 themselves. Returns a note if there was one.
 fn unpublish_http3(service: &mut Service) -> Option<String> {
     let removed = service.ports.extract_if(.., |port| {
         let port = &port.value;
@@ -205,7 +217,7 @@ fn unpublish_http3(service: &mut Service) -> Option<String> {
     ))
 }
 
-/// A method that returns `None` has recorded an error.
+/// Builds the settings of one service. A method that returns `None` has recorded an error in `errors`.
 struct ServiceTranslator<'a> {
     project: &'a Project,
     project_name: &'a ProjectName,
@@ -224,6 +236,7 @@ impl ServiceTranslator<'_> {
         if let Some(name) = self.qualify(service.line, &service.name) {
             self.settings.name = name;
         }
+
         self.set_process(service);
         self.set_linux_options(service);
         self.set_lifecycle(service);
@@ -232,6 +245,7 @@ impl ServiceTranslator<'_> {
         self.set_udp_ports(service);
         self.set_monitoring(service);
         self.set_mounts(service);
+
         if let Some(Located { line, value }) = &service.healthcheck {
             self.set_healthcheck(*line, value);
         }
@@ -243,12 +257,14 @@ impl ServiceTranslator<'_> {
                 self.set_own_key(*line, key, text);
             }
         }
+
         if let Err(failure) = self.settings.clone().with_options(&[]) {
             self.errors.add(service.line, failure.text);
         }
         if let Some(job) = &self.job {
             self.errors.check(service.line, Job::new(job));
         }
+
         ComposeService {
             settings: self.settings,
             deploy: self.deploy,
@@ -287,6 +303,7 @@ impl ServiceTranslator<'_> {
         if let Some(Located { line, value }) = &service.entrypoint {
             self.set(*line, "--entrypoint", join_words(value));
         }
+
         let stdio = &mut self.settings.stdio;
         stdio.has_terminal = service.tty.as_ref().is_some_and(|it| it.value);
         stdio.is_interactive = service.stdin_open.as_ref().is_some_and(|it| it.value);
@@ -295,6 +312,7 @@ impl ServiceTranslator<'_> {
         for (name, Located { line, value }) in &service.environment {
             self.set(*line, "--env", quote_variable(name, value));
         }
+
         if let Some(bytes) = &service.mem_limit
             && bytes.value != 0
         {
@@ -305,6 +323,7 @@ impl ServiceTranslator<'_> {
         {
             self.set(bytes.line, "--memory-reservation", bytes.value);
         }
+
         let logging = LOG_KEYS.map(|key| service.other.get(key));
         let [driver, max_size, max_file] =
             logging.map(|key| key.map(|it| it.value.concat()).unwrap_or_default());
@@ -313,6 +332,7 @@ impl ServiceTranslator<'_> {
         {
             self.set(key.line, "--log-size", size);
         }
+
         if let Some(count) = &service.pids_limit
             && count.value > 0
         {
@@ -338,6 +358,7 @@ impl ServiceTranslator<'_> {
         if let Some(Located { line, value }) = &service.shm_size {
             self.set(*line, "--shm-size", value);
         }
+
         for (name, Located { line, value }) in &service.ulimits {
             self.set(
                 *line,
@@ -353,6 +374,7 @@ impl ServiceTranslator<'_> {
                 self.set(*line, "--add-host", format!("{host}:{address}"));
             }
         }
+
         let linux = &mut self.settings.linux;
         linux.has_init = service.init.as_ref().is_some_and(|it| it.value);
         linux.has_read_only_root = service.read_only.as_ref().is_some_and(|it| it.value);
@@ -383,8 +405,10 @@ impl ServiceTranslator<'_> {
         if waits.any(|it| it.value.condition == StartCondition::Completed) {
             self.settings.restart = RestartPolicy::Never;
         }
+
         self.set_each("--restart", service.restart.as_slice());
         self.set_restart_policy(service);
+
         for (short, Located { line, value }) in &service.depends_on {
             let condition = match value.condition {
                 StartCondition::Started => "started",
@@ -417,6 +441,7 @@ impl ServiceTranslator<'_> {
             };
             self.port_origins.resize(self.settings.ports.len(), origin);
         }
+
         for Located { line, value: port } in service.expose.iter().filter(|it| !it.value.is_udp) {
             if self.settings.listening_ports().all(|it| it != port.target) {
                 self.set(*line, "--expose", port.target);
@@ -431,6 +456,7 @@ impl ServiceTranslator<'_> {
         if let Some(test) = &check.test {
             self.set(line, "--health", self.probe_action(test));
         }
+
         for (option, span) in [
             ("--health-interval", check.interval),
             ("--health-timeout", check.timeout),
@@ -452,6 +478,7 @@ impl ServiceTranslator<'_> {
             HealthTest::Shell(words) => return format!("exec:/bin/sh -c {}", join_words(words)),
             HealthTest::Text(text) => text,
         };
+
         let is_command =
             text.contains(char::is_whitespace) || text.contains("bin/") || text.ends_with(".sh");
         let has_port = self.settings.listening_ports().next().is_some();
@@ -494,12 +521,13 @@ impl ServiceTranslator<'_> {
                 _ => self.errors.add(*line, format!("unknown key {path}")),
             }
         }
+
         if let Some(line) = last_line {
             self.set(line, option, action + &settings);
         }
     }
 
-    /// Handles a key that has no field in the model.
+    /// Handles a key for which `Service` has no field, such as the extensions of RayOS.
     fn set_own_key(&mut self, line: usize, key: &str, value: &str) -> Option<()> {
         match key {
             RESTART_CONDITION | RESTART_ATTEMPTS => {}
@@ -601,6 +629,7 @@ services:
 volumes:
   data:
 ";
+
         let services = parse(file).expect("it is valid");
         let options = "--name=shop-web,--port=8081:80,--port=8082,--env=A=1,--env=GREETING=a # b,--volume=shop-data:/data,\
             --volume=shop-site:/www,--project=shop,--memory=16M,--cpu=50%,--restart=always,--,--verbose,x";
@@ -609,6 +638,7 @@ volumes:
             Ok(&services[0]),
             ContainerSettings::parse("hello:1", &options).as_ref()
         );
+
         let once = &services[1];
         assert_eq!(
             (&*once.image, once.restart),
@@ -639,6 +669,7 @@ volumes:
     tty: true
     stdin_open: true
     security_opt: ['no-new-privileges:true']";
+
         let options = "--name shop-a --project shop --restart on-failure -v shop-d:/d:ro -v /etc/localtime:/etc/localtime \
             --tmpfs /run --tmpfs /t:rw,size=1048576,mode=700 --cap-add KILL --cap-drop ALL --group-add 7 --hostname h \
             --stop-signal SIGINT --stop-timeout 60 --shm-size 1048576 --ulimit memlock=-1:-1 --sysctl a.b=1 \
@@ -669,6 +700,7 @@ services:
       exec:
         command: [a, b]
 ";
+
         let services = parse(file).expect("it is valid");
         let arguments: Vec<&str> = services[0].probes.iter().map(|it| &*it.text).collect();
         assert_eq!(
@@ -732,11 +764,13 @@ services:
     environment: ['A=$${B} $$C ${D-}']
     healthcheck:
       test: check || exit 1";
+
         let db = &parse(file).unwrap()[0];
         assert_eq!(
             [&db.image, &db.environment[0], &db.probes[0].text],
             ["db:16", "A=${B} $C ", "exec:/bin/sh -c 'check || exit 1'"]
         );
+
         let error = parse(&format!(
             "{file}\n    devices: [/dev/dri]\n    user: ${{U:?no-user}}\n    volumes: [/sys:/a]"
         ))
@@ -766,6 +800,7 @@ services:
       first
       second
 ";
+
         let services = parse(file).unwrap();
         assert_eq!(services[0].image, "a");
         assert_eq!(services[1].image, "b");
@@ -790,16 +825,19 @@ services:
 volumes: {outer: {external: true}, named: {name: other}}
 networks: {default: {name: lan}}
 ";
+
         let ComposeService {
             settings: db,
             deploy,
             ..
         } = &super::parse("-", file, |_| None).unwrap().services[0];
+
         let options = "--name my--app-db -v my--app-own:/a -v outer:/b -v other:/c --network lan \
             --connect my--app-db:1 --connect mail:2 --project my-app --restart on-failure";
         let options = Vec::from_iter(options.split(' '));
         assert_eq!(Ok(db), ContainerSettings::parse("a", &options).as_ref());
         assert_eq!(deploy[0].1, "my--app-all");
+
         let error = |keys: &str| parse(&format!("services: {{a: {{{keys}}}}}")).unwrap_err();
         assert!(error("networks: [lan]").contains("unknown network lan"));
     }
@@ -833,15 +871,18 @@ networks: {default: {name: lan}}
                 .remove(0);
             (service.settings, service.deploy)
         };
+
         assert_eq!(
             service(
                 "scale: 2, deploy: {restart_policy: {condition: on-failure, max_attempts: 3, delay: 5s}}"
             ),
             service("deploy: {replicas: 2}, restart: 'on-failure:3', runtime: runc")
         );
+
         let log_bytes = |keys: &str| service(&format!("logging: {{{keys}}}")).0.log.bytes;
         assert_eq!(log_bytes("options: {max-size: 2m, max-file: '3'}"), 6 << 20);
         assert_eq!(log_bytes("driver: none"), 0);
+
         assert_eq!(service("pids_limit: 9").0.pids_limit, Some(9));
         assert_eq!(service("pids_limit: -1").0.pids_limit, None);
     }

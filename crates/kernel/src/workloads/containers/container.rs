@@ -1,5 +1,12 @@
 //! A container and its life cycle.
 //!
+//! `Container` is the state machine for both WebAssembly and Linux containers. A start waits in `State::Starting` until
+//! the program is loaded, and `finish_start` completes it. Every run ends in `on_program_ended`, which applies the
+//! restart policy. A *run* lasts from one start to the next exit.
+//!
+//! A WebAssembly program runs in *slices*: its *instance*, which holds its memory and WASI context, is moved to a
+//! worker core for a short time and then comes back. A stop must therefore wait for the instance to return.
+//!
 //! Invariant: while a worker core runs the program, that core owns the whole instance.
 
 use super::attach::AttachedClients;
@@ -37,9 +44,9 @@ const BURST: Duration = Duration::from_millis(2);
 const STARTUP_CPU_TIME: Duration = Duration::from_millis(100);
 /// Uptime after which the restart backoff is reset.
 const BACKOFF_RESET: Duration = Duration::from_secs(60);
-/// With the backoff, this many restarts take a minute.
+/// How many restarts `is_retrying_startup` tolerates. With the backoff, they take about a minute.
 const STARTUP_RESTARTS_MAX: u32 = 6;
-/// That of SIGABRT, as in Wasmtime.
+/// The exit code of a program that traps. As in Wasmtime, it is the code for SIGABRT.
 const TRAP_EXIT_CODE: u8 = 134;
 
 named_enum! {
@@ -99,16 +106,18 @@ pub struct Container {
     pub state: State,
     pub instance: InstanceSlot,
     pub(super) linux: LinuxState,
-    /// Alive until its machine has ended its processes, and released its disks.
+    /// A Linux container's share of its virtual machine. It stays alive until the machine has ended the container's
+    /// processes and released its disks.
     pub(super) member: Weak<Member>,
     pub links: ConnectionLinks,
     /// The address of a container that the cluster has scheduled. The container keeps it when moving to another node.
     pub address: Option<core::net::IpAddr>,
     pub stdout: StdoutBuffer,
     pub(super) clients: AttachedClients,
-    /// That of the last run that has ended: 128 plus the signal if one ended it, and 126 to 128 if it could not start.
+    /// The exit code of the last run that has ended. It is 128 plus the signal's number if a signal ended the run, and
+    /// 126 to 128 if the program could not start.
     pub exit_code: Option<u8>,
-    /// The code with which this run is ending. Without one, the node has killed it.
+    /// The exit code with which the current run is ending. A run that ends without one counts as killed by SIGKILL.
     pub(super) pending_exit_code: Option<u8>,
     /// Deadline of the next slice; `None` if only an event can wake the program.
     pub due: Option<Instant>,
@@ -118,9 +127,9 @@ pub struct Container {
     pub restarts: u32,
     /// Number of restarts in quick succession.
     tries: u32,
-    /// The value of `restarts` at the last start that its restart policy did not make.
+    /// The value of `restarts` when the container was last started by `start`, rather than by its restart policy.
     restarts_at_start: u32,
-    /// Whether Linux has killed one of its processes for lack of memory since that start.
+    /// Whether Linux has killed one of the container's processes for lack of memory since the last call of `start`.
     pub(super) is_oom_killed: bool,
     pub exit_reason: Text<160>,
     /// How the last run ended, even if a restart follows.
@@ -135,7 +144,7 @@ pub struct Container {
     pub memory_bytes: usize,
     /// The memory reserved for the container. While the container is alive, this equals its memory limit.
     pub reserved_bytes: usize,
-    /// Its volumes, from its start until its last changes are durable.
+    /// The handles that keep the container's volumes mounted, from its start until its last changes are durable.
     pub mounts: Vec<VolumeHandle>,
     /// Whether the container is waiting for a volume that another program is using.
     pub lacks_volume: bool,
@@ -147,7 +156,7 @@ pub struct Container {
     pub outgoing: OutgoingState,
     pub credential: Option<Rc<WorkloadCredential>>,
     pub checked: Option<RightsSnapshot>,
-    /// The pod's own tenant, leased at the first start.
+    /// The tenant that was allocated for the container's pod. It is taken at the first start.
     pub lease: Option<TenantLease>,
     /// Whether the ports are open.
     pub has_ports: bool,
@@ -158,25 +167,25 @@ pub struct Container {
     pub is_discarded: bool,
     pub has_run: bool,
     pub history: RunHistory,
-    /// The version of its service that it runs, once the reconciler has seen it.
+    /// The revision of its service that the container runs. It is `None` until the reconciler has seen the container.
     pub revision: Option<u32>,
-    /// Whether its service asks for it to run.
+    /// Whether the container's service asks for it to run.
     pub is_enabled: bool,
-    /// Whether the reconciler has yet to start it, for example after its dependencies.
+    /// Whether the reconciler has yet to start the container, for example because it waits for its dependencies.
     pub is_pending: bool,
-    /// Whether its memory limit has changed since it was started.
+    /// Whether the memory limit has changed since the container was started.
     pub has_outdated_limit: bool,
-    /// Whether the reconciler removes it as soon as it has ended.
+    /// Whether the reconciler will remove the container as soon as it has ended.
     pub is_retiring: bool,
     pub draining_since: Option<Instant>,
-    /// Whether the start waits for an image or a secret. `exit_reason` says for which.
+    /// Whether the start is waiting for an image or a secret. `exit_reason` names what is missing.
     pub is_waiting: bool,
     /// Whether `containers run` is starting the container for the first time. If that start fails, the container is
     /// discarded.
     pub is_provisional: bool,
     /// Whether the recovery subsystem has paused the container to shed load.
     pub is_shed: bool,
-    /// Its place in the network, while it is a Linux container that starts or runs.
+    /// A Linux container's endpoint in the container network, while it starts or runs.
     pub(super) endpoint: Option<EndpointHandle>,
 }
 
@@ -201,6 +210,7 @@ impl Container {
         if self.state.is_alive() {
             return Err("the container is already running");
         }
+
         self.state = State::Starting;
         self.due = Some(now);
         self.tries = 0;
@@ -222,6 +232,7 @@ impl Container {
             outcome,
             elapsed,
         } = slice;
+
         self.busy = self.busy.saturating_add(elapsed);
         self.has_waited |= matches!(outcome, SliceOutcome::Blocked(_));
         self.burst = match outcome {
@@ -233,12 +244,15 @@ impl Container {
         };
         self.memory_bytes = instance.memory_bytes();
         self.instance = InstanceSlot::Idle(instance);
+
         let has_output = !self.clients.holds_output() && self.maybe_take_output();
+
         // A container limited to less than a whole core pauses after each slice.
         let percent = self.settings.cpu_percent.unwrap_or(100).min(100);
         let share = (percent >> halvings).max(1);
         let pause = Duration::from_nanos(elapsed.as_nanos() * (100 - share) / share);
         self.throttled_until = now + pause;
+
         self.due = match outcome {
             SliceOutcome::Preempted => Some(now),
             SliceOutcome::Blocked(_) if has_output => Some(now),
@@ -256,6 +270,7 @@ impl Container {
                 return self.on_program_ended(now, State::Failed, format_args!("{error}"));
             }
         };
+
         if self.state == State::Stopping {
             self.on_program_ended(now, State::Stopped, format_args!("stopped"));
         }
@@ -270,14 +285,17 @@ impl Container {
             .unwrap_or(signal_exit_code(SIGKILL));
         self.exit_code = Some(code);
         self.maybe_take_output();
-        // The client of an `exec` command waits until its changes to volumes are durable.
+
+        // An `exec` command reports its exit later, once its changes to volumes are durable.
         if self.settings.parent.is_none() {
             let error = (self.state == State::Starting).then_some(self.exit_reason.as_str());
             core::mem::take(&mut self.clients).on_exit(code, error);
         }
+
         self.ended_as = Some(state);
         self.history.finished = Some(now);
         self.history.has_failed_to_start = self.state == State::Starting;
+
         self.credential = None;
         self.endpoint = None;
         self.linux = LinuxState::None;
@@ -291,6 +309,7 @@ impl Container {
         self.checked = None;
         self.is_provisional = false;
         self.is_shed = false;
+
         let should_restart = match self.settings.restart {
             _ if self.state == State::Stopping => false,
             RestartPolicy::Never => false,
@@ -300,6 +319,7 @@ impl Container {
             }
             RestartPolicy::Always => state != State::Stopped,
         };
+
         // After a failed start, `started` still refers to an earlier run.
         let was_running = self.state != State::Starting;
         self.state = state;
@@ -313,7 +333,7 @@ impl Container {
         }
     }
 
-    /// The number of restarts since it last ran for `BACKOFF_RESET`.
+    /// The number of restarts since the container last stayed up for `BACKOFF_RESET`.
     pub(super) fn restart_streak(&self, now: Instant) -> u32 {
         match self.state {
             State::Restarting | State::Starting => self.tries,
@@ -322,7 +342,8 @@ impl Container {
         }
     }
 
-    /// Whether its failure does not count yet. Many Compose files rely on restarts until their database listens.
+    /// Whether this is a Linux container of a project that has crashed, but should not be reported as failed yet. Many
+    /// Compose files rely on restarts until their database accepts connections.
     pub fn is_retrying_startup(&self) -> bool {
         let has_crashed = self.has_run && self.ended_as == Some(State::Failed);
         let retries = self.restarts.saturating_sub(self.restarts_at_start);
@@ -389,7 +410,8 @@ impl Container {
             }
             Err(error) => {
                 self.pending_exit_code = Some(start_failure_code(&error));
-                // Only a command that still waits can remove the resource.
+                // Discard the container only if `containers run` is still waiting, because that command must remove the
+                // container's service.
                 if self.is_provisional && starter.as_ref().is_some_and(|it| !it.is_closed()) {
                     self.is_discarded = true;
                     self.settings.restart = RestartPolicy::Never;
@@ -398,6 +420,7 @@ impl Container {
                 Err(error)
             }
         };
+
         if let Some(starter) = starter {
             starter.send(result);
         }
@@ -417,7 +440,8 @@ impl Container {
         self.stop_with(now, StopOptions::default())
     }
 
-    /// This can also shorten a stop that is under way. A WebAssembly program has no handlers, so it ends at once.
+    /// Stops the container with the signal and timeout in `options`, or shortens a stop that is under way. A
+    /// WebAssembly program has no signal handlers, so it ends at once.
     pub fn stop_with(&mut self, now: Instant, options: StopOptions) -> Result<(), &'static str> {
         let must_wait = match (self.state, &self.instance) {
             (State::Running | State::Paused | State::Stopping, InstanceSlot::OnWorker(_)) => true,
@@ -428,12 +452,14 @@ impl Container {
             _ if self.is_pending => false,
             _ => return Err("the container is not running"),
         };
+
         if self.state == State::Restarting {
             self.pending_exit_code = self.exit_code;
         } else if !self.is_linux() {
             self.pending_exit_code
                 .get_or_insert(signal_exit_code(options.signal.map_or(SIGTERM, i32::from)));
         }
+
         self.is_pending = false;
         self.state = State::Stopping;
         if !must_wait {
@@ -442,7 +468,8 @@ impl Container {
         Ok(())
     }
 
-    /// Ends a Linux container and its machine without a grace period. Other programs never have one.
+    /// Ends a Linux container and its virtual machine without a grace period. It does nothing to a WebAssembly program,
+    /// whose ordinary stop has no grace period.
     pub fn kill(&mut self, now: Instant) {
         if let Some(member) = self.member.upgrade() {
             member.fence();
@@ -518,6 +545,7 @@ impl Container {
         {
             return Some(Instant::ZERO);
         }
+
         match (self.state, &self.instance) {
             (_, InstanceSlot::OnWorker(receiver)) => receiver.is_ready().then_some(Instant::ZERO),
             _ if self.lacks_volume || self.is_waiting => None,
@@ -577,6 +605,7 @@ mod tests {
         let mut container = Container::new(settings, now);
         container.program = Some(linux_program());
         container.has_run = true;
+
         for _ in 0..8 {
             container.on_program_ended(now, State::Failed, format_args!("exit code 1"));
             let is_early = now.since(Instant::ZERO) < Duration::from_secs(60);

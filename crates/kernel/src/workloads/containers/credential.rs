@@ -1,4 +1,4 @@
-//! A container's access to the store and to S3 on its own node.
+//! A container's access to the key-value store and to S3 on its own node.
 //!
 //! Each start generates a credential, which migrates with the program and ends with it. It is never stored or
 //! replicated, so it needs no quorum and is in no export or backup.
@@ -21,7 +21,8 @@ use rayos_objects::s3;
 use rayos_socket::packet::Endpoint;
 use rayos_wasi::StoreAccess;
 
-/// The address of `store` and `s3`. It is the same on every node, so a program may cache it across a migration.
+/// The address to which the host names `store` and `s3` resolve. It is the same on every node, so a program may cache
+/// it across a migration.
 pub(super) const NODE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 
 impl ContainerSettings {
@@ -48,7 +49,8 @@ impl ContainerSettings {
 }
 
 impl Container {
-    /// Each tenant has its own source address, so that its wrong passwords do not slow the logins of others.
+    /// Returns the source address for a connection to the node's store or S3, or `None` if `to` is neither. Each tenant
+    /// has its own address, so that its wrong passwords do not slow the logins of others.
     pub(super) fn node_service_source(&self, to: Endpoint) -> Option<IpAddr> {
         let address = Ipv4Addr::new(127, 1, self.tenant().index() as u8, 1);
         self.settings.is_node_service(to).then_some(address.into())
@@ -62,6 +64,7 @@ impl Container {
             settings.owner(),
             Hex(&sha256(&[secret.as_bytes()])[..6])
         );
+
         let mut variables = Vec::new();
         if !settings.key_prefixes.is_empty() {
             variables.extend([
@@ -78,10 +81,13 @@ impl Container {
                 "AWS_REGION=us-east-1".into(),
             ]);
         }
+
+        // A variable that the container's settings define takes precedence.
         for given in &settings.environment {
             let given_name = given.split('=').next();
             variables.retain(|own| own.split('=').next() != given_name);
         }
+
         let credential = Rc::new(WorkloadCredential {
             name,
             secret: secret.into(),
@@ -115,7 +121,8 @@ impl Container {
         }))
     }
 
-    /// Takes over the credential that a migrating program has in its memory.
+    /// Registers the credential of a program that has migrated to this node. The program still has `secret` in its
+    /// memory, so the credential must stay the same.
     pub(super) fn adopt_credential(&mut self, secret: &str, cx: &mut KernelContext) {
         let variables = self.issue_credential(secret, cx);
         if let Some(instance) = self.instance() {

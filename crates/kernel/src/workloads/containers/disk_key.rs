@@ -1,4 +1,4 @@
-//! The key that protects compiled code.
+//! The key that authenticates the compiled code that is cached on disk.
 //!
 //! The key is derived from the setting `disk-key`. Without that setting it is kept in the TPM, which is asked only when
 //! the key is first needed.
@@ -55,7 +55,7 @@ pub(super) enum DiskKeyLookup {
     Needed,
     /// A TPM request is in flight; holds the new key if one is being stored.
     Requested(Receiver<TpmExchange>, Option<DiskKey>),
-    /// The TPM has failed. It is asked again when it has recovered.
+    /// The TPM has failed. The key is requested again when the TPM has recovered.
     Unavailable,
     /// The lookup has finished. The key is `None` without a TPM, or if the TPM does not store or return it.
     Done(Option<DiskKey>),

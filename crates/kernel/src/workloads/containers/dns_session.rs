@@ -10,7 +10,7 @@ const QUERY_BYTES_MAX: usize = 4096;
 
 pub(super) struct DnsSession {
     client: Pipe,
-    /// Opened for the first query that the node does not answer itself.
+    /// The connection to the upstream name server. It is opened for the first query that the node cannot answer itself.
     upstream: Option<Pipe>,
     partial_query: Vec<u8>,
     partial_answer: Vec<u8>,
@@ -28,7 +28,7 @@ impl DnsSession {
         }
     }
 
-    /// Returns the next query, which needs `answer` or `forward`.
+    /// Returns the next complete query, for which the caller must call `answer` or `forward`.
     pub(super) fn take_query(&mut self) -> Option<Vec<u8>> {
         if !self.unsent.is_empty() {
             return None;
@@ -40,7 +40,8 @@ impl DnsSession {
         self.unsent = with_length(message);
     }
 
-    /// Returns `None` if the session must end.
+    /// Sends a query to the upstream name server, and connects first if necessary. Returns `None` if the session must
+    /// end.
     pub(super) fn forward(
         &mut self,
         query: &[u8],
@@ -63,8 +64,10 @@ impl DnsSession {
         {
             self.answer(&message);
         }
+
         let count = self.client.write(&self.unsent);
         self.unsent.drain(..count);
+
         let is_closed =
             self.client.is_at_eof() || self.upstream.as_ref().is_some_and(Pipe::is_at_eof);
         let is_broken = self.client.is_peer_dropped() || self.partial_query.len() > QUERY_BYTES_MAX;
@@ -80,7 +83,7 @@ fn with_length(message: &[u8]) -> Vec<u8> {
     [&length[..], message].concat()
 }
 
-/// Collects a message in `partial`, and returns it without its length once it is whole.
+/// Collects a length-prefixed message in `partial`, and returns it without the prefix once it is complete.
 fn read_message(pipe: &Pipe, partial: &mut Vec<u8>) -> Option<Vec<u8>> {
     loop {
         let length = partial.first_chunk().copied().map_or(0, u16::from_be_bytes);
@@ -108,18 +111,21 @@ mod tests {
         let (client, near) = Pipe::pair();
         let (server, far) = Pipe::pair();
         let mut session = DnsSession::new(near);
+
         client.write(&[0]);
         assert_eq!(session.take_query(), None);
         client.write(b"\x03org\0\x03web");
         let query = session.take_query().unwrap();
         session.forward(&query, || Some(far)).unwrap();
         assert_eq!(read_message(&server, &mut Vec::new()).unwrap(), b"org");
+
         server.write(b"\0\x03f");
         assert_eq!(session.transfer(), Some(true));
         assert_eq!(session.take_query().unwrap(), b"web");
         session.answer(b"own");
         assert_eq!(session.transfer(), Some(true));
         assert_eq!(session.transfer(), Some(false));
+
         server.write(b"ar");
         drop(server);
         assert_eq!(session.transfer(), None);

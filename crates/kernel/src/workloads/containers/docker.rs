@@ -20,6 +20,7 @@ pub(super) fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a
         let is_whole = arguments[at].contains('=') || is_flag;
         at += if is_whole { 1 } else { 2 };
     }
+
     let rest = &arguments[at + 1..];
     let mut words = arguments[..at].to_vec();
     if at > 0 && rest.first() != Some(&"--") {
@@ -29,7 +30,8 @@ pub(super) fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a
     Some((arguments[at], words))
 }
 
-/// Returns the container's name and the command. Options precede the name, because later ones are the command's.
+/// Parses the arguments of `containers exec` into the container's name and the command. Options must precede the name,
+/// because everything after it belongs to the command.
 pub(super) fn parse_exec<'a>(arguments: &[&'a str]) -> Result<(&'a str, ExecSpec), Failure> {
     let mut words = arguments.iter().copied().peekable();
     let mut spec = ExecSpec::default();
@@ -55,6 +57,7 @@ pub(super) fn parse_exec<'a>(arguments: &[&'a str]) -> Result<(&'a str, ExecSpec
             }
         }
     }
+
     let name = words
         .next()
         .ok_or_else(|| Failure::malformed(format_args!("missing NAME")))?;
@@ -96,7 +99,8 @@ fn toggle_quote(quote: &mut Option<char>, character: char) -> bool {
     true
 }
 
-/// Returns a value for `--env`, which would otherwise remove the quotes that belong to the variable.
+/// Formats `NAME=VALUE` for `--env`. A value that begins with a double quote is quoted again, because `--env` removes
+/// one level of quotes.
 pub(super) fn quote_variable(name: &str, value: &str) -> String {
     if value.trim_start().starts_with('"') {
         format!("{name}={}", serde_json::Value::from(value))

@@ -50,6 +50,7 @@ fn health(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, spec) = super::docker::parse_exec(call.arguments)?;
     let name = listed_name(kernel, name);
+
     if let Some(size) = spec.io.terminal {
         return Ok(CommandOutcome::Attach(Box::new(ExecTerminal {
             process: Some(process::exec(kernel, &name, spec, OnDetach::Kill)?),
@@ -57,10 +58,11 @@ fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
             unsent: Vec::new(),
         })));
     }
+
     command_task(async move |mut cx| {
         let has_input = spec.io.has_input;
         if has_input {
-            // The command must not run without its input.
+            // Fail before the command starts if the caller has no pipe for its input.
             cx.pipe()?;
         }
         let process = cx.with(|cx, _| process::exec(cx, &name, spec, OnDetach::Kill))?;
@@ -103,6 +105,7 @@ async fn connect_pipes(cx: &mut TaskContext, process: Attachment) -> Result<(), 
         if pipe.has_input_ended && pipe.input.is_empty() {
             process.close_input(cx);
         }
+
         while pipe.write_space() > 0 {
             match process.next_event(cx)? {
                 ProcessEvent::Output(OutputStream::Stdout, bytes) => pipe.output.extend(bytes),
@@ -139,10 +142,12 @@ impl Terminal for ExecTerminal {
                 }
             }
         }
-        // There may be further events.
+
+        // The process may have more events queued, so ask for another tick.
         if output_max > 0 && !self.unsent.is_empty() {
             cx.request_tick();
         }
+
         let consumed = self.process.as_ref().map_or(0, |it| it.write(cx, keys));
         let count = output_max.min(self.unsent.len());
         let output = self.unsent.drain(..count).collect();

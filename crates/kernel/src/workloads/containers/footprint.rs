@@ -1,9 +1,10 @@
 //! Bounds the heap that the interpreter can take for a module.
 //!
-//! wasmi cannot handle a failed allocation, and a job that panics is not unwound. So a module is first validated here, one
-//! instruction at a time, and refused as soon as its worst case exceeds the budget. That bounds the work, too.
+//! wasmi cannot handle a failed allocation, and a job that panics is not unwound. So a module is first validated here,
+//! one instruction at a time, and refused as soon as its worst case exceeds the budget. That also bounds the time that
+//! loading takes. A module's *footprint* is this worst case; it does not include linear memory.
 //!
-//! The costs describe wasmi 2. `crates/sim/tests/workloads/footprint.rs` compares them with its real allocations.
+//! The costs describe wasmi 2. The simulator's footprint tests compare them with its real allocations.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -144,12 +145,14 @@ impl Scan {
         validator.read_locals(&mut reader)?;
         let locals = validator.len_locals() as usize;
         self.charge(body.range().len() + locals)?;
+
         let mut code_bytes = 0;
         let mut labels = 0;
         let mut else_operands = 0;
         while !reader.eof() && validator.control_stack_height() > 0 {
             let offset = reader.original_position();
             let operator = reader.read_operator()?;
+
             // An instruction without an arity is invalid; `validator.op` below returns the error.
             let arity = operator.operator_arity(&validator.visitor(offset));
             let (inputs, outputs) = arity.unwrap_or((0, 0));
@@ -161,6 +164,7 @@ impl Scan {
             if matches!(operator, Operator::If { .. }) {
                 else_operands += outputs;
             }
+
             let buffers = [
                 code_bytes,
                 labels * LABEL_BYTES,
@@ -172,9 +176,11 @@ impl Scan {
             for (peak, bytes) in self.buffer_bytes.iter_mut().zip(buffers) {
                 *peak = bytes.max(*peak);
             }
+
             self.charge(bytes)?;
             validator.op(offset, &operator)?;
         }
+
         Ok(validator.finish(body.range().end)?)
     }
 }

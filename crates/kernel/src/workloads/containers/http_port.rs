@@ -1,6 +1,10 @@
 //! The port of a service to which the mesh sends requests.
 //!
-//! Invariant: a service with peers is in the mesh only with `--http-port`, because Docker keeps exposed ports private.
+//! The *mesh* is the cluster's HTTP reverse proxy. It needs one port for each service, which Compose files and Docker's
+//! clients do not state. So `mesh serve` takes or guesses the port, and later versions of the service inherit it.
+//!
+//! Invariant: a service in a project or a network is in the mesh only with `--http-port`, because Docker keeps exposed
+//! ports private.
 
 use super::record::{Labels, is_one_off};
 use super::service::{RunOptions, ServiceResource};
@@ -17,14 +21,15 @@ use rayos_proxy::resources::MeshRouteResource;
 use rayos_workloads::state::Binding;
 use serde::{Deserialize, Serialize};
 
-/// The likeliest comes first.
+/// The usual ports of HTTP servers, the likeliest first.
 const HTTP_PORTS: [u16; 4] = [80, 8080, 8000, 3000];
-/// Lower ports are assigned to other protocols.
+/// Ports below this one, other than 80, are assumed to serve other protocols than HTTP.
 const USER_PORT_FIRST: u16 = 1024;
-/// Databases, queues, SSH and HTTPS.
+/// Well-known ports that do not serve plain HTTP: those of databases, queues, SSH and HTTPS.
 const OTHER_PORTS: [u16; 9] = [1433, 2222, 3306, 5432, 5672, 6379, 8443, 11211, 27017];
 
-/// The port that `mesh serve` has chosen for Docker's containers, which come and go.
+/// The port that `mesh serve` has chosen for a service of Docker containers. It is stored separately, because Docker's
+/// clients delete and recreate their containers.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct HttpPortResource {
     port: u16,
@@ -50,7 +55,8 @@ impl ContainerSettings {
         self.exposed.first().copied()
     }
 
-    /// Published ports come before those that are only exposed.
+    /// Guesses the port on which the container serves HTTP. Published ports are tried before those that are only
+    /// exposed.
     fn guess_http_port(&self) -> Option<u16> {
         let may_be_http = |port: &u16| *port >= USER_PORT_FIRST && !OTHER_PORTS.contains(port);
         [&self.inner_ports, &self.exposed]
@@ -68,17 +74,19 @@ impl ContainerSettings {
         self.http_port = Some(port);
     }
 
-    /// Keeps the new version of a scheduled service in the mesh, if a route leads to it.
+    /// Gives the new version of a scheduled service an HTTP port if a mesh route leads to it, so that the route keeps
+    /// working.
     pub(crate) fn follow_routes(&mut self, config: &Configuration) {
         let service = self.name.clone();
         self.follow_routes_to(config, &service);
     }
 
-    /// The same for a container that the mesh knows as `service`.
+    /// Like `follow_routes`, for a container that the mesh knows by the name `service`.
     pub(crate) fn follow_routes_to(&mut self, config: &Configuration, service: &str) {
         if self.http_port.is_some() || !is_routed(config, service) {
             return;
         }
+
         let stored = config.get::<HttpPortResource>(service).map(|it| it.port);
         if let Some(port) = self
             .earlier_http_port(config)
@@ -143,6 +151,7 @@ pub(crate) fn add_to_mesh(
             members.push((resource, spec.settings));
         }
     }
+
     let Some((_, first)) = members.first() else {
         return Ok(None);
     };
@@ -152,6 +161,7 @@ pub(crate) fn add_to_mesh(
     else {
         return Err(format!("cannot tell the HTTP port of {name}; add --port PORT").into());
     };
+
     forget_unrouted(config);
     let mut needs_restart = false;
     for (mut resource, mut settings) in members {
@@ -162,12 +172,14 @@ pub(crate) fn add_to_mesh(
             continue;
         }
         needs_restart |= resource.replicas > 0;
+
         settings.set_http_port(port);
         resource
             .run
             .options
             .merge(&RunOptions::new(&settings)?.options);
-        // A retained container opens the port when it starts again.
+        // A container of the Docker API is not replaced when its options change. Raising `run` restarts it, which opens
+        // the port.
         if let Some(record) = &mut resource.container
             && resource.replicas > 0
         {
@@ -176,6 +188,7 @@ pub(crate) fn add_to_mesh(
         }
         config.put(&settings.name, &resource);
     }
+
     Ok(Some(ServedPort {
         port,
         needs_restart,

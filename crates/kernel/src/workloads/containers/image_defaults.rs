@@ -1,7 +1,7 @@
 //! What an image declares: its kind, its default memory limit and its volumes.
 //!
-//! A service is pinned to a digest, but the table of images has a row only for each name, and others can move or remove
-//! names. So a row is only a cache of what the program's file says.
+//! A service refers to its program by digest, but the table of images has a row only for each name, and other users can
+//! move or remove names. So a row is only a cache. Without one, the values are read from the program's file.
 
 use super::catalog::{ImageContents, read_program};
 use super::images::{ImageResource, image_with_digest};
@@ -12,7 +12,8 @@ use alloc::boxed::Box;
 use rayos_base::digest::Digest;
 use rayos_base::job::JobOptions;
 
-/// Fails if the program has lost its name and this node lacks its file: a guess could leave a volume unmounted.
+/// Returns what the program with this digest declares. Fails if the program has no name and this node lacks its file,
+/// because a guess could leave a volume unmounted.
 pub(crate) async fn read(cx: &mut TaskContext, digest: Digest) -> Result<ImageResource, Failure> {
     match cx.with(|kernel, _| image_with_digest(kernel.config.current(), digest)) {
         Some(row) => Ok(row),

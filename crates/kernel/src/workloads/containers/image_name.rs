@@ -4,7 +4,7 @@ use alloc::string::{String, ToString};
 use core::fmt;
 use rayos_base::digest::{Digest, Hex, parse_hex};
 
-/// The configuration has no longer names.
+/// The longest name that a resource of the configuration can have.
 const NAME_BYTES_MAX: usize = 253;
 pub(super) const DEFAULT_TAG: &str = "latest";
 pub(super) const DOCKER_HUB: &str = "docker.io";
@@ -12,11 +12,11 @@ pub(super) const DOCKER_HUB: &str = "docker.io";
 /// A name in its canonical form, such as `hello:1`.
 pub(super) type ImageName = String;
 
-/// `[_NAMESPACE/][HOST/]PATH[:TAG][@sha256:DIGEST]`.
+/// The parts of an image name: `[_NAMESPACE/][HOST/]PATH[:TAG][@sha256:DIGEST]`.
 pub(crate) struct NameParts<'a> {
-    /// Marks a private name of limited users. No name of Docker begins with an underscore.
+    /// The namespace, if this is a private name of limited users. Its underscore cannot begin a Docker reference.
     pub namespace: Option<&'a str>,
-    /// `None` is Docker Hub.
+    /// The registry's host, or `None` for Docker Hub.
     pub host: Option<&'a str>,
     pub path: &'a str,
     pub tag: Option<&'a str>,
@@ -34,6 +34,7 @@ impl<'a> NameParts<'a> {
             Some((namespace, rest)) => (Some(namespace), rest),
             None => (None, text),
         };
+
         let (host, text) = split_host(text);
         let host = host.filter(|it| ![DOCKER_HUB, "index.docker.io"].contains(it));
         let (mut path, tag) = match text.split_once(':') {
@@ -44,6 +45,7 @@ impl<'a> NameParts<'a> {
             let official = path.strip_prefix("library/").filter(|it| !it.contains('/'));
             path = official.unwrap_or(path);
         }
+
         // Without its host, `docker.io/a.example/b` would become a name of another registry.
         let is_ambiguous = host.is_none() && split_host(path).0.is_some();
         let is_valid = !is_ambiguous
@@ -66,7 +68,7 @@ impl<'a> NameParts<'a> {
         self.host == other.host && self.path == other.path
     }
 
-    /// An image without a name is stored under its ID.
+    /// Whether the name has the form `sha256:ID`, under which an untagged image is stored.
     pub(crate) fn is_id(&self) -> bool {
         self.host.is_none() && self.path == "sha256"
     }

@@ -1,5 +1,9 @@
 //! Images: the cluster's names for programs, and `containers images`.
 //!
+//! A *program* is a file that is identified by its SHA-256 digest, and an *image* is a name for a program. The names
+//! are resources in the cluster's configuration, called the *table of images*, while each node keeps the files on its
+//! own disk. A service is pinned to a digest, so moving or removing a name does not change what it runs.
+//!
 //! Limits: `IMAGES_MAX` names.
 
 use super::catalog::namespace_of;
@@ -78,21 +82,21 @@ pub(crate) struct Image {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ImageResource {
     pub sha256: String,
-    /// The default memory limit of services. Small modules have none.
+    /// The default memory limit of the services that run this image. Small modules have none.
     #[serde(rename = "memory-mib", skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<NonZeroU32>,
     #[serde(default, rename = "linux", skip_serializing_if = "core::ops::Not::not")]
     pub is_linux: bool,
-    /// The secret with which nodes fetch the layers of a Linux image.
+    /// The name of the secret with which nodes fetch the layers of a Linux image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
     /// The paths at which a Linux image expects volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
-    /// The digest of its manifest or index, if it was pulled from a registry.
+    /// The digest of the image's manifest or index, if it was pulled from a registry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manifest: Option<String>,
-    /// The digest of a Linux image's configuration.
+    /// Docker's ID of a Linux image, which is the digest of its OCI configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
 }
@@ -103,7 +107,7 @@ impl ImageResource {
     }
 }
 
-/// A valid row of the table of images. Every service looks up its image, so the row caches this.
+/// A valid row of the table of images, parsed. It is cached in the row, because every service looks up its image.
 pub(super) struct DecodedImage {
     pub digest: Digest,
     pub resource: ImageResource,
@@ -122,7 +126,7 @@ impl DecodedImage {
         Self::of(config.row(&config.key(ImageResource::KIND, name))?)
     }
 
-    /// Includes the cluster's images that this node overrides.
+    /// Returns all valid rows, including the cluster's rows that this node overrides with its own.
     fn all(config: &Configuration) -> impl Iterator<Item = Rc<Self>> {
         let rows = config.rows(ImageResource::KIND);
         rows.filter_map(|(_, row)| Self::of(row))
@@ -177,13 +181,14 @@ fn all(config: &Configuration) -> impl Iterator<Item = Image> {
         .filter_map(|name| find(config, name))
 }
 
-/// Returns what the cluster's images say about a program.
+/// Returns the row of the table of images that names the program with this digest.
 pub(crate) fn image_with_digest(config: &Configuration, digest: Digest) -> Option<ImageResource> {
     let index = config.cached_index(ImageResource::KIND, index_by_digest);
     Some(index.get(&digest)?.resource.clone())
 }
 
-/// If a program has several names, the one with the largest default memory limit counts.
+/// Maps each program's digest to its image. Of several images of one program, it takes the one with the largest default
+/// memory limit.
 fn index_by_digest(config: &Configuration) -> SortedMap<Digest, Rc<DecodedImage>> {
     let mut index = SortedMap::<Digest, Rc<DecodedImage>>::new();
     for image in DecodedImage::all(config) {
@@ -195,18 +200,19 @@ fn index_by_digest(config: &Configuration) -> SortedMap<Digest, Rc<DecodedImage>
     index
 }
 
-/// Whether a program has a name in this node's view of the table.
+/// Whether any image in `config` has the same program as `image`.
 pub(crate) fn has_name(config: &Configuration, image: &ImageResource) -> bool {
     DecodedImage::all(config).any(|it| it.resource.sha256 == image.sha256)
 }
 
-/// Returns the user who is charged for the first image of a program, if any.
+/// Returns the user who is charged for a program, if any: the owner of the first image that names it.
 pub(super) fn owner(config: &Configuration, digest: &Digest) -> Option<UserId> {
     let image = all(config).find(|it| it.digest == *digest)?;
     config.owning_user(&config.key(ImageResource::KIND, &image.name))
 }
 
-/// Parses the name for a new image. The runtime sees all Linux containers, so only administrators may replace it.
+/// Returns the name under which a new image of the caller `by` is stored. Only administrators may replace the image of
+/// the Linux runtime, because the runtime sees all Linux containers.
 pub(super) fn new_name(cx: &KernelContext, by: Subject, text: &str) -> Result<ImageName, Failure> {
     let name = canonical_name(text)?;
     let scope = Scope::of(cx, by);
@@ -223,7 +229,7 @@ pub(super) fn new_name(cx: &KernelContext, by: Subject, text: &str) -> Result<Im
     }
 }
 
-/// Returns the name in the table for a name that a limited user gives.
+/// Returns `_NAMESPACE/NAME`, under which the table of images stores a name that a limited user has chosen.
 fn private_name(namespace: &str, name: &str) -> Result<ImageName, Failure> {
     if is_runtime(name) {
         return Err(RUNTIME_RESERVED.into());
@@ -234,7 +240,7 @@ fn private_name(namespace: &str, name: &str) -> Result<ImageName, Failure> {
     canonical_name(&format!("_{namespace}/{name}"))
 }
 
-/// Returns a reference that keeps its program if the name is given to another one.
+/// Returns `NAME@sha256:DIGEST`, which still refers to the same program after the name is given to another.
 pub(super) fn pinned_reference(name: &str, digest: &Digest) -> String {
     format!("{name}@sha256:{}", Hex(digest))
 }
@@ -251,7 +257,7 @@ pub(crate) fn resolve_reference(config: &Configuration, text: &str) -> Result<Im
     Ok(Image { name, digest })
 }
 
-/// Returns the programs of one node's images and containers.
+/// Returns the digests of the programs that one node's configuration needs for its images and its bound services.
 pub(crate) fn configured_digests(config: &Configuration) -> SortedSet<Digest> {
     let used = ServiceResource::all(config, Binding::Node)
         .filter_map(|(_, container)| container.run.image)
@@ -369,7 +375,7 @@ pub(super) async fn remove_unused(
     Ok(())
 }
 
-/// Returns the size of the programs and layers that it has deleted from this node.
+/// Deletes the unused programs and layers from this node's disk. Returns the number of bytes freed.
 pub(crate) async fn delete_unused_programs(cx: &mut TaskContext) -> u64 {
     let _lock = layers::lock(cx, "images").await;
     // Ignore the error, because a node without a disk has nothing to delete.
@@ -463,9 +469,11 @@ pub(super) async fn store_image(
             },
         )
     })?;
+
     let checked = checked.await?;
     let (digest, shape, bytes) =
         checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
+
     let resource = ImageResource {
         memory_mib: shape.and_then(|it| it.default_memory_mib()),
         manifest: origin.map(|it| format!("{}", Hex(&it.manifest))),
@@ -483,7 +491,7 @@ pub(super) async fn commit_image(
     resource: ImageResource,
 ) -> Result<Image, Failure> {
     cx.wait_until(files::is_storage_ready).await;
-    // Two pulls may write the same file, and `make_room` deletes one that has no name yet.
+    // Hold the lock, because two pulls may write the same file, and `make_room` deletes files that have no name yet.
     let _lock = layers::lock(cx, "images").await;
     Containers::make_room(cx, bytes.len()).await;
     programs::write(cx, image.digest, bytes).await?;

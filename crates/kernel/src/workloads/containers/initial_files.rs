@@ -1,16 +1,17 @@
-//! What was copied into a retained container before its first start.
+//! The files that `docker cp` put into a container before its first start.
 //!
-//! Compose delivers configs and secrets in this way, so every fresh root disk gets the archives again.
+//! Docker Compose delivers configs and secrets in this way. The archives are kept in the configuration, and are
+//! extracted again whenever the container gets a fresh root disk.
 
 use alloc::vec::Vec;
 use rayos_config::{Base64Bytes, Configuration, Kind, Resource};
 use rayos_oci::archive::ExtractSpec;
 use serde::{Deserialize, Serialize};
 
-/// For all archives of a container.
+/// The maximum size of all stored archives of one container together.
 pub(crate) const INITIAL_BYTES_MAX: usize = 32 << 10;
 
-/// Its name is the container's ID.
+/// The stored archives of one container. The resource's name is the container's ID.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct InitialFiles {
     value: Base64Bytes,
@@ -23,7 +24,7 @@ impl Resource for InitialFiles {
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct InitialArchives {
     pub kept: Vec<(ExtractSpec, Vec<u8>)>,
-    /// Whether one was too large.
+    /// Whether an archive was left out because it was too large.
     pub is_incomplete: bool,
 }
 
@@ -33,13 +34,15 @@ impl InitialFiles {
         postcard::from_bytes(&stored.unwrap_or_default()).unwrap_or_default()
     }
 
-    /// An archive of more than `INITIAL_BYTES_MAX` need not be whole.
+    /// Stores another archive for the container `id`, or records that it did not fit. Of an archive that is larger than
+    /// `INITIAL_BYTES_MAX`, the caller may pass just a beginning that exceeds that size.
     pub(crate) fn add(config: &mut Configuration, id: &str, spec: &ExtractSpec, archive: &[u8]) {
-        // The init adds the padding again.
+        // Drop the zeros that pad a tar archive. The init process of the virtual machine adds them again.
         let length = archive
             .iter()
             .rposition(|it| *it != 0)
             .map_or(0, |it| it + 1);
+
         let encode = |it: &InitialArchives| postcard::to_allocvec(it).unwrap_or_default();
         let mut archives = Self::archives(config, id);
         archives.kept.push((spec.clone(), archive[..length].into()));

@@ -98,6 +98,7 @@ impl Program {
         if sections::is_component(bytes) {
             return Err(NO_COMPONENTS.into());
         }
+
         let footprint = Footprint::estimate(bytes, budget_bytes)?;
         let parse = |engine| Module::new(&engine, bytes).map_err(|error| error.to_string());
         let mut module = parse(engine())?;
@@ -108,6 +109,7 @@ impl Program {
                 config().compilation_mode(wasmi::CompilationMode::Eager),
             ))?;
         }
+
         check(
             module
                 .imports()
@@ -115,6 +117,7 @@ impl Program {
             matches!(module.get_export("memory"), Some(ExternType::Memory(_))),
             matches!(module.get_export("_start"), Some(ExternType::Func(_))),
         )?;
+
         let linker = Arc::new(linker(&module).map_err(|error| error.to_string())?);
         Ok(Self {
             linker,
@@ -246,12 +249,14 @@ fn call(
         Val::I64(value) => *value as u64,
         _ => 0,
     }));
+
     let Some(memory) = caller.data().memory else {
         return Err(Error::new(
             "the module calls WASI before _start, which is not supported",
         ));
     };
     let (bytes, host) = memory.data_and_store_mut(&mut caller);
+
     // A migration needs the whole instance, so defer the call to `advance`.
     if let Some(transit) = &host.wasi.transit
         && transit.intercepts_host_call()
@@ -260,11 +265,13 @@ fn call(
         host.waiting = Some((function, arguments));
         return Err(Error::host(Pause));
     }
+
     let started = host.wasi.now();
     let Some(errno) = host.try_call(bytes, function, arguments) else {
         return Err(Error::host(Pause));
     };
     outputs.fill(Val::I32(errno));
+
     // Time in host calls counts against the slice.
     let cost = host.wasi.now().since(started).as_nanos() + CALL_FUEL;
     let fuel = caller.get_fuel()?;
@@ -339,10 +346,12 @@ impl Instance {
             self.instantiated = Some(instance);
             store.data_mut().memory = instance.get_memory(&*store, "memory");
         }
+
         if self.with_transit(EngineMigration::on_entry)? {
             self.next = Next::Begin;
             return Ok(None);
         }
+
         let entry = self
             .instantiated
             .and_then(|it| it.get_func(&self.store, "_start"));
@@ -364,6 +373,7 @@ impl Instance {
         let (Some(instantiated), Some(mut transit)) = (self.instantiated, transit) else {
             return Ok(false);
         };
+
         let mut state = WasmiState {
             instance: instantiated,
             store: &mut self.store,
@@ -392,6 +402,7 @@ impl Instance {
             }
             Next::Finished => return Ok(SliceOutcome::Exited(0)),
         };
+
         loop {
             let call = match called {
                 ResumableCall::Finished => {
@@ -409,6 +420,7 @@ impl Instance {
                 }
                 ResumableCall::HostTrap(call) => call,
             };
+
             match self.store.data_mut().stop.take() {
                 Some(WasiStop::Exit(code)) => return Ok(SliceOutcome::Exited(code)),
                 Some(WasiStop::Blocked(until)) => {
@@ -417,11 +429,13 @@ impl Instance {
                 }
                 _ => {}
             }
+
             let host = self.store.data();
             let (Some(memory), Some((function, mut arguments))) = (host.memory, host.waiting)
             else {
                 return Err(call.into_host_error());
             };
+
             let unwinds = self.with_transit(|it, instance| it.on_call(instance, &mut arguments))?;
             let store = &mut self.store;
             let (bytes, host) = memory.data_and_store_mut(&mut *store);

@@ -1,6 +1,13 @@
 //! Moves bytes between the node's connections and a program's.
 //!
-//! Limits: a connection within a pod buffers `PIPE_BYTES` in each direction.
+//! A WebAssembly program cannot touch the network stack, because it runs on a worker core. It reads and writes buffers
+//! in the numbered *slots* of its WASI connection table, and between its slices this module copies the data.
+//!
+//! - A *stream* is a connection of the node's network stack, and a *link* joins a stream to a slot.
+//! - A *pipe* is a connection in memory, for example between two containers of a pod.
+//! - A *splice* joins a stream to a pipe.
+//!
+//! Limits: a pipe buffers `PIPE_BYTES` in each direction.
 
 use super::program::Instance;
 use crate::handlers::{DeviceHandlers, Operation};
@@ -20,7 +27,8 @@ use rayos_wasi::{DialState, Errno, WasiConnection, WasiConnections};
 /// Maximum number of pipes waiting for a connection slot.
 const BACKLOG_MAX: usize = 32;
 
-/// How long a server may take to read the rest of a closed connection, which occupies a slot until then.
+/// How long a remote server may take to read the remaining data after the program has closed its connection. The
+/// connection occupies a slot until then.
 const LINGER: Duration = Duration::from_secs(60);
 
 const PIPE_BYTES: usize = 8 << 10;
@@ -45,9 +53,9 @@ pub struct ConnectionLinks {
 }
 
 pub(super) struct WaitingPipe {
-    /// The index of its listener.
+    /// The index of the program's listener that is to accept the pipe.
     pub listener: usize,
-    /// Its port, if it is from a peer.
+    /// The port that was connected to, if the pipe comes from a peer in a container network.
     pub peer_port: Option<u16>,
     pub pipe: Pipe,
 }
@@ -102,6 +110,7 @@ impl ConnectionLinks {
         if is_accepting {
             has_changed |= self.accept(connections, ports, io.streams);
         }
+
         // Share limited bandwidth round-robin.
         if self.meter.held_until.is_some_and(|at| at <= io.now) {
             self.meter.held_until = None;
@@ -109,17 +118,20 @@ impl ConnectionLinks {
                 self.streams.rotate_left(1);
             }
         }
+
         self.streams.retain(|link| {
             let Ok(connection) = connections.get(link.slot) else {
                 io.streams.release(link.stream);
                 return false;
             };
+
             match link.transfer(connection, &mut self.meter, io) {
                 Ok(has_moved) => has_changed |= has_moved,
                 Err(TrafficForbidden) => io.streams.abort(link.stream),
             }
             has_changed |= link.sync_state(connection, io.streams);
             has_changed |= link.track_stall(connection, io);
+
             if connection.is_closed && connection.is_outgoing {
                 connection.reset_at.get_or_insert(io.now + LINGER);
             }
@@ -132,13 +144,15 @@ impl ConnectionLinks {
                     io.streams.finish(link.stream);
                 }
                 io.streams.release(link.stream);
-                // A client may be waiting for this slot, and a reset draws no reply that would cause another tick.
+                // Wake the program, because a client may be waiting for this slot. A reset gets no reply, so nothing
+                // else would cause another tick.
                 has_changed |= is_reset;
                 connections.remove(link.slot);
                 return false;
             }
             true
         });
+
         has_changed
     }
 
@@ -164,7 +178,8 @@ impl ConnectionLinks {
         has_changed
     }
 
-    /// Queues an accepted stream at a listener. `addresses` are its local and its remote end, as the program sees them.
+    /// Queues an accepted stream at one of the program's listeners. Returns `false` if no slot is free. `addresses` are
+    /// the stream's local and remote end, as the program sees them.
     pub(super) fn maybe_link(
         &mut self,
         connections: &mut WasiConnections,
@@ -202,6 +217,7 @@ impl ConnectionLinks {
             self.pipes.push((slot, pipe));
             has_changed = true;
         }
+
         self.pipes.retain(|(slot, pipe)| {
             let is_waiting = connections.waiting.iter().any(|it| it.contains(slot));
             let Ok(connection) = connections.get(*slot) else {
@@ -227,10 +243,12 @@ impl ConnectionLinks {
         let mut connections = instance.map(|it| &mut it.wasi_mut().connections);
         self.has_pipe_activity =
             !self.pipes.is_empty() || !self.backlog.is_empty() || !self.splices.is_empty();
+
         for Splice { stream, .. } in self.splices.drain(..) {
             streams.abort(stream);
             streams.release(stream);
         }
+
         self.backlog.clear();
         for (slot, pipe) in self.pipes.drain(..) {
             if let Some(connections) = &mut connections
@@ -239,6 +257,7 @@ impl ConnectionLinks {
                 pipe.flush_and_close(connection);
             }
         }
+
         for Link { slot, stream, .. } in self.streams.drain(..) {
             let connection = connections.as_mut().and_then(|it| it.get(slot).ok());
             let mut is_flushed = false;
@@ -253,6 +272,7 @@ impl ConnectionLinks {
                 streams.consume(stream, streams.readable(stream).len());
                 is_flushed = connection.sent.is_empty();
             }
+
             if is_flushed {
                 streams.finish(stream);
             } else {
@@ -264,7 +284,8 @@ impl ConnectionLinks {
 }
 
 impl Splice {
-    /// Returns whether anything changed, or `None` once it has released the stream.
+    /// Moves bytes between the stream and the pipe. Returns whether anything changed, or `None` once the connection is
+    /// over and the stream is released.
     pub(super) fn transfer(&self, streams: &mut dyn Streams) -> Option<bool> {
         let id = self.stream;
         let pipe = &self.pipe;
@@ -277,6 +298,7 @@ impl Splice {
                 streams.finish(id);
             }
         }
+
         let count = pipe.write(streams.readable(id));
         if count > 0 {
             streams.consume(id, count);
@@ -286,6 +308,7 @@ impl Splice {
         if is_drained && state == StreamState::Ended {
             has_changed |= pipe.close_write();
         }
+
         let is_over = match state {
             StreamState::Connecting => pipe.is_peer_dropped(),
             StreamState::Open => pipe.is_peer_dropped() && pipe.is_at_eof(),
@@ -301,7 +324,7 @@ impl Splice {
 }
 
 impl Link {
-    /// Returns whether any bytes were moved.
+    /// Moves bytes between the stream and the program's buffers, as far as `meter` allows. Returns whether any moved.
     fn transfer(
         self,
         connection: &mut WasiConnection,
@@ -312,6 +335,7 @@ impl Link {
         let mut take = |meter: &mut TrafficMeter, wanted, operation: fn(usize) -> Operation| {
             meter.admit_bytes(io.now, io.handlers, self.port, wanted, operation)
         };
+
         let id = self.stream;
         let mut has_moved = false;
         while !connection.sent.is_empty() {
@@ -329,6 +353,7 @@ impl Link {
             connection.stalled_since = None;
             has_moved = true;
         }
+
         loop {
             let bytes = streams.readable(id);
             let wanted = bytes.len().min(connection.received.free_space());
@@ -342,7 +367,8 @@ impl Link {
         }
     }
 
-    /// Returns whether the peer has just stopped taking bytes. Waiting for the container's bandwidth does not count.
+    /// Records since when the peer has not been taking bytes, and returns whether such a stall has just begun. Waiting
+    /// for the container's bandwidth limit is not a stall.
     fn track_stall(self, connection: &mut WasiConnection, io: &LinkIo<'_>) -> bool {
         if connection.sent.is_empty() || io.streams.write_space(self.stream) > 0 {
             connection.stalled_since = None;
@@ -363,6 +389,7 @@ impl Link {
             connection.addresses = streams.local(id).zip(streams.remote(id));
             connection.error = (state == StreamState::Closed).then_some(Errno::ConnectionRefused);
         }
+
         let has_ended = matches!(state, StreamState::Ended | StreamState::Closed);
         if has_ended && streams.readable(id).is_empty() {
             connection.is_ended = true;
@@ -371,6 +398,7 @@ impl Link {
             connection.is_broken = true;
             connection.failure = streams.failure(id);
         }
+
         if connection.is_finished && connection.sent.is_empty() {
             streams.finish(id);
         }
@@ -456,6 +484,7 @@ impl Pipe {
     pub fn transfer(&self, connection: &mut WasiConnection) -> bool {
         let read_bytes = self.read(|bytes| connection.received.push_partial(bytes));
         let mut has_changed = read_bytes > 0;
+
         loop {
             let count = self.write(connection.sent.front_slice());
             if count == 0 {
@@ -467,6 +496,7 @@ impl Pipe {
         if connection.is_finished && connection.sent.is_empty() {
             has_changed |= self.close_write();
         }
+
         let before = (connection.is_ended, connection.is_broken);
         connection.is_ended |= self.is_at_eof();
         // A broken connection reads as end of stream, so mark it broken only after all pending bytes are delivered.
@@ -517,12 +547,14 @@ impl TrafficMeter {
         if bytes == 0 || self.held_until.is_some() {
             return Ok(0);
         }
+
         if let Some(bucket) = &mut self.bucket
             && let Err(at) = bucket.take(now, bytes as u64)
         {
             self.held_until = at;
             return Ok(0);
         }
+
         // Skip the kernel's tenant, which is already charged for the underlying frames.
         if let Some(tenant) = self.tenant.filter(|it| *it != Tenant::KERNEL)
             && let Err(error) = handlers.admit_frame(now, tenant, operation(bytes), || Some(port))
@@ -534,6 +566,7 @@ impl TrafficMeter {
             self.held_until = Some(ready_at);
             return Ok(0);
         }
+
         self.bytes += bytes as u64;
         Ok(bytes)
     }
@@ -554,6 +587,7 @@ mod tests {
             near.transfer(&mut writer);
             far.transfer(&mut reader);
         }
+
         near.flush_and_close(&writer);
         let mut received = 0;
         while !reader.is_broken {

@@ -1,9 +1,11 @@
 //! Loads a program from disk and validates it on a worker core.
 //!
-//! Machine code comes from the first source that has it: the cache, the compile service, a peer, the node's own
-//! compiler. Without any, the module is interpreted.
+//! Compiling a module is slow, and the resulting machine code runs inside the kernel, so code is reused only if its
+//! origin can be verified. Code comes from the first source that has it: the cache on disk, the compile service,
+//! another node, this node's own compiler. Without any of them, the module is interpreted.
 //!
-//! Compiled code is cached next to the module, with a tag that binds it to this node, the compiler and the module.
+//! Compiled code is cached next to the module, with an authentication tag that binds it to this node, the compiler and
+//! the module. The tag's key is derived from the node's *disk key*; see `DiskKey`.
 
 use super::container::Container;
 use super::disk_key::{DiskKey, DiskKeyLookup};
@@ -37,16 +39,18 @@ pub(super) const FOREIGN_CODE: &str = "built by another node or compiler, or wit
 
 /// The most concurrent loads. Each may hold a module, its code and one of the node's HTTP fetches.
 const LOADS_MAX: usize = 3;
-/// The compiler stays in memory, so it is loaded only if it takes at most this share of the spare heap.
+/// The compiler stays in memory, so it is loaded only if it takes at most 1/8 of the spare heap.
 const COMPILER_HEAP_DIVISOR: usize = 8;
 
-/// Loads the programs that containers are waiting for: one at a time, unless the others are being compiled.
+/// Loads the programs that containers are waiting for. Only one load reads from the disk at a time, but another can
+/// start while the earlier ones wait for a compiler or for other nodes.
 #[derive(Default)]
 pub(super) struct ProgramLoader {
     loads: Vec<RunningLoad>,
     preloads: Vec<Weak<Preload>>,
     is_compiler_installed: bool,
-    /// Stands in for a missing disk key until the next boot, so that peers can be served from the cache.
+    /// A random key that replaces a missing disk key until the next boot. With it, code can still be cached, and sent
+    /// from the cache to other nodes.
     boot_key: Option<DiskKey>,
 }
 
@@ -132,7 +136,8 @@ impl ProgramLoader {
         self.loads.iter().any(|it| it.result.is_ready()) || self.next(table, key, cx).is_some()
     }
 
-    /// Returns a program that can be loaded now. A load starts only once the disk key and the saved networks are ready.
+    /// Returns the digest of a program whose load can start now. No load starts until the devices, the disk key and the
+    /// bundled files are ready.
     fn next(
         &self,
         table: &ContainerTable,
@@ -145,6 +150,7 @@ impl ProgramLoader {
             .map(|it| it.settings.digest)
             .chain(wanted.map(|it| it.digest))
             .find(|it| self.stage(it).is_none())?;
+
         let has_room = self.loads.len() < LOADS_MAX
             && self
                 .loads
@@ -166,12 +172,14 @@ impl ProgramLoader {
     ) {
         let now = cx.now();
         self.preloads.retain(|it| it.strong_count() > 0);
+
         if let Some(index) = self.loads.iter().position(|it| it.result.is_ready()) {
             let load = self.loads.remove(index);
             let mut result = match load.result.try_recv() {
                 Some(Ok(result)) => result,
                 _ => Err(CHECK_FAILED.into()),
             };
+
             if let Ok(program) = &result
                 && let Some(code) = program.code_digest()
             {
@@ -180,6 +188,7 @@ impl ProgramLoader {
                     result = Err(error.into());
                 }
             }
+
             self.deliver(table, load.digest, &result, cx);
         } else if let Some(digest) = self.next(table, key, cx) {
             let mut users = table.all.iter().filter(|it| it.settings.digest == digest);
@@ -190,17 +199,20 @@ impl ProgramLoader {
             if let Some(program) = users.find_map(|it| it.program.clone()).or(preloaded) {
                 return self.deliver(table, digest, &Ok(program), cx);
             }
+
             let stage = Rc::new(Cell::new(LoadStage::Reading));
             let load = Load {
                 digest,
                 stage: stage.clone(),
                 key: self.cache_key(key, &digest, cx),
             };
+
             let (sender, result) = channel();
             let _task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
                 sender.send(load.run(&mut cx).await);
                 Ok(())
             });
+
             self.loads.push(RunningLoad {
                 digest,
                 stage,
@@ -210,7 +222,8 @@ impl ProgramLoader {
         }
     }
 
-    /// Returns the key that authenticates a module's cached code. A compile service has a cache of its own.
+    /// Returns the key that authenticates a module's cached code, or `None` if the node trusts no compiler. Code from a
+    /// compile service is not cached here, because the service has its own cache.
     pub(super) fn cache_key(
         &mut self,
         key: &DiskKeyLookup,
@@ -258,15 +271,17 @@ impl Load {
                 return Ok(Program::from_linux_image(image));
             }
         }
+
         if let Some(program) = self.load_cached(cx).await {
             return Ok(program);
         }
+
         let service = cx.with(|kernel, _| kernel.boot_view().config.compile_service);
         let compiler = cx.with(|kernel, _| bundle::trusted_digest(kernel, BundledFile::Compiler));
         let mut problem = None;
         if let Some(service) = service {
             let module = self.read_module(cx).await?;
-            // The code of a module with too many declarations would exhaust the heap, too.
+            // Do not send a module with too many declarations: loading its compiled code would exhaust the heap.
             let check = self.verified(module, |file| Ok(sections::check(file.bytes()).is_ok()));
             let (is_within_limits, module) = run_job(cx, check).await?;
             if is_within_limits {
@@ -277,6 +292,7 @@ impl Load {
                 }
             }
         }
+
         if let Some(compiler) = compiler {
             if let Some(program) = self.load_from_peers(cx, compiler).await {
                 return Ok(program);
@@ -287,6 +303,7 @@ impl Load {
             problem = installed.err().map(|why| format!("{name}: {why}"));
             self.stage.set(LoadStage::Compiling);
         }
+
         let result = self.load_module(cx).await;
         let Some(problem) = problem else {
             return result;
@@ -310,7 +327,8 @@ impl Load {
     }
 
     async fn load_from_peers(&self, cx: &mut TaskContext, compiler: Digest) -> Option<Program> {
-        // Whoever supplies code can read the notary's key.
+        // Machine code runs in the kernel, so a node that supplies it could read this node's key for the notary, the
+        // ledger that must withstand dishonest nodes. By default, code is taken only if the nodes are trusted anyway.
         let is_accepted = cx.with(|kernel, _| {
             let setting = kernel.boot_view().config.accepts_peer_code;
             setting.unwrap_or(kernel.get::<Cluster>().trusts_members)
@@ -318,6 +336,7 @@ impl Load {
         if !is_accepted {
             return None;
         }
+
         self.stage.set(LoadStage::AskingPeers);
         let (node, program, code) = peer_code::fetch(cx, compiler, self.digest).await?;
         self.log(
@@ -336,8 +355,10 @@ impl Load {
         let module = self.read_module(cx).await?;
         let spare_bytes = cx.with(|kernel, _| kernel.spare_heap_bytes());
         let budget_bytes = budget_bytes.saturating_sub(module.len()).min(spare_bytes);
+
         let load = self.verified(module, move |file| Program::load(file, budget_bytes));
         let ((program, code), _) = run_job(cx, load).await?;
+
         if let Some(code) = code {
             self.log(
                 cx,
@@ -353,7 +374,7 @@ impl Load {
         match super::programs::read(cx, &self.digest, PROGRAM_BYTES_MAX).await? {
             Some(module) => Ok(module),
             None => {
-                // If somebody has deleted the file, this fetches it again.
+                // Mark the program as missing, so that the node fetches it again if somebody has deleted the file.
                 cx.with(|kernel, _| {
                     kernel
                         .get_mut::<Containers>()
@@ -408,11 +429,13 @@ impl Load {
     }
 }
 
-/// Installs the compiler. It is measured, because no boot setting names that of an update.
+/// Installs the compiler, unless it is installed already. Its digest is added to the node's measurements, because the
+/// boot settings do not name the compiler that comes with an update.
 async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), ProgramError> {
     if cx.with(|kernel, _| kernel.get::<Containers>().loader.is_compiler_installed) {
         return Ok(());
     }
+
     let bytes_max = cx.with(|kernel, _| kernel.spare_heap_bytes() / COMPILER_HEAP_DIVISOR);
     let code = support_files::read_bundled(cx, BundledFile::Compiler, trusted, bytes_max).await?;
     cx.with(|kernel, _| {
@@ -421,6 +444,7 @@ async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), Prog
             .get_mut::<Security>()
             .measure_program(now, "compiler", &trusted)
     })?;
+
     run_job(cx, move || install_compiler(&code, &trusted)).await?;
     cx.with(|kernel, _| kernel.get_mut::<Containers>().loader.is_compiler_installed = true);
     Ok(())

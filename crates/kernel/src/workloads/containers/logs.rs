@@ -19,7 +19,7 @@ pub(super) fn parse_age(text: &str) -> Option<Duration> {
 }
 
 impl ContainerSettings {
-    /// Those that differ from their defaults.
+    /// Calls `add` for each log option that differs from its default.
     pub(super) fn log_options(&self, add: &mut dyn FnMut(&str, String)) {
         let default = LogRetention::default();
         if self.log.bytes != default.bytes {
@@ -38,7 +38,7 @@ impl ContainerSettings {
         stream_name(self.log_project(), self.service(), binding == Binding::Node)
     }
 
-    /// Selects all output of its service.
+    /// Returns a selector for the output of all containers of this service.
     pub(crate) fn log_selector(&self, binding: Binding) -> LogSelector {
         LogSelector {
             project: Some(self.log_project().into()),
@@ -83,7 +83,7 @@ impl Container {
 }
 
 impl ContainerTable {
-    /// The name of each bound container, and its number in the log.
+    /// The name of each container of a bound service, and the number that identifies the container in the log.
     pub(super) fn saved_log_numbers(&self) -> impl Iterator<Item = (&str, u64)> {
         self.replicas(Binding::Node)
             .map(|it| (it.settings.name.as_str(), it.stdout.origin.container))
@@ -99,7 +99,8 @@ impl ContainerTable {
 }
 
 impl Containers {
-    /// Precedes the first start of a container. The output of `exec` commands and probes is not logged.
+    /// Opens the log of each container that has not run yet, so call it before starting containers. The output of
+    /// `exec` commands and probes is not logged.
     pub(super) fn open_logs(&mut self, cx: &mut KernelContext) {
         for Container {
             settings,
@@ -132,7 +133,7 @@ impl Containers {
         let now = cx.now();
         let is_due = self.logs.next_deadline().is_some_and(|at| at <= now);
         if is_due && self.logs.step(now, &mut cx.get_mut::<Chunks>().store) {
-            // The readers that wait for these chunks have been polled already.
+            // The readers that wait for the new log chunks were polled earlier in this tick, so they need another.
             cx.request_tick();
         }
     }
@@ -141,7 +142,7 @@ impl Containers {
         cx.get::<Self>().logs.last_flood()
     }
 
-    /// Sets the retention of the streams of all services.
+    /// Sets how much of each service's log is kept, and for how long. `retentions` has the names of the log streams.
     pub(crate) fn configure_logs(cx: &mut KernelContext, retentions: Vec<(String, LogRetention)>) {
         cx.with(|own: &mut Self, cx| {
             own.logs

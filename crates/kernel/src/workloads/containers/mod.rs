@@ -1,7 +1,23 @@
 //! Containers: isolated WebAssembly programs, and Linux images.
 //!
-//! A program runs in time slices, as jobs on worker cores. Between slices, its instance returns to this subsystem,
-//! which serves the program's output and connections. A program can reach only what its own WASI context holds.
+//! A WebAssembly program runs in time slices, as jobs on worker cores. Between slices, its instance returns to this
+//! subsystem, which serves its output and connections. It can reach only what its own WASI context holds. Linux
+//! binaries need a Linux kernel, so they run in virtual machines. One `Container` type has the life cycle of both.
+//!
+//! - A *program* is a file that is identified by its SHA-256 digest: a WebAssembly module or component, or the
+//!   description of a Linux image (its configuration and layers). An *image* is a name for a program.
+//! - A *service* is the desired state in the configuration: an image, options and a number of *replicas*. A replica is
+//!   one copy of the service, placed on a node, whose *reconciler* creates a *container* to run it.
+//! - A *run* of a container lasts from a start to the next exit. `exec` commands and exec probes run in temporary
+//!   containers, which have a `parent`.
+//! - A *bound* service belongs to one node, and needs no quorum; `containers run` creates such a service. All other
+//!   services are *scheduled*: the cluster places their replicas.
+//! - A *retained* service stands for one container of the Docker API, which keeps its output and root disk between
+//!   runs.
+//! - A *pod* is a group of containers that share their loopback network, volumes and *tenant* (the owner of quotas).
+//! - A *project* is a Compose project. Its name is the prefix of the names of its services, volumes and secrets.
+//! - A *machine*, or sandbox, is a virtual machine for the Linux containers that share a pod or a volume.
+//! - A *limited user* is an account that may use only the projects, keys and buckets that are listed for it.
 //!
 //! Limits: `CONTAINERS_MAX`; a share of the heap for all interpreted programs, and a share of the remaining memory for
 //! compiled ones.
@@ -152,7 +168,8 @@ const LOG_HEAP_DIVISOR: usize = 16;
 /// A quarter of the memory that is free at boot is left for devices and other users, up to `RESERVE_BYTES_MAX`.
 const RESERVE_DIVISOR: u64 = 4;
 const RESERVE_BYTES_MAX: u64 = 128 << 20;
-/// This part comes on top, for the page descriptors in the template of Linux containers.
+/// `RESERVE_BYTES_MAX` is raised by 1/64 of the free memory. That pays for the page descriptors of the template, the
+/// booted virtual machine from which the machines of Linux containers are cloned.
 const TEMPLATE_DIVISOR: u64 = 64;
 /// A program's file may take 1/8 of the memory, because loading it also needs room for its machine code.
 const PROGRAM_FILE_DIVISOR: u64 = 8;
@@ -186,17 +203,17 @@ pub struct Containers {
     pub(super) programs: programs::ProgramFiles,
     disk_key: disk_key::DiskKeyLookup,
     leases: tenants::TenantLeases,
-    /// Paths and responses of `containers serve`; the web server takes them in the same tick.
+    /// The paths and responses that `containers serve` has produced. The web server takes them in the same tick.
     pub served: Vec<(String, Vec<u8>)>,
     volumes: ContainerVolumes,
     loader: ProgramLoader,
     layers: linux::layers::LayerStore,
     replicator: linux::replication::LayerReplicator,
     image_progress: Vec<Weak<linux::progress::ImageProgress>>,
-    /// Shared with each task that downloads a layer from a registry.
+    /// Each task that downloads a layer from a registry holds a clone, so the reference count tells how many there are.
     downloading: Rc<()>,
     unpacking: linux::unpack_queue::UnpackQueue,
-    /// The tasks that read a program for a client, or wait to, oldest first.
+    /// The queue of tasks that read a program's file for a client, oldest first. Only the first live task may read.
     program_readers: Vec<Weak<()>>,
     pub(super) migration: migration::MigrationSlot,
     slices: subsystem::SliceScheduler,
@@ -204,7 +221,7 @@ pub struct Containers {
     pub(super) memory: MemoryBudget,
     pub throttle: throttle::ContainerThrottle,
     counters: Counters,
-    /// Unlike `Counters::failed`, this includes jobs.
+    /// The number of runs that have failed. Unlike `Counters::failed`, it includes the runs of jobs.
     pub(crate) failed_runs: u64,
 }
 
@@ -213,7 +230,7 @@ pub struct Containers {
 pub struct ContainerTable {
     all: Vec<Container>,
     machines: linux::machine::SharedMachines,
-    /// Whether a container's state may differ from the saved one.
+    /// Whether the state of any container may differ from the state that is saved on disk.
     pub(super) is_dirty: bool,
     high_water: usize,
     /// Number of containers refused because of `CONTAINERS_MAX`.
@@ -237,6 +254,7 @@ impl Containers {
         let memory = cx.memory();
         let reserve_max = RESERVE_BYTES_MAX + memory.free_bytes / TEMPLATE_DIVISOR;
         let reserve = reserve_max.min(memory.free_bytes / RESERVE_DIVISOR);
+
         Self {
             logs: LogWriters::new(boot, memory.heap_bytes as usize / LOG_HEAP_DIVISOR),
             volumes: ContainerVolumes::new(memory.heap_bytes as usize),
@@ -291,7 +309,7 @@ impl Containers {
         )
     }
 
-    /// What compiled programs may still allocate, which Linux containers must therefore not borrow.
+    /// The memory that compiled programs have reserved but not yet allocated. Linux containers must not borrow it.
     fn unallocated_bytes(&self) -> usize {
         let all = self.table.all.iter();
         let compiled = all.filter(|it| it.uses_engine(true) && !it.is_linux());
@@ -328,6 +346,7 @@ impl ContainerTable {
             )
             .into());
         }
+
         self.high_water = self.high_water.max(self.listed().count() + 1);
         let container = self.all.push_mut(Container::new(settings, now));
         container.state = State::Created;
@@ -348,12 +367,13 @@ impl ContainerTable {
 
     const UNKNOWN: &str = "no such container on this node; see containers list";
 
-    /// Returns the containers that users can see, which excludes those that run exec probes.
+    /// Returns the containers that users can see: all but the temporary containers of exec probes.
     pub(super) fn listed(&self) -> impl Iterator<Item = &Container> {
         self.all.iter().filter(|it| it.prober.is_none())
     }
 
-    /// The containers of the services with this binding, without their `exec` commands and probes.
+    /// The containers of the bound services or of the scheduled ones, as `binding` selects. The temporary containers of
+    /// `exec` commands and probes are left out.
     pub(super) fn replicas(&self, binding: Binding) -> impl Iterator<Item = &Container> {
         let own = self.all.iter().filter(|it| it.settings.parent.is_none());
         own.filter(move |it| it.settings.binding() == binding)
@@ -388,7 +408,7 @@ impl ContainerTable {
         all.all(|it| !it.state.is_alive() && !it.has_unreported_exit)
     }
 
-    /// Fails if the name is taken.
+    /// Fails if another container has the name in `settings`.
     fn check_name(&self, settings: &ContainerSettings) -> Result<(), Failure> {
         let has_name = |it: &Container| it.settings.name == settings.name;
         if self.all.iter().any(has_name) {

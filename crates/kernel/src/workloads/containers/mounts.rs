@@ -17,16 +17,18 @@ const SUBPATH_BYTES_MAX: usize = 512;
 pub struct VolumeMount {
     pub volume: Name,
     pub path: String,
-    /// A file or directory of the volume, or empty for all of it. It is relative, and has no `.` or `..`.
+    /// The file or directory of the volume that is mounted, or empty for the whole volume. The path is relative, and
+    /// has no `.` or `..`.
     pub subpath: String,
     pub is_read_only: bool,
-    /// Whether it starts empty, even if the image has files at `path`.
+    /// Whether a new volume starts empty, even if the image has files at `path`.
     pub is_nocopy: bool,
-    /// Whether it starts empty, even if the exchange partition has a directory of the volume's name.
+    /// Whether a new volume starts empty, even if the exchange partition (the FAT partition that `ls` shows) has a
+    /// directory of the volume's name.
     pub is_noimport: bool,
-    /// Whether the volume does not belong to the project, although its name says so.
+    /// Whether the volume does not belong to the container's project, although its name has the project's prefix.
     pub is_external: bool,
-    /// Whether the other containers of its pod go without it.
+    /// Whether the other containers of the pod do not inherit this mount.
     pub is_private: bool,
 }
 
@@ -40,6 +42,7 @@ impl VolumeMount {
         if !path.starts_with('/') || !is_inside {
             return None;
         }
+
         let mut mount = Self {
             volume: name::parse(volume)?,
             path: path.into(),
@@ -82,7 +85,8 @@ impl VolumeMount {
     }
 }
 
-/// Returns the option and its value for a bind mount or a tmpfs, unless it needs none.
+/// Translates a bind mount or a tmpfs of a Compose file into an option of `containers run` and its value. Returns
+/// `None` for other mounts, and for binds of the host's system data, which need no option.
 pub(crate) fn mount_option(
     project: &ProjectName,
     mount: &Mount,
@@ -107,7 +111,7 @@ pub(crate) fn mount_option(
     })
 }
 
-/// Whether the text names something below a directory, in the shortest way.
+/// Whether `text` is a relative path without empty, `.` or `..` components, and within the length limit.
 pub(super) fn is_subpath(text: &str) -> bool {
     let is_name = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
     text.len() <= SUBPATH_BYTES_MAX && text.split('/').all(is_name)
@@ -138,8 +142,8 @@ impl fmt::Display for VolumeMount {
 }
 
 impl ContainerSettings {
-    /// Keeps the volumes from importing directories that the author of these settings may not read, unless `previous`
-    /// settings did so.
+    /// Marks a mount as `noimport` if `author` may not read the directory from which its volume would be filled. A
+    /// volume that the `previous` settings imported stays allowed.
     pub(crate) fn restrict_imports(&mut self, author: FileOwner, previous: Option<&Self>) {
         let imported = Vec::from_iter(previous.into_iter().flat_map(Self::imported_volumes));
         let may_import = |name: &Name| author.may_read(name) || imported.contains(&name);
@@ -154,7 +158,7 @@ impl ContainerSettings {
         imported.map(|it| &it.volume)
     }
 
-    /// Returns each of its volumes once.
+    /// Returns the names of the container's volumes, without duplicates.
     pub(crate) fn volume_names(&self) -> Vec<&Name> {
         let mut names = Vec::new();
         for VolumeMount { volume, .. } in &self.volumes {
@@ -165,7 +169,7 @@ impl ContainerSettings {
         names
     }
 
-    /// Returns a volume that both name.
+    /// Returns a volume that both `self` and `other` mount.
     pub(crate) fn common_volume(&self, other: &Self) -> Option<&Name> {
         let mut names = self.volumes.iter().map(|it| &it.volume);
         names.find(|name| other.volumes.iter().any(|it| it.volume == **name))

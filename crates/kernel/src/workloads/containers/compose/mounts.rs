@@ -25,7 +25,8 @@ impl ServiceTranslator<'_> {
         self.mark_inline_configs(service);
     }
 
-    /// Their values are not among the options, so a checksum turns a new value into an update.
+    /// Sets the variable `RAYOS_CONFIGS` to a checksum of the service's inline configs. Their contents are stored as
+    /// secrets and not in the options, so without the checksum a new content would not update the service.
     fn mark_inline_configs(&mut self, service: &Service) {
         let mut checksums = Vec::new();
         for mount in &service.configs {
@@ -50,10 +51,11 @@ impl ServiceTranslator<'_> {
             subpath: mount.subpath.clone(),
             is_read_only: mount.is_read_only,
             is_nocopy: mount.is_nocopy,
-            // So far, only `network_mode` has set a pod, and that shares no volumes.
+            // At this point only `network_mode` can have set a pod, and sharing a network must not share volumes.
             is_private: self.settings.pod.is_some(),
             ..VolumeMount::default()
         };
+
         match &mount.source {
             MountSource::Volume(short) => {
                 // As with Docker, `name` or `external` takes a volume out of the project.
@@ -87,7 +89,7 @@ impl ServiceTranslator<'_> {
                 self.set(line, "--volume", bind);
                 Some(())
             }
-            // A secret of the file may have the same name.
+            // An inline config is stored as a secret. The suffix keeps it apart from a secret of the same name.
             None => self.add_secret(line, mount, declared, "_config"),
         }
     }
@@ -106,12 +108,14 @@ impl ServiceTranslator<'_> {
             self.set(line, "--secret", format!("{name}:{target}"));
             return Some(());
         };
+
         if content.len() > SECRET_BYTES_MAX {
             let why =
                 format!("the value is longer than {SECRET_BYTES_MAX} bytes; mount a file instead");
             self.errors.add(line, why);
             return None;
         }
+
         let name = self.qualify(line, &format!("{}{suffix}", mount.source))?;
         let earlier = self.secrets.insert(name.as_str().into(), content.clone());
         if earlier.is_some_and(|it| it != *content) {

@@ -19,6 +19,7 @@ impl ServiceTranslator<'_> {
             let named = owner.other.get("pod").and_then(|it| it.value.first());
             self.settings.pod = self.qualify(service.line, named.unwrap_or(&owner.name));
         }
+
         if let Some(mode) = &service.network_mode
             && owner.network_owner().is_some()
         {
@@ -27,6 +28,7 @@ impl ServiceTranslator<'_> {
                 "network_mode must name a service that has its own network",
             );
         }
+
         self.settings.is_internal = owner.is_internal(&self.project.networks);
         if owner.has_no_network() {
             self.join(service.line, &format!("{}.none", owner.name));
@@ -39,6 +41,7 @@ impl ServiceTranslator<'_> {
                 self.join(*line, short);
             }
         }
+
         self.set_names(service);
     }
 
@@ -111,8 +114,10 @@ mod tests {
   side: {image: a, network_mode: 'service:db'}
   off: {image: a, network_mode: none}
 networks: {back: {internal: true}, default: {ipam: {config: [{subnet: 172.20.0.0/24}]}}}";
+
         let project = parse("p.yml", file, |_| None).unwrap();
         assert!(project.notes[0].contains("443/udp"));
+
         let services = project.services;
         let [dns, db, side, off] = [0, 1, 2, 3].map(|it| &services[it].settings);
         assert_eq!(dns.udp_ports, [(53, 53), (54, 54)]);

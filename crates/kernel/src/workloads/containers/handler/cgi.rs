@@ -39,6 +39,7 @@ pub fn request_variables(
         Some((name, _port)) if !host.ends_with(']') => name,
         _ => host,
     };
+
     let mut all = Vec::from([
         "GATEWAY_INTERFACE=CGI/1.1".into(),
         "SERVER_SOFTWARE=RayOS".into(),
@@ -55,6 +56,7 @@ pub fn request_variables(
             format!("SERVER_PORT={port}"),
         ]);
     }
+
     let text = String::from_utf8_lossy(bytes);
     for (name, value) in text.lines().skip(1).filter_map(|it| it.split_once(':')) {
         add_header(&mut all, name, value.trim_ascii());
@@ -68,6 +70,7 @@ fn add_header(all: &mut Vec<String>, name: &str, value: &str) {
     if name.contains('_') || name.eq_ignore_ascii_case("proxy") || is_framing(name) {
         return;
     }
+
     let prefix = if name.eq_ignore_ascii_case("content-type") {
         ""
     } else {
@@ -106,6 +109,7 @@ pub fn build_response(
     else {
         return Err("the program's output does not begin with CGI headers and an empty line");
     };
+
     let find = |name: &str| headers.iter().find(|it| it.name.eq_ignore_ascii_case(name));
     let status: &[u8] = match (find("status"), find("location")) {
         (Some(status), _) => status.value,
@@ -118,9 +122,11 @@ pub fn build_response(
     if !is_valid_code || !is_separated {
         return Err("the Status header has no code from 200 to 599");
     }
+
     let mut response = Vec::new();
     let reserved = response.try_grow_exact(output.len() + ADDED_BYTES + 2 * headers.len());
     reserved.map_err(|_| "there is no memory for the response")?;
+
     let mut add = |parts: &[&[u8]]| parts.iter().for_each(|it| response.extend_from_slice(it));
     add(&[b"HTTP/1.1 ", code, b" ", reason.trim_ascii(), b"\r\n"]);
     for header in headers {
@@ -131,6 +137,7 @@ pub fn build_response(
     if find("date").is_none() {
         add(&[date.as_bytes()]);
     }
+
     let status = code
         .iter()
         .fold(0u16, |number, digit| number * 10 + u16::from(digit - b'0'));

@@ -1,12 +1,12 @@
 //! HTTP handlers: a new instance of the program answers each request.
 //!
-//! To the rest of the subsystem, a handler is a server like any other. Only one instance runs at a time, so the
-//! container's limits apply unchanged. Requests and responses are buffered whole, so no instance waits for a slow
-//! client.
+//! A *handler* is a CGI program: the node speaks HTTP, passes a request in environment variables and standard input,
+//! and turns the standard output into the response. To the rest of the subsystem, a handler is a server like any other.
+//! Only one instance runs at a time, so the container's limits apply unchanged. Requests and responses are buffered
+//! whole, so no instance waits for a slow client.
 //!
-//! Limits: `RUN_TIME_MAX` for an instance; `Handler::buffer_bytes` for all requests and responses.
-//!
-//! Limits: `body_bytes_max`; `TIMEOUT` for the request headers, and for each chunk of a body or response.
+//! Limits: `RUN_TIME_MAX` for an instance; `HttpHandler::buffer_bytes` for all requests and responses together;
+//! `body_bytes_max` for one request's body; `TIMEOUT` for its headers, and for each chunk of a body or response.
 
 pub mod cgi;
 
@@ -125,11 +125,13 @@ impl HttpHandler {
         let exchange = &wasi.exchange;
         let running = exchange.input.capacity() + exchange.output.as_ref().map_or(0, Vec::len);
         let buffered = running + waiting_bytes(&self.clients);
+
         for _ in 0..self.clients.len() {
             let mut client = invariant!(some self.clients.pop_front(), "a client is missing");
             let Ok(connection) = wasi.connections.get(client.slot) else {
                 continue;
             };
+
             let has_capacity = buffered < self.buffer_bytes;
             if let Err(problem) = client.step(now, connection, has_capacity) {
                 wasi.exchange.failed += 1;
@@ -139,6 +141,7 @@ impl HttpHandler {
             if connection.is_closed {
                 continue;
             }
+
             if self.current.is_none()
                 && let Some((variables, body)) = client.take_request()
             {
@@ -158,6 +161,7 @@ impl HttpHandler {
             self.finish(now, Err((TIMED_OUT, TIMED_OUT.message)));
             return None;
         }
+
         let exchange = &mut expect_instance(&mut self.instance).wasi_mut().exchange;
         let taken = exchange.input.capacity() + waiting_bytes(&self.clients);
         exchange.output_budget_bytes = self.buffer_bytes.saturating_sub(taken);
@@ -181,16 +185,19 @@ impl HttpHandler {
     /// Answers the current request and resets all state for the next one.
     fn finish(&mut self, now: Instant, result: Result<(), (HttpError, &str)>) {
         let (mut client, _) = invariant!(some self.current.take(), "no request is running");
+
         self.instance = self.instance.take().map(EngineInstance::renew);
         let wasi = expect_instance(&mut self.instance).wasi_mut();
         wasi.environment.truncate(self.variables);
         wasi.reset_descriptors(self.descriptors.clone());
         wasi.exchange.input = VecDeque::new();
         let output = wasi.exchange.output.replace(Vec::new());
+
         // Disable keep-alive if no connection slot is free, because other clients may be waiting.
         if !wasi.connections.has_free_slot() {
             client.http.disable_keep_alive();
         }
+
         let response = result.and_then(|()| {
             let output = output.ok_or((
                 FAILED,
@@ -211,6 +218,7 @@ impl HttpHandler {
                 client.respond_with_error(now, problem, self.date.as_str());
             }
         }
+
         if let Ok(connection) = wasi.connections.get(client.slot) {
             client.send(now, connection);
             if !connection.is_closed {
@@ -219,7 +227,7 @@ impl HttpHandler {
         }
     }
 
-    /// Whether another client would find no slot, or too little buffer for a large response.
+    /// Whether another client would find no free connection slot, or too little buffer space for a large response.
     fn is_crowded(&mut self) -> bool {
         self.buffered_bytes() > self.buffer_bytes / 2
             || !self.wasi_mut().connections.has_free_slot()
@@ -265,6 +273,7 @@ impl HttpHandler {
         if self.is_crowded() {
             self.wasi_mut().connections.shed_stalled_client(started);
         }
+
         let mut now = started;
         loop {
             if self.has_stopped() {
@@ -344,6 +353,7 @@ impl HandlerConnection {
             let count = self.receive(now, connection)?;
             connection.received.skip(count);
         }
+
         if self.deadline().is_some_and(|deadline| now >= deadline) {
             // Mark the connection as broken. Otherwise a client that never reads would keep its slot.
             connection.is_broken = true;
@@ -367,6 +377,7 @@ impl HandlerConnection {
         if matches!(self.stage, Stage::Head) {
             return self.receive_head(connection);
         }
+
         let input = connection.received.front_slice();
         let (framing_bytes, data) = self.http.body.next(input).map_err(|_| BAD_CHUNK)?;
         if self.bytes.len() + data > self.body_bytes_max {
@@ -375,6 +386,7 @@ impl HandlerConnection {
         self.bytes.try_grow(data).map_err(|_| BUSY)?;
         self.bytes
             .extend_from_slice(&input[framing_bytes..][..data]);
+
         let earned = Duration::from_millis(data as u64 * BODY_BYTE_MS);
         self.deadline = (self.deadline + earned).min(now + TIMEOUT);
         if self.http.body.is_done() {
@@ -392,6 +404,7 @@ impl HandlerConnection {
         if before == 0 && matches!(input, [b'\r' | b'\n', ..]) {
             return Ok(1);
         }
+
         // Read one byte more than the limit, to detect a head that is too long.
         let result = read_head(&mut self.bytes, input, HTTP_HEADER_BYTES_MAX + 1, |bytes| {
             let Some(end) = find_head_end(bytes, before)? else {
@@ -406,6 +419,7 @@ impl HandlerConnection {
         let Some(variables) = variables else {
             return Ok(count);
         };
+
         self.variables = variables;
         self.bytes = Vec::new();
         self.stage = match self.http.body {
@@ -415,6 +429,7 @@ impl HandlerConnection {
             }
             _ => Stage::Body,
         };
+
         let expects_continue = self.http.take_continue();
         // Best effort: without 100 Continue, the client sends its body a moment later anyway.
         if expects_continue && connection.sent.free_space() >= CONTINUE.len() {

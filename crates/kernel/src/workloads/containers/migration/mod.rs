@@ -1,13 +1,18 @@
 //! Live migration of a running container to another node.
 //!
-//! The scheduler starts a migration on both nodes, and each node reports whether it ends up with the container.
+//! The program must move with its memory and its TCP connections, pause only briefly, and never run on both nodes, even
+//! if one of them fails midway. Only WebAssembly programs can migrate. The scheduler starts a migration on both nodes,
+//! the *source* and the *destination*, and each node reports whether it ends up with the container.
+//!
+//! While the program runs, the source copies its memory in *passes*, each of which sends the pages that have changed
+//! since the last. The source then stops the program at a system call, and sends the last pages and all other state.
+//! Once the destination has everything, the source sends `Commit`. The container's *floating address* moves with it, so
+//! its connections survive. An HTTP *handler* has no memory to copy, and is stopped between two requests.
 //!
 //! Limits: a node takes part in one migration at a time.
-//! Invariant: at most one of the two nodes ever runs the program again.
 //!
-//! Invariant: the source resumes the program after a failure before `Commit`, but never after `Commit`.
-//!
-//! Invariant: the destination does not call the program's entry point before `Commit`.
+//! Invariants: at most one of the two nodes ever runs the program again. The source resumes the program after a failure
+//! before `Commit`, but never after it. The destination does not call the program's entry point before `Commit`.
 
 pub(super) mod interpreted;
 #[cfg(target_os = "none")]
@@ -133,9 +138,10 @@ impl MigrationSlot {
             let container = table.find(&migration.transfer.ticket.container).ok();
             migration.step(container, cx);
         }
+
         let name = &migration.transfer.ticket.container;
         if migration.transfer.must_remove {
-            // Its run goes on elsewhere, so this end is not for the log.
+            // The program goes on running on the other node, so the end of this copy must not be logged as an exit.
             if let Ok(container) = table.find(name) {
                 container.stdout.log = None;
             }
@@ -186,6 +192,7 @@ impl Migration {
             };
             transfer.failure = stepped.err();
         }
+
         let is_on_worker = container
             .as_ref()
             .is_some_and(|it| matches!(it.instance, InstanceSlot::OnWorker(_)));
@@ -203,6 +210,7 @@ impl Migration {
             transfer.outcome = Some(outcome);
             cx.with(Network::release_held_segments);
         }
+
         if let Some(MigrationOutcome::Left(_) | MigrationOutcome::Missed(_)) = transfer.outcome {
             transfer.must_remove = true;
         }
@@ -242,7 +250,8 @@ impl Transfer {
         }
     }
 
-    /// Routes the container's address to the destination. Other nodes get the route with the next plan.
+    /// Routes the container's address to the destination node. The other nodes learn the route from the scheduler's
+    /// next plan.
     fn move_address(&self, container: &Container, cx: &mut KernelContext) {
         let route = container.address.map(|it| (it, self.ticket.destination));
         cx.get_mut::<Network>()
@@ -289,6 +298,7 @@ impl MigrationSource {
         transfer.wire.accept(transfer.ticket.other_node, cx)?;
         let message = transfer.receive(cx)?.map(|(message, _)| message);
         let running = container.filter(|it| it.state == State::Running);
+
         match (self.stage, message, running) {
             (Stage::HandedOver, Some(MigrationMessage::Running), _) => {
                 transfer.outcome = Some(MigrationOutcome::Left(Some(MigrationStats {
@@ -324,6 +334,7 @@ impl MigrationSource {
             (_, Some(_), _) => return Err(UNEXPECTED_MESSAGE.into()),
             (_, None, Some(container)) => while self.maybe_advance(transfer, container, cx)? {},
         }
+
         let waited = now.since(transfer.progress_at);
         match self.stage {
             Stage::Offered => Ok(()),
@@ -351,6 +362,7 @@ impl MigrationSource {
         };
         let is_handler = instance.handler().is_some();
         let transit = &mut instance.wasi_mut().transit;
+
         self.stage = match self.stage {
             Stage::Greeted if is_handler => Stage::Copied,
             Stage::Greeted if transit.is_none() => {
@@ -491,11 +503,13 @@ impl MigrationDestination {
             (_, State::Paused | State::Stopping) => return Err(ENDED.into()),
             _ => return Err(format!("at the destination: {}", container.exit_reason)),
         }
+
         while !matches!(self, Self::Resuming { .. }) {
             if !self.maybe_receive(transfer, container, cx)? {
                 break;
             }
         }
+
         if let Self::Resuming { broken } = *self
             && container
                 .instance()
@@ -521,6 +535,7 @@ impl MigrationDestination {
             }
         }
         transfer.suspend_probes(container);
+
         let now = cx.now();
         let ticket = &transfer.ticket;
         let stream = bulk_streams(cx)?.open(now, ticket.other_node, BulkService::Containers);
@@ -554,6 +569,7 @@ impl MigrationDestination {
         let Some((message, payload)) = transfer.receive(cx)? else {
             return Ok(false);
         };
+
         let previous = core::mem::replace(self, Self::Receiving);
         match (previous, message, transit) {
             (Self::Receiving, MigrationMessage::Pages(mut batch), Some(transit)) => {

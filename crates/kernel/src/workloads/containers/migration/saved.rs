@@ -41,7 +41,7 @@ pub struct SavedMetadata {
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct SavedLinks {
-    /// Each connection with the slot and port of its `Link`.
+    /// Each saved TCP connection, after the slot and the port of its `Link`.
     pub used: Vec<(usize, u16, SavedConnection)>,
     ports: Vec<SavedPort>,
 }
@@ -63,6 +63,7 @@ impl ConnectionLinks {
             used.push((link.slot, link.port, saved));
             false
         });
+
         let ports = ports
             .iter()
             .map(|&port| tcp.save_port(now, Endpoint { address, port }));
@@ -142,6 +143,8 @@ impl Container {
         else {
             return Err(super::ENDED.into());
         };
+
+        // Check the heap first, while the connections are still in TCP and nothing has to be undone.
         let network = cx.get_mut::<Network>();
         let connections = network
             .tcp()
@@ -155,9 +158,11 @@ impl Container {
         if STATE_COPIES * state_bytes > spare_bytes {
             return Err(super::SHORT_OF_MEMORY.into());
         }
+
         network.hold_segments(address);
         let ports = Vec::from_iter(self.settings.node_ports());
         let links = self.links.save(now, address, &ports, network.tcp_mut());
+
         let pipes = self.links.pipes.iter().map(|(slot, _)| *slot);
         let wasi = instance.wasi_mut();
         let metadata = SavedMetadata {
@@ -171,6 +176,7 @@ impl Container {
             restarts: self.restarts,
             is_ready,
         };
+
         let mut bytes = encode(&wasi.save());
         let clients = instance.handler().map(|it| &it.clients);
         bytes.extend(encode(&(clients, &links, metadata)));
@@ -184,6 +190,7 @@ impl Container {
     pub(super) fn restore(&mut self, now: Instant, saved: SavedContainer, tcp: &mut Tcp) -> usize {
         let (wasi, clients, links, metadata) = saved;
         self.links.reset_all(tcp);
+
         if let InstanceSlot::Idle(instance) = &mut self.instance {
             if let Some((handler, clients)) = instance.handler().zip(clients) {
                 handler.adopt_clients(now, clients);
@@ -193,6 +200,7 @@ impl Container {
             if let Some(transit) = &mut own.transit {
                 transit.call = metadata.call;
             }
+
             for &slot in &metadata.broken {
                 self.links.add_broken(slot);
                 if let Ok(it) = own.connections.get(slot)
@@ -203,15 +211,18 @@ impl Container {
                 }
             }
         }
+
         if metadata.is_ready {
             for probe in &mut self.probes.0 {
                 probe.record_result(now, true);
             }
         }
+
         self.restarts = metadata.restarts;
         self.outgoing.resolved = metadata.resolved;
         self.outgoing.peers = metadata.peers;
         self.started = Instant::from_nanos(now.as_nanos().saturating_sub(metadata.uptime_ns));
+
         let lost_links = self.links.restore(now, &links, tcp);
         metadata.broken.len() + lost_links
     }

@@ -20,7 +20,8 @@ use rayos_base::digest::Digest;
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource, ResourceKey};
 
-/// Returns the project, or else the pod or the service, for the stored name of each volume of containers.
+/// Maps the storage name of each container volume to the group that it belongs to: its project, or else its pod or its
+/// service.
 pub(crate) fn volume_groups(cx: &KernelContext) -> SortedMap<String, String> {
     let catalog = ProjectCatalog::current(cx);
     let mut groups = SortedMap::new();
@@ -38,7 +39,7 @@ pub(crate) fn volume_groups(cx: &KernelContext) -> SortedMap<String, String> {
         }
     }
 
-    // A project takes precedence.
+    // Projects are added last, so that a volume's project replaces its pod or service.
     for project in catalog.projects() {
         let group = format!("project {project}");
         for volume in catalog.contents(&project).volumes {
@@ -51,18 +52,19 @@ pub(crate) fn volume_groups(cx: &KernelContext) -> SortedMap<String, String> {
 /// What the restore of a project brings back.
 #[derive(Default)]
 pub(crate) struct ProjectParts {
-    /// The name of each volume, and the name that it is to get.
+    /// Maps the name of each volume in the backup to the name under which it is restored.
     pub volumes: SortedMap<String, String>,
     pub services: Vec<ResourceKey>,
-    /// Images and secrets, which other projects may use too.
+    /// The resources that other projects may use too, such as images and secrets.
     pub shared: Vec<ResourceKey>,
     pub programs: Vec<Digest>,
 }
 
 impl ProjectParts {
-    /// `config` and `storage_names` are what the backup has.
+    /// Finds the parts of `project` in a backup, which has the configuration `config` and the volumes `storage_names`.
     ///
-    /// Under a new name, only the volumes count: copies of the services would take the ports and keys of the originals.
+    /// A restore as `new_project` brings back only the volumes, because copies of the services would take the ports and
+    /// keys of the originals.
     pub(crate) fn find(
         config: &Configuration,
         storage_names: &[String],
@@ -99,7 +101,7 @@ impl ProjectParts {
         }
 
         for ConfiguredService { key, settings } in &contents.services {
-            // Each node restores its own bound services, with their local volumes.
+            // Skip the services that are bound to other nodes. Each node restores its own, with their local volumes.
             if key.node.is_some_and(|it| it != config.node()) {
                 continue;
             }
@@ -123,7 +125,8 @@ impl ProjectParts {
 
         for image in &contents.images {
             self.programs.push(image.digest);
-            // A tag that has moved would name a program that is not restored.
+            // Restore the image's name only if it still refers to this program. If the tag had moved before the backup,
+            // it would name a program that is not restored.
             if images::find(config, &image.name).is_some_and(|it| it.digest == image.digest) {
                 self.shared
                     .push(config.key(ImageResource::KIND, &image.name));
@@ -132,14 +135,16 @@ impl ProjectParts {
     }
 }
 
-/// Returns the secret with which nodes fetch a program's layers. The image's name may have moved, so no row is asked.
+/// Returns the key of the secret with which nodes fetch the layers of a Linux image. The secret's name is read from the
+/// file `program` and not from the table of images, where the image's name may have moved to another program.
 pub(crate) fn pull_secret_key(config: &Configuration, program: &[u8]) -> Option<ResourceKey> {
     let secret = LinuxImage::decode(program)?.secret?;
     let (RegistrySecret::Token(name) | RegistrySecret::Login(name)) = secret;
     Some(config.key(Secret::KIND, &name))
 }
 
-/// Returns the key under which the same Compose file finds a volume as the project `new`.
+/// Returns the name that the volume `key` of the project `old` must have, so that the same Compose file finds it when
+/// it is applied as the project `new`.
 fn renamed_volume(
     contents: &ProjectContents<'_>,
     key: &str,
@@ -151,7 +156,8 @@ fn renamed_volume(
         old.is_anonymous_volume(key) && service.anonymous_volume().as_deref() == Some(key)
     });
     let renamed = match owner {
-        // Its abbreviation depends on the project, and a Compose file cannot name it.
+        // Derive an anonymous volume's name from its service again: the old name may be abbreviated in a way that
+        // depends on the project, and a Compose file cannot name this volume itself.
         Some(service) => new
             .anonymous_volume(old.short_name(&service.name))
             .ok_or("the new name is too long")?,

@@ -1,6 +1,8 @@
 //! The volumes of containers by the names that Docker's clients know.
 //!
-//! A volume exists if it has a resource, if a service names it, or if it has storage, which it gets at its first use.
+//! A volume exists if the configuration has a `VolumeResource` for it, if a service mounts it, or if it has storage,
+//! which it gets at its first use. Its *key* is the name that `--volume` takes, such as `shop-data`; Docker's name for
+//! it may differ, such as `shop_data`.
 
 use super::mount::{LINUX_PREFIX, PREFIX};
 use crate::storage::Storage;
@@ -26,7 +28,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 
-/// Its key is the name that `--volume` takes.
+/// What Docker's clients know about a volume. The resource's key is the name that `--volume` takes.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(crate) struct VolumeResource {
@@ -48,15 +50,16 @@ impl Resource for VolumeResource {
 pub(crate) struct VolumeEntry {
     pub key: Name,
     pub resource: VolumeResource,
-    /// The services that name it, whether they run or not.
+    /// The services that mount the volume, whether they run or not.
     pub users: Vec<Name>,
     pub used_bytes: u64,
-    /// Whether it is in the pool of one node.
+    /// Whether the volume is in the storage pool of one node, rather than distributed.
     pub is_local: bool,
 }
 
 impl VolumeResource {
-    /// Returns the resource of a volume, or what Compose would have made for a service of `project` that mounts it.
+    /// Returns the stored resource of a volume. If there is none, returns the resource that Docker Compose would have
+    /// created for a service of `project` that mounts the volume.
     pub(crate) fn of(config: &Configuration, key: &str, project: Option<&ProjectName>) -> Self {
         if let Some(resource) = config.get::<Self>(key) {
             return resource;
@@ -83,13 +86,14 @@ impl VolumeResource {
         self.labels.contains_key(ANONYMOUS_LABEL)
     }
 
-    /// Returns the key that `schedule apply` would use, if the name is valid. A user with limits gets only the project's.
+    /// Returns the key for a new volume, which is the same that `schedule apply` would use, or `None` if the name is
+    /// invalid. If the resource has a project, a limited user always gets a key within that project.
     pub(crate) fn new_key(&self, is_limited: bool) -> Option<Name> {
         let name = self.name.as_str();
         if !is_docker_name(name) {
             return None;
         }
-        // The label has the name of a long project in full.
+        // Prefer the label, because it has the project's name in full, while `project` may be abbreviated.
         let label = self.labels.get(PROJECT_LABEL).or(self.project.as_ref());
         let short = label.and_then(|it| name.strip_prefix(it.as_str())?.strip_prefix('_'));
         let key = match self.project.as_deref().and_then(ProjectName::parse) {
@@ -116,17 +120,19 @@ impl VolumeResource {
     }
 }
 
-/// The inverse of `storage_names`.
+/// Returns the volume's key for a name in storage, such as `data` for `fs.data`. It is the inverse of `storage_names`.
 pub(crate) fn key_of_storage(name: &str) -> Option<&str> {
     name.strip_prefix(PREFIX)
         .or(name.strip_prefix(LINUX_PREFIX))
 }
 
-/// Leaves out the directories of projects, and the unused local volumes of other nodes.
+/// Lists the volumes of containers. It leaves out the volumes that hold the bind mounts of projects, and the unused
+/// local volumes of other nodes.
 pub(crate) fn list(cx: &KernelContext) -> Vec<VolumeEntry> {
     let config = cx.config.current();
     let mut entries = SortedMap::<String, VolumeEntry>::new();
     let mut projects = SortedMap::<String, Option<ProjectName>>::new();
+
     let mut add_user = |settings: &ContainerSettings, is_local: bool| {
         for key in settings.volume_names() {
             let entry = entries.entry(key.to_string()).or_default();
@@ -148,6 +154,7 @@ pub(crate) fn list(cx: &KernelContext) -> Vec<VolumeEntry> {
     for settings in all_containers(config) {
         add_user(&settings, true);
     }
+
     let mut add_storage = |name: &str, used_bytes: u64, is_local: bool| {
         if let Some(key) = key_of_storage(name) {
             let entry = entries.entry(key.into()).or_default();
@@ -162,9 +169,11 @@ pub(crate) fn list(cx: &KernelContext) -> Vec<VolumeEntry> {
     for volume in volumes.distributed.volumes.iter().flatten() {
         add_storage(&volume.name, volume.used_bytes, false);
     }
+
     for key in config.of_kind(VolumeResource::KIND).into_keys() {
         entries.entry(key.into()).or_default();
     }
+
     let listed = entries
         .into_iter()
         .filter(|(key, _)| !is_directory_volume(key));
@@ -175,7 +184,8 @@ pub(crate) fn list(cx: &KernelContext) -> Vec<VolumeEntry> {
     }))
 }
 
-/// Measures how full the volumes of Linux containers are. Their file systems discard what they free.
+/// Measures how full the volumes of Linux containers are. Their file systems discard the blocks that they free, so the
+/// allocated size of a volume shows how much is in use.
 pub(crate) fn visit_fill_levels(cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
     let mut measure = |metric: &'static str, name: &str, used_bytes: u64, size_bytes: u64| {
         if let Some(key) = name.strip_prefix(LINUX_PREFIX) {

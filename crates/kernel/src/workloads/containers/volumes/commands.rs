@@ -74,6 +74,7 @@ fn with_volume(
         .and_then(name::parse)
         .ok_or("no such volume; see containers volumes")?;
     let path = String::from(call.text(1).unwrap_or_default().trim_end_matches('/'));
+
     let exists = |prefix| {
         cx.get::<Storage>()
             .volumes
@@ -85,6 +86,7 @@ fn with_volume(
             "only a Linux container can read that volume; use tar with containers exec -i".into(),
         );
     }
+
     let handle =
         cx.with(|it: &mut Containers, cx| it.volumes.open(&name, VolumeLocation::Any, None, cx))?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {

@@ -17,7 +17,7 @@ use core::ops::Bound::{Excluded, Unbounded};
 use rayos_fat::files::{FileAction, listing};
 use rayos_wasi::{Errno, FileTree, InodeContent, WasiResult, WasiStop};
 
-/// A damaged FAT can have directories that contain themselves.
+/// The longest path that is copied. It ends the walk of a damaged FAT, whose directories can contain themselves.
 const PATH_BYTES_MAX: usize = 4096;
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -50,7 +50,8 @@ impl TreeAccess {
         Ok(volume)
     }
 
-    /// Repeats `operation`, which also gets the time of day, until it does not block.
+    /// Runs `operation` on the volume's file tree, and repeats it in each tick until it does not block. Its second
+    /// argument is the Unix time in nanoseconds. `path` is only for error messages.
     pub(super) async fn run<T>(
         &self,
         cx: &mut TaskContext,
@@ -64,6 +65,7 @@ impl TreeAccess {
             let Some(tree) = volume.tree() else {
                 return Ok(None);
             };
+
             let why = match operation(tree, now) {
                 Ok(value) => return Ok(Some(value)),
                 Err(WasiStop::Failed(errno)) => match errno {
@@ -78,6 +80,7 @@ impl TreeAccess {
             };
             Err(format!("/{}: {why}", path.trim_start_matches('/')).into())
         };
+
         cx.poll_each_tick(|kernel| attempt(kernel.unix_ns()).transpose())
             .await
     }
@@ -96,7 +99,7 @@ impl TreeAccess {
         let mut pending = vec![String::new()];
         let mut count = 0;
         while let Some(directory) = pending.pop() {
-            // With the slash, a file of that name does not count as its own listing.
+            // The trailing slash makes the listing fail to find a regular file, which would otherwise list itself.
             let Some(rows) = access_file(
                 cx,
                 &format!("{source}{directory}/"),
@@ -107,6 +110,7 @@ impl TreeAccess {
             else {
                 return Ok(None);
             };
+
             for row in listing::parse_rows(&rows) {
                 let path = join(&directory, row.name)?;
                 let create = |tree: &mut FileTree, now| {
@@ -123,6 +127,7 @@ impl TreeAccess {
                         .map(drop)
                 };
                 self.run(cx, &path, create).await?;
+
                 if row.is_directory {
                     pending.push(path);
                 } else {
@@ -163,12 +168,14 @@ impl TreeAccess {
         cx: &mut TaskContext,
         target: &str,
     ) -> Result<(u64, u64), Failure> {
-        // The directory being copied, and its last entry. Names are sorted, so that is all the state of the walk.
+        // The directory being copied, and the last entry copied from it. Entries are sorted by name, so the walk needs
+        // no other state.
         let mut directory = String::new();
         let mut last_name = String::new();
         let mut files = 0;
         let mut links = 0;
         create_directory(cx, target).await?;
+
         loop {
             let next = self.run(cx, &directory, |tree, _| {
                 let rest = (Excluded(&*last_name), Unbounded);
@@ -182,6 +189,7 @@ impl TreeAccess {
                 }
                 Ok(None)
             });
+
             let Some((name, is_directory)) = next.await? else {
                 let Some((parent, name)) = directory.rsplit_once('/') else {
                     return Ok((files, links));
@@ -190,10 +198,12 @@ impl TreeAccess {
                 directory = parent.into();
                 continue;
             };
+
             let path = join(&directory, &name)?;
-            // A program chooses the name, and FAT must not read it as a path.
+            // Check the name, because a program has chosen it, and FAT must not interpret it as a path.
             let checked = rayos_fat::LongName::parse(&name).and_then(|it| it.check_creatable());
             checked.map_err(|why| format!("{}: {why}", path.escape_debug()))?;
+
             if is_directory {
                 create_directory(cx, &format!("{target}{path}")).await?;
                 directory = path;
@@ -220,6 +230,7 @@ impl TreeAccess {
         {
             return Err(format!("{target}: already exists").into());
         }
+
         let mut offset = 0;
         wait_for_slot(cx).await;
         let owner = task_owner(cx);

@@ -1,7 +1,8 @@
 //! Sizes the volumes of containers, and grows them in use.
 //!
-//! A volume is thin, so without `--disk` it is simply as large as its pools allow. But a user is charged with the size
-//! of a distributed one, so theirs stays only some way ahead of its data.
+//! A volume is thinly provisioned, so without `--disk` it is simply as large as its storage pools allow. The exception
+//! is a *charged* volume: a distributed volume whose whole size counts against a user's quota. It is kept only somewhat
+//! larger than its data, and grows as it fills. That margin is its *headroom*.
 
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
@@ -17,14 +18,17 @@ use rayos_volumes::{
 use rayos_wasi::volume::volume_bytes_for;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A user's share must hold several volumes, so each claims only this part of the room.
+/// The headroom of a volume that counts against a user's quota is at most 1/8 of the pool's free space, because the
+/// quota must hold several volumes.
 const CHARGED_ROOM_DIVISOR: u64 = 8;
-/// Half of this must outlast a fast writer until its use has been reported and the volume has grown.
+/// The headroom that a volume gets if it counts against a user's quota and has less data than this. It grows when half
+/// is used, so the other half must last a fast writer until the use is reported and the volume has grown.
 const CHARGED_HEADROOM_BYTES: u64 = 4 << 30;
-/// A local volume is sparse, and larger than the pool, so that it can be restored to a larger one and fill it.
+/// A local volume is this many times as large as its pool. It is sparse, so that costs nothing, and it can still fill a
+/// larger pool to which it is restored.
 const POOL_MULTIPLE: u64 = 4;
 const LOCAL_BYTES_MIN: u64 = 60 << 30;
-/// The journal of ext4 takes a quarter of this.
+/// The smallest volume of a Linux container. The journal of ext4 takes a quarter of it.
 pub(super) const LINUX_BYTES_MIN: u64 = 64 << 20;
 const LOCAL_BYTES_MAX: u64 = 15 << 40;
 const GROW_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,14 +38,15 @@ pub(super) fn local_wasm_bytes(pool_bytes: u64) -> u64 {
     (pool_bytes * POOL_MULTIPLE).clamp(LOCAL_BYTES_MIN, LOCAL_BYTES_MAX)
 }
 
-/// The same for a Linux container, whose `--disk` is `limit`.
+/// The size that the local volume of a Linux container should have. `limit` is the container's `--disk`.
 pub(super) fn local_linux_bytes(pool_bytes: u64, limit: Option<u64>) -> u64 {
     limit
         .unwrap_or(pool_bytes)
         .clamp(LINUX_BYTES_MIN, LOCAL_BYTES_MAX)
 }
 
-/// How far a volume without a stated size extends beyond its data.
+/// How much larger than its data a volume without `--disk` should be. `room_bytes` is the free space of its pools, and
+/// `is_charged` says whether its size counts against a user's quota.
 pub(super) fn headroom(used_bytes: u64, room_bytes: u64, is_charged: bool) -> u64 {
     if is_charged {
         used_bytes
@@ -56,8 +61,8 @@ pub(super) fn size_for(data_bytes: u64) -> u64 {
     volume_bytes_for(data_bytes).min(VOLUME_BYTES_MAX)
 }
 
-/// The size to which a volume should grow now, if any. `limit` is its container's `--disk`. `local_bytes` is
-/// the size that it should have if it is local.
+/// The size to which a volume should grow now, if any. `limit` is its container's `--disk`. `local_bytes` is the size
+/// that the volume should have if it is local rather than distributed.
 pub(super) fn wanted_bytes(
     volumes: &Volumes,
     name: &str,
@@ -69,10 +74,12 @@ pub(super) fn wanted_bytes(
         let bytes = volumes.size_in_blocks(id)? * BLOCK_BYTES as u64;
         return (bytes < local_bytes).then_some(local_bytes);
     };
+
     let bytes = volume.blocks * BLOCK_BYTES as u64;
     if let Some(limit) = limit {
         return Some(size_for(limit)).filter(|it| *it > bytes);
     }
+
     let space = volumes.distributed.space.get(&volume.id)?;
     let headroom = headroom(space.used_bytes, space.room_bytes, space.is_charged);
     let is_short = bytes < size_for(space.used_bytes.saturating_add(headroom / 2));
@@ -125,11 +132,11 @@ pub(crate) async fn change_local(
 struct GrowthAttempt {
     name: VolumeName,
     result: Receiver<Result<(), Failure>>,
-    /// Why the attempt before this one has failed.
+    /// Why the previous attempt to grow this volume failed, if it did.
     failure: Option<Failure>,
 }
 
-/// The volumes that are too small.
+/// The attempts to grow the volumes that are too small.
 #[derive(Default)]
 pub(super) struct VolumeGrowth {
     attempts: Vec<GrowthAttempt>,
@@ -160,6 +167,7 @@ impl VolumeGrowth {
                 failure = result.ok().and_then(Result::err);
                 self.attempts.remove(index);
             }
+
             let result =
                 cx.start_task(GROW_TIMEOUT, async move |mut cx| request.run(&mut cx).await);
             self.attempts.push(GrowthAttempt {

@@ -1,9 +1,15 @@
 //! The volumes of containers: file systems on the pool, or on the cluster.
 //!
-//! A volume is mounted while a container or a command has a handle to it. Its file tree is lent to one program at a
-//! time. A failed write ends the mount and its containers, so that no program goes on with data that the disk lacks.
+//! A container's volume is a file system on a block volume, which is either *local*, in this node's storage pool, or
+//! *distributed* over the cluster. For a Linux container, this module only creates and grows the block volume, whose
+//! ext4 is mounted in the virtual machine. For WebAssembly programs, the kernel mounts a `FileVolume`.
 //!
-//! Limits: `CONTAINER_VOLUMES_MAX`. They share fixed parts of the heap for their caches and their trees.
+//! A volume is mounted while a container or a command has a `VolumeHandle` for it. Its *tree* holds its names and
+//! inodes in memory. Programs run on worker cores, so the tree is *lent* to one program for one time slice, and other
+//! programs and commands wait until it is back. A failed write ends the mount and its containers, so that no program
+//! goes on with data that the disk lacks.
+//!
+//! Limits: `CONTAINER_VOLUMES_MAX`. The volumes share fixed parts of the heap for their caches and their trees.
 
 pub(super) mod backup;
 pub(crate) mod catalog;
@@ -51,7 +57,7 @@ limits! {
 const VOLUMES_MIN: usize = 8;
 const CACHE_HEAP_DIVISOR: usize = 16;
 const TREE_HEAP_DIVISOR: usize = 8;
-/// What a volume's tree may take, however large the others are.
+/// The memory that a volume's file tree may always take, however large the trees of the other volumes are.
 const TREE_BYTES_MIN: usize = 512 << 10;
 
 type SharedVolume = Rc<RefCell<OpenVolume>>;
@@ -67,19 +73,20 @@ pub(super) struct ContainerVolumes {
 #[derive(Default)]
 struct OpenVolume {
     name: Name,
-    /// The number of its file tree.
+    /// The number that identifies this volume's file tree in inode IDs. It is unique among the open volumes.
     number: u8,
-    /// The task that mounts and populates it.
+    /// The task that mounts the volume and copies its initial files, until it has finished.
     mounting: Option<Receiver<Result<(), Failure>>>,
-    /// Set once the volume is locked.
+    /// The ID of the block volume, once it has been found and locked.
     id: Option<VolumeId>,
     files: Option<FileVolume>,
     requests: Vec<(BlockRequest, Receiver<VolumeTransferResult>)>,
     failure: Option<String>,
     /// Whether blocked programs may continue in this tick.
     has_progress: bool,
-    /// Whether a command waits for the tree, and whether this tick is its turn.
+    /// Whether a command is waiting for the file tree, which is lent to a program.
     is_claimed: bool,
+    /// Whether the tree is kept from programs in this tick, so that the waiting command gets its turn.
     is_withheld: bool,
     is_frozen: bool,
 }
@@ -102,7 +109,7 @@ impl VolumeHandle {
         }
     }
 
-    /// Returns whether there is nothing more to wait for.
+    /// Makes the changes to the volume durable. Returns whether the handle can be dropped now.
     fn poll_close(&mut self) -> bool {
         self.is_closing = true;
         if self.poll_ready() != Ok(true) {
@@ -114,14 +121,16 @@ impl VolumeHandle {
         };
         let version = *self.last_version.get_or_insert(tree.version());
         let is_synced = tree.sync(version).is_ok();
-        // The last user also waits for the discards, so that the next command finds the volume unmounted.
+        // The last user also waits until freed blocks are discarded, so that the next command finds the volume
+        // unmounted.
         let has_other_users = Rc::strong_count(&self.volume) > 2;
         is_synced && (has_other_users || volume.is_saved())
     }
 }
 
 impl super::Containers {
-    /// Returns the directories that hold the initial files of the volumes of this node's containers and of all services.
+    /// Returns the directories of the exchange partition from which volumes get their initial files, for this node's
+    /// containers and for all services.
     pub fn volume_directories(cx: &KernelContext) -> SortedSet<String> {
         let services = Vec::from_iter(all_services(cx.config.current()));
         let containers = cx.get::<Self>().table.all.iter().map(|it| &it.settings);
@@ -131,7 +140,8 @@ impl super::Containers {
         volumes.map(|it| it.as_str().into()).collect()
     }
 
-    /// Returns the volumes that are mounted or may be at any moment, on this node or on any.
+    /// Returns the volumes that are mounted or may be at any moment. With `is_local`, only this node's containers
+    /// count; otherwise the running services of the whole cluster count too.
     pub fn volumes_in_use(&self, cx: &KernelContext, is_local: bool) -> Vec<Name> {
         let alive = self.table.all.iter().filter(|it| it.state.is_alive());
         let services = running_services(cx.config.current()).filter(|_| !is_local);
@@ -223,6 +233,7 @@ impl ContainerVolumes {
             .iter()
             .map(|it| self.open(&it.volume, location, user, cx));
         container.mounts = handles.collect::<Result<_, _>>()?;
+
         let mut are_ready = true;
         for handle in &container.mounts {
             let volume = handle.volume.borrow();
@@ -250,10 +261,12 @@ impl ContainerVolumes {
             let wanted = growth_requests(containers, leased, cx);
             self.growth.step(cx, wanted);
         }
+
         if !self.open.is_empty() {
             let count = self.open.len();
             let spare_bytes = self.spare_tree_bytes();
             self.open.rotate_left(1);
+
             for volume in &self.open {
                 let mut volume = volume.borrow_mut();
                 let pool = &cx.get::<Storage>().volumes;
@@ -264,7 +277,8 @@ impl ContainerVolumes {
                 };
                 let budget = VolumeBudget {
                     cache_bytes: self.cache_bytes() / count,
-                    // A volume gets half of what the others leave, so that there is always room for another.
+                    // A tree may take half of the memory that the other trees leave, so there is always room for
+                    // another.
                     memory_bytes: usize::midpoint(spare_bytes, volume.tree_bytes()),
                     pool_blocks: pool_blocks / count as u64,
                     volume_blocks: volume
@@ -272,7 +286,8 @@ impl ContainerVolumes {
                         .and_then(|id| pool.size_in_blocks(id))
                         .unwrap_or(0),
                 };
-                // Volumes that hang must leave buffers to the others.
+
+                // Limit the requests of each volume, so that a volume that hangs cannot take all buffers.
                 let requests_max = (BUFFERS / (count + 1)).max(1);
                 if let Err(why) = volume.step(budget, requests_max, &mut self.client, cx) {
                     let text = format!("volume {}: {}", volume.name, why.text);
@@ -282,9 +297,11 @@ impl ContainerVolumes {
                 }
             }
         }
+
         for container in containers.iter_mut().filter(|it| !it.mounts.is_empty()) {
             container.step_mounts(cx.now());
         }
+
         for volume in self.open.extract_if(.., |it| can_unmount(it)) {
             if let Some(id) = volume.borrow().id {
                 cx.get_mut::<Storage>().volumes.unlock(id);
@@ -348,6 +365,7 @@ fn growth_requests(
         if container.state != State::Running {
             continue;
         }
+
         let limit = settings.disk_bytes;
         let (prefix, local_bytes) = if container.is_linux() {
             (
@@ -357,6 +375,7 @@ fn growth_requests(
         } else {
             (mount::PREFIX, growth::local_wasm_bytes(pool_bytes))
         };
+
         for name in settings.volume_names() {
             let name = VolumeName::format(format_args!("{prefix}{name}"));
             if let Some(bytes) = growth::wanted_bytes(volumes, &name, limit, local_bytes) {
@@ -365,6 +384,7 @@ fn growth_requests(
             }
         }
     }
+
     for (name, options) in leased {
         let name = VolumeName::format(format_args!("{}{name}", mount::LINUX_PREFIX));
         let local_bytes = growth::local_linux_bytes(pool_bytes, options.bytes);
@@ -376,7 +396,8 @@ fn growth_requests(
     requests
 }
 
-/// A new mount must not overlap with the writes of the old one.
+/// Whether a volume has failed or has no handles left, and its I/O has finished. A later mount must not overlap with
+/// the writes of this one.
 fn can_unmount(shared: &SharedVolume) -> bool {
     let volume = shared.borrow();
     match volume.failure {
@@ -416,6 +437,7 @@ impl OpenVolume {
             self.requests.retain(|(_, receiver)| !receiver.is_ready());
             return Ok(());
         }
+
         if let Some(result) = self.mounting.as_ref().and_then(Receiver::try_recv) {
             self.mounting = None;
             result??;
@@ -423,14 +445,17 @@ impl OpenVolume {
         if self.is_frozen {
             self.request_commit();
         }
+
         self.is_withheld = self.is_claimed && self.tree().is_some();
         if self.is_withheld {
             self.is_claimed = false;
         }
+
         let (Some(files), Some(volume)) = (&mut self.files, self.id) else {
             return Ok(());
         };
         cx.get::<Storage>().volumes.check_lock(volume)?;
+
         let finished = self
             .requests
             .extract_if(.., |(_, receiver)| receiver.is_ready());
@@ -446,7 +471,9 @@ impl OpenVolume {
                 result => files.on_done(request, result?.bytes()),
             }
         }
+
         self.has_progress = files.step(cx.now(), budget)?;
+
         while self.requests.len() < requests_max
             && client.has_capacity(cx)
             && let Some(request) = files.next_request()
@@ -521,7 +548,7 @@ impl Container {
     }
 }
 
-/// Lends a program its volumes for one slice. Returns `false` if any is unavailable.
+/// Lends a program the file trees of its volumes for one slice. Returns `false` if any is unavailable.
 pub(super) fn lend(mounts: &[VolumeHandle], wasi: &mut WasiContext) -> bool {
     let volumes = || mounts.iter().map(|it| it.volume.borrow_mut());
     if volumes().any(|mut it| it.is_withheld || it.is_frozen || it.tree().is_none()) {
@@ -559,7 +586,7 @@ pub(super) fn release(mounts: &[VolumeHandle], wasi: &WasiContext) {
     }
 }
 
-/// Ends the mounts whose trees were lost with a program's instance.
+/// Marks the volumes as failed, because their file trees were lent to a program whose instance has been lost.
 pub(super) fn abandon(mounts: &[VolumeHandle]) {
     for mut volume in mounts.iter().map(|it| it.volume.borrow_mut()) {
         volume.failure = Some(format!(

@@ -21,21 +21,23 @@ use rayos_volumes::{
 };
 use rayos_wasi::volume::{FileVolume, VolumeMount};
 
-/// Keeps `--volume` away from the disks of machines.
+/// The prefix of the storage name of a WebAssembly container's volume. It keeps `--volume` from naming other block
+/// volumes, such as the disks of virtual machines.
 pub(super) const PREFIX: &str = "fs.";
-/// The same for Linux containers, whose volumes have another format.
+/// The prefix of the storage name of a Linux container's volume, which has another file system.
 pub(super) const LINUX_PREFIX: &str = "ext4.";
-/// Operators can read any volume, so these folders are not imported even for an admin.
+/// Folders of the exchange partition that never fill a new volume of the same name, even for an administrator, because
+/// operators can read any volume.
 const SYSTEM_FOLDERS: [&str; 4] = ["tls", "images", "efi", "backups"];
-/// Long enough to copy a full exchange partition from a slow stick.
+/// The timeout of a mount or a copy. It is long enough to copy a full exchange partition from a slow USB stick.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 #[derive(Clone, Copy)]
 pub(super) enum VolumeLocation {
     Pool,
-    /// A distributed volume, which this node takes over. It has room for this many bytes, if given.
+    /// A distributed volume, which this node takes over. The value is the container's `--disk`, in bytes.
     Cluster(Option<u64>),
-    /// Wherever it exists.
+    /// An existing volume, whether local or distributed. None is created.
     Any,
 }
 
@@ -82,24 +84,30 @@ pub(super) fn start(
     let name = volume.borrow().name.clone();
     let number = volume.borrow().number;
     let access = TreeAccess::new(volume);
+
     cx.start_task(TIMEOUT, async move |mut cx| {
         let size = growth::local_wasm_bytes;
         let found = find_or_create(&mut cx, PREFIX, &name, location, user, size).await?;
         cx.with(|kernel, _| kernel.get_mut::<Storage>().volumes.lock(found.id));
         access.volume()?.borrow_mut().id = Some(found.id);
+
         let files = replay(&mut cx, found, number).await?;
         let is_populated = files.is_populated();
         access.volume()?.borrow_mut().files = Some(files);
-        // Commands must be able to read from a pool that is read-only.
+
+        // Skip the commit below, because commands must be able to read from a pool that is read-only.
         if is_populated && matches!(location, VolumeLocation::Any) && !found.id.is_distributed() {
             return Ok(());
         }
-        // This replaces the frame that another node may have left on a minority, before its blocks are reused.
+
+        // A node that had the volume before may have left a frame of the log on a minority of the replicas. This commit
+        // overwrites that frame before the blocks that it refers to are reused.
         commit(&mut cx, &access).await?;
         if is_populated {
             return Ok(());
         }
-        // If this is interrupted, the next mount starts again.
+
+        // If the import is interrupted, the volume is not marked as populated, so the next mount imports again.
         if cx.with(|kernel, _| starts_with_directory(kernel, &name)) {
             access.import(&mut cx, &name).await?;
         }
@@ -110,7 +118,8 @@ pub(super) fn start(
     })
 }
 
-/// Whether a new volume gets the files of the directory of its name. Somebody who may read those must have asked for it.
+/// Whether a new volume is filled from the directory of the same name on the exchange partition. That needs a mount
+/// without `noimport`, whose author was therefore allowed to read the directory.
 fn starts_with_directory(cx: &KernelContext, name: &str) -> bool {
     let is_system = SYSTEM_FOLDERS
         .iter()
@@ -118,7 +127,7 @@ fn starts_with_directory(cx: &KernelContext, name: &str) -> bool {
     !is_system && Containers::volume_directories(cx).contains(name)
 }
 
-/// Writes a frame to the log, even if nothing has changed.
+/// Writes a commit record (a frame) to the log of the volume's file system, even if no file has changed.
 async fn commit(cx: &mut TaskContext, access: &TreeAccess) -> Result<(), Failure> {
     access
         .run(cx, "", |tree, now| {
@@ -134,7 +143,7 @@ pub(crate) struct DiskOptions {
     pub is_distributed: bool,
     pub bytes: Option<u64>,
     pub user: Option<UserId>,
-    /// Whether to fail unless this node has the volume already.
+    /// Whether to use only a volume that this node already has, and to fail rather than create it or take it over.
     pub must_be_attached: bool,
 }
 
@@ -170,6 +179,7 @@ pub(crate) async fn prepare_disk(
     Ok(format!("{LINUX_PREFIX}{name}"))
 }
 
+/// Finds the block volume for a container's volume, and creates, takes over or grows it as `location` requires.
 /// `local_bytes` computes the size of a local volume from the pool's size.
 async fn find_or_create(
     cx: &mut TaskContext,
@@ -187,6 +197,7 @@ async fn find_or_create(
         )
         .into());
     }
+
     let look_up = |kernel: &KernelContext| {
         kernel
             .get::<Storage>()
@@ -203,6 +214,7 @@ async fn find_or_create(
         is_storage_ready(kernel) && (has_cluster || !matches!(location, VolumeLocation::Cluster(_)))
     })
     .await;
+
     let found = cx
         .poll_each_tick(|kernel| match look_up(kernel) {
             Err(VolumeError::Mounting) => None,
@@ -212,6 +224,7 @@ async fn find_or_create(
     if let Ok(id) = found {
         location.check(id)?;
     }
+
     let pool = cx.with(|kernel, _| kernel.get::<Storage>().volumes.view());
     let local_bytes = local_bytes(pool.size_bytes);
     match (found, location) {
@@ -234,10 +247,12 @@ async fn find_or_create(
         (Ok(_), VolumeLocation::Pool) => try_grow(cx, name, None, local_bytes, user).await,
         (Ok(_), VolumeLocation::Any) => {}
     }
+
     cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, name))
 }
 
-/// The service may have failed for lack of space. If the volume cannot grow, it can still delete files.
+/// Grows a volume before it is mounted, because its service may have failed for lack of space. An error is ignored,
+/// since the service can still delete files from a full volume.
 async fn try_grow(
     cx: &mut TaskContext,
     name: &str,
@@ -273,6 +288,7 @@ async fn replay(
         let read = cx.poll_each_tick(|kernel| kernel.with(submit)).await;
         mount.on_read(read.await??.bytes())?;
     }
+
     cx.wait_until(|it| it.jobs.has_capacity()).await;
     let options = JobOptions::normal(Duration::from_millis(1));
     let job = cx.with(|kernel, _| kernel.start_job(options, || mount.finish()))?;

@@ -10,19 +10,21 @@ use rayos_base::time::Duration;
 
 pub(crate) const VOLUME_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Succeeds at once if the volume is not mounted on this node.
+/// Makes the cached changes to a volume durable. `pool_name` is its name in storage, such as `fs.data`. Succeeds at
+/// once if the volume is not mounted on this node.
 pub(crate) async fn sync_mounted(cx: &mut TaskContext, pool_name: &str) -> Result<(), Failure> {
     let guest = cx.with(|cx, _| cx.get::<Containers>().table.machines.start_sync(pool_name));
     if let Some(guest) = guest {
         return wait_for_sync(cx, || guest.poll()).await;
     }
+
     let Some(volume) = cx.with(|cx, _| find_open(cx, pool_name)) else {
         return Ok(());
     };
     let mut version = None;
     let poll = || match volume.upgrade() {
         Some(volume) => volume.borrow_mut().poll_sync(&mut version),
-        // Unmounting commits too.
+        // The volume was unmounted meanwhile, which has committed its changes.
         None => Ok(true),
     };
     wait_for_sync(cx, poll).await
@@ -50,7 +52,8 @@ async fn wait_for_sync(
 }
 
 impl OpenVolume {
-    /// Returns whether `version` is durable. The first call that finds the tree sets it.
+    /// Returns whether the file tree is durable up to `version`. If `version` is `None`, it is set to the tree's
+    /// current version as soon as no program has the tree.
     fn poll_sync(&mut self, version: &mut Option<u64>) -> Result<bool, Failure> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone().into());
