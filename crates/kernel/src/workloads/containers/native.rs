@@ -1,7 +1,11 @@
 //! Runs compiled programs natively, with Wasmtime.
 //!
-//! A program runs in a fiber, so it can be suspended anywhere. A slice ends with an interrupt from `slices`, or when a
-//! host call blocks; that call is retried later.
+//! A *program* is the WebAssembly module that a container runs. Programs share the worker cores, so each runs for one
+//! *slice*, a few milliseconds, at a time. Machine code does not yield by itself, so a program runs in a *fiber*: a
+//! stack of its own, which can be suspended anywhere and resumed on another core.
+//!
+//! A slice ends when the slice timer preempts the fiber, or when a host call (a WASI function) blocks. The blocked call
+//! is retried in a later slice.
 
 use super::migration::native::WasmtimeState;
 use super::program::{
@@ -35,7 +39,8 @@ use wasmtime::{
 
 /// Fiber stack size; half is available for the program's own call frames.
 const STACK_BYTES: usize = 256 << 10;
-/// For components and large modules. It leaves them the 512 KiB that interpreters are used to from other runtimes.
+/// The fiber stack size for components and large modules. It leaves them 512 KiB, because language interpreters that
+/// are compiled to WebAssembly expect that much from other runtimes.
 pub(super) const LARGE_STACK_BYTES: usize = 640 << 10;
 const LARGE_CODE_BYTES: usize = 1 << 20;
 /// The compiler's stack size. It is larger because the compiler has large functions and deep call chains.
@@ -51,7 +56,7 @@ pub(super) const LOST: &str =
     "out of memory: its compressed pages no longer fit in the node's memory";
 
 static TRUSTED: Once<Vec<Digest>> = Once::new();
-/// The linkers for the sizes of stack, each with its own engine.
+/// There is one linker for each stack size, because the stack size is a setting of the linker's engine.
 static LINKER: Once<Linker<HostState>> = Once::new();
 static LARGE_LINKER: Once<Linker<HostState>> = Once::new();
 static COMPILER_LINKER: Once<Linker<HostState>> = Once::new();
@@ -74,7 +79,7 @@ pub(crate) struct Program {
 struct Instance {
     program: Program,
     memory_bytes_max: usize,
-    /// The WASI context. It is `None` only while the program is running.
+    /// The WASI context. While the program is running, it is in `Shared::wasi` and this field is `None`.
     wasi: Option<Box<WasiContext>>,
     shared: Arc<Mutex<Shared>>,
     /// The fiber that runs the entry point; `None` before the start and after the end.
@@ -162,6 +167,7 @@ impl Program {
         let linker = shared.try_call_once(|| linker(&new_engine(stack_bytes)?))?;
         let module = code.load_module(linker.engine())?;
         let trap = code.load_trap(linker.engine())?;
+
         check(
             module
                 .imports()
@@ -174,6 +180,7 @@ impl Program {
                 .is_some_and(|it| it.func().is_some()),
         )
         .map_err(Error::msg)?;
+
         let memory = module.get_export("memory");
         let pages = memory.and_then(|it| Some(it.memory()?.minimum()));
         Ok(Self {
@@ -189,7 +196,7 @@ impl Program {
     }
 }
 
-/// Makes this core ready to load code.
+/// Starts the slice timer, syncs this core's TLB, and checks that `code` has the digest `trusted`.
 fn prepare<'a>(code: HashedBytes<'a>, trusted: &Digest) -> wasmtime::Result<TrustedCode<'a>> {
     slices::start_timer().map_err(|error| Error::msg(error.to_string()))?;
     sync_tlb();
@@ -281,7 +288,8 @@ fn call(instance_pre: InstancePre<HostState>, host: HostState) -> wasmtime::Resu
     }
 }
 
-/// Runs a migration hook. Returns `false` if there is no migration.
+/// Runs `hook` on the program's live migration, and returns its result. Returns `false` if the program is not
+/// migrating.
 fn with_transit(
     mut store: impl AsContextMut<Data = HostState>,
     hook: impl FnOnce(&mut EngineMigration, &mut dyn InstanceState) -> Option<bool>,
@@ -320,6 +328,7 @@ fn linker(engine: &Engine) -> wasmtime::Result<Linker<HostState>> {
         });
         let result = (import.name != PROC_EXIT).then_some(ValType::I32);
         let kind = FuncType::new(engine, kinds, result);
+
         linker.func_new(
             module,
             import.name,
@@ -447,18 +456,22 @@ impl EngineInstance for Instance {
                 Err(error) => return SliceOutcome::Failed(error.to_string()),
             }
         }
+
         let Some(call) = &mut self.call else {
             return SliceOutcome::Exited(0);
         };
+
         self.shared.lock().wasi = self.wasi.take();
         slices::begin_slice();
         call.resume(SLICE_TICKS);
         slices::end_slice();
+
         let (wasi, stop, result) = {
             let shared = &mut *self.shared.lock();
             (shared.wasi.take(), shared.stop.take(), shared.result.take())
         };
         self.wasi = wasi;
+
         let outcome = match (result, stop) {
             (None, _) if call.has_lost_pages() => SliceOutcome::Failed(LOST.into()),
             (None, Some(WasiStop::Blocked(until))) => return SliceOutcome::Blocked(until),

@@ -1,7 +1,17 @@
 //! A container's network access: its ports and outgoing connections.
 //!
-//! A WebAssembly replica takes the connections of load balancers and peers on its proxy port. Each begins with a PROXY
-//! header. A load balancer's names the client and a published port; a peer's names no client, and a port of the container.
+//! A WebAssembly program has no network stack. The node listens, resolves names and connects on its behalf, and checks
+//! each request against the container's options. Terms:
+//!
+//! - A *listener* is a port that the program listens on, identified by its index in `listening_ports`.
+//! - A *peer* is a container or service that shares a Docker or Compose network with this container.
+//! - A *virtual address* is what a lookup returns for a peer or a service. A replica is chosen only on connect.
+//! - A *pipe* is an in-memory connection within this node, and a *stream* is a TCP connection of the node.
+//! - A *scheduled* service is one whose replicas the cluster places on nodes.
+//!
+//! A WebAssembly replica accepts the connections of load balancers and peers on one port of its node, its *proxy port*.
+//! Each connection begins with a PROXY protocol header. A load balancer's header names the client and a published port.
+//! A peer's header names no client, and a port of the container.
 
 use super::container::{Container, InstanceSlot, State};
 use super::dns_session::DnsSession;
@@ -34,15 +44,16 @@ use rayos_socket::stream::{Alpn, ConnectError, StreamId, Streams, TlsMode};
 use rayos_tcp::{ServicePorts, TcpOptions, TcpStreams};
 use rayos_wasi::{DialState, Errno, HostLookup, WasiConnections};
 
-/// Delay after a denial, so that a program cannot flood the log and the audit trail.
+/// How long a container's next connection waits after one was denied, so that a program cannot flood the log and the
+/// audit trail.
 const PENALTY: Duration = Duration::from_secs(1);
 
-/// A scheduled service has this address plus its position among a container's destinations, wherever its replicas are.
-/// The range is not routed (RFC 2544).
+/// The first virtual address for scheduled services that `--connect` names. A service gets this address plus its index
+/// in `ContainerSettings::destinations`, wherever its replicas are. The range is not routed (RFC 2544).
 const SERVICE_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
-/// The first virtual address for services of the same project, assigned in the order of `OutgoingState::peers`.
+/// The first of the addresses that a program is given for its peers, in the order of `OutgoingState::peers`.
 const PEER_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 128, 1);
-/// The client in a peer's PROXY header. No TCP connection comes from this address.
+/// The client address in the PROXY header of a peer's connection. No real TCP connection comes from this address.
 const PEER_CLIENT: Endpoint = Endpoint::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 const PEERS_MAX: usize = 1024;
 const LINUX_BACKLOG: usize = 128;
@@ -85,7 +96,8 @@ pub struct OutgoingState {
     lookup: Option<(String, LookupReceiver)>,
     /// The address most recently returned to the program for each allowed host name.
     pub(super) resolved: SortedMap<String, IpAddr>,
-    /// Earlier answers, newest first, which concurrent requests may still use.
+    /// Earlier results of lookups, newest first. The program's concurrent requests may still connect to these
+    /// addresses.
     replaced: VecDeque<(String, IpAddr)>,
     /// The virtual addresses of the peers whose names the program has looked up.
     pub(super) peers: Vec<Ipv4Addr>,
@@ -105,7 +117,7 @@ impl OutgoingState {
         }
     }
 
-    /// Whether `address` is that of the destination, or was an answer for its name.
+    /// Whether `address` is the destination's literal IP address, or the result of a lookup of its host name.
     fn has_address(&self, destination: &AllowedDestination, address: IpAddr) -> bool {
         let resolved = self.resolved.get(&destination.host).copied();
         if destination.address().or(resolved) == Some(address) {
@@ -115,7 +127,7 @@ impl OutgoingState {
         earlier.any(|(host, old)| *host == destination.host && *old == address)
     }
 
-    /// Translates the answer to a lookup into the peer's virtual address.
+    /// Translates an address that a lookup gave the program into the virtual address of the peer that it stands for.
     fn peer_at(&self, address: IpAddr) -> Option<Ipv4Addr> {
         let (_, peer) = self.peer_addresses().find(|(own, _)| *own == address)?;
         Some(*peer)
@@ -142,14 +154,15 @@ pub(super) struct ContainerNetwork {
 }
 
 impl ContainerSettings {
-    /// The ports of the node that lead straight to a listener, each with the index of that listener.
+    /// Returns the node's ports that lead to the container without a load balancer, each after the index of its port in
+    /// `listening_ports`.
     pub(super) fn direct_ports(&self) -> impl Iterator<Item = (usize, u16)> {
         let published = self.port_pairs().filter(|_| !self.is_scheduled());
         let pairs = published.chain(self.mesh_port.zip(self.served_port()));
         pairs.filter_map(|(outer, inner)| Some((self.listener_at(inner)?, outer)))
     }
 
-    /// Each published port of one protocol, with the container's port that it leads to.
+    /// Returns the published UDP or TCP ports, as pairs of the node's port and the container's port.
     pub(crate) fn published_pairs(&self, is_udp: bool) -> Vec<(u16, u16)> {
         if is_udp {
             self.udp_ports.clone()
@@ -168,7 +181,8 @@ impl ContainerSettings {
         direct.chain(self.proxy_port)
     }
 
-    /// Returns the name under which `--connect` allows `host`, which may be short for a service of the project.
+    /// Returns the host name of the `--connect` option that allows `host`. `host` may be the short name of a service in
+    /// the container's project.
     pub(super) fn allowed_host(&self, host: &str) -> Option<&str> {
         let hosts = || self.destinations.iter().map(|it| it.host.as_str());
         let full_name = self.name_in_project(host);
@@ -264,12 +278,12 @@ impl Container {
         in_project.or_else(|| network.find_neighbour(attachment, host))
     }
 
-    /// Whether `--connect` or the virtual network gives this name a meaning.
+    /// Whether `host` is a name that `--connect` allows, or a host in the container's virtual network.
     pub(super) fn has_host_named(&self, host: &str, network: &Network) -> bool {
         self.settings.allowed_host(host).is_some() || self.find_neighbour(host, network).is_some()
     }
 
-    /// Whether `--connect` or a route of the node, other than the default one, gives this address a meaning.
+    /// Whether `--connect` names `address`, or the node has a route to it other than the default route.
     pub(super) fn has_host_at(&self, address: Ipv4Addr, network: &Network) -> bool {
         let directory = network.directory.entries();
         let is_granted = self.settings.destinations.iter().any(|it| {
@@ -280,7 +294,8 @@ impl Container {
         is_granted || route.is_some_and(|it| it.prefix.length > 0)
     }
 
-    /// Returns the index of the listener for a peer's connection to `port`. A Linux process need not have declared it.
+    /// Returns the index of the listener that takes a peer's connection to `port`. A Linux container may listen on
+    /// ports that it has not declared, so it always gets the index after its last declared port.
     fn peer_listener(&self, port: u16) -> Option<usize> {
         let mut ports = self.settings.listening_ports();
         if self.is_linux() {
@@ -329,15 +344,19 @@ impl Container {
                     .into(),
             );
         }
+
         if self.has_ports {
             return Ok(());
         }
-        // They may be free, while the web server is stopped or has yet to start.
+
+        // The web server's ports are refused even if they are free, because the server may be stopped or not yet
+        // started.
         if let Some(port) = settings.node_ports().find(|it| is_web_port(*it)) {
             return Err(format!(
                 "port {port} is shared; publish another, then use mesh register and mesh routes add --host"
             ));
         }
+
         for (index, port) in settings.node_ports().enumerate() {
             // In protocols such as MySQL's and SMTP, the server speaks first.
             let opened = if self.is_linux() && Some(port) != settings.proxy_port {
@@ -368,7 +387,7 @@ impl Container {
         }
     }
 
-    /// New clients wait until the container is ready.
+    /// Whether the container takes new clients: it is running, ready and not stopping. Until then, clients wait.
     pub(super) fn is_accepting(&self) -> bool {
         self.is_serving() && self.probes.is_ready() && self.state != State::Stopping
     }
@@ -384,7 +403,8 @@ impl Container {
             return;
         };
         while self.is_accepting() && self.connections().is_some_and(|it| it.has_free_slot()) {
-            // Bypass the TLS layer, whose connections have the addresses of nodes, but carry the bytes of clients.
+            // Bypass the cluster's TLS layer: these connections come from the addresses of nodes, but carry the
+            // unchanged bytes of clients.
             let mut streams = TcpStreams {
                 now,
                 tcp: network.tcp_mut(),
@@ -403,17 +423,20 @@ impl Container {
         }
     }
 
-    /// Gives a stream to the listener that its header names.
+    /// Reads the PROXY header of a stream, and links the stream to the listener that the header names.
     fn link_proxied(&mut self, stream: StreamId, network: &mut Network) -> Option<()> {
         let (own, sender) = network.tcp().endpoints(stream)?;
         if self.is_linux() || !network.directory.entries().is_trusted(own, sender) {
             return None;
         }
-        // The port hands a stream over with its first segment, which has the whole header.
+
+        // The whole header is readable: it is in the first segment, and a stream is accepted only once data has
+        // arrived.
         let bytes = network.tcp().readable(stream);
         let (ProxiedEndpoints { client, local }, rest) = parse_header(bytes)?;
         let header_bytes = bytes.len() - rest.len();
         network.tcp_mut().consume(stream, header_bytes);
+
         let port = local.port;
         let listener = if client == PEER_CLIENT {
             network.tcp_mut().set_options(stream, TcpOptions::NO_DELAY);
@@ -425,6 +448,7 @@ impl Container {
             let (_, inner) = self.settings.port_pairs().find(|(it, _)| *it == port)?;
             self.settings.listener_at(inner)?
         };
+
         let InstanceSlot::Idle(instance) = &mut self.instance else {
             return None;
         };
@@ -507,6 +531,7 @@ impl ContainerNetwork {
         let address = looked_up.or(ipv4(to.address));
         let route = address.and_then(|it| own.find_peer(it, random, all, cx.get()));
         let is_for_peer = looked_up.is_some() || route.is_some();
+
         let from = &mut all[index];
         let connection = from.connections().and_then(|it| it.get(slot).ok());
         let tls_mode = connection.map(|it| it.tls_mode.clone()).unwrap_or_default();
@@ -516,6 +541,7 @@ impl ContainerNetwork {
             from.links.streams.push(Link { slot, stream, port });
             return Ok(DialState::Connecting);
         }
+
         if tls_mode != TlsMode::None {
             return Err(Errno::NotSupported);
         }
@@ -547,31 +573,35 @@ impl ContainerNetwork {
         } else {
             Self::open_pod_pipe(all, index, port)
         };
+
         let pipe = pipe.ok_or(Errno::ConnectionRefused)?;
         all[index].links.pipes.push((slot, pipe));
         Ok(DialState::Done)
     }
 
-    /// Answers a lookup for a peer.
+    /// Answers the pending name lookup of the container at `index`, if the name is that of a peer.
     fn look_up_peer(all: &mut [Container], index: usize, cx: &KernelContext) -> Option<()> {
         let HostLookup::Requested(host) = &all[index].connections()?.lookup else {
             return None;
         };
         let host = host.clone();
+
         let own = &all[index];
-        // `store` and `s3` take precedence over peers.
+        // The names of the node's own services, `store` and `s3`, take precedence over peers.
         if own.outgoing.lookup.is_some() || own.settings.resolve_node_service(&host).is_some() {
             return None;
         }
         let network = cx.get::<Network>();
         let target = own.resolve_peer(&host, all, network)?;
-        // So does another scheduled service that `--connect` names.
+
+        // A different scheduled service that `--connect` allows under this name also takes precedence over the peer.
         if let Some(allowed) = own.settings.allowed_host(&host)
             && network.directory.entries().service_address(allowed) != target
             && exposed_port(cx.config.current(), allowed).is_some()
         {
             return None;
         }
+
         let own = &mut all[index];
         if !own.outgoing.peers.contains(&target) && own.outgoing.peers.len() < PEERS_MAX {
             own.outgoing.peers.push(target);
@@ -597,7 +627,7 @@ impl ContainerNetwork {
         all[index].links.connect(listener, None)
     }
 
-    /// Connects to `port` of the peer that has the proxy port `replica`.
+    /// Connects to `port` of a WebAssembly replica. `replica` is the address of its node, with its proxy port.
     pub(super) fn open_peer_stream(
         &self,
         from: &mut Container,
@@ -613,7 +643,7 @@ impl ContainerNetwork {
         let source = from.floating_source(replica.address, cx);
         let stream = self.connect(source, replica, &TlsMode::None, cx)?;
         let tcp = cx.get_mut::<Network>().tcp_mut();
-        // A pipe does not delay short writes either.
+        // Turn off Nagle's algorithm, so that the stream behaves like the pipe to a peer on this node.
         tcp.set_options(stream, TcpOptions::NO_DELAY);
         let header = encode_header(PEER_CLIENT, Endpoint::new(PEER_CLIENT.address, port));
         if tcp.write(stream, &header[..]) < header.len() {
@@ -638,12 +668,14 @@ impl ContainerNetwork {
             .destinations
             .iter()
             .any(|it| it.port == to.port && outgoing.has_address(it, to.address));
+
         let network_address = from
             .attachment
             .as_ref()
             .filter(|it| cx.get::<Network>().is_neighbour(it, to))
             .map(|it| it.address.into());
         let own_address = from.node_service_source(to).or(network_address);
+
         let service = settings
             .service_addresses()
             .find(|(address, service)| *address == to.address && service.port == to.port);
@@ -658,6 +690,7 @@ impl ContainerNetwork {
             let (replica, ..) = replicas[random % replicas.len()];
             to = replica;
         }
+
         let allowed = if directory.is_proxy_port(to) {
             Err(format!(
                 "connection denied; {to} is internal to the cluster"
@@ -670,6 +703,7 @@ impl ContainerNetwork {
         if let Err(why) = allowed {
             return Err(Self::deny(from, counters, to, &why, cx));
         }
+
         let source = own_address.or_else(|| from.floating_source(to.address, cx));
         self.connect(source, to, tls_mode, cx)
     }

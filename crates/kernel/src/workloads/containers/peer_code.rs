@@ -1,10 +1,11 @@
 //! Shares machine code among the nodes that have the same compiler.
 //!
-//! A node asks each peer in turn before it compiles, and waits for one that is busy with the same module. Of nodes that
-//! ask at once, the one with the lowest number compiles.
+//! Before a node compiles a WebAssembly module, it asks each other node in turn for the machine code, and waits for a
+//! node that is loading the same module. If several nodes ask at once, the one with the lowest number compiles.
 //!
 //! Limits: each upload holds the code of one module in memory.
-//! Invariant: code is sent only after its tag was verified, so access to one disk gives no access to other nodes.
+//! Invariant: a node verifies the authentication tag of cached code before it sends the code, so write access to one
+//! disk gives no access to other nodes.
 
 use super::disk_key::DiskKey;
 use super::loader::{FOREIGN_CODE, LoadStage, read_cached};
@@ -22,13 +23,13 @@ use rayos_base::time::Duration;
 use rayos_boot::BundledFile;
 use rayos_peer::cipher::TAG_BYTES;
 
-/// How long peers may take to compile a program.
+/// How long to wait for another node that is compiling the same program.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3600);
 
 enum CodeOffer {
     Missing,
     Busy,
-    /// The cache may have the code, with a tag of this key.
+    /// The disk cache may have the code. This key verifies its authentication tag.
     Cached(DiskKey),
 }
 
@@ -93,7 +94,8 @@ async fn send_verified(
     upload.write(cx, header, &file[..header.size]).await
 }
 
-/// Returns the first peer that has the module's code, with the program and the code.
+/// Asks the other nodes for the module's machine code. Returns the number of the first node that has it, the loaded
+/// program, and the code.
 pub(super) async fn fetch(
     cx: &mut TaskContext,
     compiler: Digest,
@@ -102,7 +104,8 @@ pub(super) async fn fetch(
     let request = FetchRequest::Code { compiler, module };
     let all_nodes = cx.with(|kernel, _| kernel.get::<Cluster>().joined_nodes());
     let own = cx.with(|kernel, _| kernel.config.current().node());
-    // A node with a lower number may have begun meanwhile, and does not wait for this one.
+    // Ask the lower nodes a second time: one of them may have begun to compile meanwhile, without waiting for this
+    // node.
     let lower_nodes = Vec::from_iter(all_nodes.iter().copied().filter(|node| *node < own));
     for nodes in [all_nodes, lower_nodes] {
         let mut fetch = Fetch::new(request, nodes, PEER_TIMEOUT);
@@ -128,7 +131,7 @@ async fn read_code(cx: &mut TaskContext, mut download: Download) -> Option<Vec<u
         return None;
     }
     let mut code = Vec::new();
-    // With room for its tag, the code is cached without a copy.
+    // Reserve room for the authentication tag, so that the code can be cached without being copied.
     code.try_grow_exact(download.size + TAG_BYTES).ok()?;
     loop {
         let chunk = download.read(cx).await.ok()?;

@@ -1,14 +1,17 @@
 //! A container's networks, and how it finds its peers in them.
 //!
-//! Anybody in a network can claim any name, as in Docker. That is too much for a user with limits, whose containers
-//! would get what other projects send to each other or to the outside. So other projects see of a *confined* project
-//! only what means nothing else to them:
-//! - no fixed address, and no name that has a dot or is named after another project;
-//! - no name or address that they have for a host, or for a peer that is not confined;
-//! - no name that two confined projects have.
+//! A *peer* is a container or service that shares a network with the *client*, the container that looks up a name or
+//! connects. A lookup returns a *virtual address*, which stands for the name. A replica is chosen only on connect.
 //!
-//! Invariant: a peer's virtual address belongs to the name that was looked up, so it outlasts the container. A name that
-//! a user with limits has chosen has its address in the project's `AddressBlock`.
+//! As in Docker, any container can take any name in its networks. A *limited user*, who is restricted to some projects,
+//! could use that to intercept what other projects send to each other or to the outside. So a project in which a
+//! limited user has chosen a name or an address is *confined*, and clients in other projects do not see:
+//! - its fixed addresses, or its names that have a dot or are named after another project;
+//! - a name or address that the client also knows as that of a host, or of a peer that is not confined;
+//! - a name that two confined projects have.
+//!
+//! Invariant: a peer's virtual address belongs to the name that was looked up, so it outlasts the container. A name
+//! that a limited user has chosen has its address in the project's `AddressBlock`.
 
 use super::container::Container;
 use super::project::ProjectName;
@@ -32,13 +35,15 @@ use serde::{Deserialize, Serialize};
 
 /// Docker's default network. Each project has its own, and the containers without a project share one.
 pub(crate) const BRIDGE_NETWORK: &str = "bridge";
-/// Its members are not peers.
+/// Docker's network `none`. The containers that join it do not reach each other.
 pub(crate) const NO_NETWORK: &str = "none";
-/// Each connection between two services compares their networks.
+/// The most networks that a container can join. It is small because each connection between two services compares their
+/// networks.
 const NETWORKS_MAX: usize = 8;
-/// Each lookup of a peer compares its aliases or its addresses.
+/// The most aliases, and the most fixed addresses, in one network. It is small because each lookup of a peer goes
+/// through them.
 const ALIASES_MAX: usize = 16;
-/// Compose makes three of each link in a file.
+/// The most links of a container in one network. Docker Compose sends three for each link in a Compose file.
 const LINKS_MAX: usize = 64;
 const ALIAS_BYTES_MAX: usize = 128;
 const METRICS_PATH_BYTES_MAX: usize = 128;
@@ -102,7 +107,8 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     (!is_special).then_some(address)
 }
 
-/// Marks a project in which a user with limits has chosen a name or an address. It outlasts that user, as they do.
+/// Marks a project in which a limited user has chosen a name or an address. The mark stays when that user is deleted,
+/// because the names and addresses stay too.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct ConfinedProject(pub AddressBlock);
@@ -111,7 +117,8 @@ impl Resource for ConfinedProject {
     const KIND: Kind = Kind::named("confined-project");
 }
 
-/// The project of a peer, in the order in which its names and addresses count for a client.
+/// How a peer's project relates to the client. If several peers have the same name or address, the earliest variant
+/// wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Precedence {
     Own,
@@ -119,12 +126,13 @@ enum Precedence {
     Confined,
 }
 
-/// The way to a peer.
+/// How a connection reaches a peer.
 #[derive(Clone, Copy)]
 pub(super) enum PeerRoute<'a> {
-    /// A pipe to the container at this index.
+    /// An in-memory pipe to the container at this index of the node's table.
     Local(usize),
-    /// A stream to one of these proxy ports. Unlike a pipe, it survives the migration of either end.
+    /// A TCP connection to one of these proxy ports of WebAssembly replicas. Unlike a pipe, it survives the migration
+    /// of either end.
     Scheduled(&'a [Endpoint]),
     /// Packets to one of these Linux replicas.
     Routed(&'a [Ipv4Addr]),
@@ -149,18 +157,20 @@ enum AddressClaim<'a> {
     Fixed,
 }
 
-/// The dot keeps an alias from having the address of a service that `--connect` names.
+/// Returns the name from which an alias's virtual address is computed. The final dot keeps that address apart from the
+/// address of a service of the same name that `--connect` allows.
 pub(crate) fn qualify_alias(alias: &str) -> String {
     format!("{alias}.")
 }
 
-/// The services that a container, or its parent, reaches.
+/// The peers that one client container can reach. A probe or an `exec` command has the peers of its parent.
 struct Peers<'a, 'd> {
     owner: &'a ContainerSettings,
     scope: PeerScope,
     containers: &'a [Container],
     projects: &'a KnownProjects,
-    /// `false` if the name or the address in question is that of a host.
+    /// Whether the peers of confined projects are visible. They are not if the client already knows the requested name
+    /// or address as that of a host.
     shows_confined: bool,
     list: Vec<Peer<'a, 'd>>,
 }
@@ -214,7 +224,8 @@ impl<'d> Peers<'_, 'd> {
             return Some(AddressClaim::Alias(alias));
         }
 
-        // Its user also chooses the subnet, which may be that of the LAN.
+        // Ignore a confined project's fixed addresses, because its user also chooses the subnet, which could be the
+        // LAN's.
         if self.precedence(peer) == Precedence::Confined {
             return None;
         }
@@ -224,7 +235,7 @@ impl<'d> Peers<'_, 'd> {
             .then_some(AddressClaim::Fixed)
     }
 
-    /// Keeps those of the peers that come first. Returns `false` if they are of several confined projects.
+    /// Keeps only the peers with the best precedence. Returns `false` if they belong to several confined projects.
     fn keep_first(&self, peers: &mut Vec<&Peer<'_, '_>>) -> bool {
         let best = peers.iter().map(|it| self.precedence(it)).min();
         peers.retain(|it| Some(self.precedence(it)) == best);
@@ -234,7 +245,7 @@ impl<'d> Peers<'_, 'd> {
                 .all(|it| it.scope.project == peers[0].scope.project)
     }
 
-    /// Looks for a short name, a full name or an alias, and returns its virtual address.
+    /// Returns the virtual address of the peer that has `host` as its short name, its full name or an alias.
     fn resolve(&self, host: &str) -> Option<Ipv4Addr> {
         let host = host.to_ascii_lowercase();
         let host = self.scope.link_target(&host).unwrap_or(&host);
@@ -279,7 +290,8 @@ impl<'d> Peers<'_, 'd> {
         let is_uncontested = self.keep_first(&mut found);
         let first = *found.first()?;
         let claim = self.claim(first, address);
-        // Outside the blocks, two names can have one checksum. A contested address leads nowhere.
+        // Addresses outside an `AddressBlock` are checksums of names, so two names can collide. Connections to such an
+        // address are refused.
         if !is_uncontested || found.iter().any(|it| self.claim(it, address) != claim) {
             return Some(PeerRoute::Routed(&[]));
         }
@@ -357,7 +369,7 @@ impl ContainerSettings {
         self.network.is_none() && self.project_networks.is_empty() && self.memberships.is_empty()
     }
 
-    /// The networks that it has through its project, by their names in the cluster.
+    /// Returns the cluster-wide names of the container's networks that belong to its own project.
     pub(crate) fn own_networks(&self) -> impl Iterator<Item = Name> {
         let named = self.project_networks.iter().map(Name::as_str);
         let short_names = named.chain(self.names_no_network().then_some(DEFAULT_NETWORK));
@@ -376,7 +388,8 @@ impl ContainerSettings {
             .find(|it| it.network == network)
     }
 
-    /// A probe or an `exec` has no scope: it is nobody's peer, and connects as its parent.
+    /// Returns the networks, aliases and addresses that decide who the container's peers are. A probe or an `exec`
+    /// command gets `None`: it is nobody's peer, and connects as its parent.
     pub(crate) fn peer_scope(&self) -> Option<PeerScope> {
         if self.parent.is_some() || (self.project.is_none() && self.memberships.is_empty()) {
             return None;
@@ -386,7 +399,7 @@ impl ContainerSettings {
         if let Some(project) = &self.project
             && let Some(bridge) = networks.iter_mut().find(|it| it.network == BRIDGE_NETWORK)
         {
-            // No option can name this network.
+            // Each project has its own bridge network. The slash keeps other projects from naming it in an option.
             bridge.network = format!("{project}/{BRIDGE_NETWORK}");
         }
         let mut aliases = self.aliases.clone();
@@ -411,6 +424,7 @@ impl ContainerSettings {
             .iter()
             .position(|it| it.settings.name == *self.owner())?;
         let own = all[owner].settings.peer_scope()?;
+
         let mut list = Vec::new();
         for (index, other) in all.iter().enumerate() {
             if !other.settings.is_scheduled()
@@ -426,6 +440,7 @@ impl ContainerSettings {
                 });
             }
         }
+
         for (service, peer) in &directory.peers {
             let PeerService {
                 scope, replicas, ..
@@ -449,6 +464,7 @@ impl ContainerSettings {
                 replica_addresses: &peer.linux_addresses,
             });
         }
+
         Some(Peers {
             owner: &all[owner].settings,
             scope: own,
@@ -475,6 +491,7 @@ mod tests {
         let owner = parse("--project=a");
         let services = services.map(parse);
         let addresses = [[Ipv4Addr::new(10, 79, 0, 1)], [Ipv4Addr::new(10, 79, 0, 2)]];
+
         let list = services.iter().zip(&addresses).map(|(service, own)| Peer {
             name: service.name.as_str(),
             scope: Cow::Owned(service.peer_scope().unwrap()),
@@ -491,6 +508,7 @@ mod tests {
             shows_confined: true,
             list: list.collect(),
         };
+
         let address = peers.resolve("db")?;
         let route = peers.route(address, 0)?;
         addresses

@@ -48,6 +48,7 @@ impl ContainerSettings {
                 "cannot have both bound and scheduled services; choose another --pod".into(),
             );
         }
+
         if self.tenant != other.tenant && other.tenant == Tenant::KERNEL {
             return Some("has a tenant of its own; leave out --tenant".into());
         }
@@ -57,12 +58,15 @@ impl ContainerSettings {
                 other.tenant
             ));
         }
+
         if let Some(port) = self
             .listening_ports()
             .find(|port| other.listening_ports().any(|it| it == *port))
         {
             return Some(format!("already listens on port {port}"));
         }
+
+        // The containers of a pod inherit each other's mounts, so volumes and mount points must match one to one.
         for theirs in &other.volumes {
             for own in &self.volumes {
                 let is_same_path = own.path == theirs.path;
@@ -111,7 +115,8 @@ impl ContainerTable {
     /// The container's own volumes, followed by those of the other containers in its pod.
     pub(super) fn volumes_of(&self, settings: &ContainerSettings) -> Vec<VolumeMount> {
         let mut volumes = settings.volumes.clone();
-        // The others may not be here yet, and the planner knows only the volumes that a service names.
+        // A scheduled replica inherits nothing here: the pod's other containers may not be on this node yet, and the
+        // planner knows only the volumes that a service names.
         if settings.replica.is_some() {
             return volumes;
         }
@@ -128,7 +133,7 @@ impl ContainerTable {
     }
 }
 
-/// Adds the mounts that a container gets from the others of its pod.
+/// Adds to a container's `own` mounts those of the other containers in its pod, except private and conflicting ones.
 pub(crate) fn inherit_mounts<'a>(
     own: &mut Vec<VolumeMount>,
     others: impl Iterator<Item = &'a VolumeMount>,

@@ -15,7 +15,7 @@ use rayos_fat::files::is_program_file;
 
 const PULLS_MAX: usize = 3;
 
-/// How each pull has ended, by the name that the file gives the image.
+/// The result of each pull, by the image's name in the Compose file.
 #[derive(Default)]
 pub(crate) struct PulledImages(Vec<(String, Result<Image, Failure>)>);
 
@@ -26,8 +26,8 @@ struct RunningPull {
 }
 
 impl PulledImages {
-    /// Pulls those that the cluster lacks, and those of `always`, which must succeed. After a failure, no further pull
-    /// starts.
+    /// Pulls the images in `names` that the cluster lacks or that are also in `always`. Fails if the pull of an image
+    /// in `always` fails. After any failure, no further pull starts.
     pub(crate) async fn pull(
         cx: &mut TaskContext,
         subject: Subject,
@@ -41,13 +41,16 @@ impl PulledImages {
             if is_program_file(name) || images::is_runtime(name) || names[..index].contains(name) {
                 continue;
             }
-            // For a limited user, each lookup reads all services and images.
+
+            // Yield between images, because for a user who is limited to some projects, each lookup reads all services
+            // and images.
             cx.yield_now().await;
             let may_pull =
                 cx.with(|kernel, _| matches!(find_within_limits(kernel, subject, name), Ok(None)));
             if !may_pull {
                 continue;
             }
+
             let known = cx.with(|kernel, _| images::find(kernel.config.current(), name));
             if let Some(image) = known
                 && always.iter().all(|it| it.as_str() != *name)
@@ -55,6 +58,7 @@ impl PulledImages {
                 pulled.0.push((String::from(*name), Ok(image)));
                 continue;
             }
+
             if running.len() == PULLS_MAX {
                 pulled.join_next(cx, &mut running).await;
             }
@@ -63,6 +67,7 @@ impl PulledImages {
             }
             running.push(RunningPull::start(cx, subject, change.clone(), name));
         }
+
         while !running.is_empty() {
             pulled.join_next(cx, &mut running).await;
         }

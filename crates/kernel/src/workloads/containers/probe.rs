@@ -1,8 +1,12 @@
 //! Kubernetes' three probes, Docker's health check, and the port probe.
 //!
-//! Invariant: a probe makes one attempt at a time, and each attempt has a result by the time it times out.
+//! A *probe* is a check that is repeated while a container runs. Each repetition is an *attempt*: a TCP connection, an
+//! HTTP request or a command. All kinds share one state machine, and differ in what a failure means; see `ProbeKind`.
 //!
-//! An exec probe runs in an unlisted container, which is removed when it ends.
+//! An exec probe runs its command in a temporary container, which listings hide and which is removed when it ends. The
+//! port probe makes no attempts: a Linux container's virtual machine reports the listening ports by itself.
+//!
+//! Invariant: a probe makes one attempt at a time, and each attempt has a result by the time it times out.
 
 use super::ContainerTable;
 use super::container::{Container, InstanceSlot, State};
@@ -21,12 +25,13 @@ use rayos_socket::stream::StreamState;
 
 /// How long a program may take to become ready before its rollout fails.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
-/// Ending a database while it initialises its volume would leave it broken.
+/// How long a Linux container may take to become ready. It is long because ending a database while it initialises its
+/// volume would leave the volume broken.
 const LINUX_GRACE_PERIOD: Duration = Duration::from_secs(15 * 60);
-/// How long a port probe waits for a program that may be no server.
+/// How long an optional port probe waits for a listening port before it passes anyway. The program may not be a server.
 const OPTIONAL_PORT_TIMEOUT: Duration = Duration::from_secs(120);
 const START_INTERVAL: Duration = Duration::from_secs(1);
-/// Docker's defaults.
+/// This constant and the next two are Docker's defaults for health checks.
 const LINUX_START_INTERVAL: Duration = Duration::from_secs(5);
 const HEALTH_PERIOD: Duration = Duration::from_secs(30);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,7 +40,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const FAILURES: u32 = 3;
 const RECORDS_MAX: usize = 5;
 const RECORD_OUTPUT_BYTES_MAX: usize = 1024;
-/// Bounds the time for merging the settings of two options.
+/// The most `KEY=VALUE` settings in one probe option. It bounds the time that `ProbeSettings::inherit` takes.
 const SETTINGS_MAX: usize = 16;
 pub(super) const SPAN_MIN: Duration = Duration::from_millis(100);
 pub(super) const SPAN_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -54,7 +59,7 @@ pub struct ProbeReport {
     output: String,
 }
 
-/// One of the last attempts of a health check.
+/// The result of a recent attempt of a health check.
 pub struct HealthRecord {
     pub started: Instant,
     pub ended: Instant,
@@ -97,7 +102,7 @@ pub struct Probe {
     /// When the attempt times out, or the next one begins.
     due: Instant,
     began: Instant,
-    /// Earlier failures do not count, unless the probe has passed.
+    /// Until the probe has passed once, failures before this time are not counted.
     counts_from: Instant,
     start_interval: Duration,
     grace_period: Duration,
@@ -105,7 +110,7 @@ pub struct Probe {
     pub health: ServerHealth,
     pub error: String,
     attempt_started: Instant,
-    /// The oldest comes first. Only a health check has any.
+    /// The latest attempts, oldest first. Only a health check records them.
     pub records: VecDeque<HealthRecord>,
 }
 
@@ -155,7 +160,7 @@ impl Probes {
         failed.find(|it| matches!(it.settings.kind, ProbeKind::Startup | ProbeKind::Liveness))
     }
 
-    /// Gives the port probe the ports at which a Linux container listens.
+    /// Updates the port probe with `open`, the ports on which a Linux container is listening.
     pub(super) fn on_listening(&mut self, now: Instant, open: &[u16]) {
         for probe in &mut self.0 {
             let ProbeAction::Listen { ports, is_optional } = &probe.settings.action else {
@@ -322,8 +327,8 @@ impl Probe {
             pipe.close_write();
             self.draining = Some(pipe);
         }
-        // Rollouts wait for the first success, so a health check runs more often than Docker's until then. Counting
-        // one failure in each period keeps it from becoming unhealthy sooner.
+        // Rollouts wait for the first success, so until then a health check runs more often than in Docker. Only one
+        // failure in each period is counted, so that the container does not become unhealthy sooner than in Docker.
         let is_counted = self.last_passed.is_some() || now >= self.counts_from;
         match result {
             ProbeResult::Passed => self.record_result(now, true),
@@ -406,7 +411,7 @@ named_enum! {
         Readiness => "readiness",
         /// Docker's health check. While it fails, clients go to healthy replicas, if there are any.
         Health => "health",
-        /// A readiness probe that follows the reports of a Linux container's init, and so opens no connection.
+        /// A readiness probe that opens no connection: a Linux container's virtual machine reports the listening ports.
         Port => "port",
     }
 }
@@ -419,7 +424,8 @@ pub enum ProbeAction {
     Http(String),
     /// Passes if the program exits with 0 when run with these arguments.
     Exec(Vec<String>),
-    /// Passes if one of the ports listens, or any if there are none. If optional, it only delays the start.
+    /// Passes if the container listens on one of `ports`, or on any port if `ports` is empty. An optional probe also
+    /// passes after `OPTIONAL_PORT_TIMEOUT`, so it only delays readiness.
     Listen {
         ports: Vec<u16>,
         is_optional: bool,
@@ -432,7 +438,8 @@ pub enum ProbeAction {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProbeSettings {
     pub kind: ProbeKind,
-    /// The option's value. Docker's options for a health check are merged into it.
+    /// The probe as the value of its option, such as `/ping,period=5s`. Docker's `--health-*` options are merged into
+    /// it.
     pub text: String,
     pub action: ProbeAction,
     /// The container port to probe. `None` selects the container's first port.
@@ -446,12 +453,12 @@ pub struct ProbeSettings {
     start_interval: Option<Duration>,
 }
 
-/// Splits the value of an option into its action and its settings.
+/// Splits the value of a probe option, such as `tcp,period=5s`, into its action and its settings.
 fn split_parts(text: &str) -> impl Iterator<Item = &str> {
     text.split(unquoted(|it| it == ','))
 }
 
-/// Returns the value of an option that runs this command.
+/// Returns the value of a probe option, `exec:ARGUMENTS`, that runs `command`.
 pub(super) fn exec_text(command: &[String]) -> String {
     format!("exec:{}", join_words(command))
 }
@@ -480,6 +487,7 @@ impl ProbeSettings {
         if split_parts(text).skip(1).count() > SETTINGS_MAX {
             return None;
         }
+
         let is_health = kind == ProbeKind::Health;
         let mut parts = split_parts(text);
         let action = match parts.next()? {
@@ -491,6 +499,7 @@ impl ProbeSettings {
             }
             other => ProbeAction::Exec(split_words(other.strip_prefix("exec:")?).ok()?),
         };
+
         let mut settings = Self::new(kind, action);
         settings.text = text.into();
         for part in parts {
@@ -512,7 +521,7 @@ impl ProbeSettings {
         Some(settings)
     }
 
-    /// Returns this probe with what it leaves open taken from `base`.
+    /// Returns this probe with the action and the settings that it does not specify taken from `base`.
     pub(super) fn inherit(&self, base: &Self) -> Option<Self> {
         let mut inherited = split_parts(&base.text);
         let base_action = inherited.next()?;
@@ -537,7 +546,7 @@ impl ProbeSettings {
         !matches!(self.action, ProbeAction::Inherited | ProbeAction::Disabled)
     }
 
-    /// The index of the listener that the probe connects to.
+    /// Returns the index, among the container's listening `ports`, of the port that the probe connects to.
     pub fn listener_index(&self, mut ports: impl Iterator<Item = u16>) -> Option<usize> {
         ports.position(|port| self.port.is_none_or(|wanted| wanted == port))
     }
@@ -557,7 +566,8 @@ impl ContainerTable {
             }
             if container.state == State::Running {
                 failed += container.step_probes(now, &mut added);
-                // A Linux process stops answering before it has saved its data.
+                // Failed probes are ignored while the node shuts down, because a Linux process stops answering before
+                // it has saved its data.
                 if !is_shutting_down {
                     container.end_if_probe_failed(now);
                 }
@@ -590,7 +600,7 @@ impl ContainerTable {
 }
 
 impl Container {
-    /// Whether its options name a health check, and not only its image.
+    /// Whether the container's options define a health check. A check that only the image defines does not count.
     pub fn has_own_health_check(&self) -> bool {
         let mut probes = self.settings.probes.iter();
         probes.any(|it| it.kind == ProbeKind::Health && it.is_enabled())
@@ -701,6 +711,7 @@ mod tests {
                 from = until;
             }
         };
+
         check(
             "/",
             &[
@@ -709,8 +720,10 @@ mod tests {
                 (130, 200, "healthy"),
             ],
         );
+
         let slow = "/,period=10s,start-period=100s";
         check(slow, &[(119, 503, "starting"), (129, 503, "unhealthy")]);
+
         // The first success ends the start period.
         check(
             slow,
@@ -720,6 +733,7 @@ mod tests {
                 (40, 503, "unhealthy"),
             ],
         );
+
         check(
             "/,start-interval=9s",
             &[

@@ -1,5 +1,9 @@
 //! What callers on this node can do with the processes of a container.
 //!
+//! These are the operations behind Docker's `attach`, `exec`, `kill`, `top` and `stats`, for both kinds of container. A
+//! Linux container has real processes. A WebAssembly container has one program and no signal handlers, so signals and
+//! the terminal are emulated, and `exec` runs the program again in a second container.
+//!
 //! Containers are named as in `containers list`. Their logs are in `Container::stdout`.
 
 use super::attach::{Attachment, INPUT_BYTES_MAX};
@@ -23,17 +27,17 @@ const IGNORED_SIGNALS: [i32; 4] = [17, 18, 23, 28];
 /// SIGSTOP, SIGTSTP, SIGTTIN and SIGTTOU.
 const SUSPENDING_SIGNALS: [i32; 4] = [19, 20, 21, 22];
 const SIGINT: u8 = 2;
-/// Bounds the echo of one tick.
+/// The most keystrokes that a terminal takes in one tick, which bounds the size of their echo.
 const KEYS_MAX: usize = 4 << 10;
 
-/// What becomes of an `exec` command when its attachment is dropped.
+/// What happens to an `exec` command when its client disconnects, which drops the `Attachment`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OnDetach {
     Kill,
     Continue,
 }
 
-/// Attaches to the current run, or else to the next one.
+/// Attaches to the container's standard streams. If the container is not running, this applies to its next start.
 pub fn attach(cx: &mut KernelContext, name: &str, has_input: bool) -> Result<Attachment, Failure> {
     let container = cx.get_mut::<Containers>().table.find(name)?;
     let has_input = has_input && container.settings.stdio.is_interactive;
@@ -71,7 +75,7 @@ pub fn resize(cx: &mut KernelContext, name: &str, size: WindowSize) -> Result<()
     Ok(())
 }
 
-/// Sends a signal to the first process. SIGKILL is a stop, so no restart follows.
+/// Sends a signal to the container's first process. SIGKILL counts as a stop, so the restart policy does not apply.
 pub fn signal(cx: &mut KernelContext, name: &str, signal: i32) -> Result<(), Failure> {
     let now = cx.now();
     cx.request_tick();
@@ -101,7 +105,7 @@ pub async fn top(cx: &mut TaskContext, name: &str) -> Result<Vec<ProcessEntry>, 
     }
 }
 
-/// Fails unless the container runs or is paused.
+/// Returns the container's resource usage. Fails unless the container is running or paused.
 pub async fn usage(cx: &mut TaskContext, name: &str) -> Result<ContainerUsage, Failure> {
     match cx.with(|cx, _| serving(cx, name).map(Container::wasm_usage))? {
         Some(usage) => Ok(usage),
@@ -115,7 +119,8 @@ fn serving<'a>(cx: &'a KernelContext, name: &str) -> Result<&'a Container, &'sta
 }
 
 impl ContainerTable {
-    /// An `exec` command that outlived its container would keep its volumes and secrets, and count towards no share.
+    /// Stops the detached `exec` commands whose container has ended. They would otherwise keep the container's volumes
+    /// and secrets, without counting towards any user's quota.
     pub(super) fn stop_orphaned_execs(&mut self, now: Instant) {
         for index in 0..self.all.len() {
             let exec = &self.all[index];
@@ -124,13 +129,13 @@ impl ContainerTable {
                 && !exec.clients.needs_client
                 && !self.get(parent).is_some_and(Container::is_serving)
             {
-                // Ignore the error, because it may have ended already.
+                // Ignore the error, because the command may have ended already.
                 let _ = self.all[index].stop(now);
             }
         }
     }
 
-    /// Starts a container with a name such as `web-2`, which is removed when it ends.
+    /// Starts a WebAssembly `exec` command as a container with a name such as `web-2`, which is removed when it ends.
     fn add_exec_container(
         &mut self,
         now: Instant,
@@ -185,7 +190,7 @@ impl Container {
         })
     }
 
-    /// Serves the standard streams of a WebAssembly program that is between slices.
+    /// Moves input and output between a WebAssembly program and its attached clients, unless the program is on a core.
     pub(super) fn exchange_stdio(&mut self, now: Instant) {
         if self.state != State::Running || self.linux.has_process() {
             return;
@@ -193,6 +198,7 @@ impl Container {
         if !self.clients.holds_output() && self.maybe_take_output() {
             self.due = Some(now);
         }
+
         let InstanceSlot::Idle(instance) = &mut self.instance else {
             return;
         };
@@ -209,27 +215,30 @@ impl Container {
                 ..ProgramInput::default()
             }
         };
+
         if !input.echo.is_empty() && !self.clients.is_full() {
             self.stdout
                 .record(OutputStream::Stdout, wasi.wall_time_ns(), &input.echo);
             self.clients.on_output(OutputStream::Stdout, &input.echo);
         }
+
         if wasi.is_input_open && (input.has_ended || !input.bytes.is_empty()) {
             wasi.exchange.input.extend(input.bytes);
             wasi.is_input_open = !input.has_ended;
             self.due = Some(now);
         }
+
         if input.is_interrupt {
             let options = StopOptions {
                 signal: Some(SIGINT),
                 seconds: None,
             };
-            // This cannot fail while it runs.
+            // Ignore the result, because stopping a running container cannot fail.
             let _ = self.stop_with(now, options);
         }
     }
 
-    /// Gives what a WebAssembly program has written to its log and its clients.
+    /// Passes a WebAssembly program's output to its log and its attached clients. Returns whether there was any.
     pub(super) fn maybe_take_output(&mut self) -> bool {
         let InstanceSlot::Idle(instance) = &mut self.instance else {
             return false;

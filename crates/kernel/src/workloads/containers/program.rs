@@ -1,6 +1,11 @@
 //! A WebAssembly program, run one slice at a time on any core.
 //!
+//! A `Program` is a loaded module or component, and an `Instance` is one execution of it. A *slice* is a turn of a few
+//! milliseconds on a worker core. Between slices the kernel holds the instance, and serves its input and output.
+//!
 //! There are two engines: an interpreter, which starts at once, and a native engine, which runs the compiler's output.
+//! `EngineModule` and `EngineInstance` hide the difference. A Linux image implements them too, so that all containers
+//! share one life cycle, but it runs in a virtual machine instead of in slices.
 
 pub use super::footprint::Footprint;
 use super::handler::HttpHandler;
@@ -49,7 +54,7 @@ pub(super) trait EngineModule: Send + Sync {
     fn code(&self) -> Option<Digest>;
     /// Initial size of the linear memory.
     fn memory_bytes(&self) -> usize;
-    /// Returns the heap that the interpreter needs for the program. The default is zero, which suits compiled programs.
+    /// Returns the heap memory that the interpreter needs for the program. The default, zero, suits compiled programs.
     fn footprint(&self) -> Footprint {
         Footprint::default()
     }
@@ -86,7 +91,7 @@ impl Program {
         if interpreted::Program::new(bytes, budget_bytes).is_ok() {
             return Ok(());
         }
-        // It may be machine code.
+        // The interpreter has rejected the file, but it may be precompiled machine code.
         Self::load(HashedBytes::new(bytes), budget_bytes).map(drop)
     }
 

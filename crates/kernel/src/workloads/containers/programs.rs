@@ -1,7 +1,11 @@
 //! The program files on this node's disk.
 //!
-//! The file of a Linux image has its configuration, whose variables may be passwords. The exchange partition is never
-//! encrypted, so an encrypted node encrypts these files itself.
+//! Every image has one *program file*. For WebAssembly, that is the module. For Linux, it is an encoded `LinuxImage`:
+//! the configuration and the list of layers. A node keeps the files that the cluster's images, containers and services
+//! refer to, and deletes the others after `RETENTION`.
+//!
+//! The environment variables in a Linux image's configuration may be passwords. The files are on the exchange
+//! partition, which is never encrypted, so a node with encrypted disks encrypts the files of Linux images itself.
 //!
 //! Invariant: a program's file is named after its SHA-256, so reassigning a name never affects a running container.
 
@@ -31,7 +35,7 @@ use rayos_peer::cipher::{self, Key};
 
 /// How long an unused program is kept, so that `config rollback` finds it.
 const RETENTION: Duration = Duration::from_secs(3600);
-/// Hashing a larger program in an ordinary job would hold up the slices of containers.
+/// A larger program is hashed in a long-running job, because an ordinary job would hold up running containers.
 const QUICK_HASH_BYTES_MAX: usize = 1 << 20;
 const LISTING_BYTES_MAX: usize = 1 << 20;
 const LISTING_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,7 +51,7 @@ pub(super) struct StoredProgram {
 #[derive(Default)]
 pub(crate) struct ProgramFiles {
     pub(super) stored: BTreeMap<Digest, StoredProgram>,
-    /// The programs of the images and containers of all nodes.
+    /// The programs that the configuration refers to: those of all images, and of the containers bound to any one node.
     configured: SortedSet<Digest>,
     /// The programs of services, including the versions to which they can roll back.
     pub scheduled: SortedSet<Digest>,
@@ -84,7 +88,8 @@ impl ProgramFiles {
         old.filter(|it| !self.configured.contains(it) && !self.scheduled.contains(it))
     }
 
-    /// Follows the disk, and the resources of other nodes, for which no controller runs here.
+    /// Updates `configured` from the configuration, and starts listing the files once the disk is mounted. It polls the
+    /// configuration, because no controller on this node reports changes to the resources of other nodes.
     pub(crate) fn step(&mut self, cx: &mut KernelContext) {
         let config = cx.config.current();
         let previous = self.source.replace(config.clone());
@@ -107,7 +112,8 @@ impl ProgramFiles {
         }
     }
 
-    /// Deletes the programs that have been unused for `RETENTION`. Time counts only while `is_current`.
+    /// Deletes the programs that have been unused for `RETENTION`. While `is_current` is false, the node's copy of the
+    /// configuration may be out of date, so every program counts as needed.
     pub(crate) fn expire(&mut self, is_current: bool, cx: &mut KernelContext) {
         let now = cx.now();
         let mut expired = None;
@@ -143,6 +149,7 @@ pub(super) async fn list(cx: &mut TaskContext) -> Result<(), FileError> {
         Err(FileError::Fat(FatError::NotFound)) => Vec::new(),
         rows => rows?,
     };
+
     cx.with(|kernel, _| {
         let now = kernel.now();
         let programs = &mut kernel.get_mut::<Containers>().programs;
@@ -180,8 +187,8 @@ pub(super) async fn remove_unused(cx: &mut TaskContext, time: Option<Instant>) {
     super::linux::layers::collect(cx, Duration::ZERO).await;
 }
 
-/// The caller's share pays for a program and its code. If the kernel fetches or compiles a program, that of the image's
-/// owner does.
+/// Returns the owner for a program's file or its machine code, which decides whose disk quota is charged: the caller's,
+/// or that of the image's owner if the kernel itself fetches or compiles the program.
 fn file_owner(cx: &mut TaskContext, digest: &Digest) -> FileOwner {
     let payer = match cx.caller() {
         Subject::KERNEL => cx.with(|kernel, _| images::owner(kernel.config.current(), digest)),
@@ -193,7 +200,7 @@ fn file_owner(cx: &mut TaskContext, digest: &Digest) -> FileOwner {
     }
 }
 
-/// Writes a program's code.
+/// Writes the compiled machine code of the program `digest` to `path`.
 pub(super) async fn write_file(
     cx: &mut TaskContext,
     digest: &Digest,
@@ -204,14 +211,15 @@ pub(super) async fn write_file(
     files::execute_as(cx, owner, path, FileAction::Receive, bytes).await
 }
 
-/// Returns `None` unless the node's disks are encrypted.
+/// Returns the key that encrypts the program's file, or `None` if the node's disks are not encrypted.
 fn file_key(cx: &mut TaskContext, digest: &Digest) -> Option<Key> {
     cx.with(|kernel, _| Some(kernel.get::<Storage>().layouts.keys()?.file_key(digest)))
 }
 
 /// Encrypts or decrypts a file with ChaCha20, and gives it `signature`.
 ///
-/// A key serves one content, so the nonce is fixed. The file's name authenticates it, so it needs no tag.
+/// The nonce is fixed, because each key encrypts only one content. No authentication tag is needed, because the file is
+/// named after the SHA-256 of its content.
 fn apply_cipher(key: &Key, file: &mut [u8], signature: &[u8; SIGNATURE.len()]) {
     if let Some((head, body)) = file.split_first_chunk_mut() {
         *head = *signature;
@@ -335,7 +343,7 @@ impl Containers {
             return write_chunks(cx, digest, size, async |cx| download.read(cx).await).await;
         }
 
-        // It may be a Linux image, which is encrypted as a whole.
+        // A file this small may describe a Linux image, so it is collected in memory and encrypted as a whole.
         let mut bytes = Vec::new();
         while bytes.len() < size {
             bytes.extend(download.read(cx).await?);
@@ -353,7 +361,7 @@ impl Containers {
         };
 
         if size <= LinuxImage::FILE_BYTES_MAX {
-            // It may be a Linux image, which is decrypted as a whole.
+            // A file this small may describe a Linux image, so it is read into memory and decrypted as a whole.
             let sent = match Self::load_program(cx, &digest).await {
                 Ok(bytes) => {
                     let size = bytes.len();

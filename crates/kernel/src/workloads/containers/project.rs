@@ -1,4 +1,8 @@
-//! Projects: the names in a Compose file belong to it.
+//! Projects: the namespaces of the names in Compose files.
+//!
+//! Services, volumes and networks have cluster-wide names, so the *short name* `db` in the project `shop` becomes the
+//! *qualified* or *full name* `shop-db`. Both parts may contain hyphens, and names have a small maximum length. So the
+//! project's part is escaped, and a part that is too long is *abbreviated* to its start and a checksum.
 //!
 //! Invariant: two projects never have the same qualified name, unless their abbreviations have the same checksum.
 
@@ -12,11 +16,11 @@ use core::fmt;
 use rayos_base::crc32::crc32;
 use rayos_base::failure::excerpt;
 
-/// The pool puts `fs.` or `ext4.` before the name of a volume.
+/// The maximum length of a volume's name. It leaves room for the prefix `fs.` or `ext4.` that the storage pool adds.
 pub(super) const VOLUME_BYTES_MAX: usize = rayos_volumes::limits::VOLUME_NAME_MAX - "ext4.".len();
-/// A longer prefix would leave too little of a volume's name.
+/// The longest project prefix that is not abbreviated. A longer one would leave too little room for a volume's name.
 const PLAIN_PREFIX_BYTES_MAX: usize = 16;
-/// Starts the short name of an anonymous volume. Even the shortest abbreviation keeps it.
+/// The prefix of an anonymous volume's short name. It is short enough to survive any abbreviation.
 const ANONYMOUS_PREFIX: &str = "__";
 
 /// A project's name. It is in lower case, because host names ignore case.
@@ -49,13 +53,14 @@ impl ProjectName {
         Self::parse(&parts.join("-"))
     }
 
-    /// As in LVM, hyphens are doubled, so that `c` of `a-b` differs from `b-c` of `a`.
+    /// Returns the prefix of the project's qualified names. As in LVM, hyphens are doubled, so that the name `c` in the
+    /// project `a-b` differs from `b-c` in the project `a`.
     pub(super) fn prefix(&self) -> String {
         let plain = self.0.replace('-', "--");
         if plain.len() <= PLAIN_PREFIX_BYTES_MAX {
             return plain;
         }
-        // One byte more keeps it apart from every plain prefix.
+        // An abbreviated prefix is one byte longer than any plain prefix, so the two kinds never collide.
         let suffix = checksum_suffix(&plain);
         let start = &plain[..=PLAIN_PREFIX_BYTES_MAX - suffix.len()];
         format!("{start}{suffix}").replace('-', "_")
@@ -81,13 +86,13 @@ impl ProjectName {
         name::parse(&format!("{}-{short}", self.prefix()))
     }
 
-    /// Whether `qualify` gives this name.
+    /// Whether `name` is a qualified name of this project.
     pub(crate) fn owns(&self, name: &str) -> bool {
         let qualified = self.qualify(self.short_name(name));
         qualified.is_some_and(|it| it.as_str() == name)
     }
 
-    /// Whether Docker's name of a volume or a network begins with `PROJECT_`.
+    /// Whether `name`, Docker's name of a volume or a network, begins with this project's name and an underscore.
     pub(crate) fn is_prefix_of(&self, name: &str) -> bool {
         name.match_indices('_')
             .any(|(end, _)| Self::parse(&name[..end]).as_ref() == Some(self))
@@ -129,7 +134,8 @@ fn checksum_suffix(text: &str) -> String {
     format!("-{:06x}", crc32(text.to_ascii_lowercase().as_bytes()) >> 8)
 }
 
-/// Returns a name of at most `bytes_max`. One that is longer, or has dots, becomes its start and a checksum.
+/// Returns `text` as a name of at most `bytes_max` bytes. A text that is longer, or has dots, is replaced by its start
+/// and a checksum.
 pub(super) fn abbreviate(text: &str, bytes_max: usize) -> Option<Name> {
     if text.len() <= bytes_max && !text.contains('.') {
         return name::parse(text);
@@ -160,7 +166,8 @@ impl ContainerSettings {
         project.anonymous_volume(project.short_name(&self.name))
     }
 
-    /// Checks that a project's service does not replace something else that has its name.
+    /// Checks that this service may replace `old`, which has the same name. A project's service may replace only a
+    /// service of the same project.
     pub(crate) fn check_replaces(&self, old: &Self) -> Result<(), String> {
         match &self.project {
             Some(project) if old.project != self.project => Err(format!(

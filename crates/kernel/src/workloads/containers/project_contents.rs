@@ -1,8 +1,12 @@
 //! What belongs to a project: its services, their images, and its volumes.
 //!
-//! Volumes outlast the services that mount them, as after `docker compose down` or `project delete`. What then ties a
-//! volume to its project is the resource that Docker's client has made, or only its name. Snapshots, backups, restores
-//! and deletion must agree on the answer, so all of them ask `ProjectCatalog::contents`.
+//! Volumes outlast the services that mount them, as after `docker compose down` or `project delete`. A volume is then
+//! tied to its project only by the `VolumeResource` that a Docker client has created, or by its name. Snapshots,
+//! backups, restores and deletion must agree on what a project contains, so all of them call
+//! `ProjectCatalog::contents`.
+//!
+//! A volume's *key* is the name that `--volume` takes. A project's *directory* is the volume that holds the sources of
+//! its bind mounts.
 
 use super::images::Image;
 use super::project::{ProjectName, directory_volume};
@@ -20,10 +24,10 @@ use rayos_config::{Configuration, ResourceKey};
 use rayos_volumes::VolumeOwner;
 use rayos_workloads::state::Binding;
 
-/// The services and volumes of all projects. It parses the configuration once, for any number of questions.
+/// The services and volumes of all projects, parsed from the configuration once for any number of queries.
 #[derive(Default)]
 pub(crate) struct ProjectCatalog {
-    /// Also those that have no project.
+    /// All services, including those without a project.
     pub(super) services: Vec<ConfiguredService>,
     resources: SortedMap<String, VolumeResource>,
     /// The keys of the volumes that any service mounts.
@@ -38,31 +42,32 @@ pub(crate) struct ConfiguredService {
 }
 
 pub(crate) struct ProjectContents<'a> {
-    /// Those of the cluster, and those that are bound to any node.
+    /// The project's services, whether the cluster schedules them or they are bound to one node.
     pub services: Vec<&'a ConfiguredService>,
-    /// The programs that the services are pinned to. Their names may have moved since.
+    /// The images that the services run, by digest. An image's name may refer to another digest by now.
     pub images: Vec<Image>,
     /// Ordered by key.
     pub volumes: Vec<ProjectVolume>,
 }
 
-/// A named or anonymous volume, or the directory of bind mounts.
+/// A volume of a project: a named one, an anonymous one, or the one that holds the sources of bind mounts.
 pub(crate) struct ProjectVolume {
     /// The name that `--volume` takes.
     pub key: Name,
-    /// Whether a service of the project mounts it.
+    /// Whether a service of the project mounts the volume.
     pub is_mounted: bool,
     pub is_stored: bool,
-    /// Whether its resource names the project.
+    /// Whether the volume's `VolumeResource` names the project.
     pub is_recorded: bool,
-    /// Whether it may be deleted with the project. An external volume may not, nor one that only has a fitting name.
+    /// Whether the volume may be deleted with the project. That excludes external volumes, and volumes that are tied to
+    /// the project only by their name.
     pub is_own: bool,
-    /// Whether it is an anonymous volume of a Docker container that is gone. The next container gets a new one.
+    /// Whether this is an anonymous volume of a Docker container that was removed. A new container gets a new volume.
     pub is_dangling: bool,
 }
 
 impl ProjectCatalog {
-    /// `storage_names` are the volumes that exist, as `storage` calls them.
+    /// Builds the catalog. `storage_names` are the existing volumes, named as the `storage` command shows them.
     pub(crate) fn new(config: &Configuration, storage_names: &[String]) -> Self {
         let mut catalog = Self::default();
         catalog.add_services(config, Binding::Cluster);
@@ -78,7 +83,7 @@ impl ProjectCatalog {
         catalog
     }
 
-    /// Knows the distributed volumes and this node's local ones.
+    /// Builds the catalog from the current configuration, the distributed volumes and this node's local volumes.
     pub(crate) fn current(cx: &KernelContext) -> Self {
         let volumes = &cx.get::<Storage>().volumes;
         let mut names = Vec::<String>::new();
@@ -121,7 +126,7 @@ impl ProjectCatalog {
         let mut mounted = SortedSet::new();
         let mut external = SortedSet::new();
         for ConfiguredService { settings, .. } in &services {
-            // A job with `exec` has none.
+            // A job with `exec` runs in another service's container, and has no image.
             if !settings.image.is_empty() {
                 images.push(Image {
                     name: settings.image.clone(),
@@ -173,14 +178,16 @@ impl ProjectCatalog {
         }
     }
 
-    /// Whether a volume's name is the project's, and nothing says that it belongs to somebody else.
+    /// Whether a volume belongs to the project by its name alone: the name is one that the project generates, or it has
+    /// the project's prefix and no `VolumeResource` or service refers to it.
     fn has_only_name_of(&self, project: &ProjectName, key: &str) -> bool {
         let is_claimed = self.resources.contains_key(key) || self.mounted.contains(key);
         is_implicit(project, key) || (project.owns(key) && !is_claimed)
     }
 }
 
-/// Whether it is a volume whose name no user has chosen: the directory, or the anonymous volumes of a service.
+/// Whether `key` is a name that the project generates: that of the volume for bind mounts, or of the volume that holds
+/// a service's anonymous volumes.
 fn is_implicit(project: &ProjectName, key: &str) -> bool {
     project.is_anonymous_volume(key) || directory_volume(project).is_ok_and(|it| it == *key)
 }

@@ -1,4 +1,11 @@
 //! `containers pull` and `serve`: downloads and serves images.
+//!
+//! `RegistryClient` speaks the OCI distribution protocol: it follows an *index* to the *manifest* for a platform, and
+//! the manifest to its *blobs*, which are the configuration and the layers. Each is verified against its digest. An
+//! image is either a WebAssembly program or a Linux image, and only the manifest or the configuration tells which.
+//!
+//! A *limited user*, who is restricted to some projects, can name any registry. Such a user's client therefore connects
+//! only to servers that any container could reach, and gets a bounded share of the node's downloads.
 
 use super::image_name::{
     DEFAULT_TAG, DOCKER_HUB, ImageName, NameParts, parse_digest, parse_name, split_host,
@@ -59,11 +66,11 @@ pub const INDEX_MEDIA_TYPE: &str = "application/vnd.oci.image.index.v1+json";
 const DOCKER_MEDIA_TYPES: &str = "application/vnd.docker.distribution.manifest.v2+json, application/vnd.docker.distribution.manifest.list.v2+json";
 /// Maximum size of a manifest, an index or an image's configuration.
 pub const MANIFEST_BYTES_MAX: usize = 128 << 10;
-/// Docker cannot build more layers either.
+/// The most layers of an image. Docker cannot build an image with more either.
 pub(super) const LAYERS_MAX: usize = 128;
 const BLOB_BYTES_MAX: u64 = 1 << 40;
 const TOKEN_ANSWER_BYTES_MAX: usize = 16 << 10;
-/// How long a request waits for its turn. Compose pulls all images of a project at once.
+/// How long a request waits for a free slot in the node's HTTP client. Compose pulls all images of a project at once.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The placeholder that OCI uses as the config blob of an artefact without configuration.
 pub const EMPTY_CONFIG: &[u8] = b"{}";
@@ -75,7 +82,7 @@ const LAYERS: [&str; 3] = [
 ];
 const NO_PROGRAM: &str = "the image is neither for WebAssembly nor for linux/amd64";
 
-/// The registry that stands in for Docker Hub.
+/// The registry for image names without a host. It is Docker Hub unless it is configured.
 #[derive(PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct DefaultRegistry {
@@ -142,7 +149,8 @@ pub(crate) struct RegistryClient {
     /// The HTTP status with which the last request was refused.
     pub refusal: Option<u16>,
     pub received: ReceivedBytes,
-    /// That of the limited user who has named the registry.
+    /// The image namespace of the user who chose the registry, if that user is limited to some projects. The client
+    /// then reaches only public servers, and downloads one file of each kind at a time.
     pub namespace: Option<String>,
 }
 
@@ -167,6 +175,7 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     };
     let mut client = RegistryClient::new(kernel, call.subject, secret.as_ref())?;
     let source = Box::<str>::from(call.arguments[0]);
+
     // A bare name is looked up as a file first, and then in the registry.
     let mut reference = if is_program_file(&source) {
         None
@@ -175,11 +184,13 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     } else {
         ImageReference::parse(&source).and_then(|_| ImageReference::resolve(kernel, &source))
     };
+
     let default_name = reference.as_ref().map_or(stem(&source), |it| &it.name);
     let name = images::new_name(kernel, call.subject, call.text(1).unwrap_or(default_name))?;
     if name.contains('@') && name != default_name {
         return Err(images::DIGEST_RESERVED.into());
     }
+
     let change = ConfigChange::by_caller(call, kernel);
     image_task(async move |mut cx| {
         let is_bare = reference.is_none() && !source.contains(['.', ':', '/']) && *source != *STDIN;
@@ -189,6 +200,7 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
                 reference = cx.with(|kernel, _| ImageReference::resolve(kernel, &source));
             }
         }
+
         let image = if let Some(reference) = reference {
             client.pull(&mut cx, &change, name, &reference).await?
         } else {
@@ -228,6 +240,7 @@ impl RegistryClient {
         let value = |name| super::secrets::value(cx.config.current(), name);
         let mut headers = String::new();
         let mut login = None;
+
         match secret {
             Some(RegistrySecret::Token(name)) => {
                 headers = bearer_header(value(name)?.trim_ascii())
@@ -241,6 +254,7 @@ impl RegistryClient {
             }
             None => {}
         }
+
         Ok(Self {
             subject,
             secret: secret.cloned(),
@@ -257,7 +271,8 @@ impl RegistryClient {
         Some(is_public_server)
     }
 
-    /// A limited user has one download of each kind at a time, so a slow registry leaves the node's others free.
+    /// Waits until a limited user has no other download of this `kind`, and returns the lock. A user's slow registry
+    /// thus cannot occupy all of the node's downloads. Returns `None` at once for other users.
     pub(super) async fn wait_for_share(
         &self,
         cx: &mut TaskContext,
@@ -312,7 +327,7 @@ impl RegistryClient {
         found.map_err(|why| format!("cannot pull {}: {}", reference.name, why.text).into())
     }
 
-    /// Reads a manifest. Of an index, it reads the manifest for a platform that a node runs.
+    /// Parses a manifest. Given an index, it first downloads the manifest for WebAssembly, or else for linux/amd64.
     pub(crate) async fn select(
         &mut self,
         cx: &mut TaskContext,
@@ -360,6 +375,7 @@ impl RegistryClient {
                     let origin = ProgramOrigin { manifest, digest };
                     return store_image(cx, change, name, program, Some(origin)).await;
                 }
+
                 let mut linux = LinuxImage::new(&config, layers)?;
                 linux.repository.clone_from(&remote.base);
                 linux.secret.clone_from(&self.secret);
@@ -450,7 +466,7 @@ impl RegistryClient {
         Ok(bytes)
     }
 
-    /// Passes a file from `offset` on to `consume`, after logging in if the server asks for that.
+    /// Downloads `url` from `offset` on, and passes the chunks to `consume`. Logs in if the server asks for that.
     pub(super) async fn stream(
         &mut self,
         cx: &mut TaskContext,
@@ -463,6 +479,7 @@ impl RegistryClient {
         allowed.ok_or("fetching an image needs the capability NET; see cap list")?;
         let refused = |reason| Failure::malformed(format_args!("\"{url}\": {reason}"));
         let url = Url::parse(url).map_err(refused)?;
+
         let mut has_logged_in = false;
         self.refusal = None;
         let fetched = loop {
@@ -476,6 +493,7 @@ impl RegistryClient {
                 &mut consume,
             )
             .await?;
+
             if has_logged_in {
                 break fetched;
             }
@@ -490,6 +508,7 @@ impl RegistryClient {
                 None => break fetched,
             }
         };
+
         let is_partial = matches!(fetched.result(), Some(Ok(summary)) if summary.status == 206);
         if is_partial && offset > 0 {
             return Ok(());
@@ -553,12 +572,12 @@ async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
 pub struct ImageReference {
     /// The repository's URL.
     pub base: String,
-    /// Where a mirror of Docker Hub has an official image, if not at `base`.
+    /// The repository's URL under `library/`. It is tried if a mirror of Docker Hub lacks an official image at `base`.
     library_base: Option<String>,
     pub name: ImageName,
     /// A tag, or the digest of a manifest.
     version: String,
-    /// Whether another registry stands in for Docker Hub.
+    /// Whether the name has no host, and the default registry is not Docker Hub.
     pub is_mirrored: bool,
 }
 
@@ -583,7 +602,7 @@ impl Blob {
 }
 
 impl ImageReference {
-    /// Like `parse`, with the default registry for the names of Docker Hub.
+    /// Parses a reference. A name without a host refers to the default registry.
     pub(crate) fn resolve(cx: &KernelContext, text: &str) -> Option<Self> {
         let name = parse_name(text)?;
         if split_host(&name).0.is_some() {
@@ -648,6 +667,7 @@ pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
             size: size.ok_or(INVALID)?,
         })
     };
+
     if let Some(entries) = manifest["manifests"].as_array() {
         let find =
             |is_wanted: fn(&Value) -> bool| entries.iter().find(|it| is_wanted(&it["platform"]));
@@ -655,6 +675,7 @@ pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
             .or_else(|| find(|it| it["architecture"] == "amd64" && it["os"] == "linux"));
         return digest(entry.ok_or(NO_PROGRAM)?).map(ManifestTarget::Manifest);
     }
+
     let layers = manifest["layers"].as_array().ok_or(INVALID)?;
     if let Some(layer) = layers
         .iter()
@@ -662,6 +683,7 @@ pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
     {
         return blob(layer).map(ManifestTarget::Module);
     }
+
     let is_archive = |layer: &Value| {
         let media_type = layer["mediaType"].as_str().unwrap_or_default();
         media_type.contains(".tar")
@@ -672,6 +694,7 @@ pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
     if layers.len() > LAYERS_MAX {
         return Err("the image has more than 128 layers");
     }
+
     Ok(ManifestTarget::Linux {
         config: blob(&manifest["config"])?,
         layers: layers.iter().map(blob).collect::<Result<_, _>>()?,
@@ -723,12 +746,14 @@ async fn answer_challenge(
     if scheme.eq_ignore_ascii_case("basic") {
         return Ok(login.map(String::from));
     }
+
     let Some(url) = token_url(parameters) else {
         return Ok(None);
     };
     if registry.is_https && !url.is_https {
         return Err("the registry's token server does not use HTTPS".into());
     }
+
     wait_for_turn(cx).await?;
     let mut bytes = Vec::new();
     let append = async |_: &mut TaskContext, chunk: &[u8]| {
@@ -747,6 +772,7 @@ async fn answer_challenge(
         )));
     }
     check_fetch(&fetched)?;
+
     let body = rayos_docker::json::parse(&bytes).unwrap_or_default();
     let token = body["token"].as_str().or(body["access_token"].as_str());
     let line = token.and_then(|it| bearer_header(it.as_bytes()));

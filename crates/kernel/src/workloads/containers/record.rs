@@ -1,6 +1,12 @@
-//! What makes a service retained: the identity of its one container.
+//! The Docker identity of a container: its ID, name and labels.
 //!
-//! None of it is in the service's template, so a change never replaces the container.
+//! A container that a Docker client creates is stored as a service with one replica and a `ContainerRecord`. Such a
+//! service is called *retained*, because its container stays on its node after it exits, with its output and its files.
+//!
+//! A container has three names: Docker's name, which is in the record; the name of its service, which is derived from
+//! Docker's name; and the name of its replica, which `containers list` shows.
+//!
+//! The record is not part of the service's `ServiceTemplate`, so changing it never replaces the container.
 
 use super::project::{ProjectName, abbreviate};
 use super::service::ServiceResource;
@@ -17,26 +23,28 @@ use rayos_workloads::state::Binding;
 use serde::{Deserialize, Serialize};
 
 const DOCKER_NAME_BYTES_MAX: usize = 255;
-/// For labels and annotations together.
+/// The maximum size of a container's labels and annotations together.
 const LABEL_BYTES_MAX: usize = 32 << 10;
 
 pub(crate) type Labels = SortedMap<String, String>;
 
+/// What Docker's clients know about a container, apart from its settings.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(crate) struct ContainerRecord {
-    /// 64 hexadecimal digits.
+    /// Docker's container ID, which has 64 hexadecimal digits.
     pub id: String,
     pub name: String,
     pub created_unix_ns: u64,
     pub labels: Labels,
-    /// The spellings that a client expects back, and that the settings do not keep.
+    /// Values from the client's request that it expects back as it wrote them, and that `ContainerSettings` does not
+    /// keep.
     pub annotations: Labels,
     /// Whether the cluster deletes the service when its container has ended.
     pub auto_remove: bool,
-    /// Each higher number starts the container once.
+    /// Counts the requests to start the container. Each increase starts it once.
     pub run: u32,
-    /// How the last stop was asked for.
+    /// The signal and the timeout that the last stop request gave.
     pub stop: Option<StopOptions>,
 }
 
@@ -60,7 +68,8 @@ impl ContainerRecord {
         Ok(())
     }
 
-    /// The names that its service can have, best first.
+    /// Returns the candidates for the name of the container's service: one derived from Docker's name, and a fallback
+    /// that also has the start of the ID.
     pub(crate) fn service_names(
         &self,
         project: Option<&ProjectName>,
@@ -111,7 +120,7 @@ pub(crate) fn listed_name(cx: &KernelContext, name: &str) -> String {
     found.map_or(name, |it| it.settings.name.as_str()).into()
 }
 
-/// The part of a container's ID that the plan has.
+/// Returns the first 64 bits of a container ID, by which the scheduler and the logs identify the container.
 pub(crate) fn key_of(id: &str) -> u64 {
     let digits = id.get(..16).unwrap_or_default();
     u64::from_str_radix(digits, 16).unwrap_or(0)
@@ -124,7 +133,7 @@ pub(crate) fn label_bytes(labels: &Labels) -> usize {
 }
 
 impl ContainerSettings {
-    /// The name of its service in the Compose file.
+    /// Returns the service's name as it is in the Compose file, without the project's prefix.
     pub(crate) fn short_name(&self) -> &str {
         match &self.project {
             Some(project) => project.short_name(&self.name),

@@ -27,13 +27,13 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     DefaultRegistry::check(config)
 }
 
-/// Returns the configuration as each node sees it. Node 0 stands for those without resources of their own.
+/// Returns the configuration as each node sees it. Node 0 stands for the nodes that have no resources of their own.
 pub(super) fn node_views(config: &Configuration) -> impl Iterator<Item = Configuration> {
     let nodes = SortedSet::from_iter(config.iter().map(|(key, _)| key.node.unwrap_or(0)));
     nodes.into_iter().map(|node| config.for_node(node))
 }
 
-/// Removes a resource, and the nodes' own versions of it, which an upgrade leaves behind.
+/// Removes a resource together with its per-node versions, which an upgrade can leave behind.
 pub(super) fn remove_everywhere(config: &mut Configuration, kind: Kind, name: &str) {
     config.retain(|key| key.kind != kind.name || key.name != name);
 }

@@ -1,6 +1,16 @@
 //! A Linux container's endpoint, and where its new flows and queries may go.
 //!
-//! Invariant: without a grant, a flow reaches only a peer, a published port, a virtual host, or a host that is not a node.
+//! Linux containers send IP packets to the node's container router, in which each has an *endpoint*. The router hands
+//! over the first packet of each new *flow* (a TCP connection, or a UDP or ICMP exchange) and each DNS query, and this
+//! module makes a `Decision`: forward, answer or refuse. Terms:
+//!
+//! - A *grant* is an option that allows a destination, such as `--connect`.
+//! - A *peer* is a container or service that shares a Docker or Compose network with the container.
+//! - A *neighbour* is a host in the virtual network that `--network` names.
+//! - The *gateway* is the address at which containers reach their own node.
+//!
+//! Invariant: without a grant, a flow reaches only a peer, a published port, a virtual host, or a host that is not a
+//! node.
 
 use super::container::Container;
 use super::network::ContainerNetwork;
@@ -35,7 +45,7 @@ use rayos_workloads::state::{MESH_PORTS, slot_of};
 /// Where the node takes the connections of Linux containers to their WebAssembly peers and their name server.
 pub(super) const PEER_LISTENER: SocketAddrV4 = SocketAddrV4::new(GATEWAY, TUNNEL_PORT);
 const DECISIONS_PER_TICK_MAX: usize = 8;
-/// The denied flows that a container's log explains.
+/// The most denied connections for which a hint is written to a container's log.
 const HINTS_MAX: u8 = 4;
 
 pub(super) fn endpoint_of(address: SocketAddrV4) -> Endpoint {
@@ -47,13 +57,15 @@ pub(super) fn socket_address(endpoint: Endpoint) -> Option<SocketAddrV4> {
 }
 
 impl ContainerTable {
-    /// Gives a Linux container its place in the network, until its program ends.
+    /// Adds a Linux container to the container router, and gives it an address. The endpoint lasts until the container
+    /// exits.
     pub(super) fn add_endpoint(
         &mut self,
         index: usize,
         cx: &mut KernelContext,
     ) -> Result<EndpointHandle, ProgramError> {
-        // The last run may have had the same address.
+        // Let the router drop old endpoints first, because the container may have had the same address before it
+        // restarted.
         cx.with(|network: &mut Network, cx| network.step_container_router(cx));
         let container = &self.all[index];
         let settings = &container.settings;
@@ -62,6 +74,8 @@ impl ContainerTable {
             .replica
             .as_ref()
             .map(|it| replica_address(slot_of(it.id)));
+
+        // The containers of a pod share one address. Each replica's own address is added as an alias.
         let known = if settings.pod.is_some() {
             let mut members = self.all.iter().filter(|it| it.settings.pod == settings.pod);
             members.find_map(Container::routed_address)
@@ -74,6 +88,7 @@ impl ContainerTable {
         let handle = router
             .add_endpoint(address, namespace.as_str())
             .ok_or("too many Linux containers")?;
+
         let mut endpoint = handle.borrow_mut();
         endpoint.aliases.extend(replica);
         endpoint
@@ -88,6 +103,7 @@ impl ContainerTable {
                 endpoint.ports.insert((UDP, outer), inner);
             }
         }
+
         drop(endpoint);
         self.all[index].endpoint = Some(handle.clone());
         Ok(handle)
@@ -130,7 +146,7 @@ impl Container {
     }
 }
 
-/// What one container may reach.
+/// What is needed to decide which destinations the container `own` may reach.
 struct Reach<'a> {
     own: &'a Container,
     all: &'a [Container],
@@ -175,7 +191,8 @@ impl Reach<'_> {
         router.order_name_servers(self.cx.now(), *tuple.from.ip(), &mut servers);
         for server in servers {
             let to = SocketAddrV4::new(server, tuple.to.port());
-            // The name server may be a container, which may need names to become ready.
+            // The name server may be a container that is not ready yet, and needs DNS itself to become ready. In that
+            // case, try the next server.
             match self.to_published_port(NatTuple { to, ..tuple }) {
                 Some(Decision::Refuse) => {}
                 published => return published.or(Some(Decision::Forward(to))),
@@ -184,7 +201,8 @@ impl Reach<'_> {
         None
     }
 
-    /// Returns `None` unless the container has a right to this particular destination.
+    /// Decides on a flow to the gateway, a peer, a host in the container's virtual network, or a destination that an
+    /// option allows. Returns `None` for any other destination.
     fn to_known_host(&self, tuple: NatTuple) -> Option<Decision> {
         self.to_gateway(tuple)
             .or_else(|| self.to_peer(tuple))
@@ -344,7 +362,7 @@ fn is_node(cx: &KernelContext, address: IpAddr) -> bool {
             .any(|it| it.address.address == address)
 }
 
-/// Whether a container would reach this TCP server without a grant.
+/// Whether any Linux container may connect to this TCP server, without an option such as `--connect`.
 pub(super) fn is_public_server(cx: &KernelContext, server: Endpoint) -> bool {
     let Endpoint { address, port } = server;
     let is_host = ipv4(address).is_some_and(|it| is_host_address(it) && !it.is_link_local());
@@ -355,13 +373,14 @@ pub(super) fn is_public_server(cx: &KernelContext, server: Endpoint) -> bool {
     if is_node(cx, address) {
         return network.directory.entries().published.contains_key(&port);
     }
-    // The path to a container is through loopback.
+    // Requiring the external interface excludes containers, because the path to them leads through loopback.
     let stack = network.stack();
     let path = stack.path(cx.now(), Tenant::KERNEL, None, address, None);
     path.is_some_and(|it| stack.interfaces[it.interface].port() == Some(EXTERNAL_NIC))
 }
 
-/// Returns `None` if the flow is denied. The members of a pod have one address, and so the rights of all.
+/// Decides where a new flow or a DNS query goes. Returns `None` if it is denied. The containers of a pod share one
+/// address, so each of them has the rights of all.
 pub(super) fn decide(
     all: &[Container],
     tuple: NatTuple,
@@ -380,16 +399,19 @@ pub(super) fn decide(
         network,
         random,
     }));
+
     if !is_name_server(tuple.to) {
         let known = members.iter().find_map(|it| it.to_known_host(tuple));
         return known.or_else(|| members.iter().find_map(|it| it.to_public_host(tuple)));
     }
+
     let upstream = || members.iter().find_map(|it| it.to_name_server(tuple));
     let Some(query) = NameQuery::parse(payload) else {
         return upstream();
     };
     let mut decision = members.iter().find_map(|it| it.answer(&query));
-    // Databases ask for the names of their clients, and wait for the answer.
+    // Reverse lookups of container addresses are answered here at once, because databases look up their clients' names
+    // and wait for the answer.
     if decision.is_none() && query.labels.len() > 1 && !query.is_for_container_address() {
         decision = upstream();
     }
@@ -443,6 +465,7 @@ impl ContainerNetwork {
             }
             return Decision::Refuse;
         };
+
         if matches!(decision, Decision::Refuse | Decision::Answer(_)) {
             return decision;
         }
@@ -450,6 +473,7 @@ impl ContainerNetwork {
             Self::deny(from, counters, to, &why, cx);
             return Decision::Refuse;
         }
+
         let is_spliced = matches!(decision, Decision::Forward(to) if to == PEER_LISTENER);
         if is_spliced && !self.maybe_listen_for_peers(cx.get_mut()) {
             return Decision::Refuse;

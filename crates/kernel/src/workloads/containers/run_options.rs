@@ -8,7 +8,8 @@ use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_docker::containers::RunOption;
 
-/// Removes the scheduler's options, and returns them as keys of `deploy`.
+/// Removes the scheduler's options, such as `--node`, and returns them as keys and values of a Compose `deploy`
+/// section.
 pub(crate) fn take_placement(options: &mut Vec<RunOption>) -> Vec<(String, String)> {
     let mut placement = Vec::new();
     for (option, value) in core::mem::take(options) {
@@ -59,7 +60,7 @@ impl ContainerSettings {
         options
     }
 
-    /// Fails if an option is for the other kind of image.
+    /// Fails if a Linux image has an option that only WebAssembly programs take, or the other way round.
     pub(crate) fn check_image_kind(&self, is_linux: bool) -> Result<(), Failure> {
         if is_linux && self.is_handler {
             return Err(Failure::malformed(format_args!(

@@ -1,6 +1,7 @@
-//! How the programs of bound services have ended, across reboots.
+//! Saves the states of node-bound containers across reboots.
 //!
-//! A resource says only whether the operator wants a service to run. The rest is this node's state.
+//! A *bound* service belongs to one node, like a static pod of Kubernetes. The configuration says only whether the
+//! operator wants it to run. Whether and why its container has ended is this node's own state, which is saved here.
 
 use super::ContainerTable;
 use super::container::State;
@@ -10,14 +11,15 @@ use rayos_base::fixed::Text;
 use rayos_base::sort::IndirectSort;
 use rayos_workloads::state::Binding;
 
-/// Exit reasons share the disk with the configuration, so only this much of them is saved.
+/// The most bytes of exit reasons that are saved in total, because they share disk space with the configuration.
 const SAVED_REASONS_BYTES: usize = 1024;
 
 /// A container's name, state and exit reason.
 pub(super) type SavedRun = [String; 3];
 
 impl ContainerTable {
-    /// Leaves out containers that wait or are being replaced, whose services therefore start after a reboot.
+    /// Returns the states to save. Containers that are waiting to start or being replaced are left out, so their
+    /// services start after a reboot.
     pub(super) fn saved_runs(&self) -> impl Iterator<Item = SavedRun> {
         let mut room = SAVED_REASONS_BYTES;
         self.replicas(Binding::Node)
@@ -35,7 +37,8 @@ impl ContainerTable {
             })
     }
 
-    /// Restores order and states after a boot. A container that was running starts, unless its policy is `never`.
+    /// Restores the containers' order and states after a boot. A container that was running starts again, unless its
+    /// restart policy is `never`.
     pub(super) fn restore_runs(&mut self, runs: &[SavedRun]) {
         for [name, state, reason] in runs {
             let Some(container) = self.find(name).ok().filter(|it| it.program.is_none()) else {

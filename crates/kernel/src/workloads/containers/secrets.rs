@@ -125,7 +125,8 @@ pub(super) fn inject(
     let folder = create(run, "secrets", empty())?;
     for SecretMount { name, file } in mounts {
         let value = value(config, name)?;
-        // Only Linux containers have absolute paths, and their init writes the files.
+        // Only Linux containers have secrets at absolute paths. Their virtual machine writes the files from
+        // `wasi.secrets`.
         if !file.starts_with('/') {
             create(folder, file, InodeContent::File(value.clone()))?;
         }
@@ -152,7 +153,7 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     }
 }
 
-/// Returns the kind and name of each secret's users in the whole cluster.
+/// Returns, for each secret, the kind and the name of every container, service and image in the cluster that uses it.
 fn users(config: &Configuration) -> SortedMap<String, Vec<(&'static str, Name)>> {
     let containers = all_containers(config)
         .into_iter()
@@ -177,7 +178,8 @@ fn users(config: &Configuration) -> SortedMap<String, Vec<(&'static str, Name)>>
     users
 }
 
-/// Checks that a project's secret does not replace one that only others use.
+/// Checks that a project may overwrite the secrets `names`. Fails if one of them is in use, but by none of `members`,
+/// the project's services.
 pub(crate) fn check_replaces(
     config: &Configuration,
     names: &[&str],
@@ -224,7 +226,8 @@ fn name_of(call: &Call, cx: &KernelContext) -> Result<Name, Failure> {
         ))
     })?;
 
-    // The commit would refuse it too, but only after other errors have told who uses the secret.
+    // Refuse a name outside the user's projects now. The commit would refuse it too, but an earlier error could reveal
+    // who uses the secret.
     let scope = Scope::of(cx, call.subject);
     if scope.user_with_projects().is_some_and(|it| !it.owns(&name)) {
         return Err(outside_limits("secret", &name));

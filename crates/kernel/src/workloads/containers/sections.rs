@@ -40,7 +40,8 @@ pub(super) fn check(bytes: &[u8]) -> Result<(), ProgramError> {
         let size = reader.read_var_u32().map_err(|_| TRUNCATED)?;
         let section = reader.read_bytes(size as usize);
         let section = section.map_err(|_| TRUNCATED)?;
-        // A component can multiply its items by instantiation, so `instance_heap_bytes` limits the result instead.
+        // Components are not checked here, because instantiation can multiply their items. `instance_heap_bytes` limits
+        // the result instead.
         if !is_component(bytes)
             && let Some((_, max, what)) = COUNT_LIMITS.iter().find(|(other, ..)| other == id)
             && let Ok(count) = BinaryReader::new(section, 0).read_var_u32()

@@ -1,7 +1,16 @@
 //! The definition of a service: its options, and its resource.
 //!
-//! A definition depends only on the configuration. Its section there is its [`Binding`]: `[service.NAME]` is the
-//! cluster's, and `[node.1.service.NAME]` is bound to node 1.
+//! A *service* is a set of identical containers or virtual machines, its *replicas*. It has three forms:
+//!
+//! - `ServiceResource` is what the configuration stores, with the options as text.
+//! - `ServiceSpec` has the options parsed and checked, and the image resolved to a digest.
+//! - `ServiceTemplate` is what the *planner*, the part of the scheduler that places replicas, works with.
+//!
+//! A definition depends only on the configuration. Its section there gives its `Binding`: the cluster schedules
+//! `[service.NAME]` on any node, while `[node.1.service.NAME]` is *bound* to node 1, like a static pod of Kubernetes.
+//!
+//! A *retained* service stands for one container of a Docker client, which is kept after it exits. A *job* is a service
+//! that runs on a schedule.
 
 use super::images::{ImageResource, image_with_digest, pinned_reference, resolve_reference};
 use super::mounts::VolumeMount;
@@ -45,23 +54,24 @@ pub(crate) const OPTIONS: &[OptionSpec<ServiceSpec>] = choices! { it, word;
 };
 const DEPLOY_KEYS: &str =
     "replicas, group, placement, node, priority, gpus or exclusive as a key of deploy";
-/// Bounds the time for parsing, which compares repeated options with each other.
+/// The most options of a service. It bounds the time for parsing, which compares repeated options with each other.
 const OPTIONS_MAX: usize = 512;
 /// Default memory size, which is enough for a small Rust program with its 1 MiB stack.
 const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
 const VOLUMES_STAY: &str = "a virtual machine with a disk, even a distributed one, must be pinned to a node; add --node NUMBER";
 
-/// What a service runs.
+/// A service's image, arguments and options, as the configuration stores them.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(super) struct RunOptions {
-    /// `NAME:TAG`, which follows the image of that name, or `NAME:TAG@sha256:DIGEST`.
+    /// Either `NAME:TAG`, which means whichever image currently has that name, or `NAME:TAG@sha256:DIGEST`.
     pub image: Option<String>,
     pub args: Option<Vec<String>>,
     #[serde(flatten)]
     pub options: OptionMap,
 }
 
-/// Returns options that accept any value, so that tables of different types can share an [`OptionMap`].
+/// Returns the options of `tables` without their parsers and without `--name`, so that tables of different types can
+/// share an `OptionMap`.
 fn option_keys<T>(tables: &[&[OptionSpec<T>]]) -> Vec<OptionSpec<()>> {
     let options = tables
         .iter()
@@ -72,7 +82,7 @@ fn option_keys<T>(tables: &[&[OptionSpec<T>]]) -> Vec<OptionSpec<()>> {
 }
 
 impl RunOptions {
-    /// Describes `settings`, leaving out the defaults.
+    /// Converts `settings` to their stored form, leaving out the defaults.
     pub(super) fn new(settings: &ContainerSettings) -> Result<Self, Failure> {
         let mut words = Vec::new();
         for group in group_options(&as_strs(&settings.to_arguments())) {
@@ -142,13 +152,13 @@ pub(crate) fn group_options<'w, 't>(mut words: &'w [&'t str]) -> Vec<&'w [&'t st
 pub(crate) struct ServiceResource {
     #[serde(default = "one")]
     pub replicas: usize,
-    /// Another number repeats an update that was rolled back.
+    /// Changing this number retries an update that was rolled back.
     pub retry: Option<u32>,
-    /// If some or all replicas are stopped, the count to which `project start` returns.
+    /// If some or all replicas are stopped, the number of replicas that `project start` restores.
     pub stopped: Option<usize>,
-    /// Set if `replica_numbers` are not 1, 2, 3 and so on.
+    /// The result of `replica_numbers`, if it differs from 1, 2, 3 and so on.
     numbers: Option<Vec<usize>>,
-    /// Set if the service is retained: it has one container, which stays on its node when it has ended.
+    /// Set if the service is retained: it stands for one Docker container, which stays on its node after it exits.
     pub container: Option<ContainerRecord>,
     /// Set if the service is a job: it runs only when it is due, and not at all with 0 replicas.
     pub cron: Option<JobSettings>,
@@ -156,10 +166,12 @@ pub(crate) struct ServiceResource {
     pub(super) run: RunOptions,
 }
 
-/// What the row of a service caches, because each change of the configuration reads all services several times.
+/// A decoded service, cached in its row of the configuration, because each change of the configuration reads all
+/// services several times.
 struct DecodedService {
     resource: ServiceResource,
-    /// The result of parsing `resource.run`. It has nothing from the table of images, which can change.
+    /// The result of parsing `resource.run`. It contains nothing from the table of images, because images can change
+    /// while this cache lives.
     parsed: OnceCell<ServiceSpec>,
 }
 
@@ -208,7 +220,7 @@ impl Resource for ServiceResource {
 
 pub(crate) fn placement_keys() -> Vec<OptionSpec<()>> {
     let mut keys = option_keys(&[OPTIONS]);
-    // It has a value only in Compose files.
+    // `--exclusive` is a flag on the command line, and takes a value only in Compose files.
     for key in &mut keys {
         if key.name == "--exclusive" {
             key.expected = "";
@@ -244,14 +256,14 @@ impl ServiceResource {
         config.put_of(Self::kind(binding), name, self);
     }
 
-    /// Returns whether the service existed.
+    /// Removes a service. Returns whether it existed.
     pub(crate) fn remove(config: &mut Configuration, binding: Binding, name: &str) -> bool {
         config
             .set_raw(Self::key(config, binding, name), None)
             .is_some()
     }
 
-    /// Returns whether the service exists.
+    /// Sets the number of replicas. Returns whether the service exists.
     pub(crate) fn scale(
         config: &mut Configuration,
         binding: Binding,
@@ -274,7 +286,8 @@ impl ServiceResource {
         true
     }
 
-    /// The numbers by which Docker's clients know the replicas. The first `replicas` run, and the others are stopped.
+    /// Returns the numbers by which Docker's clients know the replicas. The first `self.replicas` entries are running,
+    /// and the others are stopped.
     pub(crate) fn replica_numbers(&self) -> Vec<usize> {
         let count = self.replicas.max(self.stopped.unwrap_or(0));
         let count = count.clamp(1, REPLICAS_MAX);
@@ -284,7 +297,7 @@ impl ServiceResource {
         stored.unwrap_or_else(|| (1..=count).collect())
     }
 
-    /// Raises or lowers the count by one replica. Returns `None` if the last one is removed.
+    /// Starts, stops or removes the replica with this `number`. Returns `None` if that removes the last replica.
     pub(crate) fn with_replica(mut self, number: usize, change: ReplicaChange) -> Option<Self> {
         let mut numbers = self.replica_numbers();
         let Some(index) = numbers.iter().position(|it| *it == number) else {
@@ -314,7 +327,7 @@ impl ServiceResource {
         Some(self)
     }
 
-    /// A service without placement options.
+    /// Returns a service that runs containers with these settings, and has no placement options.
     pub(super) fn of_container(
         settings: &ContainerSettings,
         replicas: usize,
@@ -346,6 +359,7 @@ impl ServiceResource {
             settings.digest = service.template.digest;
             run = RunOptions::new(&settings)?;
         }
+
         let mut add = |option: &str, value: &dyn ToString, default: &str| {
             if value.to_string() != default {
                 words.extend([option.into(), value.to_string()]);
@@ -359,12 +373,14 @@ impl ServiceResource {
         if needs.is_exclusive {
             words.push("--exclusive".into());
         }
+
         let keys = [
             &placement_keys()[..],
             &option_keys(&[vm::settings::OPTIONS]),
         ];
         run.options
             .merge(&OptionMap::from_words(&as_strs(&words), &keys, &mut ())?);
+
         Ok(Self {
             replicas: service.replicas,
             retry: None,
@@ -376,7 +392,7 @@ impl ServiceResource {
         })
     }
 
-    /// A job stays paused when it is replaced.
+    /// Makes the service a scheduled job. If it replaces `old`, a paused job, it stays paused.
     pub(crate) fn set_job(&mut self, mut job: JobSettings, old: Option<&Self>) {
         job.paused = old
             .and_then(|it| it.cron.as_ref())
@@ -387,7 +403,8 @@ impl ServiceResource {
         self.cron = Some(job);
     }
 
-    /// A retained service has its ports and addresses only while it is to run.
+    /// Whether the service stands for a Docker container that is not meant to run. Such a service holds no ports or
+    /// addresses.
     pub(crate) const fn is_dormant(&self) -> bool {
         self.container.is_some() && self.replicas == 0
     }
@@ -428,6 +445,7 @@ impl ServiceResource {
                 return Err("only the cluster's services of containers can be retained".into());
             }
         }
+
         let Some(reference) = &self.run.image else {
             if binding == Binding::Node {
                 return Err("missing image".into());
@@ -448,8 +466,9 @@ impl ServiceResource {
             }
             return ServiceSpec::parse_vm(name, &as_strs(&words));
         };
+
         let image = match binding {
-            // A node's own image of that name must not count.
+            // Node 0 has no resources of its own, so an image that only this node has under that name is ignored.
             Binding::Cluster => resolve_reference(&config.for_node(0), reference)?,
             Binding::Node => resolve_reference(config, reference)?,
         };
@@ -461,7 +480,7 @@ impl ServiceResource {
         Ok(spec)
     }
 
-    /// `image` is the name in `self.run.image`.
+    /// Parses the service's options, or returns the cached result. `image` is the name part of `self.run.image`.
     fn parse_options(
         &self,
         config: &Configuration,
@@ -469,7 +488,7 @@ impl ServiceResource {
         name: &str,
         image: &str,
     ) -> Result<ServiceSpec, Failure> {
-        // The caller may have edited its copy of the resource.
+        // The cache applies only if `self` has the stored options, because the caller may have edited its copy.
         let stored = DecodedService::get(config, binding, name);
         let stored = stored.filter(|it| it.resource.run == self.run);
         if let Some(spec) = stored.as_ref().and_then(|it| it.parsed.get()) {
@@ -516,7 +535,7 @@ pub(crate) struct ServiceSpec {
     pub is_linux: bool,
     /// The mounts of a Compose file that have no volume yet.
     pub anonymous_mounts: Vec<VolumeMount>,
-    /// Whether its author has a quota, so that even a Linux image needs a memory limit.
+    /// Whether the user who defines the service has a quota. If so, even a Linux image needs a memory limit.
     pub has_quota: bool,
     pub job: Option<JobSettings>,
 }
@@ -554,6 +573,7 @@ impl ServiceSpec {
                 }
             }
         }
+
         let settings = ContainerSettings::new(image, RestartPolicy::Always);
         Self::new(binding, settings.with_options(&others)?, &own)
     }
@@ -596,7 +616,9 @@ impl ServiceSpec {
                 "a service that is bound to its node has no --{option}; use schedule run"
             )));
         }
-        // The planner needs a figure before any node has loaded the program.
+
+        // A scheduled service gets a default memory size now, because it is placed before any node has loaded its
+        // program.
         let has_default_memory = binding == Binding::Cluster && settings.memory_bytes == 0;
         let is_linux = settings.memory_reservation_bytes > 0;
         if has_default_memory && !is_linux {
@@ -607,8 +629,10 @@ impl ServiceSpec {
         } else {
             settings.memory_bytes
         };
+
         let resources = Resources {
-            // Whole cores are only a limit, so that a file that was written for a larger machine runs.
+            // A share of a whole core or more is only a limit and reserves nothing, so that a Compose file that was
+            // written for a larger machine still runs.
             cpu_percent: settings.cpu_percent.filter(|it| *it < 100).unwrap_or(0),
             memory_bytes: memory_bytes as u64,
             containers: 1,
@@ -623,6 +647,7 @@ impl ServiceSpec {
             group: settings.name.to_string(),
             ..Requirements::default()
         };
+
         let mut spec = Self {
             settings,
             replicas: None,
@@ -634,6 +659,7 @@ impl ServiceSpec {
             job: None,
             anonymous_mounts: Vec::new(),
         };
+
         for (option, value) in options {
             spec.set(option, value).map_err(|expected| {
                 Failure::malformed(format_args!(
@@ -643,6 +669,7 @@ impl ServiceSpec {
                 ))
             })?;
         }
+
         spec.update_volume_needs();
         if binding == Binding::Node {
             return Ok(spec);
@@ -672,7 +699,8 @@ impl ServiceSpec {
         Ok(())
     }
 
-    /// Such a job has neither an image nor replicas. Its settings only describe its command.
+    /// Whether this is a job that runs a command in another service's container. Such a job has neither an image nor
+    /// replicas, and its settings only describe the command.
     pub(crate) fn is_exec_job(&self) -> bool {
         self.job.as_ref().is_some_and(|it| it.exec.is_some())
     }
@@ -693,20 +721,24 @@ impl ServiceSpec {
         !self.settings.volumes.is_empty() && self.needs.can_change_node()
     }
 
-    /// Tells the planner the image's default memory limit, and makes a Linux service with volumes exclusive.
+    /// Applies the defaults of the service's image, if the configuration lists that image. See `adopt_defaults_of`.
     pub(crate) fn adopt_image_defaults(&mut self, config: &Configuration) {
         let image = image_with_digest(config, self.settings.digest);
         self.adopt_defaults_of(image.as_ref());
     }
 
-    /// A new version of a service needs `image_defaults::read`. A stored one has the defaults among its options.
+    /// Applies the image's default memory limit, and keeps a Linux service with volumes from running beside its
+    /// replacement. For a new version of a service, get `image` from `image_defaults::read`. For a stored version it
+    /// may be `None`, because the stored options include the defaults.
     pub(crate) fn adopt_defaults_of(&mut self, image: Option<&ImageResource>) {
-        // The template must not change when the image loses its name.
+        // An image that has lost its name is no longer listed. Keep `is_linux` then, or the service's template would
+        // change.
         self.is_linux = image.map_or(self.is_linux, |it| it.is_linux);
         if self.needs.binding == Binding::Node {
             return;
         }
-        // Only one machine at a time can mount an ext4 file system.
+        // Only one virtual machine at a time can mount an ext4 file system, so a replica must end before its
+        // replacement starts.
         self.needs.is_exclusive |= self.is_linux && !self.settings.volumes.is_empty();
         let Some(image) = image else {
             return;
@@ -762,7 +794,8 @@ impl ServiceSpec {
     }
 }
 
-/// Fails if a dependency does not exist. One that is deleted later is no longer waited for.
+/// Fails if a service that `--depends-on` names does not exist. A dependency that is deleted later is no longer waited
+/// for.
 pub(crate) fn check_dependencies(
     config: &Configuration,
     binding: Binding,
@@ -791,7 +824,7 @@ pub(crate) fn settings_of(
     settings_where(config, binding, |_| true)
 }
 
-/// The same for the services that `is_wanted` selects.
+/// Returns the container settings of each service that `is_wanted` selects.
 pub(crate) fn settings_where(
     config: &Configuration,
     binding: Binding,
@@ -803,7 +836,7 @@ pub(crate) fn settings_where(
         .filter_map(move |(name, it)| Some(it.resource.spec(config, binding, name).ok()?.settings))
 }
 
-/// The same for the bound services of all nodes.
+/// Returns the container settings of each service that is bound to a node, for all nodes.
 pub(crate) fn all_containers(config: &Configuration) -> Vec<ContainerSettings> {
     let mut all = Vec::new();
     for view in node_views(config) {
@@ -812,12 +845,12 @@ pub(crate) fn all_containers(config: &Configuration) -> Vec<ContainerSettings> {
     all
 }
 
-/// The same for the cluster's services.
+/// Returns the container settings of each service that the cluster schedules.
 pub(crate) fn all_services(config: &Configuration) -> impl Iterator<Item = ContainerSettings> {
     settings_of(config, Binding::Cluster)
 }
 
-/// The same for the services that have replicas.
+/// Returns the container settings of each service that the cluster schedules and that has at least one replica.
 pub(crate) fn running_services(config: &Configuration) -> impl Iterator<Item = ContainerSettings> {
     settings_where(config, Binding::Cluster, |it| it.replicas > 0)
 }

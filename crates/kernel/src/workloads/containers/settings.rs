@@ -1,4 +1,12 @@
 //! A container's settings, and the options of `containers run`.
+//!
+//! The command line, Compose files and the Docker API all describe a container by these options, so that one parser
+//! validates them. Services store their settings as options too: `to_arguments` must print every setting in a form that
+//! `parse` reads back, or the setting is lost.
+//!
+//! A container is either *scheduled*, a replica that the cluster has placed, or *bound* to its node, like a static pod
+//! of Kubernetes. An `exec` command or an exec probe can be a container too, with the original as its *parent*. The
+//! *program* is what a container runs: a WebAssembly module, or the command of a Linux image.
 
 use super::docker;
 use super::images::stem;
@@ -33,13 +41,13 @@ use rayos_workloads::state::{Binding, Dependency, DependencyCondition, ReplicaId
 
 /// How far a program's memory may grow beyond its initial size by default.
 const DEFAULT_GROWTH_BYTES: usize = 4 << 20;
-/// Bounds the search for cycles.
+/// The most `--depends-on` options of a container. It bounds the search for dependency cycles.
 const DEPENDENCIES_MAX: usize = 32;
 const LINUX_OPTIONS_MAX: usize = 128;
 const LINUX_OPTION_BYTES_MAX: usize = 512;
 /// Linux's `HOST_NAME_MAX`.
 const HOSTNAME_BYTES_MAX: usize = 64;
-/// An update of the cluster gives a node 15 minutes to drain.
+/// The maximum `--stop-timeout`. It must fit into the 15 minutes that an update of the cluster gives a node to drain.
 pub(crate) const GRACE_SECONDS_MAX: u64 = 600;
 const CPU_PERCENT_MAX: u64 = 100 * 1024;
 
@@ -187,7 +195,8 @@ const CHANGEABLE: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         "a duration, such as 7d" => it.log.age = parse_age(word)?;
 };
 
-/// `apply_option` records the values of these options, so they need no code that prints them.
+/// The options that only Linux containers take. `apply_option` records their values in `linux_values`, so
+/// `to_arguments` needs no code for each of them.
 const LINUX: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--tmpfs PATH[:OPTIONS]" "mount a file system in memory (Linux)",
         "a new mount point and options of tmpfs, such as /tmp:size=16m,mode=1777,exec" => it.linux.add_tmpfs(word)?;
@@ -239,7 +248,7 @@ const LINUX: &[OptionSpec<ContainerSettings>] = choices! { it, word;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RestartPolicy {
     Never,
-    /// With the most retries, if there is a limit.
+    /// Restarts the program after a failure, at most this many times if a limit is given.
     OnFailure(Option<NonZeroU32>),
     Always,
 }
@@ -248,7 +257,8 @@ impl RestartPolicy {
     fn parse(text: &str) -> Option<Self> {
         Some(match text {
             "no" | "never" | "false" => Self::Never,
-            // A stop is part of the configuration, so no reboot undoes it.
+            // These two policies are the same here, because a stop is stored in the configuration, and no reboot undoes
+            // it.
             "always" | "unless-stopped" => Self::Always,
             "on-failure" => Self::OnFailure(None),
             _ => {
@@ -284,13 +294,13 @@ pub struct ContainerSettings {
     /// The digest of the image. It identifies the program even if the image's name is given to another image.
     pub digest: Digest,
     pub pod: Option<Name>,
-    /// The tenant that the container runs as. `Tenant::KERNEL` means that the pod leases its own tenant.
+    /// The tenant that the container runs as. `Tenant::KERNEL` means that a temporary tenant is allocated for its pod.
     pub tenant: Tenant,
     /// The Compose project that the container belongs to.
     pub project: Option<ProjectName>,
-    /// The networks of its project that it has joined. They only decide which services reach each other.
+    /// The networks of its own project that the container has joined. They only decide which services reach each other.
     pub project_networks: Vec<Name>,
-    /// The networks that it has joined by their names in the cluster.
+    /// The networks that the container has joined with `--join`, by their cluster-wide names.
     pub memberships: Vec<NetworkMembership>,
     /// The container that this `exec` or probe container belongs to. Such containers are not persisted.
     pub parent: Option<Name>,
@@ -303,30 +313,31 @@ pub struct ContainerSettings {
     /// Ports that are not published on the node.
     pub exposed: Vec<u16>,
     pub http_port: Option<u16>,
-    /// See `parse_metrics`.
+    /// The value of `--metrics`: the port, and optionally the path, at which Prometheus finds the container's metrics.
     pub metrics: Option<String>,
     pub is_scraper: bool,
     /// Allowed destinations of outgoing connections.
     pub destinations: Vec<AllowedDestination>,
-    /// The keys and buckets that the container's credential allows.
+    /// The key prefixes in the key-value store that the container may access. `buckets` is the same for S3.
     pub key_prefixes: Vec<String>,
     pub buckets: Vec<String>,
     /// The virtual network that the container is attached to.
     pub network: Option<Name>,
     /// Ports published on the node. Those of a replica are opened by the load balancers of all nodes.
     pub ports: Vec<u16>,
-    /// The port of the node that leads to a replica's `served_port`.
+    /// The node's port through which the service mesh reaches a replica's `served_port`.
     pub mesh_port: Option<u16>,
     /// The port of the node through which load balancers and peers reach a replica.
     pub proxy_port: Option<u16>,
     /// Whether the node serves HTTP on the container's ports and runs the program once per request.
     pub is_handler: bool,
     pub environment: Vec<String>,
-    /// Several mounts can have the same volume.
+    /// The volume mounts. One volume may be mounted several times.
     pub volumes: Vec<VolumeMount>,
     /// Whether the volumes follow a service from node to node.
     pub has_distributed_volumes: bool,
-    /// Whether it keeps its output and its root disk between runs. No option sets this; see `ContainerRecord`.
+    /// Whether the container keeps its output and its root disk when it exits, as a Docker container does. No option
+    /// sets this: it is true if the service has a `ContainerRecord`.
     pub is_retained: bool,
     pub secrets: Vec<SecretMount>,
     /// The container's probes, at most one of each kind.
@@ -356,9 +367,9 @@ pub struct ContainerSettings {
     /// Each published UDP port, with the container's port that it leads to.
     pub udp_ports: Vec<(u16, u16)>,
     pub aliases: Vec<String>,
-    /// Virtual addresses, which count only within its project.
+    /// The fixed addresses from `--ip`. Only containers of the same project reach the container at them.
     pub addresses: Vec<IpAddr>,
-    /// Whether it has no route to the outside. A WebAssembly program never has one.
+    /// Whether `--internal` denies the container a route to the outside. A WebAssembly program never has such a route.
     pub is_internal: bool,
 }
 
@@ -478,6 +489,7 @@ impl ContainerSettings {
             )));
         }
         self.apply_options(options, ContainerOptions::All)?;
+
         if !self.secrets.is_empty() && self.volumes.iter().any(|it| it.path == "/") {
             return Err(Failure::malformed(format_args!(
                 "a volume at / would hide the secrets; mount it elsewhere, such as /data"
@@ -491,6 +503,7 @@ impl ContainerSettings {
                 )));
             }
         }
+
         if self.is_handler && self.listening_ports().next().is_none() {
             return Err(Failure::malformed(format_args!("--handler needs a --port")));
         }
@@ -501,6 +514,7 @@ impl ContainerSettings {
                 "--http-port {port} needs a --port or --expose for it"
             )));
         }
+
         for probe in &self.probes {
             if matches!(probe.action, ProbeAction::Tcp | ProbeAction::Http(_))
                 && probe.listener_index(self.listening_ports()).is_none()
@@ -547,7 +561,7 @@ impl ContainerSettings {
             .filter_map(|(flag, is_set)| is_set.then_some(flag))
     }
 
-    /// Names one of the options that a WebAssembly program cannot have.
+    /// Returns one of the container's options or features that only Linux images support, if it has any.
     pub(super) fn linux_only_option(&self) -> Option<&'static str> {
         let has_mount = |test: fn(&VolumeMount) -> bool| self.volumes.iter().any(test);
         let has_repeated_volume = self.volume_names().len() < self.volumes.len();
@@ -617,7 +631,7 @@ impl ContainerSettings {
         self.replica.as_ref().map_or(self.owner(), |it| &it.service)
     }
 
-    /// The binding of that service.
+    /// Whether the container's service is scheduled by the cluster or bound to this node.
     pub const fn binding(&self) -> Binding {
         match self.replica {
             Some(_) => Binding::Cluster,
@@ -630,7 +644,7 @@ impl ContainerSettings {
         self.replica.is_some() && self.parent.is_none()
     }
 
-    /// Settings for another instance of the program, without ports.
+    /// Returns the settings for an `exec` command or an exec probe of this container, which has no ports or probes.
     pub fn for_exec(&self, name: Name, arguments: Vec<String>) -> Self {
         Self {
             name,
@@ -772,7 +786,8 @@ impl ContainerSettings {
                 "invalid {option}; expected one line of at most {LINUX_OPTION_BYTES_MAX} bytes"
             )));
         }
-        // A resource keeps only the order of options that have the same name.
+        // Sort by option name, so that the settings are equal after a round trip through the configuration, which keeps
+        // the order only among options of the same name.
         let index = self.linux_values.partition_point(|(it, _)| *it <= option);
         self.linux_values.insert(index, (option, value.into()));
         Ok(())
@@ -791,6 +806,7 @@ impl ContainerSettings {
         if self.tenant != Tenant::KERNEL {
             add("--tenant", self.tenant.to_string());
         }
+
         self.published_ports().for_each(|it| add("--port", it));
         for port in &self.exposed {
             add("--expose", port.to_string());
@@ -807,6 +823,7 @@ impl ContainerSettings {
         for destination in &self.destinations {
             add("--connect", destination.to_string());
         }
+
         self.environment
             .iter()
             .for_each(|variable| add("--env", variable.clone()));
@@ -825,6 +842,7 @@ impl ContainerSettings {
         for mount in &self.secrets {
             add("--secret", mount.to_string());
         }
+
         for Dependency { service, condition } in &self.dependencies {
             match condition {
                 DependencyCondition::Ready => add("--depends-on", service.clone()),
@@ -833,6 +851,7 @@ impl ContainerSettings {
                 }
             }
         }
+
         for probe in &self.probes {
             add(&format!("--{}", probe.kind), probe.text.clone());
         }
@@ -842,6 +861,7 @@ impl ContainerSettings {
         if self.is_handler {
             add("--handler", "cgi".into());
         }
+
         for (option, bytes) in [
             (
                 "--memory",
@@ -863,6 +883,7 @@ impl ContainerSettings {
         }
         add("--restart", self.restart.to_string());
         self.log_options(&mut add);
+
         if let Some(project) = &self.project {
             add("--project", project.to_string());
         }
@@ -878,11 +899,13 @@ impl ContainerSettings {
         for address in &self.addresses {
             add("--ip", address.to_string());
         }
+
         if self.is_internal {
             arguments.push("--internal".into());
         }
         arguments.extend(self.linux_flags().map(String::from));
         arguments.extend(self.stdio.flags().map(String::from));
+
         if !self.arguments.is_empty() {
             arguments.push("--".into());
             arguments.extend(self.arguments.iter().cloned());
@@ -939,7 +962,7 @@ impl ContainerSettings {
         Some(())
     }
 
-    /// As in Docker, zero keeps the image's value or the default.
+    /// Sets a duration of the health check. As in Docker, zero keeps the image's value or the default.
     fn set_health_span(&mut self, key: &str, span: &str) -> Option<()> {
         if docker::parse_go_duration(span)?.as_nanos() == 0 {
             return Some(());
@@ -954,7 +977,8 @@ impl ContainerSettings {
         }
         self.probes.retain(|it| it.kind != kind);
         self.probes.push(probe);
-        // A resource does not keep the order of options.
+        // Sort by kind, so that the settings are equal after a round trip through the configuration, which reorders
+        // options.
         self.probes.sort_indirect_by_key(|it| it.kind as u8);
         Some(())
     }
@@ -973,7 +997,7 @@ fn cpu_share(percent: u64) -> Option<u64> {
     (1..=CPU_PERCENT_MAX).contains(&percent).then_some(percent)
 }
 
-/// Takes seconds as `docker run` does, or a duration as Compose does.
+/// Parses a stop timeout: a number of seconds as in `docker run`, or a duration as in Compose.
 fn grace_seconds(text: &str) -> Option<u64> {
     let seconds = match docker::parse_go_duration(text) {
         Some(duration) => duration.as_millis().div_ceil(1000),

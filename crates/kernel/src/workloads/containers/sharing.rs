@@ -1,4 +1,4 @@
-//! Which Linux containers must run in one machine.
+//! Which Linux containers must run in one virtual machine.
 
 use super::service::settings_of;
 use super::settings::ContainerSettings;
@@ -7,7 +7,8 @@ use alloc::vec::Vec;
 use rayos_config::Configuration;
 use rayos_workloads::state::Binding;
 
-/// Returns the first by name of the services that this one is tied to by pods and volumes, also through others.
+/// Returns the name of the container's group: the services that are tied to it by shared pods and volumes, directly or
+/// through others. A group is named after its alphabetically first service.
 ///
 /// The name can change when a service joins or leaves. A container without a pod or a volume gets its own name.
 pub(super) fn machine_group(config: &Configuration, settings: &ContainerSettings) -> Name {

@@ -7,7 +7,8 @@ use wasmparser::{BinaryReader, MemorySectionReader};
 const LARGE_MODULE_BYTES: usize = 512 << 10;
 const GROWTH_BYTES_MIN: usize = 16 << 20;
 const GROWTH_BYTES_MAX: usize = 128 << 20;
-/// Each concurrent request of an HTTP component has its own instance.
+/// How many more instances an HTTP component's default limit has room for. Each concurrent request has its own
+/// instance.
 const EXTRA_INSTANCES: usize = 3;
 const PAGE_BYTES: usize = 64 << 10;
 const NESTING_MAX: usize = 8;
@@ -23,7 +24,8 @@ pub struct ProgramShape {
 }
 
 impl ProgramShape {
-    /// Reads a module or a component. The scheduler needs a limit before any node has compiled it.
+    /// Reads the shape from the file of a module or a component, because the scheduler needs a memory limit before any
+    /// node has compiled the program.
     pub fn parse(file: &[u8]) -> Option<Self> {
         let mut shape = Self::default();
         shape.add(file, 0)?;
@@ -36,10 +38,12 @@ impl ProgramShape {
         const NESTED_MODULE: u8 = 1;
         const NESTED_COMPONENT: u8 = 4;
         const COMPONENT_EXPORTS: u8 = 11;
+
         let ([_, _, layer, _], sections) = file.strip_prefix(b"\0asm")?.split_first_chunk()?;
         let is_component = *layer == 1;
         let mut reader = BinaryReader::new(sections, 0);
         self.is_component |= is_component;
+
         while let Ok(id) = reader.read_u8() {
             let size = reader.read_var_u32().ok()? as usize;
             let section = reader.read_bytes(size).ok()?;
@@ -94,7 +98,7 @@ mod tests {
             let shape = ProgramShape::parse(&parts.concat()).expect("it is well-formed");
             shape.default_memory_bytes().map(|it| it >> 20)
         };
-        // Its memory starts at 2 MiB.
+        // This module's memory starts at 2 MiB.
         let module = b"\0asm\x01\0\0\0\x05\x03\x01\0\x20";
         let component = b"\0asm\x0d\0\x01\0\x01\x0d";
         let filler = alloc::vec![0; 1 << 20];

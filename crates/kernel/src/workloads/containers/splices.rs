@@ -1,6 +1,8 @@
 //! Splices the TCP connections of Linux containers to the node's streams.
 //!
-//! These are probes, WebAssembly programs, DNS over TCP, and clients that come by IPv6 or by the cluster's TLS.
+//! Most traffic of a Linux container is routed as packets. The exceptions are probes, connections with WebAssembly
+//! programs, DNS over TCP, and clients that come by IPv6 or by the cluster's TLS. For these, the node is one end of the
+//! TCP connection, and a `Splice` copies bytes between that connection and an in-memory pipe.
 //!
 //! Limits: `SPLICES_MAX` connections of the node for each container.
 
@@ -23,7 +25,7 @@ use rayos_socket::stream::{StreamId, Streams, TlsMode};
 use rayos_tcp::ServicePorts;
 
 const SPLICES_MAX: usize = 128;
-/// Clients leave the rest to probes.
+/// The most splices that clients can occupy. The rest of `SPLICES_MAX` is kept for probes.
 const CLIENT_SPLICES_MAX: usize = SPLICES_MAX - 32;
 const DNS_SESSIONS_MAX: usize = 16;
 
@@ -43,6 +45,7 @@ impl Container {
                 }
             }
         }
+
         let mut has_changed = false;
         while links.splices.len() < SPLICES_MAX
             && let Some(waiting) = links.backlog.pop_front()
@@ -57,6 +60,7 @@ impl Container {
                 links.splices.push(Splice { stream, pipe });
             }
         }
+
         links.splices.retain(|splice| {
             let moved = splice.transfer(streams);
             has_changed |= moved != Some(false);
@@ -107,7 +111,8 @@ impl ContainerNetwork {
         }
     }
 
-    /// Must follow `serve_splices`, which resets `has_pipe_activity`.
+    /// Serves the containers' DNS connections over TCP. Call it after `serve_splices`, which resets
+    /// `has_pipe_activity`.
     pub(super) fn serve_dns_sessions(&self, all: &mut [Container], cx: &mut KernelContext) {
         for index in 0..all.len() {
             let mut sessions = core::mem::take(&mut all[index].outgoing.dns_sessions);
@@ -156,7 +161,7 @@ impl ContainerNetwork {
         mut server: SocketAddrV4,
         cx: &mut KernelContext,
     ) -> Option<Pipe> {
-        // Only containers reach the node at the gateway's address.
+        // The gateway's address means the node only to containers, so the node itself connects to loopback.
         if *server.ip() == GATEWAY {
             server.set_ip(Ipv4Addr::LOCALHOST);
         }
@@ -178,18 +183,22 @@ impl ContainerNetwork {
         let random = usize::from_le_bytes(cx.random_bytes());
         let network = cx.get::<Network>();
         let (_, client) = network.tcp().endpoints(stream)?;
+
+        // The router has redirected the connection to `PEER_LISTENER`, and knows its original destination.
         let seen = NatTuple {
             protocol: TCP,
             from: socket_address(client)?,
             to: PEER_LISTENER,
         };
         let NatTuple { from, to, .. } = network.container_router.borrow().original_tuple(seen)?;
+
         let index = all
             .iter()
             .position(|it| it.routed_address() == Some(*from.ip()))?;
         if all[index].links.splices.len() >= CLIENT_SPLICES_MAX {
             return None;
         }
+
         if is_name_server(to) {
             let own = &mut all[index];
             if own.outgoing.dns_sessions.len() >= DNS_SESSIONS_MAX {
@@ -200,6 +209,7 @@ impl ContainerNetwork {
             own.links.splices.push(Splice { stream, pipe });
             return Some(());
         }
+
         let mut pod = all
             .iter()
             .filter(|it| it.routed_address() == Some(*from.ip()));

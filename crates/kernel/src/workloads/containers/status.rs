@@ -1,4 +1,7 @@
-//! The runs of a container, as the cluster asks for them and sees them.
+//! The runs of a container, as the scheduler requests and observes them.
+//!
+//! A *run* lasts from a request to start a container until the container has ended for good. Restarts by the restart
+//! policy belong to the same run.
 
 use super::container::{Container, State};
 use super::probe::ProbeKind;
@@ -11,9 +14,9 @@ use rayos_workloads::run::{Health, RunState, RunStatus, StopOptions};
 
 #[derive(Default)]
 pub struct RunHistory {
-    /// The run of a retained replica that this node has begun.
+    /// For a Docker container, the number of the latest run that this node has begun. Each start request is a new run.
     pub run: u32,
-    /// Whether it is the run of a job, whose result `cron` records.
+    /// Whether the container runs a scheduled job, whose result `cron` records.
     pub is_job: bool,
     pub(super) starts: u32,
     /// When the program last ended in this run.
@@ -24,7 +27,7 @@ pub struct RunHistory {
 }
 
 impl Container {
-    /// Whether nothing of a run is left, or is to come.
+    /// Whether the container has ended, has finished syncing its disks, and is not about to start.
     pub(crate) fn is_at_rest(&self) -> bool {
         !self.state.is_alive() && !self.is_pending && !self.is_syncing()
     }
@@ -40,7 +43,7 @@ impl Container {
         self.is_pending = true;
     }
 
-    /// Sends each signal once, however often it is called.
+    /// Stops the container. Repeating the call with the same options does not send the signal again.
     pub(crate) fn end_run(&mut self, now: Instant, options: StopOptions) {
         let is_repeated = self.history.stop.replace(options) == Some(options);
         if is_repeated && self.state == State::Stopping && !self.is_pending {
@@ -50,7 +53,8 @@ impl Container {
         let _ = self.stop_with(now, options);
     }
 
-    /// Kills the program without ending its run, so that the reconciler starts it again.
+    /// Kills the program, but leaves the container pending, so that the reconciler starts it again. A container that
+    /// was already stopping for good stays stopped.
     pub(crate) fn interrupt_run(&mut self, now: Instant) {
         if !self.state.is_alive() {
             return;
@@ -86,7 +90,7 @@ impl Container {
         status
     }
 
-    /// The event for an exit that nobody has asked for, unless the program has simply finished.
+    /// Returns the timeline event for a program that has failed or will be restarted. Other exits have no event.
     pub(super) fn exit_event(&self, node: u8) -> Option<TimelineEvent> {
         let settings = &self.settings;
         let name = &settings.name;
@@ -124,7 +128,8 @@ impl Container {
             State::Created => RunState::Created,
             _ if is_starting && self.history.finished.is_some() => RunState::Restarting,
             _ if is_starting => RunState::Created,
-            // A client that waits for its exit relies on what it has written.
+            // The container counts as running until its disks are synced, because a client that waits for the exit
+            // relies on the files that the container has written.
             State::Exited | State::Failed
                 if self.is_syncing() && !self.history.has_failed_to_start =>
             {

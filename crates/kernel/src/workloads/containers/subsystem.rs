@@ -1,4 +1,11 @@
 //! The subsystem's tick: loads programs, runs them and serves their I/O.
+//!
+//! A *tick* is one pass of the kernel's control loop, which must never block. So each container is a state machine that
+//! `step` advances a little, and slow work, such as loading a program, is polled in later ticks.
+//!
+//! A WebAssembly program runs in *slices*, which are short jobs on worker cores. During a slice, the job owns the
+//! program's instance and its volumes, so the tick can serve a program's connections only between slices. A Linux
+//! container runs in a virtual machine instead, and the tick only exchanges messages with it.
 
 use super::container::{Container, InstanceSlot, SliceResult, State};
 use super::links::LinkIo;
@@ -36,12 +43,13 @@ const FILE_BYTES: usize = 1 << 20;
 const CONTENTION_HOLD: Duration = Duration::from_millis(100);
 /// Retry interval while the job queue is full.
 const JOB_RETRY_INTERVAL: Duration = Duration::from_millis(1);
-/// The names of the saved lists.
+/// The names of this subsystem's lists in `SavedSettings`.
 const RUNS_LIST: &str = "container-runs";
 const LOG_NUMBERS_LIST: &str = "container-logs";
 
 impl Containers {
-    /// Holds back the containers whose image or secret is missing. A command that starts one gets an error instead.
+    /// Makes starting containers wait while their image or a secret is missing. If a command is starting the container,
+    /// the command gets an error instead.
     fn update_waiting(&mut self, cx: &KernelContext) {
         let starting = self
             .table
@@ -62,6 +70,7 @@ impl Containers {
                         .find(|it| !config.contains::<Secret>(&it.name));
                     secret.map(|it| ("secret", it.name.as_str()))
                 };
+
             if let Some((kind, name)) = missing {
                 container.exit_reason = Text::format(format_args!("waiting for the {kind} {name}"));
             } else if container.is_waiting {
@@ -91,7 +100,8 @@ impl Containers {
         }
     }
 
-    /// Reserves memory, creates the instance and opens the ports. Returns `None` while it mounts or boots.
+    /// Reserves memory, creates the instance and opens the ports. Returns `None` while the container's volumes are
+    /// being mounted or its virtual machine is booting.
     fn prepare(
         &mut self,
         index: usize,
@@ -101,16 +111,20 @@ impl Containers {
         if matches!(table.all[index].linux, LinuxState::Starting { .. }) {
             return table.all[index].linux.poll_start();
         }
-        // The processes of its last run may still be writing to its volumes.
+
+        // Wait until the container has left its previous virtual machine, where its processes may still write to its
+        // volumes.
         if table.all[index].member.strong_count() > 0 {
             table.all[index].due = None;
             return Ok(None);
         }
+
         if table.all[index].checked.is_none() {
             table.all[index].volumes = table.volumes_of(&table.all[index].settings);
             self.leases.assign_tenant(&mut table.all, index, cx)?;
             table.all[index].check_rights(cx)?;
         }
+
         let container = &mut table.all[index];
         if !container.is_linux() {
             let are_mounted = self.volumes.open_all(container, cx)?;
@@ -119,6 +133,7 @@ impl Containers {
                 return Ok(None);
             }
         }
+
         let program = container.program.clone().ok_or("its program is missing")?;
         let free = self.free_bytes(program.is_compiled()) + self.table.all[index].reserved_bytes;
         let container = &mut self.table.all[index];
@@ -132,6 +147,7 @@ impl Containers {
             is_component: program.is_component(),
             is_http_handler: program.is_http_handler(),
         };
+
         let is_linux = program.linux_image().is_some();
         settings.check_image_kind(is_linux).map_err(|it| it.text)?;
         container.reserved_bytes = match program.linux_image() {
@@ -156,6 +172,7 @@ impl Containers {
                 bytes
             }
         };
+
         self.throttle.admit(container, cx)?;
         let in_heap = if program.is_compiled() {
             0
@@ -165,6 +182,7 @@ impl Containers {
         if cx.spare_heap_bytes() <= in_heap {
             return Err("the node is short of memory; see mem".into());
         }
+
         let instance = instance(cx, container, &program)?;
         container.open_ports(cx.now(), cx.get_mut(), &mut self.network.ports)?;
         match program.linux_image() {
@@ -228,6 +246,7 @@ impl ContainerNetwork {
                 container.accept_from_virtual_network(now, network);
                 container.accept_proxied(now, network, &self.ports);
             }
+
             let handlers = &mut *cx.handlers;
             network.with_streams_from(now, Some(GATEWAY.into()), &self.ports, |streams| {
                 for container in all {
@@ -284,6 +303,7 @@ impl SliceScheduler {
         for offset in 0..count {
             let container = &mut all[(self.round_robin + offset) % count];
             container.end_if_rights_lost(cx);
+
             let Some(mut instance) = container.take_due_instance(now) else {
                 continue;
             };
@@ -292,12 +312,14 @@ impl SliceScheduler {
                 container.due = Some(now + JOB_RETRY_INTERVAL);
                 continue;
             }
+
             let are_lent = volumes::lend(&container.mounts, instance.wasi_mut());
             container.lacks_volume = !are_lent;
             if container.lacks_volume {
                 container.instance = InstanceSlot::Idle(instance);
                 continue;
             }
+
             instance.wasi_mut().wall = cx.clock;
             instance.wasi_mut().files.bytes_max = container.disk_bytes_max(cx);
             let order = JobOptions {
@@ -318,6 +340,7 @@ impl SliceScheduler {
             });
             container.instance = receiver.map_or(InstanceSlot::Empty, InstanceSlot::OnWorker);
         }
+
         let is_on_worker =
             |it: &Container| it.is_cpu_bound() && matches!(it.instance, InstanceSlot::OnWorker(_));
         if has_urgent && all.iter().any(is_on_worker) {
@@ -358,13 +381,16 @@ impl Containers {
                 container.reserved_bytes = 0;
                 container.close_ports(cx.now(), cx.get_mut(), &mut self.network.ports);
             }
+
             let is_refused_exec = container.settings.parent.is_some() && !container.has_run;
             if container.is_discarded || is_refused_exec {
                 self.counters.refused += 1;
-                // The command removes the container with its resource, or the reconciler would add it again.
+                // The command that started the container removes it together with its service. If it were removed here,
+                // the reconciler would add it again.
                 container.is_discarded = false;
                 continue;
             }
+
             if container.ended_as == Some(State::Failed) {
                 self.failed_runs += 1;
             }
@@ -372,7 +398,9 @@ impl Containers {
             if let Some(event) = container.exit_event(cx.config.current().node()) {
                 timeline::record(cx, event);
             }
-            // The exit code of a job is for the client that has run it.
+
+            // A Docker container's final exit code is a result for the client that ran it, and is not logged as a
+            // failure.
             let is_job = container.settings.is_retained && !container.state.is_alive();
             let has_failed = container.ended_as == Some(State::Failed) && !is_job;
             if has_failed {
@@ -399,10 +427,12 @@ fn instance(
     };
     let settings = &container.settings;
     environment.extend(settings.variables());
+
     let ports = settings.listening_ports().count();
     if ports > 0 && !container.is_linux() {
         environment.push(format!("LISTEN_FDS={ports}"));
     }
+
     let mut arguments = Vec::from([settings.owner().to_string()]);
     arguments.extend(settings.arguments.iter().cloned());
     let mut wasi = WasiContext::new(WasiConfig {
@@ -419,10 +449,12 @@ fn instance(
         clock: cx.machine.clock_handle(),
         wall: cx.clock,
     });
+
     wasi.connections.ports = settings.listening_ports().collect();
     wasi.is_input_open = settings.stdio.is_interactive;
     wasi.store = container.store_access();
     secrets::inject(cx.config.current(), &settings.secrets, &mut wasi)?;
+
     let instance = if settings.is_handler {
         program.instantiate_http_handler(wasi, container.memory_bytes_max())
     } else {
@@ -446,6 +478,7 @@ impl Subsystem for Containers {
                     ),
                 );
             }
+
             if container.state != State::Running {
                 continue;
             }
@@ -461,6 +494,7 @@ impl Subsystem for Containers {
                 );
             }
         }
+
         if let Some(warning) = &self.replicator.warning {
             visit("containers", format_args!("{warning}"));
         }
@@ -472,11 +506,13 @@ impl Subsystem for Containers {
             self.table.is_dirty = false;
             cx.is_unsaved = true;
         }
+
         let has_programs = self.programs.needed().next().is_some();
         if has_programs && bundle::trusted_digest(cx, BundledFile::Compiler).is_some() {
             self.disk_key.begin(cx);
         }
         self.disk_key.step(cx);
+
         self.leases.release_unused(cx);
         self.take_slices(cx.now(), &mut cx.evidence);
         let leased = self.table.machines.leased_volumes();
@@ -485,9 +521,11 @@ impl Subsystem for Containers {
         if self.is_idle(cx) {
             return;
         }
+
         self.open_logs(cx);
         self.update_waiting(cx);
         self.update_memory_limits(cx);
+
         let table = &mut self.table;
         self.counters.probes_failed +=
             table.step_probes(cx.now(), cx.get::<Guests>().is_shutting_down());
@@ -496,16 +534,19 @@ impl Subsystem for Containers {
         for container in &mut table.all {
             container.exchange_stdio(cx.now());
         }
+
         self.network.route(&mut table.all, &mut self.counters, cx);
         self.network
             .accept_for_peers(&mut table.all, &mut self.counters, cx);
         self.network.exchange(&mut table.all, cx);
         self.network.serve_dns_sessions(&mut table.all, cx);
         self.network.dial(&mut table.all, &mut self.counters, cx);
+
         self.loader.step(table, &self.disk_key, cx);
         self.start_programs(cx);
         self.migration.step(&mut self.table, cx);
         self.slices.start_slices(&mut self.table.all, cx);
+
         self.report_exits(cx);
         self.table.collect_probes();
         cx.get_mut::<Security>().accounts.revoke_unused();
@@ -587,6 +628,7 @@ impl Subsystem for Containers {
     fn visit_measurements(&self, cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         super::volumes::catalog::visit_fill_levels(cx, visit);
         self.counters.visit(&[], visit);
+
         for container in self.table.listed() {
             let labels = [("container", container.settings.name.as_str())];
             let streak = container.restart_streak(cx.now());
@@ -602,6 +644,7 @@ impl Subsystem for Containers {
                     )],
                 );
             }
+
             emit(
                 &labels,
                 visit,

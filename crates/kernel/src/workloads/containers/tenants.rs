@@ -1,10 +1,11 @@
 //! The tenants of pods, and checks of containers against their rights.
 //!
-//! A container without `--pod` counts as a pod. The tenant holds the capabilities that the pod's options need, and is
-//! released together with the pod's last container.
+//! A *tenant* is the identity that capabilities, policy rules and quotas apply to. A pod without `--tenant` *leases*
+//! one: it gets an unused tenant with the capabilities that the pod's options need, which is released together with the
+//! pod's last container. A container without `--pod` counts as a pod.
 //!
-//! Rights are checked at each start, and again when the policy or the tenant's capabilities change. `links.rs` checks
-//! the traffic.
+//! Rights are checked at each start, and again when the policy or the tenant's capabilities change. Traffic is checked
+//! separately, where a container's connections are served.
 
 use super::Lookup;
 use super::container::{Container, InstanceSlot, State};
@@ -22,7 +23,8 @@ use rayos_base::tenant::Tenant;
 use rayos_policy::{Object, ObjectClass, Verb};
 use rayos_socket::packet::Endpoint;
 
-/// A leased tenant. The containers of a pod and the list of leases each hold a reference to it.
+/// A tenant that is allocated to a pod for as long as the pod exists. `TenantLeases` and each container of the pod hold
+/// a reference to it.
 pub(super) type TenantLease = Arc<Tenant>;
 
 /// The inputs of a rights check: the policy's epoch and the tenant's capabilities.
@@ -158,7 +160,8 @@ impl Container {
         let now = cx.now();
         let subject = Subject::Tenant(self.tenant());
         let security = cx.get_mut::<Security>();
-        // An administrator chose the pod's options, so a leased tenant needs no allow rule for them.
+        // An administrator chose the pod's options, so the pod's own temporary tenant needs no allow rule for them.
+        // Deny rules still apply.
         let is_given =
             self.lease.is_some() && !security.policy.is_explicitly_denied(subject, verb, &object);
         let subject = if is_given { Subject::KERNEL } else { subject };
@@ -166,7 +169,7 @@ impl Container {
     }
 }
 
-/// The tenants that pods have leased.
+/// The temporary tenants that are allocated to pods without `--tenant`.
 #[derive(Default)]
 pub(super) struct TenantLeases(Vec<TenantLease>);
 

@@ -4,7 +4,7 @@
 
 use alloc::vec::Vec;
 
-/// As in Linux, further keys are dropped.
+/// The maximum length of an input line. As in Linux, further keys are dropped.
 const LINE_BYTES_MAX: usize = 4095;
 const CTRL_C: u8 = 0x03;
 const CTRL_D: u8 = 0x04;

@@ -66,7 +66,7 @@ impl ContainerTable {
         self.listed().filter(has_program).map(|it| ProgramUsage {
             name: &it.settings.name,
             started: it.started,
-            // Linux fills its memory with caches, which must not be taken for a leak.
+            // Report nothing for Linux, which fills its memory with caches that forecasts would mistake for a leak.
             memory_bytes: if it.is_linux() {
                 0
             } else {

@@ -12,7 +12,7 @@ use rayos_base::digest::{Digest, Hex, sha256};
 use serde::Deserialize;
 
 pub const HEADER_BYTES: usize = 512;
-/// The most images of an archive, and the most tags of each.
+/// The maximum number of images in an archive, and of tags for each image.
 pub(crate) const SAVED_IMAGES_MAX: usize = 32;
 pub(super) const INVALID: &str =
     "invalid archive; expected the output of docker save, plain or with gzip";
@@ -27,7 +27,7 @@ pub struct TarHeader {
 
 pub enum TarEntryKind {
     File,
-    /// The legacy layout has a link for a layer that occurs twice.
+    /// A link to this path. Docker's legacy layout uses one for a layer that occurs twice.
     Link(String),
     Other,
 }
@@ -52,7 +52,8 @@ impl TarHeader {
         Some(Self { path, size, kind })
     }
 
-    /// Returns the header of a regular file, if the path and the size fit. Only its owner may read it, since it may be a key.
+    /// Returns the header of a regular file, if the path and the size fit into one. The mode is 0600, because the file
+    /// may be a private key.
     pub fn encode_file(path: &str, size: u64) -> Option<Vec<u8>> {
         if path.len() > 100 || size >= 1 << 33 {
             return None;
@@ -120,16 +121,19 @@ impl ArchiveIndex {
         if !(1..=LAYERS_MAX).contains(&image.layers.len()) {
             return Err("an image must have 1 to 128 layers");
         }
+
         let config = self.documents.get(&image.config).ok_or(INVALID)?.as_slice();
         if !is_named_after(&image.config, &sha256(&[config])) {
             return Err(MISMATCH);
         }
+
         let parsed = rayos_docker::json::parse(config).map_err(|_| INVALID)?;
         let mut layers = Vec::new();
         for (index, path) in image.layers.iter().enumerate() {
             let path = self.links.get(path).unwrap_or(path);
             let layer = self.layers.get(path).ok_or(INVALID)?;
-            // A legacy layer is not named after its digest. It is not compressed, so the configuration has that.
+            // In the legacy layout, a layer's path does not contain its digest. Such a layer is uncompressed, so its
+            // digest is its entry in the configuration's `diff_ids`.
             let diff_id = parsed["rootfs"]["diff_ids"][index]
                 .as_str()
                 .and_then(parse_digest);
@@ -138,6 +142,7 @@ impl ArchiveIndex {
             }
             layers.push(layer.clone());
         }
+
         Ok(ArchivedImage {
             config,
             layers,

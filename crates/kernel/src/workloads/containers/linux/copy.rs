@@ -1,7 +1,8 @@
-//! Has the init copy files into or out of a container.
+//! Copies files into or out of a Linux container, as `docker cp` does.
 //!
-//! A copy is a member that claims the container's disks. So it joins the machine of a running container, and one that
-//! starts meanwhile joins the copy's. The kernel never parses the archive.
+//! The kernel never parses the archive: the init of a virtual machine reads or writes the files. A copy is a `Member`
+//! that needs the same disks as its container. So it runs in the container's virtual machine if the container is
+//! running, and a container that starts during the copy joins the copy's virtual machine.
 
 use super::image::LinuxImage;
 use super::member::{DiskName, Member};
@@ -21,14 +22,15 @@ use rayos_oci::archive::{AbsentMount, ArchiveEvent, ArchiveOperation, ArchiveSpe
 use rayos_vmm::devices::vsock::VsockStream;
 
 pub(crate) struct FileCopy {
-    /// Takes the archive of `Put`.
+    /// The stream to the init. For `ArchiveOperation::Put`, the caller writes the archive to it.
     pub stream: VsockStream,
     member: Rc<Member>,
     is_writing: bool,
 }
 
 impl FileCopy {
-    /// This node takes the volumes of `settings` over. `replica` is the container's name in this node's table.
+    /// Starts a copy, for which this node takes over the volumes in `settings`. `replica` is the container's name in
+    /// this node's `ContainerTable`.
     pub(crate) async fn start(
         cx: &mut TaskContext,
         replica: &str,
@@ -43,10 +45,13 @@ impl FileCopy {
         }
         let member = Rc::new(member);
         let (root, mut mounts) = Box::pin(member.attach(cx, &image, settings)).await?;
-        // There is no host on which the source of a read-only bind mount could be changed instead.
+
+        // A copy may write to read-only bind mounts. With Docker, users would edit the source on the host, but here
+        // there is no such host.
         for (mount, source) in mounts.iter_mut().zip(&settings.volumes) {
             mount.is_read_only &= !is_directory_volume(&source.volume);
         }
+
         let image_disk = member
             .image
             .as_ref()
@@ -60,6 +65,7 @@ impl FileCopy {
             operation,
             absent_mounts,
         };
+
         let stream = member
             .init()?
             .request(&HostRequest::Archive(Box::new(spec)));

@@ -20,26 +20,29 @@ use alloc::vec::Vec;
 use rayos_base::time::Duration;
 
 const IMAGE_DOWNLOADS_MAX: usize = 2;
-/// The HTTP client's other fetches are left to its other users.
+/// The most layers that a node downloads at once. The HTTP client's remaining slots are left for other requests.
 const NODE_DOWNLOADS_MAX: usize = 5;
-/// Pulls leave a permit to the starts of containers, so that a failover does not wait for them.
+/// The most layers that explicit pulls download at once. One download is left for starting containers, so that a
+/// failover does not wait for pulls.
 const PULL_DOWNLOADS_MAX: usize = NODE_DOWNLOADS_MAX - 1;
-/// A download is given up after this many attempts in a row that add nothing.
+/// A download is given up after this many retries in a row that receive no new bytes.
 const RETRIES_MAX: u64 = 5;
-/// A slower download is given up, because others may wait for it.
+/// A download that is slower on average is given up, because other downloads may be waiting for it.
 const BYTES_PER_S_MIN: u64 = 32 << 10;
 
 struct LayerDownload {
     registry: RegistryClient,
     url: String,
     layer: Blob,
-    /// The registry must send it even if it is stored, because knowing a digest gives no right to a layer.
+    /// Whether the caller may see no image with this layer. The layer is then downloaded even if it is stored, because
+    /// knowing a digest gives no right to a layer.
     is_hidden: bool,
     share: UnpackShare,
     progress: Rc<ImageProgress>,
 }
 
-/// Returns those of `wanted` that are in no image that a limited caller sees.
+/// Returns the layers of `wanted` that are in no image that the caller may see. Only a caller who is limited to some
+/// projects gets any.
 async fn hidden_layers(cx: &mut TaskContext, wanted: &[Blob]) -> Vec<Blob> {
     let caller = cx.caller();
     let scope = cx.with(|cx, _| Scope::of(cx, caller));
@@ -69,6 +72,7 @@ pub(super) async fn download_layers(
 ) -> Result<(), Failure> {
     let progress = ImageProgress::start(cx, format!("pulling {name}"), &image.layers);
     let hidden = hidden_layers(cx, &image.layers).await;
+
     let mut tasks = VecDeque::new();
     for (index, layer) in image.layers.iter().enumerate() {
         let download = LayerDownload {
@@ -84,6 +88,7 @@ pub(super) async fn download_layers(
             result.map_err(|why| Failure::from(format!("layer {}: {}", index + 1, why.text)))
         };
         tasks.push_back(cx.with(|cx, _| cx.start_task(LOAD_TIMEOUT, work)));
+
         let is_last = index + 1 == image.layers.len();
         while (is_last || tasks.len() == IMAGE_DOWNLOADS_MAX)
             && let Some(task) = tasks.pop_front()
@@ -114,7 +119,8 @@ impl LayerDownload {
         let (turn, lock, permit) = loop {
             let turn = self.registry.wait_for_share(cx, "layer").await;
 
-            // A limited user's slow registry must not hold up others who need the layer.
+            // A layer that is hidden from the caller is downloaded without its lock, so that this user's slow registry
+            // cannot hold up others who need the layer.
             let mut lock = None;
             if !self.is_hidden {
                 lock = Some(layers::lock(cx, &name).await);
@@ -130,7 +136,8 @@ impl LayerDownload {
                 break (turn, lock, permit);
             }
 
-            // A start that needs the layer or the turn must not wait for a pull that has no permit.
+            // Release both locks while waiting for a permit. A starting container may need them, and can get a permit
+            // when a pull cannot.
             drop(lock);
             drop(turn);
             cx.sleep(POLL_INTERVAL).await;
@@ -139,7 +146,8 @@ impl LayerDownload {
         let mut writer = LayerWriter::create(cx, self.layer.size, self.share.user()).await?;
         self.receive(cx, &mut writer).await?;
 
-        // The lock may be held for the whole of another download.
+        // Release the permit and the user's turn before waiting for the layer's lock, which another task may hold for a
+        // whole download.
         drop(permit);
         drop(turn);
         let _lock = match lock {
@@ -159,6 +167,7 @@ impl LayerDownload {
         let received = self.registry.received.clone();
         let digest = self.layer.digest;
         let mut retries = 0;
+
         loop {
             let offset = writer.written;
             // Only a failure of the connection or the server is worth another attempt.
@@ -176,6 +185,7 @@ impl LayerDownload {
                 Ok(())
             };
             let result = self.registry.stream(cx, &self.url, "", offset, store).await;
+
             if writer.written > offset {
                 retries = 0;
             }

@@ -1,4 +1,4 @@
-//! Asks the init for the files of a leased volume.
+//! Accesses the files of a Linux volume through the virtual machine's init.
 
 use super::member::{VolumeLease, lease_volume};
 use super::{NO_ANSWER, PROTOCOL_ERROR, check_event};
@@ -13,7 +13,7 @@ use rayos_oci::{Event, HostRequest, decode_within, encode};
 use rayos_vmm::devices::vsock::VsockStream;
 use serde::de::DeserializeOwned;
 
-/// A sync may have much to write.
+/// How long the init may take to answer. It is long because a sync may have much to write.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) struct VolumeFiles {
@@ -22,7 +22,8 @@ pub(crate) struct VolumeFiles {
 }
 
 impl VolumeFiles {
-    /// See `lease_volume`.
+    /// Mounts the volume in a virtual machine, and opens a stream for file requests. This node may take over a
+    /// distributed volume, so the caller must know that no other node uses it.
     pub(crate) async fn open(
         cx: &mut TaskContext,
         volume: &Name,
@@ -45,12 +46,13 @@ impl VolumeFiles {
         }
     }
 
-    /// If so, the holder must drop it, because the init cannot unmount the volume before.
+    /// Whether no more requests can be served. The owner must then drop this value, so that the volume can be
+    /// unmounted.
     pub(crate) fn is_closed(&self) -> bool {
         self.lease.is_revoked() || self.stream.is_peer_finished()
     }
 
-    /// After a failure, no further request must be sent.
+    /// Sends a request and waits for the response. After a failure, no further request must be sent.
     pub(crate) async fn request(
         &self,
         cx: &mut TaskContext,
@@ -61,7 +63,7 @@ impl VolumeFiles {
     }
 
     async fn receive<T: DeserializeOwned>(&self, cx: &mut TaskContext) -> Result<T, Failure> {
-        // The machine has a request to deliver.
+        // Wake the subsystems, so that the request is delivered to the virtual machine.
         cx.with(|cx, _| cx.wake_all());
         let deadline = cx.with(|cx, _| cx.now() + RESPONSE_TIMEOUT);
         // A response may be longer than the stream's buffer.

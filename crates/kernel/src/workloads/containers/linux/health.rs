@@ -1,4 +1,4 @@
-//! An image's `HEALTHCHECK`, and the watchdog of a container's machine.
+//! An image's `HEALTHCHECK`, and the watchdog of a virtual machine.
 
 use crate::workloads::containers::probe::{
     ProbeKind, ProbeSettings, SPAN_MAX, SPAN_MIN, exec_text,
@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 const SILENCE_MAX: Duration = Duration::from_secs(6 * REPORT_INTERVAL_SECONDS_MAX);
 
-/// Docker's extension of an image's configuration. Times are in nanoseconds, and zero selects the default.
+/// The `Healthcheck` object that Docker adds to an image's configuration. Times are in nanoseconds, and zero selects
+/// the default.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct ImageHealthcheck {
@@ -51,7 +52,7 @@ impl ImageHealthcheck {
     }
 }
 
-/// Expires unless reports of the init keep resetting it.
+/// Detects a hung virtual machine: it expires if the init sends no report about a container for `SILENCE_MAX`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Watchdog {
     #[default]

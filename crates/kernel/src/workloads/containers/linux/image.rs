@@ -1,6 +1,11 @@
 //! Linux images: what the cluster stores of one, and how a node unpacks it.
 //!
-//! The program file of a Linux image only describes it. A sandbox unpacks the layers, so the kernel never parses one.
+//! An image exists in three forms. Its *program file* is an encoded `LinuxImage`: the configuration and the list of
+//! layers. The *layers* are stored as they were downloaded. The *snapshot* is the unpacked file system in the node's
+//! storage pool, of which each container gets a clone as its *root disk*.
+//!
+//! Layers are untrusted archives, so the kernel never parses one. It streams them to the init of a temporary virtual
+//! machine, which unpacks them onto an empty disk, within limits on time and space.
 //!
 //! Invariant: an image's snapshot exists only if all layers have matched their digests.
 
@@ -42,15 +47,15 @@ use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 use rayos_wasi::WasiContext;
 use serde::{Deserialize, Serialize};
 
-/// The image that holds the guest's kernel and init.
+/// The image that holds the Linux kernel and the init for the containers' virtual machines.
 pub const RUNTIME_IMAGE: &str = "linux-runtime:latest";
 pub(crate) const SIGNATURE: &[u8; 8] = b"RAYOCI02";
 const VOLUMES_MAX: usize = 15;
 /// The root disk is sparse. It has this size, plus `EXPANSION` times that of the compressed layers.
 const ROOT_BYTES: u64 = 16 << 30;
 const EXPANSION: u64 = 4;
-/// Unpacking may take as long as filling the root disk at this rate. The init bounds bytes and entries, but an entry can
-/// be made slow, for example by chains of symbolic links.
+/// Sets the timeout for unpacking: the time to fill the root disk at this rate. The init limits the bytes and entries
+/// of a layer, but an attacker can make one entry slow, for example with chains of symbolic links.
 const UNPACK_BYTES_PER_S_MIN: u64 = 4 << 20;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -125,7 +130,8 @@ impl ImageProcess {
         if ports.is_empty() && !may_serve_tcp {
             return probes;
         }
-        // A check does not replace the port probe: `pg_isready` passes on a Unix socket while a database is set up.
+        // The port probe is added even if the container has another probe, because `pg_isready`, for example, passes on
+        // a Unix socket while the database is still being set up.
         let has_check = probes
             .iter()
             .any(|it| it.is_enabled() && it.kind != ProbeKind::Liveness);
@@ -136,7 +142,9 @@ impl ImageProcess {
         probes
     }
 
-    /// Workers and jobs often use a server's image, so `EXPOSE` counts only for the image's command with more options.
+    /// Whether the container probably listens on a TCP port that its image exposes. Workers and jobs often use a
+    /// server's image, so `EXPOSE` counts only if the container runs the image's own command, at most with added
+    /// options.
     fn is_likely_server(&self, settings: &ContainerSettings) -> bool {
         let command = self.cmd.as_deref().unwrap_or_default();
         let arguments = settings.arguments.as_slice();
@@ -157,11 +165,14 @@ impl ImageProcess {
         } else {
             arguments.extend_from_slice(&settings.arguments);
         }
-        // A failover changes a replica's name, and programs such as RabbitMQ find their data by the host name.
+
+        // A replica with volumes has its service's name as host name, because a failover changes the replica's name,
+        // and programs such as RabbitMQ find their data by the host name.
         let name = match &settings.replica {
             Some(replica) if !settings.volumes.is_empty() => replica.service.as_str(),
             _ => settings.name.as_str(),
         };
+
         let hostname = settings.hostname.as_deref();
         let stop_signal = settings.stop_signal.clone().or(self.stop_signal);
         ContainerSpec {
@@ -215,7 +226,7 @@ pub async fn delete_unused_snapshots(cx: &mut TaskContext) {
             });
     });
     for name in unused {
-        // A leftover snapshot only wastes space.
+        // Ignore the error, because a leftover snapshot only wastes space.
         let _ = change_pool(cx, VolumeChange::Delete { name }).await;
     }
 }
@@ -247,7 +258,8 @@ pub fn unpacked_bytes(cx: &KernelContext, digest: &Digest) -> Option<u64> {
     bytes
 }
 
-/// Returns the runtime that came with the kernel. A node without one uses the cluster's image, and stores it if needed.
+/// Returns the Linux kernel and init that were bundled with the RayOS kernel. Without them, it uses the cluster's
+/// `RUNTIME_IMAGE`, and first stores that image if it is missing.
 pub(super) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failure> {
     cx.poll_each_tick(|cx| (!bundle::is_pending(cx)).then_some(()))
         .await;
@@ -257,6 +269,7 @@ pub(super) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failur
             image_path: None,
         });
     }
+
     let _lock = layers::lock(cx, RUNTIME_IMAGE).await;
     let image = match cx.with(|cx, _| images::find(cx.config.current(), RUNTIME_IMAGE)) {
         Some(image) => image,
@@ -267,6 +280,7 @@ pub(super) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failur
             images::store_image(cx, &change, name, bytes, None).await?
         }
     };
+
     let deadline = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
     let has_arrived = |cx: &KernelContext| cx.get::<Containers>().programs.contains(&image.digest);
     cx.poll_each_tick(|cx| (has_arrived(cx) || cx.now() >= deadline).then_some(()))
@@ -280,7 +294,8 @@ pub(super) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failur
     })
 }
 
-/// Waits for any task that is unpacking the image. Returns the lock of its snapshot, unless that exists.
+/// Waits for any task that is unpacking the image. Returns the lock for creating the image's snapshot, or `None` if the
+/// snapshot exists.
 async fn lock_if_missing(cx: &mut TaskContext, digest: &Digest) -> Option<layers::NameGuard> {
     let lock = layers::lock(cx, &snapshot_of(digest)).await;
     let is_missing = cx.with(|cx, _| unpacked_bytes(cx, digest)).is_none();
@@ -290,9 +305,9 @@ async fn lock_if_missing(cx: &mut TaskContext, digest: &Digest) -> Option<layers
 impl LinuxImage {
     pub const FILE_BYTES_MAX: u64 = MANIFEST_BYTES_MAX as u64;
 
-    /// Describes an image that no registry has.
+    /// Describes an image, without a repository to download its layers from.
     pub(crate) fn new(config: &[u8], layers: Vec<Blob>) -> Result<Self, Failure> {
-        // Every listing parses it again, so it must be within that parser's limits.
+        // Listings of images parse the configuration again, so it must be within the limits of their JSON parser.
         rayos_docker::json::parse(config)
             .map_err(|_| "the image's configuration is invalid or too large")?;
         Ok(Self {
@@ -324,7 +339,8 @@ impl LinuxImage {
         sha256(&[&self.encode()])
     }
 
-    /// Gets the layers, and gives the image its name.
+    /// Downloads the layers if there is an `origin`, unpacks the image if this node can run it, and stores it under
+    /// `name`.
     pub(crate) async fn store(
         &self,
         cx: &mut TaskContext,
@@ -403,7 +419,8 @@ impl LinuxImage {
         }
 
         let progress = ImageProgress::start(cx, format!("unpacking {name}"), &self.layers);
-        // The lock comes second, or others who need the image would wait for this user's turn.
+        // Wait for a turn in the queue before locking the image, or others who need the image would wait for this
+        // user's turn.
         let _turn = share.wait_for_turn(cx).await;
         let Some(_lock) = lock_if_missing(cx, &digest).await else {
             return Ok(());
@@ -477,7 +494,7 @@ impl EngineModule for LinuxImage {
     }
 }
 
-/// Holds the container's connections. Its program runs in the sandbox, not in slices.
+/// The instance of a Linux container, which only holds its connections. The processes run in a virtual machine.
 struct LinuxInstance(WasiContext);
 
 impl EngineInstance for LinuxInstance {

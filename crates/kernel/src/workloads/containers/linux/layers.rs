@@ -1,5 +1,10 @@
 //! The layers of Linux images on this node: one volume of the pool for each.
 //!
+//! Images share layers, and several tasks may download, copy or delete a layer at the same time. A layer is therefore
+//! written to a *partial* volume with a random name, and *committed* by renaming that volume. A *lock* gives one task
+//! the right to create or delete a name. A *pin* keeps a layer that no stored image refers to yet from being
+//! *collected*, that is, deleted as unused. The *pool* is the node's storage pool.
+//!
 //! Limits: layers are charged like any volume, and leave an eighth of the pool free.
 //! Invariant: a volume gets a layer's name only once it is durable, and that name is computed from what was written.
 
@@ -29,11 +34,11 @@ const MISMATCH: &str = "it does not match the size and the SHA-256 digest in the
 
 #[derive(Default)]
 pub(crate) struct LayerStore {
-    /// The layers of the program files that have been read. A WebAssembly program has none.
+    /// The layers of each image whose file has been read, by the file's digest. A WebAssembly program has none.
     pub(super) of_program: BTreeMap<Digest, Vec<Blob>>,
-    /// The IDs of the Linux images among them.
+    /// Docker's image ID for each Linux image in `of_program`, by the digest of the image's file.
     pub(crate) ids: BTreeMap<Digest, Digest>,
-    /// Volumes that are in use, although no image may have them yet.
+    /// The volumes of layers that must not be deleted, although no stored image may refer to them yet.
     pins: HeldNames,
     /// Volumes and snapshots that a task is creating or deleting.
     locks: HeldNames,
@@ -41,7 +46,8 @@ pub(crate) struct LayerStore {
 }
 
 impl LayerStore {
-    /// The file has been written, and may have been damaged when it was last read.
+    /// Forgets the layers of an image whose file was just written, because the file may have been damaged when it was
+    /// last read.
     pub(crate) fn forget_program(&mut self, digest: &Digest) {
         self.of_program.remove(digest);
     }
@@ -71,20 +77,21 @@ fn with_store<R>(cx: &mut TaskContext, work: impl FnOnce(&mut LayerStore) -> R) 
     cx.with(|cx, _| work(&mut cx.get_mut::<Containers>().layers))
 }
 
-/// The size is part of the name, so a manifest that lies about it finds nothing.
+/// Returns the name of a layer's volume. The name depends on the size too, so a manifest with a false size finds no
+/// layer.
 pub(super) fn volume_of(layer: &Blob) -> String {
     let id = sha256(&[&layer.digest[..], &layer.size.to_le_bytes()[..]]);
     format!("{LAYER_PREFIX}{}", Hex(&id[..13]))
 }
 
-/// A damaged layer counts as missing, so that it is fetched again.
+/// Whether this node has the layer. A damaged layer counts as missing, so that it is fetched again.
 pub(super) fn is_stored(cx: &KernelContext, layer: &Blob) -> bool {
     let volumes = &cx.get::<Storage>().volumes;
     let volume = volumes.volume_named(OWNER, &volume_of(layer));
     layer.size == 0 || volume.is_ok_and(|it| !volumes.is_damaged(it))
 }
 
-/// Keeps a layer from being collected.
+/// Keeps a layer from being deleted as unused, until the guard is dropped.
 pub(super) fn pin(cx: &mut TaskContext, layer: &Blob) -> NameGuard {
     with_store(cx, |store| store.pins.hold(&volume_of(layer)))
 }
@@ -111,7 +118,7 @@ fn check_room(cx: &KernelContext, bytes: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes a layer to a temporary volume, which is collected unless it is committed.
+/// Writes a layer to a temporary volume. Unless `commit` is called, `collect` later deletes that volume.
 pub(super) struct LayerWriter {
     volume: VolumeName,
     _pin: NameGuard,
@@ -128,7 +135,8 @@ impl LayerWriter {
         user: Option<UserId>,
     ) -> Result<Self, Failure> {
         cx.with(|cx, _| check_room(cx, size))?;
-        // Otherwise every retry of a copy would fill the share, which the user's containers need too.
+        // Check the user's disk quota first. Otherwise every retry of a layer that is too large would fill the quota,
+        // which the user's containers need too.
         if let Some(user) = user {
             let blocks = size.div_ceil(BLOCK_BYTES as u64);
             cx.with(|cx, _| cx.get::<Storage>().volumes.check_share(user, blocks))?;
@@ -136,7 +144,7 @@ impl LayerWriter {
         Self::with_capacity(cx, size, user).await
     }
 
-    /// For a layer of up to `size` bytes. Its volume is thin.
+    /// Creates a writer for a layer of up to `size` bytes. The volume is thin, so only what is written takes space.
     pub(super) async fn with_capacity(
         cx: &mut TaskContext,
         size: u64,
@@ -174,7 +182,7 @@ impl LayerWriter {
         self.cursor.finish_writes().await
     }
 
-    /// Describes what has been written.
+    /// Returns the digest and the size of what has been written.
     pub(super) fn blob(&self) -> Blob {
         Blob {
             digest: self.hasher.clone().finish(),
@@ -182,7 +190,8 @@ impl LayerWriter {
         }
     }
 
-    /// Keeps an intact copy, and replaces a damaged one. The caller must hold the layer's lock.
+    /// Verifies what was written, and stores it as `layer`. An existing copy is kept if it is intact, and replaced if
+    /// it is damaged. The caller must hold the layer's lock.
     pub(super) async fn commit(
         mut self,
         cx: &mut TaskContext,

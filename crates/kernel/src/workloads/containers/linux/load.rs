@@ -37,7 +37,7 @@ pub(crate) struct ArchiveLoader {
     pins: Vec<NameGuard>,
 }
 
-/// Looks at the standard input without consuming it.
+/// Whether the standard input is a tar or gzip archive. This consumes none of the input.
 pub(crate) async fn is_archive(cx: &mut TaskContext) -> Result<bool, Failure> {
     let pipe = cx.pipe()?;
     let start = cx.poll_each_tick(|_| {
@@ -68,7 +68,8 @@ pub(crate) async fn load_archive(
     Box::pin(image.store(cx, change, name, user)).await
 }
 
-/// Whether it is an in-toto statement. Those of a few images would fill `DOCUMENTS_BYTES_MAX`.
+/// Whether the file is an in-toto attestation. These are skipped, because the attestations of a few images would fill
+/// `DOCUMENTS_BYTES_MAX`.
 fn is_attestation(file: &[u8]) -> bool {
     let fields = file.strip_prefix(b"{").unwrap_or_default();
     fields.trim_ascii_start().starts_with(br#""_type""#)
@@ -116,13 +117,15 @@ impl ArchiveLoader {
         Ok(item?)
     }
 
-    /// The manifest comes last, so whatever is not JSON is stored as a layer. Those that it does not name are collected.
+    /// Stores the next part of a file. The manifest comes last in an archive, so every file that is not JSON is stored
+    /// as a layer. Layers that the manifest does not name are deleted later.
     async fn on_chunk(&mut self, cx: &mut TaskContext, chunk: FileChunk) -> Result<(), Failure> {
         let FileChunk {
             path,
             file_size,
             bytes,
         } = chunk;
+
         let is_whole = bytes.len() as u64 == file_size;
         if is_whole && is_attestation(&bytes) {
             return Ok(());
@@ -135,6 +138,7 @@ impl ArchiveLoader {
             self.index.documents.insert(path, bytes);
             return Ok(());
         }
+
         let mut writer = match self.writer.take() {
             Some(writer) => writer,
             None if self.pins.len() == LAYERS_MAX => return Err(TOO_LARGE.into()),
@@ -145,6 +149,7 @@ impl ArchiveLoader {
             self.writer = Some(writer);
             return Ok(());
         }
+
         let (layer, pin) = commit_layer(cx, writer).await?;
         self.pins.push(pin);
         self.index.layers.insert(path, layer);
@@ -169,7 +174,8 @@ async fn commit_layer(
 }
 
 impl ArchivedImage<'_> {
-    /// Returns the layer that is a WebAssembly program, as in a registry's artefact, or that has one.
+    /// Returns the layer that is a WebAssembly module, or that is a tar file with one. Returns `None` for a Linux
+    /// image.
     async fn module_layer(&self, cx: &mut TaskContext) -> Result<Option<&Blob>, Failure> {
         if let [layer] = &self.layers[..]
             && layers::read_chunk(cx, layer, 0)
@@ -245,7 +251,7 @@ impl LayerImport {
     }
 
     pub(crate) async fn finish(self, cx: &mut TaskContext) -> Result<(Blob, NameGuard), Failure> {
-        // The configuration needs the digest of the uncompressed layer.
+        // Refuse compressed files, because the image's configuration needs the digest of the uncompressed layer.
         TarHeader::parse(&self.header).ok_or(NO_TAR)?;
         commit_layer(cx, self.writer).await
     }

@@ -1,7 +1,18 @@
-//! Puts containers and leases into machines, and gives those their disks.
+//! Assigns Linux containers to virtual machines, and attaches their disks.
+//!
+//! Only one Linux kernel at a time can mount an ext4 volume, and the containers of a pod share a network namespace. So
+//! containers that share a volume or a pod must run in one virtual machine, although they start and stop separately.
+//! When a new container ties two running machines together, one of them is closed, and its containers restart in the
+//! other. Terms:
+//!
+//! - A *machine* is a virtual machine, and its *init* is the process in it that takes the node's requests.
+//! - A *member* is what a machine runs for: a container, a file copy, or a lease. It *claims* the disks that it needs.
+//! - A *lease* keeps a volume mounted without a container, so that the node can access its files.
+//! - A *closing* machine takes no new members, and has told its members to leave.
+//! - A *slot* is the position at which a disk is attached to a machine.
 //!
 //! Invariants: of the machines that are not closing, at most one claims a volume or a pod. It attaches a volume only
-//! when no closing one has it. A machine changes one disk at a time, in a task that no member can cancel.
+//! when no closing machine has that volume. A machine changes one disk at a time, in a task that no member can cancel.
 
 use super::member::{ContainerClaim, DiskName, Member, MemberPhase};
 use super::space::SpaceNotifier;
@@ -37,25 +48,27 @@ pub(crate) struct SharedMachines {
 struct SharedMachine {
     init: Rc<Init>,
     members: Vec<Rc<Member>>,
-    /// Shared with `task`.
+    /// The attached disks. The `task` of a `DiskChange` updates this list.
     disks: Rc<RefCell<Vec<AttachedDisk>>>,
-    /// The boot, or a `DiskChange`. Its failure ends the machine.
+    /// The task that boots the machine or applies a `DiskChange`. If it fails, the machine ends.
     task: Option<Receiver<Result<(), Failure>>>,
     has_booted: bool,
-    /// Whether it takes no more members.
+    /// Whether the machine is being emptied, because another machine needs its volumes or its pod. It takes no new
+    /// members.
     is_closing: bool,
-    /// `None` until it gets a container.
+    /// Describes all containers that the machine has ever run, to decide who may join. `None` until the first one
+    /// joins.
     trust: Option<TrustDomain>,
     space: SpaceNotifier,
     busy: Duration,
     set_clock_at: Instant,
     /// The last `SetTime`, whose stream must stay open until it is delivered.
     clock_request: Option<VsockStream>,
-    /// Shared with each `GuestSync`, for which the machine runs even while its containers are frozen.
+    /// Each `GuestSync` holds a clone. While one exists, the machine runs even if its containers are paused.
     syncs: Rc<()>,
 }
 
-/// A `Sync` that the init has yet to answer.
+/// A request to flush a volume's file system, which the virtual machine has yet to answer.
 pub(crate) struct GuestSync {
     stream: VsockStream,
     _token: Rc<()>,
@@ -88,7 +101,7 @@ impl SharedMachines {
         self.all.is_empty() && self.unplaced.is_empty()
     }
 
-    /// Returns `None` if no machine has the volume.
+    /// Asks the virtual machine that has the volume to flush it. Returns `None` if no machine has the volume.
     pub(crate) fn start_sync(&self, pool_name: &str) -> Option<GuestSync> {
         self.all.iter().find_map(|machine| {
             let disks = machine.disks.borrow();
@@ -100,7 +113,7 @@ impl SharedMachines {
         })
     }
 
-    /// The volumes that only a lease has mounted.
+    /// Returns the volumes that are mounted only for a `VolumeLease`, and not for a container.
     pub(crate) fn leased_volumes(&self) -> Vec<(Name, DiskOptions)> {
         let mut leased = Vec::new();
         for machine in &self.all {
@@ -154,9 +167,12 @@ impl SharedMachines {
         });
     }
 
+    /// Adds `member` to a suitable machine or to a new one, and closes the other machines that have its volumes or its
+    /// pod.
     fn place(&mut self, cx: &mut KernelContext, member: &Rc<Member>) -> Result<(), &'static str> {
         let open = || self.all.iter().enumerate().filter(|(_, it)| !it.is_closing);
-        // The containers of all these machines will end up in one, so none is stopped unless they may.
+        // All machines that share a volume or a pod with the member will be merged into one. Check first that their
+        // containers may share a kernel, so that none is stopped in vain.
         let mut trust = member.container.as_ref().map(|it| it.trust.clone());
         for (_, machine) in open().filter(|(_, it)| it.is_tied_to(member)) {
             machine.check_locations(member)?;
@@ -226,7 +242,7 @@ impl SharedMachine {
         self.members.iter().any(|it| it.uses(name))
     }
 
-    /// Whether it has a volume or the pod of `member`.
+    /// Whether this machine has one of the disks, or the pod, of `member`.
     fn is_tied_to(&self, member: &Member) -> bool {
         let pod = member.container.as_ref().and_then(|it| it.pod.as_ref());
         let has_pod = pod.is_some() && self.containers().any(|it| it.pod.as_ref() == pod);
@@ -234,7 +250,8 @@ impl SharedMachine {
         has_pod || names.any(|it| self.is_used(it) || self.slot_of(it).is_some())
     }
 
-    /// Whether a container that has yet to start would tie it to `member`.
+    /// Whether this machine runs a container of the same group as `member`. A service that has yet to start could then
+    /// force both into one machine.
     fn has_group_of(&self, member: &Member) -> bool {
         let group = member.container.as_ref().map(|it| &it.group);
         self.containers().any(|it| Some(&it.group) == group)
@@ -247,7 +264,8 @@ impl SharedMachine {
         }
     }
 
-    /// Only the first user of a volume looks it up.
+    /// Fails if `member` and a current member disagree on whether a volume that they share is distributed. Nothing else
+    /// would notice, because a volume is looked up only for its first user.
     fn check_locations(&self, member: &Member) -> Result<(), &'static str> {
         for other in &self.members {
             let differs = other.disk_options.is_distributed != member.disk_options.is_distributed;
@@ -258,7 +276,8 @@ impl SharedMachine {
         Ok(())
     }
 
-    /// Evicts its members. Returns those that can simply go elsewhere.
+    /// Tells the machine's members to leave. Removes and returns those that still wait for their disks, which can be
+    /// placed in another machine at once.
     fn close(&mut self) -> Vec<Rc<Member>> {
         self.is_closing = true;
         let waiting = self
@@ -272,11 +291,12 @@ impl SharedMachine {
     }
 
     fn has_holders(&self) -> bool {
-        // The holder of a container that has ended may still be reading its connections.
+        // Members that have ended count too, because their container's connections may still be being read.
         self.members.iter().any(|it| !it.is_abandoned())
     }
 
-    /// Without disks that need unmounting, ending the machine is the fastest way to kill.
+    /// Whether the machine must keep running: a member is still in use, or a disk must be unmounted cleanly. Otherwise,
+    /// ending the machine is the fastest way to kill its processes.
     fn is_needed(&self) -> bool {
         self.has_holders() || self.disks.borrow().iter().any(AttachedDisk::is_kept)
     }
@@ -296,7 +316,7 @@ impl SharedMachine {
             .min()
     }
 
-    /// `taken` has the disks of the closing machines.
+    /// Advances the machine. `taken` lists the disks of closing machines, which cannot be attached yet.
     fn step(&mut self, cx: &mut KernelContext, taken: &[DiskName]) -> Result<(), Failure> {
         self.end_members(cx)?;
         if let Some(result) = self.task.as_ref().and_then(Receiver::try_recv) {
@@ -338,6 +358,7 @@ impl SharedMachine {
         let is_ending = self.live_members().next().is_none();
         for disk in self.disks.borrow_mut().iter_mut() {
             if !self.is_used(&disk.name) {
+                // A root disk that is thrown away needs no unmounting if the machine is about to end.
                 if is_ending && !disk.is_kept() {
                     continue;
                 }
@@ -353,6 +374,7 @@ impl SharedMachine {
                 });
             }
         }
+
         for member in self.live_members() {
             let mut names = member.disks.iter().map(|it| &it.name);
             if let Some(name) = names.find(|it| self.slot_of(it).is_none() && !taken.contains(it)) {
@@ -375,7 +397,8 @@ impl SharedMachine {
         }));
     }
 
-    /// Lets the members go on that have waited for a change of the disks.
+    /// Runs when no disk change is pending: drops the members that are finished, and advances those that waited for a
+    /// disk.
     fn on_settled(&mut self, cx: &mut KernelContext) {
         let count = self.members.len();
         self.members
@@ -415,16 +438,18 @@ impl SharedMachine {
         let limits = self.members.iter().map(|it| it.limits.get());
         let mut limits = limits.reduce(SandboxLimits::plus).unwrap_or(INIT_LIMITS);
         let is_syncing = Rc::strong_count(&self.syncs) > 1;
-        // A small share would make these time out.
+        // Give the machine at least one core during a boot, a disk change, a sync or a kill, or these could time out.
         if self.task.is_some() || is_syncing || self.members.iter().any(Member::is_abandoned) {
             limits.is_paused = false;
             limits.cpu_percent = limits.cpu_percent.map(|it| it.max(100));
         }
+
         let init = &self.init;
         init.limits.set(limits);
         init.sandbox
             .set_tenants(self.containers().map(|it| it.tenant));
         let (busy, memory_bytes) = init.sandbox.supervise(cx, limits)?;
+
         let is_shared = self.members.len() > 1;
         let mut unclaimed_ns = busy.as_nanos().saturating_sub(self.busy.as_nanos());
         if is_shared {
@@ -436,6 +461,7 @@ impl SharedMachine {
             memory_bytes,
             is_shared,
         });
+
         let now = cx.now();
         if !limits.is_paused
             && now >= self.set_clock_at
@@ -450,7 +476,7 @@ impl SharedMachine {
 }
 
 impl GuestSync {
-    /// Returns whether it has finished.
+    /// Returns whether the sync has finished.
     pub(crate) fn poll(&self) -> Result<bool, Failure> {
         match next_event(&self.stream)? {
             None => Ok(false),
@@ -461,6 +487,7 @@ impl GuestSync {
 }
 
 impl AttachedDisk {
+    /// Whether the disk's contents outlast the machine, so that it must be unmounted cleanly.
     fn is_kept(&self) -> bool {
         self.is_volume() || RootDisk::is_retained(&self.pool_name)
     }
@@ -486,13 +513,16 @@ impl DiskChange {
                 let Err(why) = Box::pin(attach(cx, init, disks, &name, options)).await else {
                     return Ok(());
                 };
-                // It may have gone on in another machine.
+
+                // Fail the member only if it still waits for its disks, because it may have started in another machine
+                // meanwhile.
                 if let Some(member) = member.upgrade().filter(|it| it.init.get().is_none()) {
                     member.fail(&match &name {
                         DiskName::Volume(volume) => format!("volume {volume}: {}", why.text),
                         DiskName::Root(_) => why.text,
                     });
                 }
+
                 let slot = disks
                     .borrow()
                     .iter()
@@ -506,7 +536,8 @@ impl DiskChange {
                 cx.with(|cx, _| init.sandbox.write_protect(cx, slot, false))?;
                 init.call(cx, HostRequest::Mount { slot }).await?;
             }
-            // If Linux still has to write, only the mounts are read-only.
+            // If Linux cannot make the file system read-only, because it still has to write, the disk stays writable.
+            // Only the containers' mounts are read-only then.
             Self::RefuseWrites(slot) => {
                 let is_protected = init
                     .call(cx, HostRequest::MakeReadOnly { slot })

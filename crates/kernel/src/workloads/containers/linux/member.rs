@@ -1,7 +1,12 @@
-//! The members of a machine: containers, and leases of volumes.
+//! The members of a virtual machine: containers, and leases of volumes.
 //!
-//! A member is shared by its holder and its machine. Once the holder drops it, the machine kills its processes,
-//! releases its disks, and drops it too.
+//! A `Member` is a request for a place in a virtual machine, with the disks that it needs, its *claims*. It stands for
+//! a container, for a copy of a container's files, or for a *lease*, which keeps one volume mounted so that the node
+//! can access its files.
+//!
+//! A member is shared by its machine and its *holder*, the container or task that created it. The holder may be
+//! cancelled at any time, so it never cleans up itself. Once the holder drops the member, the member is *abandoned*:
+//! the machine kills its processes, releases its disks, and drops it too.
 
 use super::trust::TrustDomain;
 use super::{INIT_LIMITS, INIT_TIMEOUT, Init, NO_ANSWER, PROTOCOL_ERROR, check_event, receive};
@@ -33,19 +38,20 @@ pub(super) enum DiskName {
 pub(super) struct DiskClaim {
     pub name: DiskName,
     is_written: bool,
-    /// Valid from `Attached` on.
+    /// Where the disk is attached in the virtual machine. It is valid from `MemberPhase::Attached` on.
     pub slot: Cell<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub(super) enum MemberPhase {
     Waiting,
-    /// Its disks are ready, and all writable, because even a reader may need mount points and the image's files.
+    /// The member's disks are attached. All are still writable, because even a read-only volume may need mount points,
+    /// and the image's files copied into it.
     Attached,
-    /// The container waits until the node protects the volumes that nobody writes.
+    /// The container has mounted its volumes, and waits until the node has write-protected those that nobody writes to.
     Mounted,
     Running,
-    /// It has no processes, and claims no disks.
+    /// The member has no processes, and needs its disks no longer.
     Ended,
 }
 
@@ -58,19 +64,19 @@ pub(super) struct ContainerClaim {
 }
 
 pub(crate) struct Member {
-    /// `None` for a lease.
+    /// What a container needs besides disks. `None` for a `VolumeLease`, which only keeps a volume mounted.
     pub(super) container: Option<ContainerClaim>,
-    /// A fresh clone of the image, to compare the root disk with.
+    /// For `docker diff`, a fresh clone of the image to compare the root disk with.
     pub(super) image: Option<RootDisk>,
     pub(super) disks: Vec<DiskClaim>,
     pub(super) disk_options: DiskOptions,
     pub(super) limits: Cell<SandboxLimits>,
     pub(super) phase: Cell<MemberPhase>,
-    /// Set from `Attached` on.
+    /// The init of the member's virtual machine. It is set from `MemberPhase::Attached` on.
     pub(super) init: OnceCell<Weak<Init>>,
-    /// The stream of `Start`.
+    /// The stream of the `HostRequest::Start`, which carries the container's events and commands.
     pub(super) events: OnceCell<VsockStream>,
-    /// Whether it must leave, because another machine needs its volumes.
+    /// Whether the member must leave its virtual machine, because another machine needs its volumes.
     pub(super) is_evicted: Cell<bool>,
     pub(super) is_fenced: Cell<bool>,
     pub(super) kill_deadline: Cell<Option<Instant>>,
@@ -84,7 +90,7 @@ pub(crate) struct VolumeLease {
     member: Rc<Member>,
 }
 
-/// Mounts a volume in the machine that has it, or else in a new one. Creates it if it does not exist.
+/// Mounts a volume in the virtual machine that already has it, or else in a new one. Creates the volume if necessary.
 ///
 /// This node may take a distributed volume over, so the caller must know that no other node uses it.
 pub(crate) async fn lease_volume(
@@ -110,7 +116,8 @@ impl VolumeLease {
         self.member.is_evicted.get() || self.member.has_ended()
     }
 
-    /// Requests fail once the machine has ended, or has given the volume to another.
+    /// Sends a request to the init. It fails once the virtual machine has ended, or has given the volume to another
+    /// machine.
     pub(crate) fn request(&self, request: &HostRequest) -> VsockStream {
         let stream = self.vsock.connect(PORT);
         stream.write_all(&encode(request));
@@ -200,13 +207,14 @@ impl Member {
         self.uses(name) && (is_written || self.phase.get() < MemberPhase::Mounted)
     }
 
-    /// Waits until a machine has its disks ready.
+    /// Asks for a place in a virtual machine, and waits until the member's disks are attached.
     pub(super) async fn join(self: &Rc<Self>, cx: &mut TaskContext) -> Result<(), Failure> {
         cx.with(|cx, _| cx.get_mut::<Containers>().table.machines.add(self.clone()));
         self.wait_for_phase(cx, MemberPhase::Attached).await
     }
 
-    /// Each of the machine's steps has a timeout of its own.
+    /// Waits until the member has reached `phase`, or has failed. This needs no timeout, because each step of the
+    /// virtual machine has its own.
     pub(super) async fn wait_for_phase(
         &self,
         cx: &mut TaskContext,
@@ -215,7 +223,8 @@ impl Member {
         cx.with(|cx, _| cx.wake_all());
         cx.poll_each_tick(|_| (self.phase.get() >= phase).then_some(()))
             .await;
-        // The power button stops only the containers that run by then.
+        // Fail if the node is shutting down, because the shutdown stops only the containers that were running when it
+        // began.
         cx.with(|cx, _| cx.get::<Guests>().check_node_stays_on())?;
         self.check()
     }
@@ -240,7 +249,8 @@ impl Member {
         self.failure.get().map_or(Ok(()), |why| Err(why.into()))
     }
 
-    /// The caller must not keep this, because it keeps the machine alive.
+    /// Returns the init of the member's virtual machine. The caller must drop it soon, because it keeps the machine
+    /// alive.
     pub(super) fn init(&self) -> Result<Rc<Init>, Failure> {
         self.check()?;
         let init = self.init.get().and_then(Weak::upgrade);
@@ -262,28 +272,30 @@ impl Member {
         check_event(event)
     }
 
-    /// Only for a member that has no processes, or whose machine ends.
+    /// Ends the member with an error. This kills nothing, so the member must have no processes, or its machine must be
+    /// ending.
     pub(super) fn fail(&self, why: &str) {
         self.failure.get_or_init(|| why.into());
         self.phase.set(MemberPhase::Ended);
     }
 
-    /// Ends its whole machine, because the init cannot be trusted to end it in time.
+    /// Ends the member's whole virtual machine, because the untrusted init might not kill the container in time.
     pub(crate) fn fence(&self) {
         self.is_fenced.set(true);
     }
 
-    /// Whether only its machine still has it.
+    /// Whether the container or task that created the member has dropped it, so that only its machine refers to it.
     pub(super) fn is_abandoned(self: &Rc<Self>) -> bool {
         Rc::strong_count(self) == 1
     }
 
-    /// Whether its machine has yet to protect or release its disks.
+    /// Whether the virtual machine has yet to write-protect or release the member's disks.
     pub(super) fn waits_for_disk_change(self: &Rc<Self>) -> bool {
         self.phase.get() == MemberPhase::Mounted || (self.has_ended() && self.is_abandoned())
     }
 
-    /// Ends an abandoned member. Fails if the init does not confirm that.
+    /// Kills the processes of a member that its creator has dropped. Fails if the init does not confirm their end in
+    /// time.
     pub(super) fn step_kill(&self, now: Instant) -> Result<(), &'static str> {
         if self.events.get().is_none() {
             self.phase.set(MemberPhase::Ended);
@@ -291,7 +303,8 @@ impl Member {
         }
         if self.kill_deadline.get().is_none() {
             self.send(&ContainerCommand::Kill);
-            // While the init fills a volume, it reads no commands, but nothing of the image runs yet.
+            // A container that has not run yet gets more time: the init reads no commands while it copies the image's
+            // files into a new volume, and no code of the image is running.
             let has_run = self.phase.get() == MemberPhase::Running;
             let timeout = if has_run { KILL_TIMEOUT } else { INIT_TIMEOUT };
             self.kill_deadline.set(Some(now + timeout));

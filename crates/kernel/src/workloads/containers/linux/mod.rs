@@ -1,6 +1,15 @@
-//! Linux containers: they run in sandboxes, which are small virtual machines.
+//! Linux containers, which run in small virtual machines.
 //!
-//! A sandbox's init, `crates/init`, takes requests over vsock, and is not trusted.
+//! RayOS has no Linux system calls, so it runs a Linux image under a real Linux kernel. A container may take over that
+//! kernel, so the node trusts nothing that comes from it: requests have timeouts, and the node enforces limits and
+//! measures usage from outside. Terms:
+//!
+//! - A *machine*, or *sandbox*, is such a virtual machine. Containers that share a pod or a volume share a machine.
+//! - The *init* is the first process of a machine. It takes a `HostRequest` on each vsock stream, answers with
+//!   `Event`s, and starts the containers.
+//! - A `Member` is a container's place in a machine, with the disks that it needs.
+//! - A *root disk* is a container's writable clone of its unpacked image, in the node's storage *pool*.
+//! - A *retained* container is one that a Docker client has created. It keeps its root disk when it exits.
 
 pub mod archive;
 pub(crate) mod copy;
@@ -60,26 +69,26 @@ use rayos_volumes::{BLOCK_BYTES, VolumeName, VolumeOwner};
 use rayos_workloads::run::StopOptions;
 use serde::de::DeserializeOwned;
 
-/// For the init's own work: unpacking layers, and serving files.
+/// The memory of a virtual machine that runs no container, and only unpacks layers or serves files.
 const INIT_MEMORY_BYTES: usize = 128 << 20;
 const INIT_LIMITS: SandboxLimits = SandboxLimits::of_init(INIT_MEMORY_BYTES);
 /// How long the init may make no progress. Filling a new volume or replaying a journal can be slow.
 const INIT_TIMEOUT: Duration = Duration::from_secs(600);
-/// This long after its grace period, a container is given up, even if it has not synced its volumes.
+/// This long after the grace period of a stop, a container is killed, even if it has not synced its volumes.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
-/// Root disks leave this part of the pool to its other users.
+/// Root disks must leave 1/16 of the storage pool free for other volumes.
 const POOL_RESERVE_DIVISOR: u64 = 16;
 const WATCH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const NO_ANSWER: &str = "its virtual machine does not answer";
 const PROTOCOL_ERROR: &str = "its virtual machine sent an invalid message";
 
-/// The init of a sandbox.
+/// The node's handle to a virtual machine and its init, the process that takes requests and starts containers.
 struct Init {
     sandbox: Rc<Sandbox>,
     limits: Cell<SandboxLimits>,
     next_container: Cell<u32>,
     usage: Cell<MachineUsage>,
-    /// When it must be done, if it unpacks an image.
+    /// If the virtual machine unpacks an image, the time by which it must be done.
     unpack_deadline: Option<Instant>,
     pool_reserve_bytes: u64,
 }
@@ -102,32 +111,34 @@ pub(super) enum LinuxState {
         task: Receiver<Result<(), Failure>>,
     },
     Running(Box<LinuxProcess>),
-    /// An exec probe, which runs in its parent.
+    /// An exec probe, whose command runs inside the container that it checks.
     Probing(VsockStream),
 }
 
 pub(super) struct LinuxProcess {
-    /// Its number in the machine.
+    /// The container's number within its virtual machine.
     id: u32,
     member: Rc<Member>,
-    /// The answers to `Watch`.
+    /// The stream on which the init reports the container's usage and listening ports, in answer to
+    /// `HostRequest::Watch`.
     reports: VsockStream,
-    /// The earliest time for another `Watch`.
+    /// The earliest time at which `reports` is opened again if it breaks.
     watch_again_at: Instant,
     watchdog: Watchdog,
     reported_cpu_us: u64,
-    /// What its control group was last told.
+    /// The limits that were last sent to the container's cgroup.
     resources: ContainerResources,
     is_frozen: bool,
-    /// Whether it is stopping, to start again in another machine.
+    /// Whether the container is stopping in order to start again in another virtual machine.
     is_moving: bool,
     stop_signal: Option<i32>,
-    /// Whether a user has sent that signal. As in Docker, no restart follows its exit.
+    /// Whether a user has sent `stop_signal` to the container. As in Docker, it is then not restarted when it exits.
     is_stop_requested: bool,
     kill_at: Option<Instant>,
     flow: FlowControl,
     execs: Vec<ExecProcess>,
-    /// Shared with each query, for which the machine runs even while the container is frozen.
+    /// Each query for processes or usage holds a clone. While one exists, the virtual machine runs even if the
+    /// container is paused.
     queries: Rc<()>,
 }
 
@@ -148,7 +159,7 @@ fn receive<T: DeserializeOwned>(stream: &VsockStream) -> Result<Option<T>, &'sta
     }
 }
 
-/// Takes the next event, unless it is a failure.
+/// Takes the next event from a stream, and turns `Event::Failed` into an error.
 fn next_event(stream: &VsockStream) -> Result<Option<Event>, Failure> {
     check_event(receive(stream)?)
 }
@@ -170,7 +181,8 @@ pub(crate) fn roots_filling_pool(cx: &KernelContext) -> Vec<VolumeName> {
     let free_bytes = volumes.writable_blocks() * BLOCK_BYTES as u64;
     let mut roots = Vec::new();
     volumes.visit_volumes(VolumeOwner::Containers, &mut |it| {
-        // Overwriting a file of the image takes space too, although the disk holds no more than before.
+        // Judge by newly written bytes, because overwriting a file of the image takes space in the pool without making
+        // the disk any fuller.
         if free_bytes < reserve_bytes && it.new_bytes > reserve_bytes / 2 {
             roots.push(it.name.clone());
         }
@@ -192,7 +204,7 @@ impl Init {
     }
 
     async fn boot(&self, cx: &mut TaskContext) -> Result<(), Failure> {
-        // Each caller's stack frame would hold copies of these large futures.
+        // Box these large futures, or each caller's stack frame would hold copies of them.
         let runtime = Box::pin(image::runtime(cx)).await?;
         Box::pin(self.sandbox.boot(cx, runtime)).await
     }
@@ -264,10 +276,12 @@ impl LinuxProcess {
         (spec.root, spec.mounts) = Box::pin(member.attach(cx, &image, &settings)).await?;
         let resources = spec.resources;
         let stop_signal = signal_number(&spec.stop_signal);
+
         let init = member.init()?;
         let id = init.next_container.get();
         init.next_container.set(id.wrapping_add(1));
         spec.id = id;
+
         let mac = cx.with(|cx, _| init.sandbox.mac(cx))?;
         endpoint.borrow_mut().card = Some(mac);
         spec.network = NetworkSpec {
@@ -278,6 +292,7 @@ impl LinuxProcess {
             mac,
             mtu: MTU,
         };
+
         member
             .events
             .get_or_init(|| init.request(&HostRequest::Start(Box::new(spec))));
@@ -286,12 +301,14 @@ impl LinuxProcess {
             cx.with(|cx, _| member.on_init_failed(cx, &why.text));
             return Err(why);
         }
+
         member.phase.set(MemberPhase::Mounted);
         member.wait_for_phase(cx, MemberPhase::Running).await?;
         member.send(&ContainerCommand::Run);
         member
             .expect_event(cx, |it| matches!(it, Event::Spawned(_)))
             .await?;
+
         let reports = member
             .init()?
             .request(&HostRequest::Watch { container: id });
@@ -314,7 +331,8 @@ impl LinuxProcess {
         })
     }
 
-    /// An init that is short of memory can lose the stream. The container would then never be ready again.
+    /// Opens the stream of reports again if it has broken, which happens when the init is short of memory. Without
+    /// reports, the container would never be ready again.
     fn renew_broken_watch(&mut self, now: Instant, init: &Init) {
         if now >= self.watch_again_at && self.reports.is_peer_finished() {
             self.reports = init.request(&HostRequest::Watch { container: self.id });
@@ -322,7 +340,8 @@ impl LinuxProcess {
         }
     }
 
-    /// The node enforces the sum of its members' limits, and the init those of each.
+    /// Applies the container's limits. The node enforces the sum of all limits in a virtual machine, and the init
+    /// enforces each container's own.
     fn apply_limits(&mut self, mut limits: SandboxLimits, pids_limit: Option<u64>) {
         if self.is_moving {
             limits.is_paused = false;
@@ -462,7 +481,8 @@ impl LinuxState {
 }
 
 impl ContainerTable {
-    /// Starts the process of a container. Returns `None` if its machine must boot first; see `LinuxState::poll_start`.
+    /// Starts the process of a Linux container. Returns `None` if the start goes on in a task, which
+    /// `LinuxState::poll_start` then polls.
     pub(super) fn start_linux(
         &mut self,
         index: usize,
@@ -482,6 +502,7 @@ impl ContainerTable {
             self.all[index].linux = LinuxState::Probing(events);
             return Ok(Some(instance));
         }
+
         let endpoint = self.add_endpoint(index, cx)?;
         let container = &mut self.all[index];
         let wasi = instance.wasi_mut();
@@ -495,12 +516,14 @@ impl ContainerTable {
         if settings.stdio.has_terminal {
             spec.io.terminal = Some(container.clients.new_size.unwrap_or_default());
         }
+
         let limits = SandboxLimits {
             cpu_percent: container.cpu_share(0, cx),
             is_paused: false,
             memory_reservation_bytes: resources.memory_reservation_bytes as usize,
             memory_limit_bytes: resources.memory_limit_bytes.map(|it| it as usize),
         };
+
         if !container.has_run
             && let Some(line) = rootfs::warning(cx, &settings)
         {
@@ -508,10 +531,12 @@ impl ContainerTable {
                 .stdout
                 .record(OutputStream::Stderr, log_time_ns(cx), line);
         }
+
         let root = rootfs::root_disk(cx, &settings);
         let member = Member::of_container(cx, &settings, root, container.tenant(), limits);
         let member = Rc::new(member);
         container.member = Rc::downgrade(&member);
+
         let (sender, process) = channel();
         let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
             let process =
@@ -553,6 +578,7 @@ impl ContainerTable {
             if let Ok(Some(code)) = result {
                 container.pending_exit_code = Some(code);
             }
+
             let (state, why) = match result {
                 Ok(None) => continue,
                 // The container keeps its state, so that its restart policy applies at the next boot.
@@ -566,6 +592,7 @@ impl ContainerTable {
                 Ok(Some(code)) => (State::Failed, format!("exit code {code}")),
                 Err(failure) => (State::Failed, failure.text),
             };
+
             if is_stop_requested {
                 container.state = State::Stopping;
             }
@@ -594,14 +621,15 @@ impl Container {
             .is_some_and(|it| it.linux_image().is_some())
     }
 
-    /// Whether its init has stopped reporting.
+    /// Whether the init of the container's virtual machine has stopped sending reports.
     pub(crate) fn is_silent(&self) -> bool {
         matches!(&self.linux, LinuxState::Running(process) if process.watchdog == Watchdog::Expired)
     }
 
     fn cpu_share(&self, halvings: u32, cx: &KernelContext) -> Option<u64> {
         let mut share = self.settings.cpu_percent;
-        // A small share would make the boot and the shutdown time out.
+        // Allow at least one core while the container starts or stops, because a small CPU share would make that time
+        // out.
         if self.state != State::Running {
             share = share.map(|it| it.max(100));
         }
@@ -612,7 +640,8 @@ impl Container {
         share.into_iter().chain(self.behaviour.cpu_cap).min()
     }
 
-    /// Returns the exit code once the process has ended.
+    /// Exchanges events, input and limits with the container's virtual machine. Returns the exit code once the process
+    /// has ended.
     fn step_linux(&mut self, halvings: u32, cx: &mut KernelContext) -> Result<Option<u8>, Failure> {
         self.end_if_rights_lost(cx);
         let now = cx.now();
@@ -620,6 +649,7 @@ impl Container {
         if is_due {
             self.due = None;
         }
+
         while let LinuxState::Probing(events) = &self.linux
             && let Some(event) = next_event(events)?
         {
@@ -629,6 +659,7 @@ impl Container {
                 _ => {}
             }
         }
+
         self.read_reports(now)?;
         let cpu_percent = self.cpu_share(halvings, cx);
         let LinuxState::Running(process) = &mut self.linux else {
@@ -639,6 +670,7 @@ impl Container {
         if process.kill_at.is_some() {
             self.clients.detach_full();
         }
+
         while !self.clients.is_full()
             && let Some(event) = process.member.next_event()?
         {
@@ -651,12 +683,14 @@ impl Container {
                 _ => process.flow.on_event(&event, &self.clients),
             }
         }
+
         if let Some(stream) = process.member.events.get() {
             let closes_input = self.settings.stdio.is_stdin_once;
             process
                 .flow
                 .send_commands(stream, &mut self.clients, closes_input);
         }
+
         let is_overdue = process.kill_at.is_some_and(|at| now >= at);
         if is_overdue {
             return Err("killed, because its virtual machine did not answer".into());
@@ -665,10 +699,12 @@ impl Container {
                 "killed for filling the pool; keep large files in a --volume instead".into(),
             );
         }
+
         if process.member.is_evicted.get() && process.kill_at.is_none() {
             process.is_moving = true;
             process.stop(now, &self.settings, StopOptions::default());
         }
+
         let limits = SandboxLimits {
             cpu_percent,
             is_paused: self.state == State::Paused,
@@ -682,9 +718,10 @@ impl Container {
         let LinuxState::Running(process) = &mut self.linux else {
             return Ok(());
         };
+
         let init = process.member.init()?;
         let mut reported_us: u64 = 0;
-        // A broken stream counts as silence.
+        // Errors are ignored here: a broken stream brings no reports, so the watchdog notices it.
         while let Ok(Some(event)) = next_event(&process.reports) {
             process.watchdog = Watchdog::Reset;
             match event {
@@ -702,9 +739,12 @@ impl Container {
                 _ => {}
             }
         }
+
         process.watchdog.step(now, process.is_frozen);
         process.renew_broken_watch(now, &init);
-        // The init's figures only divide up what the node has measured.
+
+        // The init is not trusted, so its figures only divide among the containers what the node has measured for the
+        // machine.
         let usage = init.usage.get();
         let mut elapsed_ns = usage.unclaimed_ns;
         if usage.is_shared {
@@ -713,6 +753,7 @@ impl Container {
         } else {
             self.memory_bytes = usage.memory_bytes;
         }
+
         init.usage.set(MachineUsage {
             unclaimed_ns: usage.unclaimed_ns - elapsed_ns,
             ..usage

@@ -16,7 +16,7 @@ pub(crate) struct ImageProgress {
 }
 
 impl ImageProgress {
-    /// The task's session and `containers` show the activity until the result is dropped.
+    /// Begins to report progress. The task's session and the `containers` command show it until the result is dropped.
     pub(super) fn start(cx: &mut TaskContext, activity: String, layers: &[Blob]) -> Rc<Self> {
         let progress = Rc::new(Self {
             activity,

@@ -1,5 +1,9 @@
 //! Copies the layers of the cluster's images to every node.
 //!
+//! A container must be able to fail over to any node, even if its registry is down or its image came from an archive.
+//! So each node works in *rounds*: it deletes unused layers, and fetches the layers that it lacks from other nodes. A
+//! broken transfer is resumed, from another node if necessary.
+//!
 //! Limits: in the background, a node copies one layer at a time, and never asks a registry.
 
 use super::layers::{self, LayerWriter};
@@ -30,7 +34,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a layer without an image is kept, so that a pull that is repeated finds it.
 const RETENTION: Duration = Duration::from_secs(600);
-/// How long to wait for a second copy of images. The other nodes may have no room for one.
+/// How long to wait until a second node has an image. The other nodes may have no room for it.
 const COPY_TIMEOUT: Duration = Duration::from_secs(120);
 const COPY_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -44,7 +48,8 @@ pub(crate) struct LayerReplicator {
     complete: BTreeSet<Digest>,
 }
 
-/// Starts a round if one is due. A service keeps its image even after that has lost its name.
+/// Starts a round of copying and deleting layers if one is due. `has_linux_service` is needed because a service keeps
+/// using its image even when the configuration no longer lists that image by name.
 pub(crate) fn reconcile(cx: &mut KernelContext, has_linux_service: bool) {
     let now = cx.now();
     let replicator = &mut cx.get_mut::<Containers>().replicator;
@@ -81,7 +86,7 @@ fn has_linux_image(cx: &KernelContext) -> bool {
 
 async fn run_round(cx: &mut TaskContext) -> Result<(), Failure> {
     if !cx.with(|cx, _| cx.get::<Containers>().programs.is_listed) {
-        // Without the listing nothing is collected, and the next round tries again.
+        // Ignore the error: no layer is deleted until the program files are listed, and the next round tries again.
         let _ = programs::list(cx).await;
     }
     layers::read_programs(cx).await;
@@ -119,7 +124,7 @@ pub(crate) fn has_layers(cx: &KernelContext, image: &Digest) -> bool {
 
 /// Waits until two nodes have the layers of each Linux image, so that it outlives either of them.
 ///
-/// Returns `false` if it has given up.
+/// Returns `false` if `COPY_TIMEOUT` has passed first.
 pub(crate) async fn wait_for_copies(cx: &mut TaskContext, wanted: &[(&str, Digest)]) -> bool {
     let mut are_copied = true;
     let deadline = cx.with(|cx, _| cx.now() + COPY_TIMEOUT);
@@ -139,7 +144,8 @@ pub(crate) async fn wait_for_copies(cx: &mut TaskContext, wanted: &[(&str, Diges
     are_copied
 }
 
-/// Asks the other nodes, because their reports name only the images of services.
+/// Whether fewer than two nodes have all layers of a Linux image. It asks the other nodes, because their regular
+/// reports name only the images that services use.
 async fn needs_copy(cx: &mut TaskContext, digest: Digest) -> bool {
     let image = cx.with(|cx, _| images::image_with_digest(cx.config.current(), digest));
     let nodes = cx.with(|cx, _| cx.get::<Cluster>().joined_nodes());
@@ -197,6 +203,7 @@ async fn copy_layer(
     let mut partial: Option<LayerWriter> = None;
     let mut failed_nodes = Vec::new();
     let mut deadline = Instant::ZERO;
+
     while result.is_err() {
         let mut nodes = cx.with(|cx, _| cx.get::<Cluster>().joined_nodes());
         nodes.retain(|it| !failed_nodes.contains(it));
@@ -214,12 +221,14 @@ async fn copy_layer(
             cx.sleep(ROUND_INTERVAL).await;
             continue;
         };
+
         let mut writer = match partial.take() {
             Some(writer) => writer,
             None => LayerWriter::create(cx, layer.size, user).await?,
         };
         result = receive(cx, &mut download, &mut writer, progress).await;
-        // Only a node whose stream broke after some progress is asked again, so that this ends.
+
+        // A node is asked again only if its transfer broke after some progress, so that the loop terminates.
         if download.has_failed && writer.written > offset {
             deadline = cx.with(|cx, _| cx.now() + RESUME_TIMEOUT);
         } else {

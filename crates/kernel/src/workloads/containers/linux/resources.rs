@@ -6,10 +6,10 @@ use crate::workloads::vm::sandbox::with_overhead;
 use alloc::format;
 use rayos_oci::ContainerResources;
 
-/// Docker's smallest limit.
+/// The smallest memory limit, as in Docker.
 pub(super) const MEMORY_BYTES_MIN: usize = 6 << 20;
 const RESERVATION_BYTES_MIN: usize = 8 << 20;
-/// The default limit for users with a quota.
+/// The default memory limit for users with a quota.
 pub(super) const MEMORY_BYTES_DEFAULT: usize = 256 << 20;
 
 impl ContainerSettings {
@@ -18,17 +18,17 @@ impl ContainerSettings {
         bytes.max(RESERVATION_BYTES_MIN)
     }
 
-    /// The memory that the container takes in the books of a node.
+    /// The memory that a node sets aside for the container, including the overhead of its virtual machine.
     pub(crate) fn linux_reserved_bytes(&self) -> usize {
         with_overhead(self.reservation_bytes())
     }
 
-    /// Spells out the default. A service then keeps its needs when the name of its image moves on, and the
-    /// configuration no longer says that it is for Linux.
+    /// Sets `--memory-reservation` to its default if it is unset. The option marks a service as a Linux service, so its
+    /// requirements stay the same when its image loses its name and drops out of the configuration.
     pub(crate) fn pin_reservation(&mut self) {
         if self.memory_reservation_bytes == 0 {
             let size = format!("{}M", RESERVATION_BYTES_MIN >> 20);
-            // This fails only if there are too many options.
+            // Ignore the error, which occurs only if the container has too many options.
             let _ = self.apply_option("--memory-reservation", Some(&size), ContainerOptions::All);
         }
     }

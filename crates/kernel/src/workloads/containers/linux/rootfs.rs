@@ -19,7 +19,7 @@ use rayos_oci::MountSpec;
 use rayos_oci::archive::{ROOT_DAMAGED, RootSpec};
 use rayos_volumes::VolumeOwner;
 
-/// The ID of a retained container.
+/// Returns Docker's ID of the container, if it is a Docker container, which keeps its root disk when it exits.
 fn retained_id(cx: &KernelContext, settings: &ContainerSettings) -> Option<String> {
     if !settings.is_retained {
         return None;
@@ -38,7 +38,7 @@ pub(super) fn root_disk(cx: &mut KernelContext, settings: &ContainerSettings) ->
     }
 }
 
-/// The space that a container of this node takes beyond its image. `name` is its name in the table.
+/// Returns the disk space that a container of this node takes beyond its image. `name` is its name in `ContainerTable`.
 pub(crate) fn own_bytes(cx: &KernelContext, id: &str, name: &str, image: &Digest) -> u64 {
     let container = cx.get::<Containers>().table.get(name);
     let member = container.and_then(|it| it.member.upgrade());
@@ -55,7 +55,8 @@ pub(crate) fn own_bytes(cx: &KernelContext, id: &str, name: &str, image: &Digest
     let mut bytes = 0;
     volumes.visit_volumes(VolumeOwner::Containers, &mut |it| {
         if *it.name == root {
-            // A reboot can reset `new_bytes`, and the growth leaves out what was overwritten.
+            // Take the larger of two underestimates: a reboot can reset `new_bytes`, and `growth` omits overwritten
+            // data.
             let growth = it.referenced_bytes.saturating_sub(image_bytes);
             bytes = it.new_bytes.max(growth);
         }
@@ -63,7 +64,8 @@ pub(crate) fn own_bytes(cx: &KernelContext, id: &str, name: &str, image: &Digest
     bytes
 }
 
-/// A line for the container's log, if a fresh root disk lacks files.
+/// Returns a warning for the container's log if files that were copied into it before its first start were too large to
+/// be kept for a failover.
 pub(super) fn warning(cx: &KernelContext, settings: &ContainerSettings) -> Option<&'static [u8]> {
     let archives = InitialFiles::archives(cx.config.current(), &retained_id(cx, settings)?);
     let line: &[u8] = b"rayos: files that were copied before the first start are too large to survive a failover; put them in a volume\n";
@@ -71,7 +73,8 @@ pub(super) fn warning(cx: &KernelContext, settings: &ContainerSettings) -> Optio
 }
 
 impl Member {
-    /// Creates its root disks if necessary, and joins a machine.
+    /// Unpacks the image and creates the root disks if necessary, and joins a virtual machine. Returns where the init
+    /// finds the root disk and the volumes.
     pub(super) async fn attach(
         self: &Rc<Self>,
         cx: &mut TaskContext,
@@ -87,6 +90,7 @@ impl Member {
                 .await?;
         }
         self.join(cx).await?;
+
         let name = self.root()?;
         let mut root = RootSpec {
             slot: self.slot_of(&DiskName::Root(name.clone()))?,
@@ -97,6 +101,7 @@ impl Member {
             root.initial_archives =
                 cx.with(|cx, _| InitialFiles::archives(cx.config.current(), &id).kept);
         }
+
         let mut mounts = Vec::new();
         for mount in &settings.volumes {
             mounts.push(MountSpec {

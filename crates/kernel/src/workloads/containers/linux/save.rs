@@ -61,6 +61,7 @@ impl ArchiveSaver {
                 module.config(&image.digest).to_string()
             }
         };
+
         let digest = sha256(&[config.as_bytes()]);
         let path = self.add_blob(
             &digest,
@@ -85,7 +86,7 @@ impl ArchiveSaver {
         Ok(())
     }
 
-    /// Returns the blob's path.
+    /// Adds a blob unless the archive already has it, and returns its path.
     fn add_blob(
         &mut self,
         digest: &Digest,

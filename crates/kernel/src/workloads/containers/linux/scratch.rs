@@ -22,7 +22,7 @@ const NOT_ALONE: &str =
 const HAS_SETTINGS: &str =
     "a WebAssembly image cannot have arguments, ENV or VOLUME; give them to the container";
 
-/// Takes a configuration, or a platform of an index.
+/// Whether an image's configuration, or a platform in an OCI index, is for WebAssembly.
 pub(crate) fn is_wasm(platform: &Value) -> bool {
     matches!(platform["architecture"].as_str(), Some("wasm" | "wasm32"))
 }
@@ -45,7 +45,7 @@ pub(crate) fn program_layer<'a>(
             .filter_map(Value::as_str)
     };
     let has_arguments = words("Entrypoint").chain(words("Cmd")).count() > 1;
-    // Every build sets `PATH`.
+    // `PATH` is allowed, because every Docker build sets it.
     let has_environment = words("Env").any(|it| !it.starts_with("PATH="));
     if has_arguments || has_environment || process["Volumes"].is_object() {
         return Err(HAS_SETTINGS);
@@ -56,7 +56,7 @@ pub(crate) fn program_layer<'a>(
     }
 }
 
-/// Returns the program's digest and the program. The layer may also be the program itself.
+/// Extracts the program from a layer, and returns it after its digest. The layer is a tar file or the program itself.
 pub(crate) async fn extract_program(
     cx: &mut TaskContext,
     layer: Vec<u8>,

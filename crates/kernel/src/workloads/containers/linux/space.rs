@@ -14,7 +14,7 @@ use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// A guest is woken only when its room has changed by this part.
+/// A virtual machine is told about a volume's free space only when that has changed by more than 1/32.
 const ROOM_CHANGE_DIVISOR: u64 = 32;
 
 #[derive(Default)]
@@ -25,7 +25,8 @@ pub(super) struct SpaceNotifier {
 }
 
 impl SpaceNotifier {
-    /// `volumes` has the slot of each, and its name in the pool.
+    /// Tells the init if the size or the free space of a volume has changed. `volumes` yields each volume's disk slot
+    /// in the virtual machine, and its name in the storage pool.
     pub(super) fn step<'a>(
         &mut self,
         cx: &KernelContext,

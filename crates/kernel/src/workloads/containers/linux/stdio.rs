@@ -1,7 +1,8 @@
 //! Connects Linux processes to their attached clients.
 //!
-//! A process's stream also carries its commands and its exit, so neither side may stop reading it. Input therefore has
-//! a window, and output is held in the guest.
+//! One vsock stream carries a process's input and output, but also its commands and its exit, so neither side may stop
+//! reading the stream to slow the other down. Instead, the node sends at most `INPUT_BYTES_MAX` of input that the init
+//! has not confirmed, and tells the init to hold back output while a client is behind.
 
 use super::{LinuxState, next_event};
 use crate::subsystem::Failure;
@@ -14,7 +15,7 @@ use rayos_oci::{
 };
 use rayos_vmm::devices::vsock::VsockStream;
 
-/// For each container, with those whose client has detached.
+/// The most `exec` commands in one container, including those whose client has detached.
 const EXECS_MAX: usize = 32;
 
 /// What the init has been told about the standard streams of a process.
@@ -31,7 +32,8 @@ pub(super) struct ExecProcess {
     flow: FlowControl,
     clients: AttachedClients,
     has_started: bool,
-    /// Whether it reads from a terminal. That input never ends, so a shell outlasts its client.
+    /// Whether the command reads from a terminal. A terminal's input never ends, so a shell keeps running after its
+    /// client has left.
     is_interactive: bool,
 }
 
@@ -59,7 +61,7 @@ impl FlowControl {
         clients: &mut AttachedClients,
         closes_input: bool,
     ) {
-        // The machine is paused, or its init confirms what it has not read.
+        // The stream is full only if the virtual machine is paused, or if its init confirms input that it has not read.
         if !stream.has_room() {
             return;
         }
@@ -84,9 +86,9 @@ impl FlowControl {
 }
 
 impl ExecProcess {
-    /// Returns whether the process goes on.
+    /// Exchanges input and output with the process. Returns whether the process is still running.
     pub(super) fn step(&mut self) -> bool {
-        // Its input was cut, so it must not see an end of that before it is killed.
+        // The client has left, so kill the process at once. It must not take its truncated input for a complete one.
         if self.clients.is_abandoned() {
             return false;
         }
@@ -131,7 +133,8 @@ impl ContainerTable {
         spec: ExecSpec,
     ) -> Result<&mut AttachedClients, &'static str> {
         let is_interactive = spec.io.has_input && spec.io.terminal.is_some();
-        // If the stream is dropped in this tick, the init never sees the request.
+        // It is safe to send the request before the checks: if the stream is dropped in this tick, the init never sees
+        // it.
         let stream = self.exec_linux(name, spec)?;
         let LinuxState::Running(process) = &mut self.find(name)?.linux else {
             return Err(NOT_RUNNING);

@@ -12,7 +12,7 @@ use miniz_oxide::inflate::core::inflate_flags::TINFL_FLAG_HAS_MORE_INPUT;
 use miniz_oxide::inflate::core::{DecompressorOxide, decompress};
 
 const ENTRIES_MAX: usize = 8 * LAYERS_MAX;
-/// A document fits into one chunk.
+/// The maximum size of a `FileChunk`. A manifest or an image's configuration always fits into one chunk.
 const CHUNK_BYTES: u64 = MANIFEST_BYTES_MAX as u64;
 pub(super) const GZIP_SIGNATURE: &[u8] = b"\x1f\x8b\x08";
 const GZIP_HEADER_BYTES_MAX: usize = 4096;
@@ -25,7 +25,7 @@ pub enum TarItem {
     Chunk(FileChunk),
 }
 
-/// The next part of a file. An empty file has none.
+/// The next part of a file's content. An empty file yields no chunk.
 pub struct FileChunk {
     pub path: String,
     pub file_size: u64,
@@ -69,13 +69,14 @@ pub(super) fn padding(size: u64) -> u64 {
 }
 
 impl TarReader {
-    /// The caller must read all items before it pushes more.
+    /// Adds input. The caller must `read` all items before it pushes more.
     pub fn push(&mut self, bytes: &[u8]) {
-        // Padding may follow, and its sender must not get a broken pipe.
+        // Accept and drop the padding after the end of the archive, so that the sender does not get a broken pipe.
         if matches!(self.expected, Expected::End) {
             return;
         }
-        // No path begins with that control character.
+        // One byte is enough to detect gzip: a tar file begins with a path, and no path begins with that control
+        // character.
         if self.entry_count == 0 && self.input.is_empty() && bytes.first() == GZIP_SIGNATURE.first()
         {
             self.gzip.get_or_insert_default();
@@ -86,12 +87,12 @@ impl TarReader {
         }
     }
 
-    /// If so, `read` can take longer than a tick.
+    /// Whether the archive is compressed. If it is, `read` can take too long for the kernel's control loop.
     pub(super) fn is_compressed(&self) -> bool {
         self.gzip.is_some()
     }
 
-    /// Returns `None` at the end, or if it needs more input.
+    /// Returns the next item, or `None` at the end of the archive or if more input is needed.
     pub fn read(&mut self) -> Result<Option<TarItem>, &'static str> {
         while let Some(bytes) = self.take_expected()? {
             let item = match core::mem::take(&mut self.expected) {
@@ -175,7 +176,7 @@ impl TarReader {
 }
 
 impl GzipDecoder {
-    /// Returns nothing if it needs more input.
+    /// Returns the next decompressed bytes, or an empty slice if more input is needed.
     fn inflate(&mut self) -> Result<&[u8], &'static str> {
         if self.inflater.is_none() {
             self.input = match skip_gzip_header(&self.input) {
@@ -205,7 +206,7 @@ impl GzipDecoder {
     }
 }
 
-/// RFC 1952, 2.3.
+/// Returns the bytes after the gzip header (RFC 1952, 2.3), or `None` if the header is incomplete or invalid.
 fn skip_gzip_header(bytes: &[u8]) -> Option<&[u8]> {
     const FHCRC: u8 = 2;
     const FEXTRA: u8 = 4;

@@ -1,8 +1,10 @@
-//! Which containers may share a kernel.
+//! Which Linux containers may share a virtual machine, and thus a kernel.
 //!
-//! A privileged container can take over its machine, and with it the secrets, files and addresses of its neighbours.
-//! A user who may change one service of a project may change all of them, and so can read the project's secrets and
-//! files anyway. Only a user without limits can change a service that has no project.
+//! A privileged container can take over its machine, and with it the secrets, files and addresses of the other
+//! containers there. So it shares a machine only within its project, or without a project, within its pod or service.
+//! That gives an attacker nothing new: a user who may change one service of a project may change all of them, and so
+//! can read the project's secrets and files anyway. Only a user without limits can change a service that has no
+//! project.
 //!
 //! The owner of a service does not count, because that is only the last user who enlarged it.
 
@@ -11,11 +13,11 @@ use alloc::format;
 use alloc::string::String;
 use rayos_base::tenant::Tenant;
 
-/// Describes a container, or all that a machine has ever run.
+/// The tenant, application and privileges of one container, or of all containers that a virtual machine has ever run.
 #[derive(Clone)]
 pub(super) struct TrustDomain {
     tenant: Tenant,
-    /// The project, or else the pod or the service. `None` if there are several.
+    /// The container's project, or else its pod or its service. `None` if the containers belong to different ones.
     application: Option<String>,
     is_privileged: bool,
 }
@@ -34,6 +36,7 @@ impl TrustDomain {
         }
     }
 
+    /// Returns the domain of a virtual machine that runs the containers of both. Fails if they must not share a kernel.
     pub(super) fn join(&self, other: &Self) -> Result<Self, &'static str> {
         if self.tenant != other.tenant {
             return Err(

@@ -1,7 +1,8 @@
 //! Decides which images a node unpacks at the same time.
 //!
-//! An image can take minutes. So each user has one place in the queue for pulls, and one for the starts of each project.
-//! Those in the queue wait for each other only if memory is short.
+//! Unpacking an image can take minutes, and needs a virtual machine. To keep one user from holding up the others, each
+//! `UnpackShare` normally has one place in the queue: a user has one share for pulls, and one for the container starts
+//! of each project. The tasks in the queue run in parallel, and wait for each other only if memory is short.
 
 use super::INIT_MEMORY_BYTES;
 use crate::subsystem::TaskContext;
@@ -10,14 +11,15 @@ use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
 use rayos_base::subject::UserId;
 
-/// A share gets a second place only if it is alone in the queue, and this much memory is free.
+/// An `UnpackShare` may unpack a second image at once only if it is alone in the queue, and this much memory is free.
 const SECOND_PLACE_FREE_BYTES: u64 = 4 * INIT_MEMORY_BYTES as u64;
 
 /// For whom an image is downloaded and unpacked.
 #[derive(Clone, PartialEq)]
 pub(super) enum UnpackShare {
     Pull(Option<UserId>),
-    /// The project counts too, because its user can change the image of a service that an admin owns.
+    /// For the start of a container. Each project is queued separately, because a project's user can change the image
+    /// of a service that an administrator owns, and must not hold up that administrator's other services.
     Start(Option<UserId>, Option<ProjectName>),
 }
 
@@ -42,7 +44,8 @@ impl UnpackQueue {
         Some(ticket)
     }
 
-    /// Machines take their memory as they go, so there must also be enough for those ahead.
+    /// Whether the ticket's task may unpack now. Virtual machines allocate their memory gradually, so the free memory
+    /// must also cover the tasks that are ahead in the queue.
     fn may_run(&self, ticket: &Ticket, free_bytes: u64) -> bool {
         let ahead = self.tickets().take_while(|it| !Rc::ptr_eq(it, ticket));
         let ahead_count = ahead.count() as u64;
@@ -61,7 +64,7 @@ impl UnpackShare {
         *user
     }
 
-    /// The turn lasts until the result is dropped.
+    /// Waits until this share may unpack an image. The turn lasts until the result is dropped.
     pub(super) async fn wait_for_turn(self, cx: &mut TaskContext) -> Ticket {
         let joined = cx.poll_each_tick(|cx| {
             let free_bytes = cx.memory().free_bytes;
