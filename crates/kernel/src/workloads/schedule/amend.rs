@@ -51,7 +51,8 @@ fn current(call: &Call, cx: &KernelContext) -> Result<(ServiceSpec, Vec<String>)
     Ok((spec, resource.container_words(name)?))
 }
 
-/// After an automatic rollback, the configuration still has the version that failed.
+/// Returns a warning if the service's last update was rolled back automatically. The configuration then still has the
+/// version that failed, so a change builds on that version.
 fn rollback_warning(name: &str, cx: &KernelContext) -> Option<String> {
     let plan = &cx.get::<super::Scheduler>().state.plan;
     let is_rolled_back = plan.rollouts.get(name)?.rejected.is_some();
@@ -63,7 +64,8 @@ fn rollback_warning(name: &str, cx: &KernelContext) -> Option<String> {
     ))
 }
 
-/// An option replaces those with the same key: of `--env` and its like, only the same variable.
+/// Returns the key by which a new option replaces an old one: the option's name, and for `--env`, `--sysctl` and
+/// `--ulimit` also the name of the variable.
 fn key<'t>(option: &[&'t str]) -> (&'t str, Option<&'t str>) {
     match *option {
         [name @ ("--env" | "--sysctl" | "--ulimit"), variable] => {
@@ -79,16 +81,19 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     }
     let own = changes.split(|it| *it == "--").next().unwrap_or_default();
     parse_options(own, &[&set_options()], &mut ())?;
+
     let (old, words) = current(call, cx)?;
     let words = as_strs(&words);
     let mut changes = group_options(changes);
     let image_option = changes.iter().rfind(|it| it[0] == "--image");
     let image = image_option.map(|it| it[1]);
     changes.retain(|it| it[0] != "--image");
+
     let mut merged = group_options(&words);
     merged.retain(|old| changes.iter().all(|new| key(new) != key(old)));
     merged.extend(changes);
     merged.sort_indirect_by_key(|it| it[0] == "--");
+
     let binding = old.needs.binding;
     let mut spec = ServiceSpec::parse(
         binding,
@@ -100,27 +105,32 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     } else if let Some(job) = old.job.clone() {
         spec.become_job(job)?;
     }
+
     if image.is_some() {
         return deploy(call, cx, spec);
     }
+
     let change = ConfigChange::by_caller(call, cx);
-    // The image's name may meanwhile stand for another program.
+    // Keep the digest, because the image's tag may have moved since the service was deployed.
     spec.settings.digest = old.settings.digest;
     spec.settings
         .restrict_imports(owner_for(cx, call.subject), Some(&old.settings));
     let warning = rollback_warning(call.arguments[0], cx);
+
     command_task(async move |mut cx| {
         if let Some(warning) = warning {
             cx.print_line(format_args!("{warning}"));
         }
-        // `--volume` replaces all mounts, also those that the user has never named.
+        // A new `--volume` replaces all mounts, so the image's anonymous volumes must be added again.
         if spec.settings.project.is_some() {
             let image = image_defaults::read(&mut cx, spec.settings.digest).await?;
             mount_or_warn(&mut cx, &mut spec, &image)?;
         }
+
         if spec.has_distributed_volumes() {
             ensure_diststore(&mut cx).await?;
         }
+
         commit(&mut cx, &change, binding, &mut |config, state| {
             revise_and_describe(config, state, &spec)
         })
@@ -128,7 +138,8 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     })
 }
 
-/// Like `kubectl rollout restart`, this is an update that changes only a marker.
+/// Restarts a Docker container in place. For any other service, it starts a rolling update that changes only a marker
+/// variable, like `kubectl rollout restart`.
 fn restart(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let is_named =
         |it: &&ContainerView| it.kind == ContainerKind::Retained && it.service == call.arguments[0];
@@ -144,11 +155,13 @@ fn restart(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
             Ok(())
         });
     }
+
     let name = call.arguments[0];
     let resource = ServiceResource::get(cx.config.current(), binding_of(call, cx), name);
     if resource.is_some_and(|it| it.cron.is_some()) {
         return Err(format!("{name} is a job; use cron run").into());
     }
+
     let marker = format!("RAYOS_RESTART={}", Hex(&cx.random_bytes::<4>()));
     set(call, cx, &["--env", &marker])
 }

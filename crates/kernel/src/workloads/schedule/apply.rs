@@ -1,7 +1,10 @@
 //! `apply`: makes a project's services those of a Compose file.
 //!
-//! The file is one change of the configuration, which the reconcilers carry out. The command then only watches, and
-//! puts the project's earlier resources back if an update fails.
+//! The whole file becomes one change of the configuration, which the reconcilers carry out. Images are fetched before
+//! that change, so that no service is stopped for a replacement that cannot start. The command then only watches the
+//! rollout, and puts the project's earlier resources back if an update fails.
+//!
+//! `containers apply` binds the services to this node, and `schedule apply` lets the leader place them.
 
 use super::changes::{ServiceChange, commit, prepare, revise, store};
 use super::commands::replica_state;
@@ -31,10 +34,12 @@ use rayos_workloads::SERVICE_OPTIONS_BYTES_MAX;
 use rayos_workloads::progress::{RolloutProgress, rollout_progress};
 use rayos_workloads::state::{Binding, DesiredEntry, ScheduleState};
 
-/// How long a rollout may stall. It covers an election, and the first reports of the nodes.
+/// How long a rollout may make no progress before `wait_for` gives up. This is long enough for a leader election and
+/// the first reports of the nodes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// More volumes would not fit into the options of a service, which is then refused.
+/// The most volumes that are collected for one pod. More would not fit into the options of a service, so a service that
+/// reaches this number is refused later.
 const SHARED_VOLUMES_MAX: usize = SERVICE_OPTIONS_BYTES_MAX / "--volume".len();
 
 const FILE: Argument = required("FILE", ArgumentKind::File);
@@ -69,23 +74,28 @@ fn apply(call: &Call, cx: &KernelContext, binding: Binding) -> CommandResult {
     };
     let subject = call.subject;
     let change = ConfigChange::by_caller(call, cx);
+
     image_task(async move |mut cx| {
         let with_path = |why: &str| format!("{path}: {why}");
         let mut project = Box::pin(source.read(&mut cx, binding)).await?;
+
         let scope = cx.with(|kernel, _| Scope::of(kernel, subject));
         scope.check_project(Some(&project.name.to_string()))?;
         for service in &mut project.services {
             cx.with(|kernel, _| confinement::adopt(kernel, subject, &mut service.settings))?;
         }
+
         for note in &project.notes {
             cx.print_line(format_args!("note: {note}"));
         }
+
         let mut update =
             ProjectUpdate::new(project, binding, change).map_err(|why| with_path(&why))?;
         let failures = update.perform(&mut cx, subject, is_detached).await?;
         if update.binding == Binding::Node {
             confirm(&mut cx, &update.change, "").await?;
         }
+
         if failures.is_empty() {
             Ok(())
         } else {
@@ -98,20 +108,20 @@ struct ProjectUpdate {
     project: ProjectName,
     binding: Binding,
     change: ConfigChange,
-    /// Dependencies come first.
+    /// The file's services, each after the services that it depends on.
     services: Vec<ServiceSpec>,
     /// The images with `pull_policy: always`.
     always_pulled: Vec<String>,
     secrets: SortedMap<String, Vec<u8>>,
-    /// The values that a rollback restores.
+    /// The former values of the secrets that the file changes, for a rollback.
     old_secrets: SortedMap<String, Vec<u8>>,
 }
 
-/// What the file has done to one service.
+/// The change that applying the file has made to one service.
 struct ServiceEdit {
     name: String,
     change: ServiceChange,
-    /// What a rollback restores.
+    /// The service's resource before the change, for a rollback. `None` if the service is new.
     old: Option<ServiceResource>,
     old_owner: Option<String>,
     new: Option<ServiceResource>,
@@ -127,8 +137,10 @@ impl ProjectUpdate {
         if binding == Binding::Cluster {
             share_volumes_in_pods(&mut project.services)?;
         }
+
         let pulling = project.services.iter().filter(|it| it.always_pulls);
         let always_pulled = Vec::from_iter(pulling.map(|it| it.settings.image.clone()));
+
         let mut services = Vec::new();
         for ComposeService {
             settings,
@@ -148,6 +160,7 @@ impl ProjectUpdate {
             }
             services.push(spec);
         }
+
         Ok(Self {
             project: project.name,
             binding,
@@ -159,7 +172,8 @@ impl ProjectUpdate {
         })
     }
 
-    /// Returns why services have not come up. After an error, no service has changed, or the rest goes on unwatched.
+    /// Applies the file, and returns a message for each service that has not come up. After an `Err`, either no service
+    /// has changed, or the change is stored and its rollout goes on without this command.
     async fn perform(
         &mut self,
         cx: &mut TaskContext,
@@ -169,6 +183,7 @@ impl ProjectUpdate {
         cx.yield_now().await;
         cx.with(|kernel, _| self.check(kernel.config.current()))?;
         cx.with(|kernel, _| self.check_directory(kernel))?;
+
         let with_image = self.services.iter().filter(|it| !it.is_exec_job());
         let images = Vec::from_iter(with_image.map(|it| it.settings.image.as_str()));
         cx.set_progress("waiting for images".into());
@@ -179,6 +194,7 @@ impl ProjectUpdate {
             programs.push(prepare(cx, subject, &self.change, spec, &pulled).await?);
             cx.yield_now().await;
         }
+
         let ended = cx.with(|kernel, _| ended_containers(kernel));
         let mut edits = Vec::new();
         commit(
@@ -191,13 +207,16 @@ impl ProjectUpdate {
             },
         )
         .await?;
+
         for name in self.secrets.keys() {
             let text = cx.with(|kernel, _| secrets::describe_stored(kernel, name));
             cx.print_line(format_args!("{text}"));
         }
+
         for edit in &mut edits {
             self.revive(cx, edit).await?;
         }
+
         let mut failures = Vec::new();
         for ServiceEdit { name, change, .. } in &edits {
             if is_detached || *change == ServiceChange::Unchanged {
@@ -208,7 +227,9 @@ impl ProjectUpdate {
                 cx.print_line(format_args!("{} {name}", outcome(*change)));
             }
         }
-        // Services that are merely new stay, so that their logs can be read, and their restart policies apply.
+
+        // Roll back only if services were updated or removed. Otherwise the new services stay, so that their logs can
+        // be read and their restart policies apply.
         let is_update = edits
             .iter()
             .any(|it| matches!(it.change, ServiceChange::Updated | ServiceChange::Removed));
@@ -216,6 +237,7 @@ impl ProjectUpdate {
             let result = self.roll_back(cx, &edits).await;
             failures.push(result.unwrap_or_else(|why| format!("cannot roll back: {}", why.text)));
         }
+
         if self.binding == Binding::Cluster && !is_detached && failures.is_empty() {
             let with_image = self.services.iter().filter(|it| !it.is_exec_job());
             let all = with_image.map(|it| &it.settings);
@@ -231,6 +253,7 @@ impl ProjectUpdate {
                 secrets::value(config, &secret.name)?;
             }
         }
+
         let (other, advice) = match self.binding {
             Binding::Cluster => (
                 Binding::Node,
@@ -241,6 +264,7 @@ impl ProjectUpdate {
         if !self.members(config, other).is_empty() {
             return Err(format!("project {} {advice}", self.project).into());
         }
+
         let mut services = settings_of(config, Binding::Cluster);
         if services.any(|it| it.is_retained && it.project.as_ref() == Some(&self.project)) {
             return Err(format!(
@@ -249,6 +273,7 @@ impl ProjectUpdate {
             )
             .into());
         }
+
         let mut replaced = Vec::new();
         for (name, value) in self.secrets.iter() {
             if secrets::value(config, name).is_ok_and(|old| old != *value) {
@@ -258,7 +283,8 @@ impl ProjectUpdate {
         secrets::check_replaces(config, &replaced, &self.members(config, self.binding))
     }
 
-    /// A service that looks for the directory elsewhere would fail, or start with an empty one.
+    /// Checks that each service with bind mounts can reach the project's directory, which is either a distributed
+    /// volume or local to this node. Otherwise the service would fail, or start with an empty directory.
     fn check_directory(&self, cx: &KernelContext) -> Result<(), Failure> {
         let Ok(found) = find_volume(cx, &self.project) else {
             return Ok(());
@@ -303,6 +329,7 @@ impl ProjectUpdate {
     ) -> Result<Vec<ServiceEdit>, Failure> {
         let binding = self.binding;
         let before = config.clone();
+
         for (name, value) in self.secrets.iter() {
             if let Ok(old) = secrets::value(config, name)
                 && old != *value
@@ -311,6 +338,7 @@ impl ProjectUpdate {
             }
             secrets::put(config, name, value);
         }
+
         let mut changes = Vec::new();
         for name in self.members(config, binding) {
             if self.services.iter().all(|it| it.settings.name != *name) {
@@ -318,6 +346,7 @@ impl ProjectUpdate {
                 changes.push((name, ServiceChange::Removed));
             }
         }
+
         let networks = networks::list(config);
         for spec in &mut self.services {
             let name = spec.settings.name.to_string();
@@ -332,10 +361,12 @@ impl ProjectUpdate {
             }
             changes.push((name, revise(config, state, spec)?));
         }
+
         let mut edits = Vec::new();
         for (name, change) in changes {
             let mut old = ServiceResource::get(&before, binding, &name);
-            // What had ended comes back stopped: a job must not run again.
+
+            // A rollback restores a service that had ended with 0 replicas, so that a one-off task does not run again.
             let has_ended = match binding {
                 Binding::Cluster => state.wanted_running(&name) == 0,
                 Binding::Node => ended.contains(&name),
@@ -347,6 +378,7 @@ impl ProjectUpdate {
             {
                 old.replicas = 0;
             }
+
             let old_owner = before.owner(&ServiceResource::key(&before, binding, &name));
             let new = ServiceResource::get(config, binding, &name);
             edits.push(ServiceEdit {
@@ -360,7 +392,8 @@ impl ProjectUpdate {
         Ok(edits)
     }
 
-    /// Starts replicas again that the change itself leaves alone, but that do not run as the file says.
+    /// Restarts those replicas of a service that are down or have an outdated memory limit, even if the file has not
+    /// changed the service.
     async fn revive(&self, cx: &mut TaskContext, edit: &mut ServiceEdit) -> Result<(), Failure> {
         let is_revived = match self.binding {
             _ if edit.new.as_ref().is_some_and(|it| it.cron.is_some()) => false,
@@ -387,6 +420,7 @@ impl ProjectUpdate {
                     secrets::put(config, name, old);
                 }
             }
+
             for ServiceEdit {
                 name,
                 old,
@@ -409,11 +443,13 @@ impl ProjectUpdate {
             Ok(String::new())
         })
         .await?;
+
         if binding == Binding::Node {
             for edit in changed.clone() {
                 cx.with(|kernel, _| maybe_restart_container(kernel, &edit.name));
             }
         }
+
         let mut outcome = String::from("rolled back");
         for ServiceEdit { name, .. } in changed {
             if let Some(why) = wait_for(cx, binding, name).await? {
@@ -424,7 +460,8 @@ impl ProjectUpdate {
     }
 }
 
-/// Gives each service the volumes of its pod. A bound one finds them when it starts.
+/// Gives each service the volumes of all services in its pod. Only scheduled services need this: a service that is
+/// bound to its node finds those volumes when it starts.
 fn share_volumes_in_pods(services: &mut [ComposeService]) -> Result<(), String> {
     let mut by_pod = SortedMap::<String, Vec<_>>::new();
     for ComposeService { settings, .. } in services.iter() {
@@ -436,7 +473,8 @@ fn share_volumes_in_pods(services: &mut [ComposeService]) -> Result<(), String> 
             }
         }
     }
-    // The copies multiply the file, so count them before they are made.
+
+    // Copying the mounts to every service can take far more memory than the file, so check the size first.
     let mut copied_bytes = 0;
     for ComposeService { settings, .. } in services {
         if let Some(pod) = &settings.pod {
@@ -486,6 +524,7 @@ pub(super) async fn wait_for(
                 );
             }
         }
+
         let text = cx.with(|kernel, _| describe_wait(&Scheduler::view(kernel, binding), name));
         cx.set_progress(text);
         cx.sleep(ROUND).await;
@@ -505,7 +544,7 @@ fn describe_wait(state: &ScheduleState, name: &str) -> String {
     }
 }
 
-/// Returns `None` if this node's view may be out of date.
+/// Returns how far the rollout of a service is, or `None` if this node's copy of the state may be out of date.
 fn progress(cx: &mut KernelContext, binding: Binding, name: &str) -> Option<RolloutProgress> {
     cx.with(|scheduler: &mut Scheduler, cx| {
         if binding == Binding::Cluster {
@@ -517,10 +556,12 @@ fn progress(cx: &mut KernelContext, binding: Binding, name: &str) -> Option<Roll
                 Some(_) => RolloutProgress::Done,
                 None => rollout_progress(&scheduler.state, name),
             };
-            // A node without services holds no lease.
+            // Without a lease, this node's state may be old. `Done` counts anyway, because no node holds a lease once
+            // the last service has been removed.
             let is_known = progress == RolloutProgress::Done || scheduler.leases.is_held(cx.now());
             return is_known.then_some(progress);
         }
+
         let table = &cx.get::<Containers>().table;
         let bound = &mut scheduler.bound;
         bound.refresh(cx.now(), table);
@@ -528,6 +569,7 @@ fn progress(cx: &mut KernelContext, binding: Binding, name: &str) -> Option<Roll
         if is_removed && table.replicas(binding).any(|it| it.settings.name == *name) {
             return Some(RolloutProgress::Underway);
         }
+
         let service = bound.state.desired.services.get(name);
         if service.is_some_and(|it| it.replicas == 0) {
             let container = table.get(name);
@@ -546,7 +588,8 @@ fn ended_containers(cx: &KernelContext) -> SortedSet<String> {
     ended.map(|it| it.settings.name.to_string()).collect()
 }
 
-/// Restarts the container of a bound service if it is down, or still has its former memory limit.
+/// Restarts the container of a service that is bound to this node, if the container is down or still has its former
+/// memory limit. Returns whether a start is now pending.
 fn maybe_restart_container(cx: &mut KernelContext, name: &str) -> bool {
     let now = cx.now();
     let Ok(container) = cx.get_mut::<Containers>().table.find(name) else {
@@ -557,6 +600,7 @@ fn maybe_restart_container(cx: &mut KernelContext, name: &str) -> bool {
         ContainerState::Restarting => container.ended_as != Some(ContainerState::Exited),
         state => !state.is_alive() || container.has_outdated_limit,
     };
+
     if container.is_pending {
         return true;
     }
@@ -567,6 +611,7 @@ fn maybe_restart_container(cx: &mut KernelContext, name: &str) -> bool {
     {
         return false;
     }
+
     // Ignore the error, because the container may have ended already.
     let _ = container.stop(now);
     container.is_pending = true;

@@ -1,6 +1,7 @@
 //! The services that are bound to this node.
 //!
-//! They have a [`ScheduleState`] of their own, which comes from this node alone, so they start without the store.
+//! A bound service always runs on its own node, like a static pod of Kubernetes. These services have a `ScheduleState`
+//! of their own, which this node computes alone, so they start even if the replicated store has no quorum.
 
 use super::reconciler::{ReconcileOutcome, statuses};
 use crate::workloads::containers::ContainerTable;
@@ -13,7 +14,7 @@ use rayos_workloads::state::{Binding, NodeNumber, ScheduleState, Service};
 #[derive(Clone, Default)]
 pub(super) struct BoundServices {
     pub node: NodeNumber,
-    /// Its statuses are those of the last `refresh` or pass.
+    /// The services and their plan. The replicas' statuses are as of the last `refresh` or `on_reconciled`.
     pub state: ScheduleState,
     /// When the reconciler must make its next pass.
     pub due: Option<Instant>,

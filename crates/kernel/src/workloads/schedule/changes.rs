@@ -61,7 +61,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// Refreshes and returns this node's view of the state.
+/// Runs a round of the scheduler, and returns this node's refreshed copy of the state.
 pub(super) fn refreshed_state(cx: &mut KernelContext) -> &ScheduleState {
     cx.with(Scheduler::round);
     &cx.get::<Scheduler>().state
@@ -93,7 +93,8 @@ pub(super) async fn commit(
 ) -> Result<(), Failure> {
     let mut change = change.clone();
     match binding {
-        // Wait for the tables, which are behind the configuration while the log is replayed.
+        // An empty write waits until the store's tables have caught up. They are behind the configuration while the
+        // Raft log is replayed.
         Binding::Cluster => store(cx, TableUpdate::new(DESIRED_STATE)).await?,
         Binding::Node => change.is_local = true,
     }
@@ -132,7 +133,7 @@ pub(super) fn deploy(call: &Call, cx: &KernelContext, mut spec: ServiceSpec) -> 
     let change = ConfigChange::by_caller(call, cx);
     image_task(async move |mut cx| {
         let pulled = PulledImages::default();
-        // Only a project's service gets its anonymous volumes.
+        // Set the project before `prepare`, which gives anonymous volumes only to a service in a project.
         cx.with(|kernel, _| keep_project(kernel.config.current(), &mut spec));
         cx.with(|kernel, _| confinement::adopt(kernel, subject, &mut spec.settings))?;
         let _program = prepare(&mut cx, subject, &change, &mut spec, &pulled).await?;
@@ -149,7 +150,8 @@ pub(super) fn deploy(call: &Call, cx: &KernelContext, mut spec: ServiceSpec) -> 
     })
 }
 
-/// Fetches what a service needs, so that nothing is stopped in vain. Its program stays loaded while the result lives.
+/// Fetches a service's image and prepares its storage, so that no replica is stopped for a replacement that cannot
+/// start. If it returns a `Preload`, the compiled program stays loaded until that is dropped.
 pub(super) async fn prepare(
     cx: &mut TaskContext,
     subject: Subject,
@@ -163,6 +165,7 @@ pub(super) async fn prepare(
     if !is_bound {
         cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
     }
+
     if spec.needs.is_machine() {
         return Ok(None);
     }
@@ -171,6 +174,7 @@ pub(super) async fn prepare(
         cx.with(|kernel, _| kernel.authorize_scoped(subject, "containers exec", &line))?;
         return Ok(None);
     }
+
     spec.has_quota = change.has_quota;
     let settings = &mut spec.settings;
     cx.set_progress(format!("waiting for image {}", settings.image));
@@ -199,7 +203,8 @@ pub(super) async fn prepare(
     if is_bound {
         containers::wait_for_program(cx, settings).await;
     }
-    // If a replica stops before its replacement starts, the service would be down while that is compiled.
+    // If a replica stops before its replacement starts, compile the new program now. Otherwise the service would be
+    // down during the compilation.
     let should_preload = cx.with(|kernel, _| {
         let is_update = kernel
             .config
@@ -217,7 +222,7 @@ pub(super) async fn prepare(
     ))
 }
 
-/// Returns the program that the service has now, if its new `settings` name the same image.
+/// Returns the image and digest that the service has now, if its new `settings` name the same image.
 fn own_image(
     config: &Configuration,
     binding: Binding,
@@ -231,7 +236,8 @@ fn own_image(
     })
 }
 
-/// A service keeps its program even if the image was removed, or is one that only another node has.
+/// Looks for an image by name among the service versions in the plan. A service can thus keep using an image that was
+/// removed, or that only another node has.
 fn planned_image(cx: &mut KernelContext, text: &str) -> Option<Image> {
     let rollouts = refreshed_state(cx).plan.rollouts.values();
     let mut templates = rollouts.flat_map(|it| it.templates());
@@ -246,7 +252,9 @@ fn is_name_of(text: &str, image: &str) -> bool {
     image == text || image.strip_suffix(":latest") == Some(text)
 }
 
-/// A user with limits also finds a name that has moved or gone, in any of their services. Each must keep its own program.
+/// Keeps the service's current digest if the image's name does not stand for the resolved digest in the image table.
+/// For a user with limits, a name that has moved or gone also resolves through any of their services, so the digest
+/// might be that of another service.
 fn keep_own_program(config: &Configuration, binding: Binding, settings: &mut ContainerSettings) {
     let named = images::find(config, &settings.image);
     if named.is_none_or(|it| it.digest != settings.digest)
@@ -256,7 +264,7 @@ fn keep_own_program(config: &Configuration, binding: Binding, settings: &mut Con
     }
 }
 
-/// Starts distributed storage if this is its first use, and waits until this node has the list of volumes.
+/// Starts distributed storage unless it has been started before, and waits until this node has the list of volumes.
 pub(super) async fn ensure_diststore(cx: &mut TaskContext) -> Result<(), Failure> {
     cx.set_progress("waiting for distributed storage".into());
     let is_started = cx.with(|kernel, _| has_placement_map(kernel));
@@ -274,14 +282,14 @@ pub(super) async fn ensure_diststore(cx: &mut TaskContext) -> Result<(), Failure
     Ok(())
 }
 
-/// An update by `schedule run` names no project, but must not take the service out of its own.
+/// Keeps an updated service in its project and its networks, because an update by `schedule run` names no project.
 fn keep_project(config: &Configuration, spec: &mut ServiceSpec) {
     let binding = spec.needs.binding;
     if spec.settings.project.is_none()
         && let Some(old) = ServiceResource::get(config, binding, &spec.settings.name)
         && let Ok(old) = old.spec(config, binding, &spec.settings.name)
     {
-        // Without networks, it would join the default one, and reach other peers.
+        // With no networks named, the service would join the project's default network, and reach different peers.
         if old.settings.project.is_some() && spec.settings.names_no_network() {
             spec.settings.project_networks = old.settings.project_networks;
             spec.settings.memberships = old.settings.memberships;
@@ -359,6 +367,7 @@ pub(super) fn revise(
     let old_spec = old
         .as_ref()
         .and_then(|it| it.spec(config, binding, name).ok());
+
     if let Some(old) = &old_spec {
         spec.settings.check_replaces(&old.settings)?;
         check_retained(old, spec)?;
@@ -367,7 +376,8 @@ pub(super) fn revise(
     let has_new_retention = old_spec
         .as_ref()
         .is_some_and(|it| it.settings.log != spec.settings.log);
-    // Otherwise the service would come up with a new, empty volume.
+
+    // Volumes of a pinned service are local, so on another node the service would start with a new, empty volume.
     if let Some(old) = old_spec
         && old.needs.node != spec.needs.node
         && let Some(volume) = spec.settings.common_volume(&old.settings)
@@ -377,10 +387,12 @@ pub(super) fn revise(
         )
         .into());
     }
+
     let replicas = spec
         .replicas
         .or(old.as_ref().map(|it| it.replicas))
         .unwrap_or(1);
+
     let is_same = |it: &ServiceTemplate| it.content() == template.content();
     let is_repeated = known.is_some_and(|it| is_same(&it.template));
     let rolled_back = state
@@ -398,6 +410,7 @@ pub(super) fn revise(
         Some(old) if old.replicas != replicas => ServiceChange::Scaled,
         Some(_) => ServiceChange::Unchanged,
     };
+
     let service = Service { replicas, template };
     let mut resource = ServiceResource::new(name, &service)?;
     resource.container = old.as_ref().and_then(|it| it.container.clone());
@@ -406,7 +419,7 @@ pub(super) fn revise(
     }
     if let Some(job) = &spec.job {
         resource.set_job(job.clone(), old.as_ref());
-        // The desired state has neither its schedule nor an `exec` command.
+        // Compare the resources, because a template includes neither a job's schedule nor its `exec` command.
         change = match &old {
             None => ServiceChange::Created,
             Some(old) if *old == resource => ServiceChange::Unchanged,
@@ -420,11 +433,13 @@ pub(super) fn revise(
             retry
         };
     }
+
     resource.put(config, binding, name);
     Ok(change)
 }
 
-/// A job that became a service by mistake would run at once, again and again.
+/// Refuses to turn a job into a service or the reverse. A job that became a service by mistake would run at once, again
+/// and again.
 fn check_job(old: &ServiceSpec, new: &ServiceSpec) -> Result<(), String> {
     let name = &new.settings.name;
     match (&old.job, &new.job) {
@@ -436,7 +451,7 @@ fn check_job(old: &ServiceSpec, new: &ServiceSpec) -> Result<(), String> {
     }
 }
 
-/// No update replaces the container of a retained service.
+/// Refuses an update that would have to replace a Docker container (a retained service), which keeps its identity.
 fn check_retained(old: &ServiceSpec, new: &ServiceSpec) -> Result<(), Failure> {
     let mut settings = new.settings.clone();
     settings.is_retained = true;

@@ -1,7 +1,9 @@
 //! The claims of all workloads on each node and on the cluster.
 //!
-//! The node that takes a command checks them before it proposes the change, so replicas decide nothing. It counts its
-//! own containers and machines; those of other nodes are missing from the capacities that these report.
+//! A *claim* is the amount that one resource of the configuration takes of something limited, such as memory or ports.
+//! The node that receives a command checks the claims before it proposes the change, so the other nodes apply the
+//! change without checking. That node counts its own containers and virtual machines. Those that are bound to other
+//! nodes are already subtracted from the capacities that these nodes report.
 
 use super::resource::options_bytes_max;
 use super::{Lookup, Scheduler, gauge};
@@ -21,7 +23,7 @@ use rayos_proxy::BALANCERS_MAX;
 use rayos_tcp::limits::TCP_LISTENERS_MAX;
 use rayos_workloads::state::{Binding, LinuxMemory, NodeNumber, NodeReport, ServiceTemplate};
 
-/// The ports that the load balancers leave.
+/// The number of TCP listeners that remain for workloads after the load balancers have taken theirs.
 const WORKLOAD_PORTS_MAX: usize = TCP_LISTENERS_MAX - BALANCERS_MAX;
 
 impl Scheduler {
@@ -70,7 +72,7 @@ impl Scheduler {
                 bytes,
             ));
 
-            // Its command runs within the limits of its service.
+            // A job with `exec` claims no more, because its command runs within the limits of the target service.
             if spec.is_exec_job() {
                 continue;
             }
@@ -79,21 +81,22 @@ impl Scheduler {
             }
 
             let mut replica = replica_demand(cx, &template, spec.is_linux);
-            // If an update fails, all replicas run the stable version again.
+            // Claim the larger of the two versions, because all replicas run the stable one again if an update fails.
             let rollout = self.state.plan.rollouts.get(name);
             if let Some(stable) = rollout.and_then(|it| it.stable.as_ref()) {
                 let stable = replica_demand(cx, stable, self.state.is_linux(stable.revision));
                 replica = replica.combine(stable, usize::max);
             }
             own.extend(replica.times(service.replicas).claims(cluster));
-            // The planner may put a replica on any node, so only a pinned service is held to its share of one.
+            // The planner may put a replica on any node, so only a pinned service is checked against a single node.
             if let Some(node) = template.needs.node.filter(|it| nodes.contains_key(it)) {
                 own.extend(on_node(node, replica.times(service.replicas)));
             }
         }
     }
 
-    /// Nodes report only while there are services. Until then, the others count as much as this one.
+    /// Returns the capacity of each node. Nodes report only while there are services, so a node without a report is
+    /// assumed to be as large as this one.
     fn capacities(
         &self,
         cx: &KernelContext,
@@ -111,9 +114,11 @@ impl Scheduler {
             disk_bytes: hardware.disk_bytes as usize,
             network_bytes_per_s: hardware.network_bytes_per_s as usize,
         };
+
         let members = cx.get::<Database>().member_roles();
         let mut numbers = Vec::from_iter(members.map(|(node, _)| node));
         numbers.push(own_node);
+
         let mut nodes = SortedMap::new();
         for node in numbers {
             let mut capacity = match self.state.reports.get(&node) {
@@ -128,7 +133,7 @@ impl Scheduler {
     }
 }
 
-/// What the services that are bound to this node take of it.
+/// Returns the memory and ports that each service bound to this node needs here.
 fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<ResourceKey, Demand> {
     let images = config.all::<ImageResource>().map(|(_, image)| image);
     let linux_images = images.filter(|image| image.is_linux);
@@ -141,6 +146,7 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
         let key = ServiceResource::key(config, Binding::Node, name);
         let container = cx.get::<Containers>().table.get(name);
         let is_linux = linux_digests.contains(&format!("{}", Hex(&settings.digest)));
+
         // A running container keeps its memory when its limit is lowered.
         let reserved_bytes = container.map_or(0, |it| it.reserved_bytes);
         let needed_bytes = if is_linux || settings.memory_reservation_bytes > 0 {
@@ -154,11 +160,12 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
         if settings.network.is_some() {
             demand.ports += settings.listening_ports().count();
         }
+
         let is_off = container.is_some_and(|it| !it.state.is_alive() && !it.is_pending);
         let current = cx.config.current();
         let keeps_limit =
             container.is_some_and(|it| it.settings.memory_bytes == settings.memory_bytes);
-        // A user who starts or enlarges an admin's container is charged for it.
+        // An admin's stopped container needs no memory. But a user who starts or enlarges it is charged for it.
         let stays_off =
             config.raw(&key) == current.raw(&key) || (resource.replicas == 0 && keeps_limit);
         if is_off && stays_off && is_uncharged(current, &key) {
@@ -169,7 +176,7 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
     demands
 }
 
-/// `own` fills in what reports do not say.
+/// Returns another node's capacity from its report. What a report lacks is taken from `own`, this node's capacity.
 fn reported_capacity(cx: &KernelContext, report: &NodeReport, own: Demand) -> Demand {
     let mut capacity = Demand {
         cpu_percent: report.capacity.cpu_percent as usize,

@@ -40,7 +40,8 @@ pub(super) const COMMANDS: CommandTable = &[command(
     },
 ).with_examples(&["schedule run web.wasm --name web --expose 80", "schedule scale web 3", "schedule set web --image web2.wasm --env LANG=en", "schedule show web", "schedule logs web --tail 10", "schedule rollback web", "schedule delete web"])];
 
-/// The binding of the service that a command names. If both have that name, `schedule` means the cluster's.
+/// Returns whether the service that a command names is scheduled in the cluster or bound to this node. If there is one
+/// of each with that name, the command means the cluster's.
 pub(super) fn binding_of(call: &Call, cx: &KernelContext) -> Binding {
     let name = call.text(0).unwrap_or_default();
     let exists = |binding| ServiceResource::get(cx.config.current(), binding, name).is_some();
@@ -68,7 +69,8 @@ pub(super) fn service<'a>(
     Err(NO_SERVICE.into())
 }
 
-/// The exit code after which a replica is restarting. Unlike `crash_of`, this covers exits that fail no rollout.
+/// Returns the non-zero exit code of a replica that is being restarted. Unlike `crash_of`, this also covers exits that
+/// do not make a rollout fail.
 fn retried_exit(state: &ScheduleState, replica: &Replica) -> Option<i32> {
     let run = state.reports.get(&replica.node)?.runs.get(&replica.id)?;
     retried_exit_of_run(state.status(replica)?, run)
@@ -303,6 +305,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         };
         table.row(cells! { *node, label, used.containers, cpu, used.memory_bytes, state.container_capacity(node_report).memory_bytes });
     }
+
     if state
         .plan
         .rollouts
@@ -383,7 +386,7 @@ fn place(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     let ServiceSpec {
         settings, needs, ..
     } = &ServiceSpec::parse(Binding::Cluster, "container", call.arguments)?;
-    // No image is named, so only an existing service can tell whether it is for Linux.
+    // `place` takes no image, so only an existing service of that name can tell whether the container is for Linux.
     let service = state.desired.services.get(settings.name.as_str());
     let request = PlacementRequest {
         service: &settings.name,
@@ -439,6 +442,7 @@ fn why(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         list(state, Some(name.as_str()), report);
         return Ok(());
     }
+
     let resource = ServiceResource::get(cx.config.current(), Binding::Cluster, name);
     if let Some(record) = resource.and_then(|it| it.container) {
         fields.text("docker_name", &record.name);
@@ -454,12 +458,14 @@ fn why(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         )
         .value("priority", needs.priority)
         .text("strategy", state.desired.policy.strategy.name());
+
     if let Some(rejected) = rollout.and_then(|it| it.rejected.as_ref()) {
         fields.text(
             "rolled_back",
             &format!("{}: {}", service.template.image, rejected.crash.reason),
         );
     }
+
     list(state, Some(name.as_str()), report);
     let mut table = report.table("nodes", columns![node has_image eligible reason]);
     let request = PlacementRequest::for_template(name, template);
@@ -485,6 +491,7 @@ fn crashes(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .replicas_of(name)
         .filter_map(|it| Some((it.name(), state.crash_of(it)?)));
     let update = rejected.map(|it| ("the last update".into(), &it.crash));
+
     let mut text = report.text("");
     let is_any_failing = state.plan.replicas_of(name).any(|it| is_failing(state, it));
     if !is_any_failing && rejected.is_none() {
@@ -500,6 +507,7 @@ fn crashes(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
             ));
         }
     }
+
     for (name, crash) in failed.chain(update) {
         text.line(format_args!("{name}: {}", crash.reason));
         for line in crash.output.trim_end().lines() {

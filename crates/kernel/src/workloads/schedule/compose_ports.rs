@@ -1,6 +1,10 @@
 //! Chooses the published ports of Compose services and Docker containers.
 //!
-//! Ports 80 and 443 are never handed over: an application with the dashboard's origin could read its tokens.
+//! A service's port is published on every node, so it can collide with a port that the nodes need themselves. Such a
+//! TCP port is replaced by a *substitute*, the first free port from `SUBSTITUTE_OFFSET` above it.
+//!
+//! Ports 80 and 443 are never handed over: an application with the dashboard's origin could read the dashboard's
+//! tokens.
 //! A substitute may also be the source port of an outgoing connection. TCP and NAT tell them apart by the remote end.
 
 use super::ports::reserved_for;
@@ -23,10 +27,12 @@ use rayos_workloads::PUBLISHED_PORTS_MAX;
 use rayos_workloads::state::Binding;
 
 const SUBSTITUTE_OFFSET: u16 = 30_000;
-/// For Docker containers that leave the choice open. The source ports of NAT and of the nodes' connections are higher.
+/// The host ports for Docker containers that ask for any port. The source ports of NAT and of the nodes' own
+/// connections are higher.
 const DYNAMIC_PORTS: RangeInclusive<u16> = 16_000..=16_255;
 
-/// Replaces the TCP ports that nodes need or that the file leaves open, and reports those that are in use.
+/// Chooses a host port for each TCP port that the file leaves open or that the nodes need themselves. Adds an error for
+/// each fixed port that is already in use.
 pub(super) fn choose_ports(
     config: &Configuration,
     binding: Binding,
@@ -37,6 +43,7 @@ pub(super) fn choose_ports(
     let mut table = PortTable::new(config, false, &|it, _| {
         it.project.as_ref() == Some(&project.name)
     });
+
     let mut open = Vec::new();
     for (service_index, service) in project.services.iter().enumerate() {
         for (index, (port, origin)) in service
@@ -53,7 +60,8 @@ pub(super) fn choose_ports(
             let other = table
                 .users
                 .insert(*port, format!("service {}", service.settings.name));
-            // A bound service may have the port of a container that is stopped, or on another node.
+            // A service bound to this node may reuse the port, because the other user may be stopped or on another
+            // node.
             if is_scheduled && let Some(other) = other {
                 errors.add(
                     origin.line,
@@ -62,12 +70,14 @@ pub(super) fn choose_ports(
             }
         }
     }
+
     if let Some(&(.., line)) = open.get(PUBLISHED_PORTS_MAX) {
         return errors.add(
             line,
             format!("too many published ports (at most {PUBLISHED_PORTS_MAX})"),
         );
     }
+
     for (service_index, index, line) in open {
         let settings = &mut project.services[service_index].settings;
         let Some(port) = errors.check(line, table.choose(settings, index).ok_or("no port is free"))
@@ -78,6 +88,7 @@ pub(super) fn choose_ports(
             .users
             .insert(port, format!("service {}", settings.name));
         let wanted = core::mem::replace(&mut settings.ports[index], port);
+
         let name = &settings.name;
         if port != wanted {
             project.notes.push(substitution_note(name, wanted, port));
@@ -107,7 +118,7 @@ const fn substitutes(wanted: u16) -> RangeInclusive<u16> {
 pub(crate) struct PortTable {
     is_udp: bool,
     users: SortedMap<u16, String>,
-    /// The ports of stopped containers and of `earlier`, which are not chosen for others.
+    /// The ports of stopped containers and of the services in `earlier`. They are free, but are not chosen for others.
     avoided: SortedSet<u16>,
     /// The services that are being replaced.
     earlier: Vec<ContainerSettings>,
@@ -123,6 +134,7 @@ impl PortTable {
             is_udp,
             ..Self::default()
         };
+
         for (name, balancer) in config
             .all::<BalancerResource>()
             .filter(|(_, it)| it.udp == is_udp)
@@ -131,6 +143,7 @@ impl PortTable {
                 .users
                 .insert(balancer.port.get(), format!("load balancer {name}"));
         }
+
         let mut add = |service: ContainerSettings, is_dormant: bool, labels: Labels| {
             let is_earlier = is_replaced(&service, &labels);
             for (port, _) in service.published_pairs(is_udp) {
@@ -146,6 +159,7 @@ impl PortTable {
                 table.earlier.push(service);
             }
         };
+
         for (name, resource) in ServiceResource::all(config, Binding::Cluster) {
             if let Ok(spec) = resource.spec(config, Binding::Cluster, name) {
                 let is_dormant = resource.is_dormant();
@@ -162,7 +176,8 @@ impl PortTable {
         table
     }
 
-    /// Compose creates a container beside its predecessor, whose ports it gets.
+    /// Returns the table for a new Docker container. Compose creates a container while the one that it replaces still
+    /// exists, so the ports of that predecessor count as free.
     pub(crate) fn for_container(
         config: &Configuration,
         is_udp: bool,
@@ -179,7 +194,8 @@ impl PortTable {
         })
     }
 
-    /// Publishes a Docker container's port at one of `wanted`. Only its start finds out whether a fixed port is free.
+    /// Publishes the port `inner` of a Docker container at a host port in `wanted`, or at a dynamic one. Whether a
+    /// fixed host port is free is checked only when the container starts.
     pub(crate) fn publish(
         &mut self,
         settings: &mut ContainerSettings,
@@ -194,6 +210,7 @@ impl PortTable {
         let range = wanted.unwrap_or(DYNAMIC_PORTS);
         let first = *range.start();
         let old = self.earlier.first();
+
         let port = match self.reserved_for(first) {
             _ if first != *range.end() => {
                 let unused = self.find(old, inner, core::slice::from_ref(&range));
@@ -221,13 +238,15 @@ impl PortTable {
                 )));
             }
         };
+
         self.users.insert(port, format!("service {name}"));
         let protocol = if self.is_udp { "udp" } else { "tcp" };
         let value = format!("{port}:{inner}/{protocol}");
         settings.apply_option("--port", Some(&value), ContainerOptions::All)
     }
 
-    /// Replaces those of a stopped container's dynamic ports that others have now. Returns whether there were any.
+    /// Chooses new host ports for a stopped container whose dynamic ports others have taken. Returns whether any port
+    /// has changed.
     pub(crate) fn maybe_reassign(
         config: &Configuration,
         settings: &mut ContainerSettings,
@@ -255,7 +274,8 @@ impl PortTable {
         has_changed
     }
 
-    /// A service keeps its port when the file is applied again.
+    /// Chooses the host port for a service's published port `index`. When the file is applied again, the service keeps
+    /// the port that it has.
     fn choose(&self, settings: &ContainerSettings, index: usize) -> Option<u16> {
         let wanted = settings.ports[index];
         let inner = *settings.inner_ports.get(index)?;
@@ -263,7 +283,7 @@ impl PortTable {
         self.find(old, inner, &[wanted..=wanted, substitutes(wanted)])
     }
 
-    /// Returns a free port of `ranges`, if possible one that `old` has for `inner`.
+    /// Returns a free host port in `ranges`, if possible the one at which `old` publishes the container port `inner`.
     fn find(
         &self,
         old: Option<&ContainerSettings>,

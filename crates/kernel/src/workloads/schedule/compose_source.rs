@@ -1,6 +1,7 @@
-//! Reads a Compose file and those beside it, with the rights of the caller.
+//! Reads a Compose file and the files beside it, with the caller's rights.
 //!
-//! They are in the directory of a project or on the exchange partition. The standard input has nothing beside it.
+//! The files are in the directory of a project or on the exchange partition. A Compose file from the standard input has
+//! no files beside it.
 
 use super::compose_ports::choose_ports;
 use super::directory::client::{PROJECTS_PATH, ProjectFile};
@@ -19,13 +20,14 @@ use rayos_workloads::state::Binding;
 
 /// The maximum size of a Compose file together with the files that it names.
 const FILES_BYTES_MAX: usize = 256 << 10;
-/// The API must have a whole error response before it chooses the status.
+/// The maximum size of the error messages that are shown. The HTTP API must buffer a whole error response before it
+/// chooses the status.
 const ERRORS_BYTES_MAX: usize = 6 << 10;
 
 pub(super) struct ComposeSource {
     pub path: String,
     pub profiles: Option<String>,
-    /// For a file without `name`.
+    /// The project's name, if the file has no `name`.
     pub default_name: Option<String>,
 }
 
@@ -45,6 +47,7 @@ impl ComposeSource {
             None => files::read_file(cx, path, FILES_BYTES_MAX).await?,
         };
         let text = String::from_utf8(bytes).map_err(|_| format!("{path}: not a text file"))?;
+
         let mut input = input_of(path, &text);
         input.profiles = self.profiles.as_deref();
         if let Some(file) = &in_project {
@@ -54,6 +57,7 @@ impl ComposeSource {
         if self.default_name.is_some() {
             input.default_name.clone_from(&self.default_name);
         }
+
         let mut bytes_left = FILES_BYTES_MAX - text.len();
         let (project, errors) = loop {
             let names = match load(&input) {
@@ -66,6 +70,7 @@ impl ComposeSource {
                 input.files.insert(name, file);
             }
         };
+
         if !project.unset_variables.is_empty() {
             let names = Vec::from_iter(project.unset_variables.iter().cloned()).join(", ");
             cx.print_line(format_args!(
@@ -112,7 +117,8 @@ impl ComposeSource {
         files::read_file(cx, &path, bytes_max).await.map(Some)
     }
 
-    /// Bind mounts always come from the project's own directory, which need not be the one that has the file.
+    /// Fails if the sources of bind mounts lie beside the Compose file, where the containers would not see them. Bind
+    /// mounts always come from the project's own directory, wherever the file is.
     async fn check_binds(
         &self,
         cx: &mut TaskContext,
@@ -126,6 +132,7 @@ impl ComposeSource {
         if sources.is_empty() {
             return Ok(());
         }
+
         let origin = format!("bind mounts come from {PROJECTS_PATH}{name}");
         if let Some(file) = project_file(&self.path)? {
             if file.project != *name || file.path.contains('/') {

@@ -1,7 +1,11 @@
 //! Keeps the services of a user with limits inside that user's projects.
 //!
-//! `ConfigChange::commit` applies the check to the final settings of every service that such a user changes, so neither
-//! a command nor an endpoint has to call it.
+//! A *user with limits* may use only certain projects, but a service can reach beyond its project in many ways: by its
+//! volumes, networks, secrets, image or names. So `ConfigChange::commit` applies `check` to the final settings of every
+//! service that such a user changes, and neither a command nor an endpoint has to call it.
+//!
+//! A project is *confined* once such a user has chosen a name or an address in it. It then gets an `AddressBlock`, a
+//! range of virtual addresses for its host names alone.
 
 use super::ports::container_names;
 use super::{Lookup, Scheduler};
@@ -36,7 +40,8 @@ pub(super) fn project_of(config: &Configuration, service: &str) -> Option<String
     project_name(&spec_at(config, &key).ok()??.settings)
 }
 
-/// Gives a service from the shell its author's project.
+/// If a user with limits creates a service without a project, puts it into that user's only project. Fails unless the
+/// user may use the service's project.
 pub(super) fn adopt(
     cx: &KernelContext,
     author: Subject,
@@ -68,6 +73,7 @@ pub(super) fn check(
     let visible = LazyCell::new(|| ImageCatalog::new(cx, &scope, author).entries);
     let may_run =
         |settings: &ContainerSettings| visible.iter().any(|it| it.image.digest == settings.digest);
+
     for change in cx.config.current().changes_to(draft) {
         let key = &change.key;
         if key.kind == ServiceResource::KIND.name {
@@ -82,7 +88,8 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Marks the projects in which a limited user's change chooses a name or an address. A new image alone does not.
+/// Marks as confined each project in which the change of a user with limits chooses a name or an address. Changing only
+/// an image marks no project.
 pub(super) fn mark_projects(
     current: &Configuration,
     draft: &mut Configuration,
@@ -110,7 +117,7 @@ pub(super) fn mark_projects(
     Ok(())
 }
 
-/// Gives each confined project a block of its own, and each of its names an address of its own.
+/// Gives each confined project its own address block, and each host name in the project its own address.
 pub(super) fn assign_addresses(
     current: &Configuration,
     draft: &mut Configuration,
@@ -126,7 +133,8 @@ pub(super) fn assign_addresses(
         return Ok(());
     }
 
-    // A new block gives way, such as one from the backup of another cluster.
+    // Existing blocks come first and keep their numbers. A new block may have the same number, for example if it comes
+    // from the backup of another cluster.
     let all = draft.all::<ConfinedProject>();
     let (kept, added): (Vec<_>, Vec<_>) = all
         .map(|(project, it)| (String::from(project), it.0))
@@ -153,7 +161,7 @@ pub(super) fn assign_addresses(
     Ok(())
 }
 
-/// The names in each project that stand for an address, in lower case.
+/// Returns the host names of each project, in lower case: those of its services and containers, and their aliases.
 fn host_names(config: &Configuration) -> SortedMap<String, SortedSet<String>> {
     let containers = container_names(config);
     let scheduled = all_services(config).map(|it| (containers.get(it.name.as_str()), it));
@@ -195,7 +203,8 @@ fn container_name(config: &Configuration, key: &ResourceKey) -> Option<String> {
     Some(resource.container?.name)
 }
 
-/// A container's name is unique in the cluster, so with `blog-web-1` a user would keep the project `blog` from starting.
+/// Refuses a new container name that belongs to somebody else's project. Container names are unique in the cluster, so
+/// with `blog-web-1` a user would keep the project `blog` from starting.
 fn check_container_name(
     cx: &KernelContext,
     user: &User,
@@ -209,7 +218,7 @@ fn check_container_name(
 
     let mut projects = KnownProjects::default();
     projects.all.clone_from(&cx.get::<Scheduler>().projects.all);
-    // The project of a user may have nothing yet.
+    // Add the projects that are assigned to users, because those may have no resources yet.
     let of_users = draft.all::<User>().flat_map(|(_, it)| it.projects);
     projects.all.extend(of_users);
 
@@ -233,8 +242,10 @@ fn check_service(
             return Err(outside_limits("service", &key.name));
         }
     }
+
     let Some(new) = new else { return Ok(()) };
-    // What somebody with more rights has given the service stays.
+
+    // The service may keep the options that somebody with more rights has given it.
     let granted = old
         .as_ref()
         .map(|it| excess_options(user, draft, it))
@@ -243,6 +254,7 @@ fn check_service(
     if let Some((option, value)) = excess.find(|it| !granted.contains(it)) {
         return Err(outside_limits(option, &value));
     }
+
     let keeps_image = old.is_some_and(|it| it.settings.digest == new.settings.digest)
         || has_had_image(cx, &new.settings);
     if !keeps_image && !new.is_exec_job() && !may_run(&new.settings) {
@@ -251,7 +263,8 @@ fn check_service(
     Ok(())
 }
 
-/// A rollback needs the image of an earlier version, which has no name once its tag has moved.
+/// Whether the plan has a version of the service with this image and project. A rollback needs the image of an earlier
+/// version, which has no name once its tag has moved.
 fn has_had_image(cx: &KernelContext, settings: &ContainerSettings) -> bool {
     let rollouts = &cx.get::<Scheduler>().state.plan.rollouts;
     let Some(rollout) = rollouts.get(settings.name.as_str()) else {
@@ -279,6 +292,7 @@ fn excess_options(
             excess.push((option, value.to_string()));
         }
     };
+
     require(owns(&settings.name), "--name", &settings.name);
     require(owns(&needs.group), "--group", &needs.group);
     require(needs.priority == 0, "--priority", &needs.priority);
@@ -288,6 +302,7 @@ fn excess_options(
         "--tenant",
         &settings.tenant.index(),
     );
+
     for (option, name) in [("--pod", &settings.pod), ("--network", &settings.network)] {
         if let Some(name) = name {
             require(owns(name), option, name);
@@ -301,10 +316,11 @@ fn excess_options(
             network,
         );
     }
-    // Nobody else in that network could start with the address.
+    // Refuse a fixed address in a network that the user does not own, because it would be denied to all others there.
     for joined in settings.memberships.iter().filter(|it| !owns(&it.network)) {
         require(joined.addresses.is_empty(), "--join", joined);
     }
+
     for mount in &settings.volumes {
         let is_own = match config.get::<VolumeResource>(&mount.volume) {
             Some(volume) => volume.project.is_some_and(|it| user.has_project(&it)),
@@ -315,6 +331,7 @@ fn excess_options(
     for secret in &settings.secrets {
         require(owns(&secret.name), "--secret", &secret.name);
     }
+
     for dependency in &settings.dependencies {
         require(
             owns(&dependency.service),
@@ -331,7 +348,8 @@ fn excess_options(
     for bucket in &settings.buckets {
         require(user.allows_bucket(bucket), "--bucket", bucket);
     }
-    // It would answer in place of the mesh's name server.
+
+    // A service on UDP port 53 would answer in place of the mesh's name server.
     let serves_dns = settings.udp_ports.iter().any(|(port, _)| *port == 53);
     require(!serves_dns, "--port", &"53/udp");
     excess

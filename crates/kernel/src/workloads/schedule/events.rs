@@ -1,7 +1,7 @@
 //! What has happened to containers, images, volumes and networks.
 //!
-//! Each node derives the events from changes of the replicated state, and gives them the time at which it saw those.
-//! Limits: 1/`HEAP_DIVISOR` of the heap, and `BYTES_MAX`.
+//! Each node derives the events from changes of the replicated state, and stamps each with the time at which it saw the
+//! change. Limits: 1/`HEAP_DIVISOR` of the heap, and `BYTES_MAX`.
 
 use super::networks::NetworkView;
 use super::view::{ContainerKind, ContainerView};
@@ -20,7 +20,7 @@ use serde_json::Value;
 
 const HEAP_DIVISOR: usize = 128;
 const BYTES_MAX: usize = 2 << 20;
-/// A node that has missed more starts of one container reports only the last ones.
+/// If a container has started several times between two reports, only this many of the last starts get events.
 const MISSED_STARTS_MAX: u32 = 4;
 
 #[derive(Clone, Default)]
@@ -32,7 +32,7 @@ pub(crate) struct Event {
     pub id: String,
     pub name: String,
     pub project: Option<String>,
-    /// That of a container.
+    /// The image's name, if the event is about a container.
     pub image: Option<String>,
     pub labels: Rc<Labels>,
     /// How a container has ended, for `die` and `destroy`.
@@ -51,7 +51,7 @@ pub(crate) struct EventLog {
     ring: VecDeque<Event>,
     bytes: usize,
     bytes_max: Option<usize>,
-    /// The number of the oldest event.
+    /// The sequence number of the oldest event in `ring`.
     first: u64,
     config: Option<Configuration>,
 }
@@ -61,7 +61,7 @@ impl EventLog {
         &cx.get::<Scheduler>().inventory.events
     }
 
-    /// The numbers of the events that are kept.
+    /// The sequence numbers of the events that are still kept.
     pub(crate) fn numbers(&self) -> core::ops::Range<u64> {
         self.first..self.first + self.ring.len() as u64
     }
@@ -89,11 +89,13 @@ impl EventLog {
                 "container-network" => "network",
                 _ => continue,
             };
+
             let (action, json) = match (change.old, change.new) {
                 (None, Some(json)) => ("create", json),
                 (Some(json), None) => ("destroy", json),
                 _ => continue,
             };
+
             let resource: Value = serde_json::from_str(&json).unwrap_or_default();
             let name = resource["name"].as_str().unwrap_or(&change.key.name);
             let event = Event {
@@ -147,12 +149,14 @@ impl EventLog {
         if old.name != new.name {
             self.add("rename", new, cx);
         }
+
         let is_same_run =
             old.status.state.has_process() && new.status.exits() == old.status.exits();
         let is_restarted = old.status.state.has_process() && new.request != old.request;
         if is_restarted || (is_same_run && old.is_enabled && !new.is_enabled) {
             self.add("kill", new, cx);
         }
+
         let is_replaced = new.kind != ContainerKind::Retained
             && (new.replica_id != old.replica_id || new.status.starts < old.status.starts);
         if is_replaced {
@@ -163,6 +167,7 @@ impl EventLog {
         } else {
             self.on_status(&old.status, new, cx);
         }
+
         if old.status.state.is_alive() && !new.status.state.is_alive() && !old.is_enabled {
             self.add("stop", new, cx);
         }
@@ -182,12 +187,14 @@ impl EventLog {
         self.add("destroy", &last, cx);
     }
 
-    /// The counts reveal a job that has started and ended between two reports.
+    /// Adds the events for a change of a container's status. It compares the counts of starts and exits, so it also
+    /// notices a container that has started and ended between two reports.
     fn on_status(&mut self, old: &RunStatus, view: &ContainerView, cx: &KernelContext) {
         let new = &view.status;
         if new.is_oom_killed && !old.is_oom_killed {
             self.add("oom", view, cx);
         }
+
         let first = old
             .exits()
             .max(new.starts.saturating_sub(MISSED_STARTS_MAX));
@@ -199,12 +206,14 @@ impl EventLog {
                 self.add("die", view, cx);
             }
         }
+
         match (old.state, new.state) {
             (RunState::Paused, RunState::Running) => self.add("unpause", view, cx),
             (RunState::Paused, _) => {}
             (_, RunState::Paused) => self.add("pause", view, cx),
             _ => {}
         }
+
         match new.health {
             _ if new.health == old.health => {}
             Some(Health::Healthy) => self.add("health_status: healthy", view, cx),

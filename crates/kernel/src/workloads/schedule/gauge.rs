@@ -44,12 +44,14 @@ impl ResourceGauge {
         if self.measured_at.is_some_and(|at| now < at + INTERVAL) {
             return;
         }
+
         let containers = cx.get::<Containers>();
         let totals = Vec::from_iter(containers.table.listed().map(|it| ContainerTotals {
             name: it.settings.name.clone(),
             busy_ns: it.busy.as_nanos(),
             traffic_bytes: it.links.meter.bytes,
         }));
+
         let mut busy_ns = 0;
         let mut bytes = 0;
         for total in &totals {
@@ -59,9 +61,11 @@ impl ResourceGauge {
             busy_ns += total.busy_ns.saturating_sub(busy_ns_before);
             bytes += total.traffic_bytes.saturating_sub(bytes_before);
         }
+
         let span = now.since(self.measured_at.unwrap_or_default());
         self.totals = totals;
         self.measured_at = Some(now);
+
         let per_second = |amount: u64| amount / span.as_millis().max(1) * 1000;
         let cpu_percent = per_second(busy_ns) / 10_000_000;
         let bytes_per_s = per_second(bytes);
@@ -75,6 +79,7 @@ impl ResourceGauge {
             network_bytes_per_s: bytes_per_s - bytes_per_s % NETWORK_STEP_BYTES,
             ..Resources::NONE
         };
+
         self.hardware = hardware(cx);
         let guests = cx.get::<Guests>();
         let unreserved = cx.memory().free_bytes + guests.reclaimable_bytes() as u64;
@@ -121,6 +126,7 @@ pub(super) fn linux_memory(cx: &KernelContext) -> LinuxMemory {
     }
 }
 
+/// Returns this node's total CPU, GPUs, bandwidth and disk space. The other fields, such as memory, are zero.
 pub(super) fn hardware(cx: &KernelContext) -> Resources {
     let cores = worker_count(cx);
     let devices = cx.devices();

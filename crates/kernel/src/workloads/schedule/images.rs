@@ -89,12 +89,14 @@ impl ImageReplicator {
             programs.step(cx);
             programs.expire(cx.get::<Database>().has_leader(), cx);
         });
+
         replication::reconcile(cx, !state.plan.linux_revisions.is_empty());
         let missing = Containers::missing_programs(cx);
         let programs = &cx.get::<Containers>().programs;
         self.failures.retain(|it, _| missing.contains(it));
         let failed_at = |digest: &Digest| self.failures.get(digest).map(|it| it.at);
         self.fetch.take_if(|(digest, _)| !missing.contains(digest));
+
         if self.fetch.is_none()
             && programs.is_listed
             && !cx.get::<Cluster>().joined_nodes().is_empty()
@@ -106,7 +108,8 @@ impl ImageReplicator {
             let Some(&digest) = next else {
                 return;
             };
-            // A retry does not wait for a peer to offer the image, so that a missing image cannot delay the others.
+
+            // A retry asks the other nodes only once, so that an image that nobody has cannot delay the other images.
             let deadline = match failed_at(&digest) {
                 Some(_) => cx.now(),
                 None => cx.now() + SEARCH_TIMEOUT,

@@ -1,4 +1,10 @@
 //! All containers of the cluster, on any node.
+//!
+//! Docker's clients expect a list of containers, whereas the cluster stores services, a plan and reports. The
+//! *inventory* is this node's cache of one `ContainerView` for each container, derived from those. The scheduler
+//! refreshes it in each round, and records the differences as events.
+//!
+//! The inventory can lag behind changes that other nodes have made. `list` and `find` first catch up with the cluster.
 
 use super::events::EventLog;
 use super::runs::bound_runs;
@@ -21,13 +27,14 @@ use rayos_workloads::state::{Binding, NodeNumber, ScheduleState};
 
 #[derive(Default)]
 pub(super) struct Inventory {
-    /// The containers of each service, by a hash of its resource, which is thus parsed only when it changes.
+    /// The containers of each service. The key is a hash of the service's resource, so that a resource is parsed only
+    /// when it changes.
     services: SortedMap<Digest, Vec<ContainerView>>,
-    /// Docker's clients do not see the containers of jobs.
+    /// The settings of the cron jobs. They are not in `services`, because Docker's clients do not see their containers.
     pub jobs: Vec<ContainerSettings>,
-    /// That of the configuration from which `services` come.
+    /// The generation of the configuration that `services` was read from.
     generation: Option<u64>,
-    /// The statuses of this node's bound containers.
+    /// The statuses of the containers that are bound to this node, by name.
     pub bound: SortedMap<String, RunStatus>,
     /// The other nodes that are up.
     pub peers: Vec<NodeNumber>,
@@ -41,7 +48,7 @@ impl Inventory {
         self.services.values().flatten()
     }
 
-    /// Follows the configuration and the state, and records the differences as events.
+    /// Updates the containers from the configuration and the scheduler's state, and records the differences as events.
     pub(super) fn refresh(&mut self, state: &ScheduleState, cx: &mut KernelContext) {
         let bound = bound_runs(cx);
         let peers = cx.get::<Cluster>().joined_nodes();
@@ -52,6 +59,7 @@ impl Inventory {
         self.is_stale = false;
         self.bound = bound;
         self.peers = peers;
+
         let config = cx.config.current();
         let known = self.containers().map(|it| (it.id.clone(), it.clone()));
         let mut before = SortedMap::from_iter(known);
@@ -60,6 +68,7 @@ impl Inventory {
             self.read(config);
             self.events.on_reconfigured(cx);
         }
+
         for view in self.services.values_mut().flatten() {
             let old = before.remove(&view.id);
             if let Some(old) = &old {
@@ -69,6 +78,7 @@ impl Inventory {
             view.update(state, config.node(), &self.bound, &self.peers);
             self.events.on_container(old.as_ref(), view, cx);
         }
+
         for old in before.into_values() {
             let mut last = old.clone();
             if old.kind == ContainerKind::Retained {
@@ -76,12 +86,14 @@ impl Inventory {
             }
             self.events.on_removed(&old, last, cx);
         }
+
         if is_reconfigured {
             let retentions = self.log_retentions(config.node());
             Containers::configure_logs(cx, retentions);
         }
+
         self.version += 1;
-        // The tasks that wait for the version may have been polled already.
+        // Tasks that wait for a new `version` may already have been polled in this tick, so they need another one.
         cx.request_tick();
     }
 
@@ -115,12 +127,13 @@ impl Inventory {
     }
 }
 
-/// Grows whenever a container or the events may have changed. It is cheap enough for `poll_each_tick`.
+/// Returns a counter that grows whenever a container or the events may have changed. It is cheap enough to be read in
+/// `poll_each_tick`.
 pub(crate) fn version(cx: &KernelContext) -> u64 {
     cx.get::<Scheduler>().inventory.version
 }
 
-/// That of the configuration from which the containers come.
+/// Returns the generation of the configuration that the containers were read from.
 pub(crate) fn generation(cx: &KernelContext) -> Option<u64> {
     cx.get::<Scheduler>().inventory.generation
 }
@@ -143,14 +156,16 @@ pub(crate) fn get<'a>(cx: &'a KernelContext, id: &str) -> Option<&'a ContainerVi
     containers(cx).find(|it| it.id == id)
 }
 
-/// Whether another replica of its service is to run. The planner might then stop that one instead.
+/// Whether the container's service has another replica that should be running. Scaling the service down to stop this
+/// container might then stop the other replica instead.
 pub(crate) fn has_sibling(cx: &KernelContext, view: &ContainerView) -> bool {
     let is_replica = |it: &ContainerView| matches!(it.kind, ContainerKind::Replica(_));
     let mut replicas = containers(cx).filter(|it| is_replica(it) && it.service == view.service);
     is_replica(view) && replicas.any(|it| it.id != view.id && it.is_enabled)
 }
 
-/// The only replica of a service also has the output of those that it has replaced.
+/// Returns the selector for a container's log. For the only replica of a service, the log includes the output of the
+/// replicas that it has replaced.
 pub(crate) fn log_selector(cx: &KernelContext, view: &ContainerView) -> LogSelector {
     let mut source = view.settings.log_selector(view.binding());
     if view.kind == ContainerKind::Retained {
@@ -167,7 +182,8 @@ pub(crate) fn is_on_failed_node(cx: &KernelContext, view: &ContainerView) -> boo
         .is_some_and(|it| it != cx.config.current().node() && gone.contains(&it))
 }
 
-/// Learns of the changes that other nodes have made. Without a majority, the node answers from what it knows.
+/// Waits until the inventory has the changes that other nodes have made. Without a majority, the inventory keeps what
+/// this node already knows.
 pub(crate) async fn catch_up(cx: &mut TaskContext) {
     if cx.with(|kernel, _| kernel.get::<Database>().has_leader()) {
         let _ = ConfigChange::catch_up(cx).await;
@@ -175,7 +191,7 @@ pub(crate) async fn catch_up(cx: &mut TaskContext) {
     cx.with(|kernel, _| refresh(kernel));
 }
 
-/// Takes in what this node has learned since the scheduler's last round.
+/// Updates the inventory with what this node has learned since the scheduler's last round.
 pub(crate) fn refresh(cx: &mut KernelContext) {
     cx.with(Scheduler::round);
 }

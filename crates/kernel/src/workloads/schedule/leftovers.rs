@@ -1,6 +1,11 @@
 //! Deletes the root disks and initial files of containers that have left.
 //!
-//! Invariant: nothing is deleted before this node has caught up with the cluster, because after a boot its state is old.
+//! A Docker container keeps its *root disk*, the writable layer, while it is stopped. Its *initial files* are those
+//! that `docker cp` has put there before the first start; the configuration has a copy of them. Both are left over when
+//! the container is removed, and the root disk also when the container moves to another node.
+//!
+//! Invariant: nothing is deleted before this node has caught up with the cluster, because after a boot its state is
+//! old.
 
 use super::changes::commit;
 use super::inventory::Inventory;
@@ -21,25 +26,28 @@ use rayos_workloads::state::Binding;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The history has no secrets, so only this delay lets `config rollback` bring a container back with its files.
+/// How long the initial files of a removed container are kept. They are stored as secrets, which the configuration's
+/// history omits, so `config rollback` can bring a container back with its files only during this time.
 const FILES_GRACE: Duration = Duration::from_secs(3600);
-/// More are deleted at once, because they count towards the shares of their owners.
+/// Beyond this total size, the initial files of removed containers are deleted without waiting for `FILES_GRACE`,
+/// because they count towards the shares of their owners.
 const STALE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct LeftoverCollector {
     check_at: Option<Instant>,
     task: Option<Receiver<Result<(), Failure>>>,
-    /// The size of the initial files that no container has.
+    /// The total size of the initial files whose containers have been removed.
     stale_bytes: usize,
     files_expire_at: Option<Instant>,
-    /// A container whose root disk fills the pool. Only its user can tell whether the files may go.
+    /// The name of a container whose root disk fills the storage pool. It only causes a warning, because only the
+    /// container's user can tell whether the files may be deleted.
     pub oversized: Option<String>,
 }
 
 impl LeftoverCollector {
     pub(super) fn step(&mut self, inventory: &Inventory, cx: &mut KernelContext) {
-        // What has failed is found again.
+        // Ignore the task's result: the next check finds again whatever it has failed to delete.
         self.task.take_if(|it| it.is_ready());
         if self.task.is_some() || self.check_at.is_some_and(|at| cx.now() < at) {
             return;
@@ -105,7 +113,7 @@ async fn collect(mut cx: TaskContext, deletes_files: bool) -> Result<(), Failure
     .await?;
     let next_root = |kernel: &KernelContext| {
         let inventory = &kernel.get::<Scheduler>().inventory;
-        // It lacks the services that this kernel does not understand.
+        // The inventory lacks the services that this kernel cannot parse, whose root disks would then seem unused.
         let is_complete = ids
             .iter()
             .all(|id| inventory.containers().any(|it| it.id == *id));

@@ -1,7 +1,11 @@
 //! Creates, starts, stops and removes single containers.
 //!
-//! Each function changes the configuration, and returns when this node's inventory shows the result. The replicas of
-//! an ordinary service are interchangeable, so for one of them it changes their count.
+//! Docker's operations act on one container and return when they are done, whereas the cluster only follows a desired
+//! state. So each function changes the configuration, and returns when this node's inventory shows the result.
+//!
+//! A container that the Docker API creates is *retained*: it has a service of its own with 0 or 1 replicas, and keeps
+//! its ID and files while it is stopped. Each requested start is a *run*, whose number is in the `ContainerRecord`. The
+//! replicas of an ordinary service are interchangeable, so starting or stopping one of them changes their count.
 
 use super::apply::wait_for;
 use super::changes::{commit, ensure_diststore};
@@ -27,9 +31,10 @@ use rayos_workloads::progress::{RolloutProgress, rollout_progress};
 use rayos_workloads::run::{RunState, RunStatus, StopOptions};
 use rayos_workloads::state::{Binding, ReplicaPhase, ScheduleState, Service};
 
-/// How long a node may be without its lease before it stops waiting. It covers an election.
+/// How long an operation keeps waiting while this node has no lease from the cluster. This is long enough for a leader
+/// election.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a start may find no node. It covers the first reports of the nodes.
+/// How long a start waits while no node can take the container. This is long enough for the nodes' first reports.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) enum LifecycleError {
@@ -48,11 +53,12 @@ impl From<Failure> for LifecycleError {
 
 type LifecycleResult<T = ()> = Result<T, LifecycleError>;
 
-/// Changes a container within the change that stores it. It may be called several times, each time on a fresh copy.
+/// A callback that edits a container within the configuration change that stores it. It may be called several times,
+/// each time on a fresh copy.
 pub(crate) type ContainerEdit<'a> = dyn FnMut(&mut Configuration, &mut ContainerSettings, &mut ContainerRecord) -> Result<(), Failure>
     + 'a;
 
-/// Returns the record of a new container, with its ID and the time.
+/// Returns the record of a new container, with a random ID and the current time.
 pub(crate) fn new_record(cx: &mut KernelContext, name: &str) -> ContainerRecord {
     let id = Hex(&cx.random_bytes::<32>()).to_string();
     ContainerRecord {
@@ -63,7 +69,8 @@ pub(crate) fn new_record(cx: &mut KernelContext, name: &str) -> ContainerRecord 
     }
 }
 
-/// Creates a retained container. `settings` have their image's digest; their name is chosen here.
+/// Creates a Docker container (a retained service) without starting it. `settings` must have the image's digest. The
+/// name in `settings` is replaced by a free service name.
 pub(crate) async fn create(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -78,8 +85,10 @@ pub(crate) async fn create(
     if !settings.volumes.is_empty() {
         Box::pin(ensure_diststore(cx)).await?;
     }
+
     let image = image_defaults::read(cx, settings.digest).await?;
     check_name_is_unlisted(cx, &record.name)?;
+
     configure(cx, change, Binding::Cluster, &mut |config, _| {
         check_name_is_free(config, &record.name)?;
         let mut record = record.clone();
@@ -95,8 +104,8 @@ pub(crate) async fn create(
     wait_for_node(cx, &record.id).await
 }
 
-/// Changes options of a retained container. Those that `ContainerSettings::can_become` allows take effect at once, and
-/// the others at its next start.
+/// Changes options of a Docker container (a retained service). The options that `ContainerSettings::can_become` allows
+/// take effect at once, and the others at the container's next start.
 pub(crate) async fn update(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -111,7 +120,7 @@ pub(crate) async fn update(
         let mut spec = ServiceSpec::new(Binding::Cluster, old.settings, &[])?;
         spec.has_quota = change.has_quota && had_limit;
         spec.adopt_image_defaults(config);
-        // The resource takes only the placement options from these.
+        // Keep the placement options. The rest of `needs` may be outdated, but is not stored in the resource.
         spec.needs = old.needs;
         Ok(put(config, &spec, resource.replicas, record)?)
     })
@@ -119,7 +128,7 @@ pub(crate) async fn update(
     wait_for_node(cx, &view.id).await
 }
 
-/// The service of a container that has never been started follows the new name.
+/// Renames a Docker container. If the container has never been started, its service is renamed too.
 pub(crate) async fn rename(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -128,12 +137,14 @@ pub(crate) async fn rename(
 ) -> LifecycleResult {
     let name = name.strip_prefix('/').unwrap_or(name);
     check_name_is_unlisted(cx, name)?;
+
     configure(cx, change, Binding::Cluster, &mut |config, _| {
         check_name_is_free(config, name)?;
         let (resource, mut record) = retained_resource(config, view)?;
         let mut spec = resource.spec(config, Binding::Cluster, &view.service)?;
         record.name = name.into();
         record.check()?;
+
         if record.run == 0 {
             let owner = config.owner(&ServiceResource::key(
                 config,
@@ -148,20 +159,22 @@ pub(crate) async fn rename(
                 config.set_owner(&key, &owner);
             }
         }
+
         Ok(put(config, &spec, resource.replicas, record)?)
     })
     .await?;
     wait_for_node(cx, &view.id).await.map(drop)
 }
 
-/// Runs a container that is not running. If its program cannot start, it stays stopped.
+/// Starts a container that is not running. If its program cannot start, the container stays stopped.
 pub(crate) async fn start(
     cx: &mut TaskContext,
     change: &ConfigChange,
     view: &ContainerView,
 ) -> LifecycleResult {
     let result = Box::pin(run(cx, change, view, None)).await;
-    // The leader does not hear of a start that the configuration has refused, and the client waits for the removal.
+    // The client of a container with `--rm` waits for its removal. The leader would not remove it, because the leader
+    // never hears of a start that the configuration has refused.
     if result.is_err() && view.auto_remove {
         let _ = Box::pin(remove(cx, change, view, true)).await;
     }
@@ -177,7 +190,7 @@ pub(crate) async fn restart(
     Box::pin(run(cx, change, view, Some(options))).await
 }
 
-/// With `restart`, a container that runs is stopped first.
+/// Starts a container and waits for the result. With `restart`, a container that is running is stopped first.
 async fn run(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -187,8 +200,9 @@ async fn run(
     if view.kind != ContainerKind::Retained {
         return run_service(cx, change, view, restart).await;
     }
-    // The leader does this too, but the ports of a container that has just ended must be free now.
+    // The leader also releases the ports of ended containers, but this start may need them right now.
     release_ended(cx).await?;
+
     let mut number = 0;
     configure(cx, change, Binding::Cluster, &mut |config, state| {
         let (mut resource, mut record) = retained_resource(config, view)?;
@@ -207,6 +221,7 @@ async fn run(
         Ok(())
     })
     .await?;
+
     let Some(why) = wait_for_start(cx, view, number).await? else {
         return Ok(());
     };
@@ -216,7 +231,7 @@ async fn run(
     }
 }
 
-/// Returns why the start with this number has failed, if it has.
+/// Waits for the start that has this run `number`. Returns why it has failed, or `None` if the container has started.
 async fn wait_for_start(
     cx: &mut TaskContext,
     view: &ContainerView,
@@ -231,6 +246,7 @@ async fn wait_for_start(
         if is_admitted && status.starts > view.status.starts {
             return true;
         }
+
         let is_removed = inventory::get(kernel, &view.id).is_none();
         if is_admitted && !status.error.is_empty() {
             failure = Some(status.error.clone());
@@ -241,7 +257,7 @@ async fn wait_for_start(
             let is_placed = state.plan.replicas_of(&view.service).next().is_some();
             let mut replicas = state.plan.replicas.iter();
             let is_preempting = replicas.any(|it| it.phase == ReplicaPhase::Yielding);
-            // Its node may still be fetching the image, or making room.
+            // Wait longer if the container's node may still be fetching the image, or making room.
             let timeout = if is_placed || is_preempting {
                 LEASE_TIMEOUT
             } else {
@@ -267,10 +283,12 @@ async fn run_service(
     if restart.is_some() || has_ended {
         stop(cx, change, view, restart.unwrap_or_default()).await?;
     }
+
     edit_resource(cx, change, view, &|it| {
         it.with_replica(view.number, ReplicaChange::Start)
     })
     .await?;
+
     let own_node = cx.with(|kernel, _| kernel.config.current().node());
     if view.kind == ContainerKind::Bound
         && let Some(node) = view.node
@@ -292,20 +310,22 @@ async fn run_service(
         }
         return Ok(());
     }
+
     match wait_for(cx, view.binding(), &view.service).await? {
         Some(why) => Err(Failure::from(format!("cannot start {}: {why}", view.name)).into()),
         None => Ok(()),
     }
 }
 
-/// No restart policy undoes this. `StopOptions::KILL` kills the container. Only a retained one follows the options.
+/// Stops a container, and waits until it has stopped. No restart policy undoes this. Only a Docker container (a
+/// retained service) follows `options`, where `StopOptions::KILL` kills it.
 pub(crate) async fn stop(
     cx: &mut TaskContext,
     change: &ConfigChange,
     view: &ContainerView,
     options: StopOptions,
 ) -> LifecycleResult {
-    // The resource gets longer, which must neither change its owner nor fail on a full share.
+    // Skip the quota: a stop makes the resource longer, which must neither change its owner nor fail on a full share.
     let mut change = change.clone();
     change.has_quota = false;
     edit_resource(cx, &change, view, &|mut resource| {
@@ -315,6 +335,7 @@ pub(crate) async fn stop(
         resource.with_replica(view.number, ReplicaChange::Stop)
     })
     .await?;
+
     let mut is_over = |kernel: &KernelContext| {
         let Some(now) = inventory::get(kernel, &view.id) else {
             return true;
@@ -325,7 +346,7 @@ pub(crate) async fn stop(
             ContainerKind::Replica(_) => now.node.is_some(),
             ContainerKind::Bound => false,
         };
-        // Somebody may have started it again.
+        // If the container is enabled, somebody has started it again, and the wait is over.
         now.is_enabled || (!is_planned && !now.status.state.is_alive())
     };
     Ok(watch(cx, &mut is_over).await?)
@@ -363,7 +384,7 @@ named_enum! {
     }
 }
 
-/// Waits for a condition, counted from when `view` was taken.
+/// Waits until `condition` holds, and returns the container's status. Exits count from when `view` was taken.
 pub(crate) async fn wait(
     cx: &mut TaskContext,
     view: &ContainerView,
@@ -432,7 +453,8 @@ async fn release_ended(cx: &mut TaskContext) -> LifecycleResult {
     .await
 }
 
-/// The leader's work for containers that have ended, so that it needs no client.
+/// Removes the ended containers that have `--rm`, and releases the ports of the other ended ones. The leader runs this,
+/// so it happens even if no client is connected.
 pub(super) async fn clean_up(cx: &mut TaskContext) -> LifecycleResult {
     let change = ConfigChange::by_kernel("a container with --rm has ended");
     let ended = cx.with(|kernel, _| ended_containers(kernel));
@@ -482,7 +504,7 @@ async fn edit_resource(
 ) -> LifecycleResult {
     let own_node = cx.with(|kernel, _| kernel.config.current().node());
     let node = view.node.unwrap_or(own_node);
-    // The resources of another node change through the cluster.
+    // A resource of another node can be changed only through the cluster's replicated configuration.
     let route = if node == own_node {
         view.binding()
     } else {
@@ -500,7 +522,8 @@ async fn edit_resource(
     .await
 }
 
-/// Another container may meanwhile have the name of the service.
+/// Returns the resource of a container's service. Fails if the container is gone, even if another container has since
+/// got the service's name.
 fn resource_of(config: &Configuration, view: &ContainerView) -> LifecycleResult<ServiceResource> {
     let resource = ServiceResource::get(config, view.binding(), &view.service);
     let is_same = |resource: &ServiceResource| match &resource.container {
@@ -571,7 +594,7 @@ fn name_service(
     Ok(())
 }
 
-/// Waits until the container's node has it as it is configured.
+/// Waits until the container's node follows a plan with the container's current settings, or that node is gone.
 async fn wait_for_node(cx: &mut TaskContext, id: &str) -> LifecycleResult<ContainerView> {
     let mut planned_in = None;
     watch(cx, &mut |kernel| {
@@ -594,7 +617,7 @@ async fn wait_for_node(cx: &mut TaskContext, id: &str) -> LifecycleResult<Contai
     view.ok_or(LifecycleError::Removed)
 }
 
-/// Waits until `is_done`, or until this node has lost the cluster.
+/// Waits until `is_done` returns true. Fails if this node has had no lease from the cluster for `LEASE_TIMEOUT`.
 async fn watch(
     cx: &mut TaskContext,
     is_done: &mut dyn FnMut(&KernelContext) -> bool,

@@ -56,7 +56,8 @@ fn service_logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
     show(cx, source, options, None)
 }
 
-/// Docker Compose makes each container a service of its own. Selects the only one of the Compose service `name`.
+/// Returns the log selector for the only container of the Compose service `name`. The lookup is needed because each
+/// container that Docker Compose creates is a service of its own here.
 fn compose_container(
     call: &Call,
     cx: &KernelContext,

@@ -70,6 +70,7 @@ impl MachineAgent {
         let guests = cx.get_mut::<Guests>();
         let own = plan.replicas_on(node).filter(|it| it.needs.is_machine());
         let mut statuses = SortedMap::new();
+
         self.started.retain(|id, StartedMachine { name, kill_at }| {
             let action = own
                 .clone()
@@ -87,6 +88,7 @@ impl MachineAgent {
                     *kill_at = Some(deadline);
                 }
             }
+
             if let Some((state, since)) = guests.scheduled_state(name) {
                 statuses.insert(*id, status(now, state, since, self.migrated.contains(id)));
             }
@@ -96,6 +98,7 @@ impl MachineAgent {
             let is_removed = guests.maybe_unschedule(name, now < kill_at);
             !is_removed
         });
+
         if let Some(active) = &mut self.active
             && !self.started.contains_key(&active.replica.id)
         {
@@ -105,6 +108,7 @@ impl MachineAgent {
                 .get_or_insert_with(|| "it has stopped".into());
             guests.expect_migration(None);
         }
+
         for replica in own
             .filter(|it| it.migration.is_none() && leases.action_for(now, it) == ReplicaAction::Run)
         {
@@ -115,6 +119,7 @@ impl MachineAgent {
                 .entry(replica.id)
                 .or_insert(ReplicaStatus::Starting);
         }
+
         self.migrated.retain(|id| self.started.contains_key(id));
         statuses
     }
@@ -139,12 +144,14 @@ impl MachineAgent {
         let Some(template) = plan.template(replica) else {
             return Ok(());
         };
+
         let mut settings = VmSettings::parse(&name, &template.options)?;
         if settings.mac.is_none() {
             // Derive a stable MAC address, so that the machine keeps its DHCP lease after the node reboots.
             let [a, b, c, d, ..] = sha256(&[name.as_bytes(), &template.revision.to_le_bytes()]);
             settings.assign_mac([a, b, c, d]);
         }
+
         if let Some((MachineState::Off(why, _), _)) = cx.get::<Guests>().scheduled_state(&name) {
             let text = format!("{name} failed on node {}: {why}; it restarts", replica.node);
             timeline::record(
@@ -152,6 +159,7 @@ impl MachineAgent {
                 TimelineEvent::new(EventKind::Failed, &replica.service, text),
             );
         }
+
         self.migrated.remove(&replica.id);
         self.started.insert(replica.id, StartedMachine::new(name));
         cx.get_mut::<Guests>().start_scheduled(now, settings)
@@ -195,11 +203,13 @@ impl MachineMover<'_> {
                 }
             }
         };
+
         let why = match ended {
             Some(Ok(())) => String::new(),
             Some(Err(failure)) => failure.text.to_string(),
             None => active.failure.take()?,
         };
+
         let moved = match active.leaving.take() {
             Some(leaving) => leaving.stats.try_recv().and_then(Result::ok),
             None => None,
@@ -209,6 +219,7 @@ impl MachineMover<'_> {
             sent_bytes: it.sent_bytes as u64,
             connections: UNKNOWN_CONNECTIONS,
         });
+
         Some(if self.has(&active.replica) {
             MigrationOutcome::Kept(why)
         } else {

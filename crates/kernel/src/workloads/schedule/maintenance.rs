@@ -1,4 +1,4 @@
-//! What an update of the cluster asks of the scheduler.
+//! The scheduler's checks for a rolling update of the cluster's kernels.
 
 use super::moves::movable_replicas;
 use super::subsystem::node;
@@ -18,20 +18,20 @@ pub(crate) fn ready_counts(cx: &KernelContext) -> ReadyCounts {
     for binding in BINDINGS {
         let state = Scheduler::view(cx, binding);
         for name in state.desired.services.keys() {
-            // Nobody can wait for the run of a job to come back.
+            // Skip jobs, because the update cannot wait for a job's run to become ready again.
             if state.desired.jobs.contains(name) {
                 continue;
             }
             for replica in state.ready_replicas(name) {
                 let count = counts.entry(name.clone()).or_default();
-                // A node that the admin has drained gets no replica back.
+                // Skip replicas on a node that the admin has drained, because that node gets no replica back.
                 if !state.desired.drained.contains(&replica.node) {
                     *count += 1;
                 }
             }
         }
     }
-    // These stay stopped after any reboot.
+    // Skip this node's own containers without a restart policy, because they stay stopped after any reboot.
     for container in cx.get::<Containers>().table.listed() {
         let settings = &container.settings;
         if !settings.is_scheduled() && settings.restart == RestartPolicy::Never {
@@ -41,7 +41,7 @@ pub(crate) fn ready_counts(cx: &KernelContext) -> ReadyCounts {
     counts
 }
 
-/// A job that has a run on this node.
+/// Returns the name of a cron job that is running on this node, if there is one.
 pub(crate) fn running_job(cx: &KernelContext) -> Option<String> {
     let table = &cx.get::<Scheduler>().cron.table;
     let runs_here = |name: &&String| {
@@ -57,7 +57,7 @@ pub(crate) fn check_drained(services: &ReadyCounts, cx: &KernelContext) -> Resul
     let state = &cx.get::<Scheduler>().state;
     let is_stopping = |it: &&Replica| it.is_leaving() || state.stops_for_reboot(it);
     let stopping = state.plan.replicas_on(node(cx)).filter(is_stopping);
-    // The planner keeps the old replicas of a service that lacks some.
+    // Do not wait for a service that already lacked replicas, because the planner keeps its old replicas in place.
     let was_whole =
         |it: &&Replica| services.get(&it.service) >= Some(&state.wanted_running(&it.service));
     let moving = movable_replicas(cx).filter(|it| was_whole(it) || it.migration.is_some());
@@ -81,7 +81,7 @@ pub(crate) fn check_drained(services: &ReadyCounts, cx: &KernelContext) -> Resul
     }
 }
 
-/// Fails while a service has fewer ready replicas than it had, and still wants them.
+/// Fails while a service has fewer ready replicas than it had according to `services`, unless it now wants fewer.
 pub(crate) fn check_ready(services: &ReadyCounts, cx: &KernelContext) -> Result<(), String> {
     for binding in BINDINGS {
         let state = Scheduler::view(cx, binding);

@@ -68,8 +68,10 @@ fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
     let node = node(call, 1, state)?;
     let name = chosen.name();
     let request = DesiredEntry::Migrate(chosen.id, (node, request_id)).to_update();
+
     let event = request_event(call, chosen, node);
     subsystem::record_of_service(kernel, event);
+
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
         async move |mut cx| {
@@ -85,6 +87,7 @@ fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
                     None
                 }
             });
+
             match result.await? {
                 MigrationResult::Stayed(why) => {
                     Err(format!("cannot migrate {name} to node {node}: {why}").into())
@@ -112,7 +115,8 @@ fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
     ))
 }
 
-/// The leader records the move itself, but does not know who has asked for it.
+/// Returns the timeline event that names the user who has asked for a move. The leader records the move itself, but
+/// does not know the user.
 fn request_event(call: &Call, replica: &Replica, node: NodeNumber) -> TimelineEvent {
     let text = format!("asked to move {} to node {node}", replica.name());
     let mut event = TimelineEvent::new(EventKind::Configured, &replica.service, text);
@@ -163,7 +167,8 @@ fn node(call: &Call, index: usize, state: &ScheduleState) -> Result<NodeNumber, 
     }
 }
 
-/// Like `node`, but also accepts a member without a report: nodes report only once a service exists.
+/// Like `node`, but also accepts a member of the cluster that has sent no report. Nodes report only once a service
+/// exists.
 fn member(call: &Call, cx: &mut KernelContext) -> Result<NodeNumber, Failure> {
     let is_named = |it: &NodeNumber| call.number(0) == Some((*it).into());
     let member = cx

@@ -1,6 +1,8 @@
 //! The networks of containers, as Docker's clients see them.
 //!
-//! A network exists if it is built in, has a resource, or is one of a project that `schedule apply` has deployed.
+//! A network has the name that Docker's clients use, such as `shop_default`, and a *key*, such as `shop-default`, which
+//! names its resource and by which services join it.
+//! A network exists if it is built in, has a resource, or belongs to a project that `schedule apply` has deployed.
 //!
 //! Limits: `NETWORKS_MAX` resources.
 //! Invariant: a project owns the keys of its networks, and no project owns any other key.
@@ -25,7 +27,7 @@ use rayos_workloads::SCHEDULED_SERVICES_MAX;
 use rayos_workloads::peers::NetworkMembership;
 use serde::{Deserialize, Serialize};
 
-/// It is listed, because clients expect it, but nobody can join it.
+/// Docker's host network. It is listed because clients expect it, but no container can join it.
 pub(crate) const HOST_NETWORK: &str = "host";
 const BUILT_IN: [&str; 3] = [BRIDGE_NETWORK, HOST_NETWORK, NO_NETWORK];
 const NETWORKS_MAX: usize = SCHEDULED_SERVICES_MAX;
@@ -39,7 +41,7 @@ pub(crate) struct ContainerNetworkResource {
     pub internal: bool,
     /// Whether a user with limits has chosen its name.
     pub confined: bool,
-    /// In seconds since 1970.
+    /// When the network was created, in seconds since 1970.
     pub created: Option<u64>,
     pub labels: SortedMap<String, String>,
     /// IPAM and options, in Docker's JSON.
@@ -109,7 +111,7 @@ pub(crate) struct NetworkView {
 }
 
 impl NetworkView {
-    /// A network that is only a name.
+    /// Returns a network that has only a name, with no project and no stored resource.
     pub(crate) fn named(key: &str) -> Self {
         let resource = ContainerNetworkResource {
             name: key.into(),
@@ -122,7 +124,8 @@ impl NetworkView {
         }
     }
 
-    /// Containers know only the key, so a network that is created again has the same members and the same ID.
+    /// Returns the network's ID, a hash of its key. Containers know only the key, so a network that is deleted and
+    /// created again has the same containers and the same ID.
     pub(crate) fn id(&self) -> String {
         Hex(&sha256(&[b"network ", self.key.as_bytes()])).to_string()
     }
@@ -140,18 +143,20 @@ impl NetworkView {
         project.is_some_and(|it| it.is_prefix_of(&self.resource.name))
     }
 
-    /// A user with limits must not catch the containers of others with a name that they will use, such as `proxy`.
+    /// Whether a container of `project` may join this network. A user with limits must not be able to catch the
+    /// containers of others by creating a network with a name that they will use, such as `proxy`.
     pub(crate) fn admits(&self, project: Option<&ProjectName>) -> bool {
         let is_own = self.resource.project.as_deref() == project.map(ProjectName::as_str);
         let seems_own = project.is_some_and(|it| it.is_prefix_of(&self.resource.name));
         is_own || !self.resource.confined || (self.is_named_after_project() && !seems_own)
     }
 
-    /// With an address outside the subnets, a member would get what its peers send to the host that has it.
+    /// Checks that a container's fixed addresses are in the network's subnets. With an address outside them, the
+    /// container would receive what its peers send to the real host at that address.
     pub(crate) fn check_addresses(&self, addresses: &[IpAddr]) -> Result<(), Failure> {
         let subnets = subnets(&self.resource.details);
         for &address in addresses {
-            // Containers reach no host at such an address.
+            // A link-local address is harmless, because containers reach no real host at such an address.
             let is_link_local = matches!(address, IpAddr::V4(it) if it.is_link_local());
             let mut prefixes = subnets
                 .iter()
@@ -166,7 +171,7 @@ impl NetworkView {
         Ok(())
     }
 
-    /// Returns `false` if another network has its key or its name.
+    /// Stores the network in `config`. Returns `false` instead if another network has the same key or name.
     pub(crate) fn maybe_add(&self, config: &mut Configuration) -> bool {
         let is_taken = list(config)
             .values()
@@ -177,7 +182,7 @@ impl NetworkView {
         !is_taken
     }
 
-    /// One network of a service. Unlike `list`, this parses no other services.
+    /// Returns the network `key`, which the service `member` has joined. Unlike `list`, this parses no other services.
     pub(crate) fn of_member(config: &Configuration, member: &ContainerSettings, key: &str) -> Self {
         match (config.get::<ContainerNetworkResource>(key), &member.project) {
             (Some(resource), _) => Self {
@@ -212,7 +217,7 @@ pub(crate) fn list(config: &Configuration) -> SortedMap<String, NetworkView> {
         let Some(project) = &settings.project else {
             continue;
         };
-        // A job with `exec` must not keep a network beyond `docker compose down`.
+        // A job with `exec` has no image. It must not keep a network in existence after `docker compose down`.
         if settings.image.is_empty() {
             continue;
         }
@@ -224,6 +229,7 @@ pub(crate) fn list(config: &Configuration) -> SortedMap<String, NetworkView> {
             view.resource.internal |= settings.is_internal;
         }
     }
+
     for (key, resource) in config.all::<ContainerNetworkResource>() {
         all.insert(
             key.into(),
@@ -239,7 +245,8 @@ pub(crate) fn list(config: &Configuration) -> SortedMap<String, NetworkView> {
     all
 }
 
-/// Gives a Docker container a way out if one of its networks has one. Without any, it is in `none`.
+/// Marks a Docker container as internal, without outside access, if all its networks are internal. A container without
+/// any network is put into the network `none`.
 pub(crate) fn update_isolation(
     all: &SortedMap<String, NetworkView>,
     settings: &mut ContainerSettings,
@@ -257,7 +264,8 @@ pub(crate) fn update_isolation(
     }
 }
 
-/// An external network of a Compose file is one of these, unless a virtual network has its name.
+/// Resolves the external network of a Compose service to the container network of that name in `all`, and joins it. A
+/// virtual network (`NetworkResource`) of the same name takes precedence.
 pub(super) fn join_external(
     config: &Configuration,
     all: &SortedMap<String, NetworkView>,

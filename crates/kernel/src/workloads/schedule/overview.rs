@@ -20,7 +20,8 @@ use rayos_peer::PeerState;
 use rayos_raft::MemberRole;
 use rayos_workloads::state::{NodeNumber, ReplicaStatus, Resources, ScheduleState};
 
-/// These need no capability, so users with limits can run them. They must not show options, environments or output.
+/// These commands need no capability, so users with limits can run them. They must therefore not show options,
+/// environments or output.
 pub(super) const COMMANDS: CommandTable = &[
     command(
         Group::Workloads,
@@ -134,7 +135,8 @@ impl ClusterOverview {
     }
 }
 
-/// What each node offers to containers. Nodes report that only once the cluster has a service; until then, only this one counts.
+/// Returns the resources that each node offers to containers. Nodes report these only once the cluster has a service;
+/// until then, the result has only this node.
 pub(crate) fn allocatable(cx: &KernelContext) -> Vec<Resources> {
     let state = &cx.get::<Scheduler>().state;
     if state.reports.is_empty() {
@@ -211,12 +213,13 @@ fn replicas(state: &ScheduleState, nodes: &[NodeSummary]) -> Vec<Workload> {
     let mut replicas = Vec::from_iter(&state.plan.replicas);
     replicas.sort_indirect_by_key(|it| (&it.service, it.id));
     let all = replicas.into_iter().map(|it| {
-        // Without a quorum, a dead node's last report stays in the store.
+        // Do not trust the report alone: without a quorum, a dead node's last report stays in the store.
         let is_up = nodes
             .iter()
             .any(|node| node.number == it.node && node.is_up);
         let (label, _) = replica_state(state, it);
         let template = state.plan.template(it);
+
         Workload {
             name: it.name(),
             kind: if it.needs.is_machine() {
@@ -261,6 +264,7 @@ fn local_workloads(cx: &KernelContext, node: NodeNumber) -> impl Iterator<Item =
         image: Some(it.settings.image.to_string()),
         reserved_bytes: it.reserved_bytes as u64,
     });
+
     let vms = cx
         .get::<Guests>()
         .summaries()
@@ -327,6 +331,7 @@ fn list_nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     let cluster = ClusterOverview::new(cx);
     let schedule = &cx.get::<Scheduler>().state;
     let leader = cx.get::<Database>().leader();
+
     let columns = columns![node address state role workloads reserved_bytes local];
     let mut table = report.table("nodes", columns);
     for node in &cluster.nodes {
@@ -344,6 +349,7 @@ fn list_nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         } else {
             node.role.map_or("none", |it| it.name())
         };
+
         let address = node.address.map(|it| it.to_string());
         let workloads = cluster.workloads.iter().filter(|it| it.node == node.number);
         let reserved = workloads
@@ -353,6 +359,7 @@ fn list_nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         let running = workloads.filter(|it| it.is_running).count();
         table.row(cells! { node.number, address.as_deref(), state, role, running, reserved, node.is_self });
     }
+
     let blank_nodes = cx.get::<Cluster>().blank_nodes(cx);
     if !blank_nodes.is_empty() {
         let mut table = report.table("blank nodes", columns![address state]);

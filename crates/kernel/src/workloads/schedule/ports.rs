@@ -1,7 +1,9 @@
 //! The ports and addresses of scheduled services.
 //!
-//! Every node derives its routes and its service directory from the plan and the reports. Its load balancers then open
-//! the published ports, and its containers find their peers.
+//! Replicas move between nodes, but clients must reach a service through any node. So every node derives its routes and
+//! its *service directory*, the table of where each service can be reached, from the plan and the reports. The node's
+//! load balancers then open the published ports, and its containers find their *peers*, the services with which they
+//! share a network. A node is *suspected* if this node doubts that it is up, even before the plan has reacted.
 //!
 //! Limits: `PUBLISHED_PORTS_MAX`.
 //! Invariant: the directory never publishes a port of the node's own servers, whether they run or not.
@@ -58,7 +60,7 @@ pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
     }
 }
 
-/// The services that have their ports.
+/// Returns the services that occupy their published ports: all except stopped Docker containers.
 pub(super) fn port_holders(
     config: &Configuration,
     binding: Binding,
@@ -66,7 +68,8 @@ pub(super) fn port_holders(
     settings_where(config, binding, |it| !it.is_dormant())
 }
 
-/// A conflict with a Docker container names nobody, because its user may see only one project.
+/// Returns how the error for a port conflict names this service. A Docker container is not named, because the user who
+/// gets the error may see only one project.
 pub(super) fn user_name(service: &ContainerSettings) -> Option<String> {
     (!service.is_retained).then(|| format!("service {}", service.name))
 }
@@ -85,6 +88,7 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     if services.is_empty() {
         return Ok(());
     }
+
     let mut users = SortedMap::<u16, Option<String>>::new();
     for (name, balancer) in config.all::<BalancerResource>().filter(|(_, it)| !it.udp) {
         users.insert(balancer.port.get(), Some(format!("load balancer {name}")));
@@ -94,6 +98,7 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
             users.insert(port, Some(format!("container {}", container.name)));
         }
     }
+
     let mut count = 0;
     for service in &services {
         let name = service.name.as_str();
@@ -118,7 +123,7 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     Ok(())
 }
 
-/// The claims of a service's published ports, each of which takes a listener on every node.
+/// Returns what a service's published ports take of the cluster's limits. Each port takes a listener on every node.
 pub(super) fn claims(template: &ServiceTemplate, node_count: usize, cluster: Demand) -> Vec<Claim> {
     let count = template.ports.len();
     if count == 0 {
@@ -166,17 +171,18 @@ pub(super) fn report(state: &ScheduleState, report: &mut Report) {
     }
 }
 
-/// The names of a Docker container, which are not in its template.
+/// The names of a Docker container, which its `ServiceTemplate` does not include.
 pub(super) struct ContainerNames {
     pub name: String,
     pub short_id: String,
-    /// The containers of one Compose service are one service of the mesh.
+    /// The container's service in the mesh. All containers of one Compose service have the same one.
     pub mesh_service: String,
 }
 
 pub(super) type NamesByService = SortedMap<String, ContainerNames>;
 
-/// The services that `docker compose` has made for one service of its file. An update gives them other names.
+/// Returns the services here that stand for the containers of one Compose service. Their names change when `docker
+/// compose` recreates the containers.
 pub(super) fn compose_containers<'a>(
     names: &'a NamesByService,
     service: &'a str,
@@ -205,7 +211,7 @@ pub(super) fn container_names(config: &Configuration) -> NamesByService {
     all
 }
 
-/// Whether this is a Docker container that has given up its ports.
+/// Whether the service is a stopped Docker container, which does not occupy its ports.
 fn is_dormant(state: &ScheduleState, service: &str) -> bool {
     let is_retained =
         state.desired.retained.contains_key(service) || state.plan.retained.contains_key(service);
@@ -235,6 +241,7 @@ pub(super) fn update_network(
         scrape_targets: scrape_targets(state, names, network),
         ..DirectoryEntries::default()
     };
+
     for (node, report) in &state.reports {
         entries
             .node_addresses
@@ -245,12 +252,14 @@ pub(super) fn update_network(
             entries.cluster_addresses.extend(report.address);
         }
     }
+
     // A new node may have the address of the one that it replaces.
     let live = &entries.cluster_addresses;
     entries.lost_addresses.retain(|it| !live.contains(it));
     let addresses = state.plan.replicas.iter().map(|it| address_of(it.id));
     let floating = addresses.filter(|it| network.is_floating(*it));
     entries.cluster_addresses.extend(floating);
+
     let routes = container_routes(state, suspected, &entries);
     network.container_router.borrow_mut().set_routes(routes);
     disconnect_former_peers(network, &entries);
@@ -326,7 +335,7 @@ fn linux_servers(
     inner_port: impl Fn(&ServiceTemplate) -> Option<u16>,
 ) -> Vec<SocketAddrV4> {
     let target = state.plan.rollouts.get(service).map(|it| &it.target);
-    // As with Docker, a retained container gets its clients whether or not it is ready.
+    // As with Docker, a Docker container (a retained service) gets connections whether or not it is ready.
     let mut replicas = if state.plan.retained.contains_key(service) {
         Vec::from_iter(state.plan.replicas_of(service))
     } else {
@@ -340,7 +349,8 @@ fn linux_servers(
     servers.collect()
 }
 
-/// An older version may be in other networks.
+/// Whether a replica is a network peer of its service's `target` version. A replica of an older version may be in other
+/// networks.
 fn has_scope(state: &ScheduleState, replica: &Replica, target: &ServiceTemplate) -> bool {
     let own = state
         .plan
@@ -398,7 +408,7 @@ fn route(state: &ScheduleState, network: &mut Network) {
     });
 }
 
-/// Without the cluster network, a replica has only the address of its node.
+/// Returns the address at which other nodes reach a replica. Without the cluster network, that is its node's address.
 fn reachable_address(
     state: &ScheduleState,
     network: &Network,
@@ -463,10 +473,11 @@ fn scrape_targets(
         {
             return None;
         }
+
         let endpoint = if state.is_linux(replica.revision) {
             Endpoint::new(routed_address(replica).into(), port)
         } else {
-            // The other ports of a WebAssembly replica need a PROXY header.
+            // Only a WebAssembly replica's mesh port can be scraped, because its other ports need a PROXY header.
             let served =
                 option_value(template, "--http-port").or(option_value(template, "--expose"))?;
             if !template.is_served || served.parse::<u16>() != Ok(port) {
@@ -477,6 +488,7 @@ fn scrape_targets(
                 port_of(replica.id),
             )
         };
+
         let container = names.get(&replica.service);
         Some(ScrapeTarget {
             endpoint,
@@ -492,7 +504,8 @@ fn scrape_targets(
     targets.collect()
 }
 
-/// The first value of an option. Parsing all settings of each replica would take too long for every change of the state.
+/// Returns the first value of one option of a template. Parsing all settings of each replica would take too long, as
+/// this runs on every change of the state.
 fn option_value<'a>(template: &'a ServiceTemplate, option: &str) -> Option<&'a str> {
     if template.options.iter().all(|it| it != option) {
         return None;
@@ -504,7 +517,7 @@ fn option_value<'a>(template: &'a ServiceTemplate, option: &str) -> Option<&'a s
     group.get(1).copied()
 }
 
-/// The proxy ports of a service's ready replicas, without those of an unsuitable version.
+/// Returns the proxy endpoints of a service's ready WebAssembly replicas whose version passes `is_suitable`.
 fn proxy_ports(
     state: &ScheduleState,
     suspected: &SortedSet<NodeNumber>,
@@ -514,7 +527,7 @@ fn proxy_ports(
 ) -> Vec<Endpoint> {
     let mut endpoints = Vec::new();
     for replica in serving_replicas(state, suspected, service) {
-        // The plan forgets a version whose update was overtaken by another.
+        // The plan forgets a version whose update was overtaken by another. Such a replica counts as suitable.
         if state.plan.template(replica).is_none_or(&is_suitable)
             && !state.is_linux(replica.revision)
             && let Some(address) = reachable_address(state, network, replica)
@@ -525,7 +538,8 @@ fn proxy_ports(
     endpoints
 }
 
-/// The ports of the configuration, and then those that services have again after a rollback.
+/// Returns the published TCP ports with their replicas. The ports of the configured versions take precedence over those
+/// that services have again after a rollback.
 fn published_ports(
     state: &ScheduleState,
     suspected: &SortedSet<NodeNumber>,
@@ -535,15 +549,17 @@ fn published_ports(
     let configured = services.map(|(name, it)| (name, &it.template));
     let rollouts = state.plan.rollouts.iter();
     let planned = rollouts.map(|(name, it)| (name, &it.target));
+
     let mut published = SortedMap::<u16, PublishedPort>::new();
     for (name, template) in configured.chain(planned) {
         if is_dormant(state, name) {
             continue;
         }
+
         let rollout = state.plan.rollouts.get(name);
         let is_linux = state.is_linux(rollout.map_or(template, |it| &it.target).revision);
         for &port in template.ports.keys() {
-            // The resources of a joining node have not passed `check`.
+            // Check the port again, because the resources of a node that joins the cluster have not passed `check`.
             let is_free = reserved_for(port).is_none() && !published.contains_key(&port);
             if is_free && published.len() < PUBLISHED_PORTS_MAX {
                 let service = name.clone();
@@ -584,10 +600,12 @@ fn peers(
             let own = template.peer_scope.as_ref();
             own.is_some_and(|it| it.is_peer_of(&scope))
         });
+
         let container = names.get(name);
         scope
             .aliases
             .extend(container.map(|it| it.short_id.clone()));
+
         let routed = state
             .plan
             .replicas_of(name)

@@ -32,7 +32,8 @@ use rayos_workloads::dependency::start_order;
 use rayos_workloads::state::{Binding, ScheduleState};
 
 pub(super) const NO_PROJECT: &str = "no such project; see project list";
-/// If both have a project of one name, commands mean the cluster's.
+/// The order in which commands look for a project. If the cluster and this node both have one of that name, the
+/// cluster's is meant.
 const BINDINGS: [Binding; 2] = [Binding::Cluster, Binding::Node];
 pub(super) const PROJECT: Argument = required("PROJECT", ArgumentKind::Text);
 const VOLUMES: Argument = flag("--volumes");
@@ -56,6 +57,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         "projects",
         columns![project scope services running state ports],
     );
+
     for binding in BINDINGS {
         let view = Scheduler::view(cx, binding);
         let mut projects = SortedMap::<&str, Vec<ServiceState>>::new();
@@ -68,6 +70,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
                 states.push(service_state(&view, name, service));
             }
         }
+
         let cron = &cx.get::<Scheduler>().cron.table;
         for (name, job) in &cron.jobs {
             if binding == Binding::Cluster
@@ -83,10 +86,12 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
                 projects.entry(project.as_str()).or_default().push(state);
             }
         }
+
         let scope = match binding {
             Binding::Cluster => "cluster",
             Binding::Node => "node",
         };
+
         for (name, states) in projects {
             let running = states
                 .iter()
@@ -104,6 +109,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             table.row(cells! { name, scope, states.len(), running.count(), state, ports.as_str() });
         }
     }
+
     warn(cx, report);
     Ok(())
 }
@@ -171,7 +177,7 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
                 delete_storage(&mut cx, &volume).await?;
                 cx.print_line(format_args!("deleted volume {volume}"));
             }
-            // The place of a volume does not tell where deleted services ran.
+            // If the services are already deleted, it is unknown where they ran, so delete the logs of both kinds.
             for binding in BINDINGS {
                 if binding == project.binding || project.services.is_empty() {
                     delete_logs(&mut cx, &project.name, binding).await;
@@ -200,7 +206,7 @@ fn delete_only_logs(project: ProjectName) -> CommandResult {
     })
 }
 
-/// Returns whether there may have been any.
+/// Deletes a project's logs, and returns whether there may have been any.
 async fn delete_logs(cx: &mut TaskContext, project: &ProjectName, binding: Binding) -> bool {
     let source = LogSelector {
         project: Some(project.as_str().into()),
@@ -210,7 +216,8 @@ async fn delete_logs(cx: &mut TaskContext, project: &ProjectName, binding: Bindi
     logs::delete(cx, source).await
 }
 
-/// A project that moves between a node and the cluster cannot mount its old volume, which still has the data.
+/// Fails if the stored volume is local but the service mounts a distributed one, or the reverse. That happens when a
+/// project has moved between a node and the cluster, and the old volume still has the data.
 fn check_location(
     cx: &KernelContext,
     volume: &str,
@@ -229,7 +236,8 @@ fn check_location(
     Ok(())
 }
 
-/// The cluster and a node may each have a project of one name. Returns which of them has left a volume behind.
+/// Returns whether a volume that no service mounts was left by the cluster's project or by this node's. The two
+/// projects can have the same name.
 fn binding_of_unmounted(cx: &KernelContext, volume: &ProjectVolume) -> Binding {
     let names = storage_names(&volume.key);
     if volume.is_recorded || names.iter().any(|it| is_distributed(cx, it)) {
@@ -239,7 +247,8 @@ fn binding_of_unmounted(cx: &KernelContext, volume: &ProjectVolume) -> Binding {
     }
 }
 
-/// A Docker container also starts if it is new or has failed, unless `docker compose run` has made it.
+/// Returns how many replicas `project start` gives a service, or `None` to leave it alone. A Docker container also
+/// starts if it is new or has failed, unless `docker compose run` has created it.
 fn replicas_to_start(
     state: &ScheduleState,
     name: &str,
@@ -258,7 +267,7 @@ struct Project {
     name: ProjectName,
     binding: Binding,
     change: ConfigChange,
-    /// Dependencies come first.
+    /// The project's services, each after the services that it depends on.
     services: Vec<ContainerSettings>,
 }
 
@@ -269,7 +278,7 @@ impl Project {
         ProjectName::parse(word).ok_or(NO_PROJECT)
     }
 
-    /// A project that has only a directory or volumes.
+    /// Finds a project that has no services, but still has a directory or volumes.
     fn without_services(call: &Call, cx: &KernelContext) -> Result<Self, Failure> {
         let name = Self::name_of(call)?;
         let mut volumes = ProjectCatalog::current(cx).contents(&name).volumes;
@@ -331,7 +340,8 @@ impl Project {
 
     async fn stop(&self, cx: &mut TaskContext) -> Result<(), Failure> {
         let binding = self.binding;
-        // The key `stopped` makes a resource longer, which must neither change its owner nor fail on a full share.
+        // Skip the quota: the key `stopped` makes a resource longer, which must neither change its owner nor fail on a
+        // full share.
         let mut change = self.change.clone();
         change.has_quota = false;
         for name in self.service_names().rev() {
@@ -358,7 +368,8 @@ impl Project {
         Ok(())
     }
 
-    /// This is one change, so it fits the caller's share as a whole or not at all. The reconcilers keep the order.
+    /// Starts the project's stopped services. This is one change of the configuration, so it fits the caller's share as
+    /// a whole or not at all. The reconcilers start the services in the order of their dependencies.
     async fn start(&self, cx: &mut TaskContext) -> Result<(), Failure> {
         let binding = self.binding;
         let mut started = Vec::new();
@@ -403,7 +414,7 @@ impl Project {
         .await
     }
 
-    /// Waits until a service is as desired, and will be so after a power cut.
+    /// Waits until a service is as desired, and the change is durable.
     async fn settle(&self, cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
         if let Some(why) = wait_for(cx, self.binding, name).await? {
             return Err(format!("service {name}: {why}").into());
@@ -414,7 +425,8 @@ impl Project {
         Ok(())
     }
 
-    /// Returns the storage names of the volumes. Fails rather than leave one out.
+    /// Returns the storage names of the volumes. If one of the volumes cannot be deleted, this fails rather than omit
+    /// it.
     fn storage_to_delete(
         &self,
         cx: &KernelContext,

@@ -1,6 +1,13 @@
 //! Adds, starts, stops and removes this node's containers as a plan says.
 //!
-//! It follows the cluster's plan and that of the bound services alike, and keeps its state in the containers.
+//! Like the kubelet, the reconciler compares the containers that exist with the replicas that the plan assigns to this
+//! node. One pass never waits, so a stop or a start takes several passes, and all state is kept in the containers. The
+//! same code follows the cluster's plan and the plan of the services that are bound to this node.
+//!
+//! The cluster's replicas start only while this node holds its *lease*; once that has expired, the leader may start
+//! them elsewhere. A container is *retiring* while it is being stopped and removed, and a successor that needs its
+//! ports, volumes or memory waits for it. A *retained* replica is a Docker container, which stays in the table while it
+//! is stopped; each requested start is a numbered *run*.
 
 use crate::net::network::Network;
 use crate::workloads::containers::migration::MigrationTicket;
@@ -58,7 +65,7 @@ pub(super) struct ReconcileOutcome {
     pub statuses: SortedMap<ReplicaId, ReplicaStatus>,
     /// The services whose containers could not be added.
     pub refused: Vec<(String, Failure)>,
-    /// The runs of retained replicas that have failed for that reason.
+    /// The statuses of the Docker containers whose start has failed because they could not be added or updated.
     pub refused_runs: Vec<(ReplicaId, RunStatus)>,
     /// Whether another pass has nothing to do until the plan changes.
     pub is_settled: bool,
@@ -70,6 +77,7 @@ impl Reconciler<'_> {
         let assigned = plan
             .replicas_on(self.node)
             .filter(|it| !it.needs.is_machine() && plan.retained_of(it).is_none());
+
         let retained = plan.retained.iter().filter(|(_, it)| it.node == self.node);
         let retained = SortedMap::from_iter(
             retained.map(|(service, it)| (replica_name(service, it.id), service)),
@@ -78,6 +86,7 @@ impl Reconciler<'_> {
         let present = self.containers.table.replicas(self.binding);
         let mut present =
             SortedSet::from_iter(present.map(|it| String::from(it.settings.name.as_str())));
+
         let mut retiring = Vec::new();
         present.retain(|name| {
             if retained.contains_key(name) || self.follow(name, by_name.get(name).copied()) {
@@ -103,9 +112,10 @@ impl Reconciler<'_> {
             }
             self.start_if_due(&name, replica, &retiring);
         }
+
         for (name, service) in retained {
             let replica = &plan.retained[service];
-            // It may need the place of a retiring container.
+            // Report a failure only if no container is retiring, because this container may need the place of one.
             if let Err(failure) = self.follow_retained(&name, service, replica, &retiring)
                 && replica.is_wanted
                 && retiring.is_empty()
@@ -119,6 +129,7 @@ impl Reconciler<'_> {
                 outcome.refused_runs.push((replica.id, status));
             }
         }
+
         let table = &self.containers.table;
         if table.replicas(self.binding).any(|it| it.is_pending) {
             outcome.is_settled = false;
@@ -138,6 +149,7 @@ impl Reconciler<'_> {
         if container.is_retiring {
             return false;
         }
+
         if container.revision != Some(replica.revision) {
             let template = self.state.plan.template(replica);
             match template.map(|it| settings_for(replica, it)) {
@@ -148,10 +160,12 @@ impl Reconciler<'_> {
                 _ => return false,
             }
         }
-        // The cluster's replica is added again if somebody stops it by hand.
+
+        // If somebody has stopped a scheduled replica by hand, its container is removed and added again.
         if self.binding == Binding::Cluster && container.state == ContainerState::Stopped {
             return false;
         }
+
         match self.leases.action_for(now, replica) {
             ReplicaAction::Run => set_enabled(now, container, true),
             ReplicaAction::Suspend => set_enabled(now, container, false),
@@ -160,13 +174,14 @@ impl Reconciler<'_> {
                 let since = *container.draining_since.get_or_insert(now);
                 return now.since(since) < drain_timeout(container, self.network);
             }
-            // A job that has ended needs no lease, and would run again if it were removed.
+            // Keep a container that has ended: it needs no lease, and would run again if it were removed.
             ReplicaAction::Stop => return !replica.is_leaving() && !container.state.is_alive(),
         }
         true
     }
 
-    /// Its container exists even without a lease or an image, and remembers which run it has begun.
+    /// Brings a Docker container (a retained replica) in line with the plan. The container is added even without a
+    /// lease or an image, and remembers the number of the run that it has begun.
     fn follow_retained(
         &mut self,
         name: &str,
@@ -188,16 +203,19 @@ impl Reconciler<'_> {
             needs: template.needs.clone(),
             ..Replica::default()
         };
+
         let table = &mut self.containers.table;
         if table.find_scheduled(name).is_none() {
             add(now, &replica, template, table)?.settings.is_retained = true;
         }
         let container = table.find(name)?;
         container.stdout.origin.container = retained.request.container;
+
         let action = retained.action(plan, self.leases.is_held(now), self.boot);
         let is_new_run = action == RunAction::Run && container.history.run != retained.status.run;
-        // Its ports are closed when its exit is reported.
+        // The container is not down until its exit has been reported, because its ports are closed only then.
         let is_down = !container.state.is_alive() && !container.has_unreported_exit;
+
         if is_new_run || container.revision != Some(template.revision) {
             let mut settings = settings_for(&replica, template)?;
             settings.is_retained = true;
@@ -209,14 +227,16 @@ impl Reconciler<'_> {
             }
             container.revision = Some(template.revision);
         }
+
         match action {
             RunAction::Run if is_new_run && is_down => container.begin_run(&retained.status),
-            // This node has missed the plans that ended the last run.
+            // The previous run is still going, so this node has missed the plans that ended it.
             RunAction::Run if is_new_run => container.end_run(now, StopOptions::KILL),
             RunAction::Run | RunAction::Keep => {}
             RunAction::Fence => container.interrupt_run(now),
             RunAction::Stop => container.end_run(now, retained.request.stop),
         }
+
         container.history.is_job = self.state.desired.jobs.contains(&replica.service);
         if action == RunAction::Run {
             self.start_if_due(name, &replica, retiring);
@@ -230,11 +250,11 @@ impl Reconciler<'_> {
             return true;
         };
         container.is_retiring = true;
-        // Without a lease, its successor may start at any moment.
+        // Without a lease, kill at once, because the container's successor may start on another node at any moment.
         if self.binding == Binding::Cluster && !self.leases.is_held(self.now) {
             container.kill(self.now);
         }
-        // Its successor must not take over its volumes before its last changes are durable.
+        // The container's successor must not take over the volumes before the last writes are durable.
         if container.is_syncing() {
             return false;
         }
@@ -256,18 +276,21 @@ impl Reconciler<'_> {
         if !is_wanted || replica.migration.is_some() {
             return;
         }
+
         let Some(template) = self.state.plan.template(replica) else {
             return;
         };
-        // A bound service has its container meanwhile, so that commands find it.
+        // A scheduled replica waits for its image. A bound service gets its container at once, so that commands find
+        // it.
         if self.binding == Binding::Cluster && !self.containers.programs.contains(&template.digest)
         {
             outcome.statuses.insert(replica.id, ReplicaStatus::Pulling);
             return;
         }
+
         let status = match add(self.now, replica, template, &mut self.containers.table) {
             Ok(container) => return set_enabled(self.now, container, action == ReplicaAction::Run),
-            // It may need the place of a retiring container, in the table or in its pod.
+            // The new container may need the place of a retiring one, in the table or in its pod, so try again later.
             Err(_) if !retiring.is_empty() => ReplicaStatus::Starting,
             Err(failure) => {
                 let status = status_after_failed_start(failure.text.clone());
@@ -355,7 +378,8 @@ fn change_limits(container: &mut Container, settings: ContainerSettings) {
     }
 }
 
-/// Only a change starts or stops the program, so that a job that has ended does not run again.
+/// Enables or disables a container. Only a change of the flag starts or stops the program, so that a program that has
+/// ended does not run again.
 fn set_enabled(now: Instant, container: &mut Container, is_enabled: bool) {
     if container.is_enabled == is_enabled {
         return;
@@ -432,6 +456,7 @@ impl WorkloadMigration for ContainerMover<'_> {
             },
             destination: destination.ok_or("the destination has left the cluster network")?,
         };
+
         if !is_source {
             let template = self
                 .state
@@ -451,6 +476,7 @@ impl WorkloadMigration for ContainerMover<'_> {
         } else if !self.has(replica) {
             return Err("the container has stopped".into());
         }
+
         self.containers.migration.begin(self.now, ticket);
         Ok(true)
     }

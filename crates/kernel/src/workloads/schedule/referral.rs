@@ -18,6 +18,7 @@ pub(super) fn refer(
     if let Some(error) = refer_retained(cx, request) {
         return Some(error);
     }
+
     let name = missing_workload(cx, request)?;
     let advice = |service: &str, is_machine: bool| match request.action.name {
         "logs" if !is_machine => format!("schedule logs {service}"),
@@ -29,6 +30,7 @@ pub(super) fn refer(
         "migrate" => format!("schedule migrate {name} NODE"),
         _ => format!("schedule show {service}"),
     };
+
     if let Some(service) = state.desired.services.get(name) {
         let example = state.plan.staying_replicas(name).next();
         let example = example.map(|it| format!(" (replica {} is on node {})", it.name(), it.node));
@@ -38,6 +40,7 @@ pub(super) fn refer(
             advice(name, service.template.needs.is_machine())
         ));
     }
+
     let mut remote = state.plan.replicas.iter().filter(|it| it.node != node(cx));
     let replica = remote.find(|it| it.name() == name)?;
     Some(format!(
@@ -47,7 +50,8 @@ pub(super) fn refer(
     ))
 }
 
-/// Only the plan begins a run or removes such a container, so the reconciler would undo these commands.
+/// Returns the error for `containers start`, `restart` or `delete` on a Docker container. Only the plan starts or
+/// removes such a container, so the reconciler would undo these commands.
 fn refer_retained(cx: &KernelContext, request: &CommandRequest<'_>) -> Option<String> {
     let action = match (request.command.name, request.action.name) {
         ("containers", "start" | "restart") => "restart",
@@ -65,7 +69,7 @@ fn refer_retained(cx: &KernelContext, request: &CommandRequest<'_>) -> Option<St
 /// The name of the container or virtual machine that the command needs, if this node has none of that name.
 fn missing_workload<'a>(cx: &KernelContext, request: &CommandRequest<'a>) -> Option<&'a str> {
     let action = request.action;
-    // An action of two words belongs to a collection, such as the secrets.
+    // An action of two words is about a collection, such as the secrets, so its NAME is not that of a workload.
     let needs_workload = action.name != "create" && !action.name.contains(' ');
     let index = action.arguments.iter().position(|it| it.name == "NAME")?;
     let name = *request.arguments.get(index)?;

@@ -1,7 +1,12 @@
 //! `cluster remove`: moves a node's containers and data away, then removes it.
 //!
-//! The command keeps no state. The drain is in the configuration, and the catalog marks the node as leaving, so an
-//! interrupted command can be repeated on any node. Once the node is locked out, the leader clears both.
+//! A node may hold the only copy of data, or be the only place where a workload can run, and this can change while the
+//! command waits. An *obstacle* is such a reason not to remove the node. The command looks for obstacles again at every
+//! step; `--force` accepts only those that were there at the start.
+//!
+//! The command keeps no state. The drain is in the configuration, and the catalog of distributed storage marks the node
+//! as leaving, so an interrupted command can be repeated on any node. Once the node's key is revoked, the leader clears
+//! both.
 //!
 //! Invariant: without `--force`, the membership changes only while nothing depends on the node.
 
@@ -39,7 +44,8 @@ const FORCE: Argument = flag("--force");
 /// The timeout of each step that waits for the store.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long an obstacle must last before it counts. A node that has just booted has not heard the others yet.
+/// How long an obstacle to the removal must last before it counts. A node that has just booted has not heard from the
+/// others yet.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// How long a removal that has begun waits for a new obstacle to pass, such as an election or a full node.
 const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -65,12 +71,13 @@ struct Dependents {
     replicas: RemainingReplicas,
     /// What cannot leave the node, a sentence for each: workloads, local volumes, shards of the store, and the ledger.
     stranded: Vec<String>,
-    /// Why its replicas cannot move, and what is lost without them.
+    /// Why the node's replicas of distributed storage cannot move, and what data is lost without them.
     storage_obstacles: Vec<String>,
 }
 
 impl Dependents {
-    /// Asks the node what only it knows, if it is up, and adds that to what this node knows.
+    /// Returns what depends on `node`. If that node is up, it is asked for what only it knows, such as its local
+    /// volumes.
     async fn find(cx: &mut TaskContext, node: NodeNumber) -> Result<Self, Failure> {
         let mut local = None;
         if cx.with(|kernel, _| is_up(node, kernel))
@@ -124,7 +131,8 @@ impl Dependents {
         Ok(dependents)
     }
 
-    /// Adds what is configured to run on the node alone, and its other `volumes`. If the node is down, only data counts.
+    /// Adds to `stranded` the workloads that can run only on the node, and its local `volumes`. If the node is down,
+    /// its services do not count, but their data does.
     fn add_bound_workloads(
         &mut self,
         node: NodeNumber,
@@ -285,7 +293,7 @@ fn remove(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRes
     let node = call.number(0).unwrap_or_default() as NodeNumber;
     let is_forced = call.has(FORCE);
     let change = ConfigChange::by_caller(call, kernel);
-    // This comes before anything that needs a majority, so that the error says if that is missing.
+    // Check once before any step that waits for a majority, so that a missing majority gives a clear error.
     Dependents::of(node, None, kernel)?;
     Ok(CommandOutcome::wait(STEP_TIMEOUT, async move |mut cx| {
         ConfigChange::catch_up(&mut cx).await?;
@@ -332,7 +340,7 @@ async fn settled_dependents(cx: &mut TaskContext, node: NodeNumber) -> Result<De
     }
 }
 
-/// Returns what depends on the node, once nothing is in the way that was not `accepted`.
+/// Waits until the only obstacles are those in `accepted`, and returns what then depends on the node.
 async fn await_no_obstacle(
     cx: &mut TaskContext,
     node: NodeNumber,
@@ -342,7 +350,7 @@ async fn await_no_obstacle(
     loop {
         let found = Dependents::find(cx, node).await?;
         let mut obstacles = found.obstacles_beyond(accepted);
-        // The admin has asked to remove a running node, which would have handed over all that it has.
+        // The admin has asked to remove a running node, which hands over its data. If it goes down, it no longer can.
         if accepted.has_storage && !found.has_storage {
             obstacles.push(
                 "it has gone down; start it, or repeat the command to remove it as it is".into(),
@@ -366,7 +374,8 @@ fn cancelled(node: NodeNumber) -> Failure {
     format!("node {node} was undrained, which has cancelled its removal").into()
 }
 
-/// Containers move first, so that the data keeps all its replicas if they find no room.
+/// Waits until the node's containers have moved away. They move before the data does, so that the data keeps all its
+/// replicas if the containers find no room.
 async fn await_containers(
     cx: &mut TaskContext,
     node: NodeNumber,
@@ -399,7 +408,8 @@ async fn leave_when_empty(
 ) -> Result<Vec<String>, Failure> {
     let mut first_attempt_at = None;
     let mut overridden = Vec::new();
-    // An attempt without an answer may have taken effect, and so may another admin's command.
+    // Check the membership each time: an attempt without an answer may have taken effect, and so may another admin's
+    // command.
     while cx.with(|kernel, _| is_member(node, kernel)) {
         let found = await_no_obstacle(cx, node, accepted).await?;
         let RemainingReplicas { shards, volumes } = found.replicas;
@@ -427,7 +437,7 @@ async fn leave_when_empty(
     Ok(overridden)
 }
 
-/// Does nothing unless distributed storage runs.
+/// Runs `work` on this node's part of distributed storage. Does nothing if distributed storage is not running.
 async fn run_on_storage(
     cx: &mut TaskContext,
     work: impl AsyncFnOnce(ObjectNode) -> ObjectStoreResult<()> + 'static,
@@ -469,7 +479,7 @@ pub(super) async fn cancel(cx: &mut TaskContext, node: NodeNumber) -> Result<(),
     Ok(())
 }
 
-/// A node that is locked out, but still marked as drained or leaving.
+/// Returns a removed node whose key is revoked, but which is still marked as drained or leaving.
 pub(super) fn unfinished_removal(cx: &KernelContext) -> Option<NodeNumber> {
     let keys = &cx.get::<Cluster>().keyring().nodes;
     let revoked = keys.iter().filter(|(_, it)| it.is_revoked);

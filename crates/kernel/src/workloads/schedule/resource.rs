@@ -1,5 +1,10 @@
 //! Services and the scheduler's settings as resources.
 //!
+//! A *resource* is one entry of the replicated configuration. `check` validates all services together before a change
+//! is accepted, because they compete for ports, addresses and volumes. `apply` then hands them to the `Scheduler`,
+//! which derives the desired state from them. A node may meet a resource that its kernel does not understand; that
+//! service keeps running as it is.
+//!
 //! Invariant: the desired state depends only on replicated data, so every leader plans the same.
 
 use super::bound::BoundServices;
@@ -53,7 +58,7 @@ pub(super) const CONTROLLER: Controller = Controller {
 /// The encoded services may use at most 1/1024 of the heap. The share is small because a node keeps several plans, and
 /// each plan holds three versions of every service.
 const SERVICES_HEAP_DIVISOR: usize = 1024;
-/// A plan must also fit into one value of the store.
+/// The most bytes that the encoded services may take on any node, because a plan must fit into one value of the store.
 pub(super) const SERVICES_BYTES_MAX: usize = rayos_redis::STORE_STRING_BYTES_MAX / 4;
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -88,12 +93,15 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
             config.error::<SchedulerResource>("", "invalid cpu-percent; expected 100 to 1000")
         );
     }
-    // The cluster's services are the same in each node's view, and node 0 has no others.
+
+    // Each node's view of the configuration is checked. The cluster's services are the same in all views, so they are
+    // checked only in that of node 0, which has no bound services.
     let binding = if config.node() == 0 {
         Binding::Cluster
     } else {
         Binding::Node
     };
+
     let mut specs = Vec::new();
     let mut volume_users = VolumeUsers::new();
     let mut table = ContainerTable::default();
@@ -104,17 +112,20 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
         if let Some(job) = &spec.job {
             Job::new(job).map_err(|why| error(why.into()).at("cron"))?;
         }
+
         check_replicas(&spec, &specs).map_err(|why| error(why.into()).at("replicas"))?;
         check_sharing(&spec, &specs, &volume_users).map_err(|why| error(why.into()))?;
         table
             .add(Instant::ZERO, spec.settings.clone())
             .map_err(error)?;
+
         for volume in spec.settings.volume_names() {
             let users = volume_users.entry(volume.to_string()).or_default();
             users.push(specs.len());
         }
         specs.push(spec);
     }
+
     let settings = specs.iter().map(|it| &it.settings);
     let graph = Vec::from_iter(settings.map(|it| (it.name.as_str(), &it.dependencies[..])));
     if let Err(index) = start_order(&graph) {
@@ -126,6 +137,7 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
             "--depends-on leads to a cycle".into(),
         ));
     }
+
     if binding == Binding::Node {
         check_pods_are_own(config, &specs)?;
     }
@@ -135,7 +147,7 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     super::ports::check(config)
 }
 
-/// Checks that a fixed address fits its network, and has one user there.
+/// Checks that each fixed address is in a subnet of its network, and that no two services there have the same one.
 fn check_addresses(
     config: &Configuration,
     binding: Binding,
@@ -150,6 +162,7 @@ fn check_addresses(
         let Some(own) = settings.peer_scope().filter(|_| !is_dormant) else {
             continue;
         };
+
         for joined in settings
             .memberships
             .iter()
@@ -159,6 +172,7 @@ fn check_addresses(
                 .check_addresses(&joined.addresses)
                 .map_err(|why| service_error(config, binding, &settings.name, why))?;
         }
+
         if let Some(address) = scopes.iter().find_map(|it| own.common_address(it)) {
             let why = format!("a service in its network already has the address {address}");
             return Err(service_error(config, binding, &settings.name, why.into()));
@@ -168,7 +182,8 @@ fn check_addresses(
     Ok(())
 }
 
-/// A scheduled pod could not start on a node that has a pod of its name.
+/// Checks that no pod has both bound and scheduled services. A scheduled pod could not start on a node that has its own
+/// pod of the same name.
 fn check_pods_are_own(config: &Configuration, bound: &[ServiceSpec]) -> Result<(), ResourceError> {
     if bound.iter().all(|it| it.needs.pod.is_none()) {
         return Ok(());
@@ -228,7 +243,8 @@ fn check_sharing(
             continue;
         };
         let is_distributed = spec.has_distributed_volumes() || other.has_distributed_volumes();
-        // A container that compromises its machine's kernel gets all its volumes and networks.
+        // Linux containers that share a volume share a virtual machine. One that compromises the kernel of that machine
+        // gets all its volumes and networks.
         let share_kernel = is_same_node && (spec.is_linux || other.is_linux);
         let trust_each_other = is_same_project && own.tenant == theirs.tenant;
         let condition = if is_distributed && !are_placed_alike {
@@ -252,6 +268,7 @@ fn check_replicas(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), Stri
         .iter()
         .filter_map(|it| it.replicas)
         .fold(replicas, usize::saturating_add);
+
     let is_bound = spec.needs.binding == Binding::Node;
     let why = if !is_bound && others.len() >= SCHEDULED_SERVICES_MAX {
         format!("too many services (at most {SCHEDULED_SERVICES_MAX})")
@@ -303,9 +320,11 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
                 .map(|it| config.error::<ServiceResource>(&it.name, why)),
         );
     }
+
     let bound = read_services(config, Binding::Node, &mut errors);
     let names = super::ports::container_names(config);
     let (jobs, job_settings) = read_jobs(config, &names, &mut errors);
+
     let outcome = cx.with(|scheduler: &mut Scheduler, cx| {
         scheduler.container_names = names;
         scheduler.projects = known_projects(config, &services);
@@ -315,6 +334,7 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
         scheduler.replace_bound(config.node(), bound);
         scheduler.follow_bound(cx)
     });
+
     cx.get_mut::<Containers>().table.is_dirty = true;
     for (name, why) in outcome.refused {
         errors.push(service_error(config, Binding::Node, &name, why));
@@ -322,7 +342,8 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     errors
 }
 
-/// A project's volumes outlast `docker compose down`, so its names stay its own meanwhile.
+/// Returns the projects that have services, volumes or networks. Volumes count because they outlast `docker compose
+/// down`, so the project keeps its names until the next `up`.
 fn known_projects(config: &Configuration, services: &[ConfiguredService]) -> KnownProjects {
     let confined = config.all::<ConfinedProject>();
     let confined = SortedMap::from_iter(confined.map(|(name, it)| (String::from(name), it.0)));
@@ -352,6 +373,7 @@ fn read_jobs(
         let Ok(spec) = resource.spec(config, Binding::Cluster, name) else {
             continue;
         };
+
         match Job::new(settings) {
             Ok(mut job) => {
                 job.project = spec.settings.project.as_ref().map(|it| it.as_str().into());
@@ -386,6 +408,7 @@ fn read_services(
                 .is_ok_and(|it| it.settings.restart != RestartPolicy::Never),
             stop: record.stop.unwrap_or_default(),
         });
+
         let template = match spec {
             Ok(spec) if spec.is_exec_job() => continue,
             Ok(spec) => {
@@ -399,6 +422,7 @@ fn read_services(
                 None
             }
         };
+
         services.push(ConfiguredService {
             name: name.into(),
             replicas: if resource.cron.is_some() {
@@ -418,7 +442,7 @@ pub(super) struct ConfiguredService {
     name: String,
     replicas: usize,
     is_linux: bool,
-    /// Set if it is retained.
+    /// The requested start and how to stop, if the service is a Docker container (a retained service).
     request: Option<RunRequest>,
     /// `None` if this kernel does not understand the resource.
     template: Option<ServiceTemplate>,
@@ -443,21 +467,25 @@ impl Scheduler {
         self.bound = BoundServices::new(node, services);
     }
 
-    /// Combines the resources with the requests in the store.
+    /// Returns the desired state: the configured services, combined with the store's requests, such as to move a
+    /// replica.
     pub(super) fn desired_state(&self, config: &Configuration) -> DesiredState {
         let settings = config.singleton::<SchedulerResource>();
         let mut desired = self.reader.table.clone();
         desired.policy.strategy = settings.strategy;
         desired.policy.cpu_percent = settings.cpu_percent;
         desired.drained.extend(settings.drained);
+
         if let Some(UpdateTurn { node, stage, .. }) = self.update_turn
             && stage != TurnStage::Verifying
         {
             desired.drained.insert(node);
             desired.rebooting = (stage == TurnStage::Rebooting).then_some(node);
         }
+
         for service in &self.services {
-            // A version that already runs keeps its revision, which may be from a retry.
+            // A version that already runs keeps its revision, so its replicas are not replaced. The revision can differ
+            // for the same content if it is from a retry.
             let rollout = self.state.plan.rollouts.get(&service.name);
             let known = [
                 rollout.map(|it| &it.target),
@@ -468,6 +496,7 @@ impl Scheduler {
                 wanted.is_none_or(|new| new == *it || new.content() == it.content())
             };
             let running = known.into_iter().flatten().find(is_same);
+
             if let Some(template) = running.or(wanted).cloned() {
                 if service.is_linux {
                     desired.linux_revisions.insert(template.revision);
@@ -481,6 +510,7 @@ impl Scheduler {
                     .insert(service.name.clone(), Service { replicas, template });
             }
         }
+
         self.cron.table.add_requests(&self.state.plan, &mut desired);
         desired
     }

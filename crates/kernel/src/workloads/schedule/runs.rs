@@ -9,7 +9,7 @@ use rayos_workloads::run::RunStatus;
 use rayos_workloads::state::{Binding, Plan, ReplicaId};
 
 pub(super) fn bound_runs(cx: &KernelContext) -> SortedMap<String, RunStatus> {
-    // Otherwise each adjustment of the clock would cause a report.
+    // Round the times to seconds, because each adjustment of the clock would otherwise cause a new report.
     let whole_seconds = |ns: u64| ns - ns % 1_000_000_000;
     let mut runs = SortedMap::new();
     for container in cx.get::<Containers>().table.replicas(Binding::Node) {
@@ -21,7 +21,8 @@ pub(super) fn bound_runs(cx: &KernelContext) -> SortedMap<String, RunStatus> {
     runs
 }
 
-/// Leaves out retained replicas between their runs, whose statuses the plan has.
+/// Returns the statuses of this node's scheduled replicas. Stopped Docker containers are left out, because the plan has
+/// their statuses.
 pub(super) fn replica_runs(plan: &Plan, cx: &KernelContext) -> SortedMap<ReplicaId, RunStatus> {
     let mut runs = SortedMap::new();
     for container in cx.get::<Containers>().table.replicas(Binding::Cluster) {

@@ -1,6 +1,18 @@
 //! The scheduler's subsystem.
 //!
-//! Its tick reads the store, follows the plan, sends a report and computes the next plan.
+//! `Scheduler` runs on every node, inside the kernel's control loop, so it must never wait. It works in *rounds*, and
+//! keeps each write to the store and each computation of a plan as a pending result that a later round picks up.
+//!
+//! A round has these steps:
+//!
+//! - Read the plan and all nodes' reports from the replicated store, and the desired state from the configuration.
+//! - Follow the plan: start, stop and migrate this node's containers and virtual machines.
+//! - Write this node's *report*, its capacity and the status of its replicas. The report is also the heartbeat that
+//!   renews the node's *lease*, without which the node starts none of the cluster's replicas.
+//! - On the leader only, compute the next plan and write it.
+//!
+//! While the cluster has no services, rounds are rare, and a node holds no lease. It then writes a report only when the
+//! status of a container that is *bound* to it, and thus not placed by the leader, has changed.
 
 use super::address::{self, AddressAgent};
 use super::bound::BoundServices;
@@ -127,9 +139,9 @@ pub struct Scheduler {
     pub(super) inventory: Inventory,
     cleanup: Option<Receiver<Result<(), Failure>>>,
     finishing_removal: Option<Receiver<Result<(), Failure>>>,
-    /// See `NodeReport::boot`.
+    /// A random number that identifies this boot of the node, for `NodeReport::boot`.
     boot: Option<u64>,
-    /// The nodes to whose replicas this node avoids sending requests.
+    /// The nodes that may have failed. This node avoids sending requests to their replicas.
     suspected: SortedSet<NodeNumber>,
     machines: MachineAgent,
     migrator: Migrator,
@@ -139,7 +151,7 @@ pub struct Scheduler {
     due: Option<Instant>,
     is_active: bool,
     reported: Option<(Instant, NodeReport)>,
-    /// Whether this node has been the only member since it sent its last report.
+    /// Whether this node has been the cluster's only member since it sent its last report.
     has_been_alone: bool,
     reporting: Option<Receiver<SystemResult>>,
     planning: Planning,
@@ -171,7 +183,8 @@ impl Scheduler {
         self.due = Some(Instant::ZERO);
     }
 
-    /// Drains the node whose kernel is being updated. The configuration stays as it is, so the admin's drains do too.
+    /// Sets which node is having its kernel updated, and treats that node as drained. The configuration is not changed,
+    /// so the drains that the admin has set stay as they are.
     pub(crate) fn set_update_turn(&mut self, turn: Option<UpdateTurn>, cx: &mut KernelContext) {
         self.update_turn = turn;
         self.is_reconfigured = true;
@@ -184,6 +197,7 @@ impl Scheduler {
         self.inventory.refresh(&self.state, cx);
         self.clean_up(cx);
         self.images.reconcile(&self.state, cx);
+
         let ScheduleState { desired, plan, .. } = &self.state;
         let has_services =
             !(desired.services.is_empty() && plan.rollouts.is_empty() && plan.replicas.is_empty());
@@ -201,6 +215,7 @@ impl Scheduler {
             || !self.machines.started.is_empty()
             || !self.images.is_idle()
             || !self.migrator.known.is_empty();
+
         if self.is_active {
             let report = self.follow(cx);
             if has_work {
@@ -215,11 +230,13 @@ impl Scheduler {
             }
             self.cron.round(&self.state, is_planner, cx);
         }
+
         if !has_work {
             self.report_bound(cx);
         }
         self.leftovers.step(&self.inventory, cx);
         self.finish_removal(cx);
+
         let interval = if self.is_active { ROUND } else { IDLE_ROUND };
         let mut due = now + interval;
         if is_held && let Some(expiry) = self.leases.expiry() {
@@ -271,6 +288,7 @@ impl Scheduler {
         if self.cron.maybe_read(self.leases.is_held(now), cx) {
             has_changed = true;
         }
+
         if database.is_running() {
             let table = |name: &str| database.table(name);
             let read = self
@@ -286,6 +304,7 @@ impl Scheduler {
                 );
             }
         }
+
         if has_changed {
             self.state.desired = self.desired_state(cx.config.current());
             self.record_events(cx);
@@ -295,6 +314,7 @@ impl Scheduler {
                 watcher.send(());
             }
         }
+
         let transport = cx.get::<Cluster>().transport();
         let suspected = transport
             .map(|it| it.suspected_nodes(now))
@@ -311,7 +331,8 @@ impl Scheduler {
         }
     }
 
-    /// Every node follows the plans, because it may be the next leader. One with a lease does not replay old ones.
+    /// Records the changes of the plan in the timeline. Every node observes them, because it may be the next leader.
+    /// Only a leader with a lease records them, because such a node is not replaying old plans.
     fn record_events(&mut self, cx: &KernelContext) {
         let events = self.plan_observer.observe(&self.state);
         if self.leases.may_plan(cx.now()) && cx.get::<Database>().is_leader() {
@@ -327,6 +348,7 @@ impl Scheduler {
         let state = &self.state;
         let before = self.migrator.known.clone();
         let unavailable = self.images.failures.keys().copied().collect();
+
         cx.with(|containers, cx| {
             let mut movers = Movers {
                 containers: &mut ContainerMover {
@@ -346,6 +368,7 @@ impl Scheduler {
             self.migrator
                 .step(node, state, self.leases.is_held(now), &mut movers);
         });
+
         for replica in &state.plan.replicas {
             let Some(PlannedMigration { number, .. }) = replica.migration else {
                 continue;
@@ -404,7 +427,8 @@ impl Scheduler {
         outcome
     }
 
-    /// The services with this binding, and the latest statuses of their replicas.
+    /// Returns the state of either the cluster's services or those bound to this node, with their replicas' latest
+    /// statuses.
     pub(super) fn view(cx: &KernelContext, binding: Binding) -> Cow<'_, ScheduleState> {
         let scheduler = cx.get::<Self>();
         if binding == Binding::Cluster {
@@ -418,6 +442,7 @@ impl Scheduler {
     fn follow(&mut self, cx: &mut KernelContext) -> NodeReport {
         self.gauge.step(cx);
         self.migrate(cx);
+
         let boot = *self
             .boot
             .get_or_insert_with(|| u64::from_le_bytes(cx.random_bytes()));
@@ -425,6 +450,7 @@ impl Scheduler {
         if self.leases.is_held(cx.now()) {
             self.cron.execs.follow(&self.cron.table, boot, cx);
         }
+
         let mut replicas = outcome.statuses;
         let mut runs = replica_runs(&self.state.plan, cx);
         runs.extend(outcome.refused_runs);
@@ -432,6 +458,7 @@ impl Scheduler {
         let plan = &self.state.plan;
         replicas.extend(self.machines.step(node, plan, &self.leases, cx));
         let config = &cx.boot_view().config;
+
         NodeReport {
             plan: plan.number,
             address: match cx.get::<Cluster>().node_id() {
@@ -473,6 +500,7 @@ impl Scheduler {
             self.reporting = None;
             self.on_written(reply.ok());
         }
+
         let is_due = self
             .reported
             .as_ref()
@@ -482,9 +510,10 @@ impl Scheduler {
         if !is_due || self.reporting.is_some() {
             return;
         }
+
         let is_stored =
             self.problem.is_none() && self.state.reports.get(&node(cx)) == Some(&report);
-        // A heartbeat that no other node reads would only wear the disk.
+        // The only node of a cluster renews its lease without a write, which nobody would read and would wear the disk.
         let is_renewed =
             is_stored && self.has_been_alone && self.leases.maybe_renew_alone(now, node(cx));
         if !is_renewed {
@@ -495,10 +524,12 @@ impl Scheduler {
             self.has_been_alone = is_alone;
             self.counters.reports += 1;
         }
+
         self.reported = Some((now, report));
     }
 
-    /// Tells the other nodes how bound containers run. They need no lease, so an idle node writes nothing.
+    /// Sends a report while the cluster has no services, if the status of a container bound to this node has changed.
+    /// Those containers need no lease, so no heartbeats are written in between.
     fn report_bound(&mut self, cx: &mut KernelContext) {
         let bound = &self.inventory.bound;
         let stored = self.state.reports.get(&node(cx));
@@ -539,7 +570,8 @@ impl Scheduler {
         };
     }
 
-    /// A node that cannot read its configuration would stop all services.
+    /// Whether this node computes the plans. A leader that could not read its configuration must not, because it would
+    /// see no services and stop them all.
     fn is_planner(&self, cx: &KernelContext) -> bool {
         cx.config.disk == ConfigDisk::Loaded
             && self.leases.may_plan(cx.now())

@@ -28,7 +28,7 @@ pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
     }
 }
 
-/// Checks that each port has one user in a node's view of the configuration.
+/// Checks that no UDP port is reserved or published twice, in one node's view of the configuration.
 pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     let mut users = SortedMap::<u16, Option<String>>::new();
     for (name, balancer) in config.all::<BalancerResource>().filter(|(_, it)| it.udp) {
@@ -57,7 +57,7 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     Ok(())
 }
 
-/// Returns the claim of a service, if it publishes ports.
+/// Returns what a service with `count` published UDP ports takes of the limit, or `None` if it has none.
 pub(super) fn claim(count: usize) -> Option<Claim> {
     (count > 0).then(|| Claim::new("published UDP ports", PUBLISHED_PORTS_MAX, count))
 }

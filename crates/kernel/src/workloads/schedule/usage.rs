@@ -13,7 +13,8 @@ use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_monitoring::archive::{Metric, MetricArchive, Source, TOTAL};
 
-/// A container of `docker run` gets series of its own at this age, so that those of a CI server get none.
+/// The age at which a container of `docker run` gets its own metric series. The many short-lived containers of a CI
+/// server thus get none.
 const LONG_LIVED: Duration = Duration::from_secs(600);
 
 /// For the service of each Docker container, the Compose service that it belongs to.
@@ -29,6 +30,7 @@ pub(crate) fn record(cx: &KernelContext, docker: &DockerServices, archive: &mut 
             subject: service.as_deref().unwrap_or(TOTAL),
             instance: &settings.name,
         };
+
         let is_running = container.state == ContainerState::Running;
         let is_ready = is_running && settings.parent.is_none() && container.probes.is_ready();
         let mut record = |metric, value| archive.record(source, metric, value);
@@ -38,6 +40,7 @@ pub(crate) fn record(cx: &KernelContext, docker: &DockerServices, archive: &mut 
         record(Metric::ServiceRestarts, Counter(container.restarts.into()));
         record(Metric::ServiceNetwork, Counter(container.links.meter.bytes));
     }
+
     let replicas = &cx.get::<Scheduler>().state.plan.replicas;
     cx.get::<Guests>().visit_machines(&mut |machine| {
         let mut machines = replicas.iter().filter(|it| it.needs.is_machine());
@@ -57,7 +60,8 @@ pub(crate) fn record(cx: &KernelContext, docker: &DockerServices, archive: &mut 
     });
 }
 
-/// Returns `None` for a container that counts only in the total of its project.
+/// Returns the service under which a container's usage is recorded, or `None` if the container counts only in the total
+/// of its project.
 fn service_of(cx: &KernelContext, docker: &DockerServices, container: &Container) -> Option<Name> {
     let settings = &container.settings;
     let service = settings.service();

@@ -1,4 +1,8 @@
 //! A container as any node sees it, derived from the replicated state.
+//!
+//! Docker's clients expect every container to have a stable ID, a name and a status. Only a container that the Docker
+//! API has created, a *retained* one, has a stored ID and name. For the replicas of other services, `ContainerView`
+//! derives them from the service's name and the replica's number. The status comes from the plan or the nodes' reports.
 
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::record::{Labels, key_of};
@@ -15,7 +19,7 @@ use rayos_workloads::state::{Binding, NodeNumber, ReplicaId, ScheduleState, repl
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ContainerKind {
-    /// The one container of a retained service.
+    /// A container created through the Docker API. It is the only container of its service, which is called retained.
     Retained,
     /// The replica with this index, of an ordinary service.
     Replica(usize),
@@ -25,31 +29,31 @@ pub(crate) enum ContainerKind {
 
 #[derive(Clone)]
 pub(crate) struct ContainerView {
-    /// 64 hexadecimal digits.
+    /// The container's ID for Docker's clients: 64 hexadecimal digits.
     pub id: String,
-    /// Without a leading slash.
+    /// The container's name for Docker's clients, without a leading slash.
     pub name: String,
     pub kind: ContainerKind,
     pub service: String,
-    /// One of its service's `replica_numbers`.
+    /// The container's number within its service, as in `web-2`. It is one of the service's `replica_numbers`.
     pub number: usize,
-    /// Its name in the container table of `node`. Empty without a node.
+    /// The container's name in the container table of `node`. Empty while `node` is `None`.
     pub replica: String,
     pub replica_id: Option<ReplicaId>,
-    /// `None` until it is placed, and for an ordinary service that is stopped.
+    /// The container's node. `None` until the container is placed, and for a stopped replica of an ordinary service.
     pub node: Option<NodeNumber>,
     pub project: Option<String>,
     pub labels: Rc<Labels>,
     pub annotations: Rc<Labels>,
-    /// Unless it is retained, this is its last start, or 0.
+    /// When a Docker container was created. For the other kinds, this is the time of the last start, or 0.
     pub created_unix_ns: u64,
-    /// Those of its service.
+    /// The settings of the container's service.
     pub settings: Rc<ContainerSettings>,
     pub is_linux: bool,
     pub auto_remove: bool,
-    /// Whether its service asks for it to run.
+    /// Whether the configuration asks for the container to run.
     pub is_enabled: bool,
-    /// The number of the last start that was asked of a retained container.
+    /// For a Docker container, the number of the last start that was requested. Otherwise 0.
     pub request: u32,
     pub status: RunStatus,
 }
@@ -73,6 +77,7 @@ impl ContainerView {
         if spec.needs.is_machine() || spec.job.is_some() {
             return None;
         }
+
         let mut view = Self {
             id: String::new(),
             name: name.into(),
@@ -93,12 +98,14 @@ impl ContainerView {
             request: 0,
             status: RunStatus::default(),
         };
+
         if binding == Binding::Node {
             view.node = Some(config.node());
             view.replica = name.into();
             view.derive_identity();
             return Some(vec![view]);
         }
+
         let numbers = resource.replica_numbers();
         if let Some(record) = resource.container {
             return Some(vec![Self {
@@ -113,6 +120,7 @@ impl ContainerView {
                 ..view
             }]);
         }
+
         let replicas = numbers.into_iter().enumerate().map(|(index, number)| {
             let mut replica = view.clone();
             replica.kind = ContainerKind::Replica(index);
@@ -125,7 +133,8 @@ impl ContainerView {
         Some(replicas.collect())
     }
 
-    /// The ID outlasts stops and failovers, as that of a retained container does.
+    /// Derives the ID and the Compose labels of a container that has none stored. The ID depends only on the service,
+    /// the container's number and a bound container's node, so it survives stops and failovers.
     fn derive_identity(&mut self) {
         let number = self.number;
         let seed = format!("{} {} {number}", self.node.unwrap_or(0), self.service);
@@ -145,7 +154,8 @@ impl ContainerView {
         self.labels = Rc::new(labels.into());
     }
 
-    /// `bound` has the statuses of the bound containers of `own_node`.
+    /// Updates the container's node and status from `state`. `bound` has the statuses of the containers that are bound
+    /// to `own_node`, and `peers` are the other nodes that are up.
     pub(super) fn update(
         &mut self,
         state: &ScheduleState,
@@ -186,7 +196,7 @@ impl ContainerView {
 
     fn update_replica(&mut self, state: &ScheduleState, index: usize) {
         let service = self.service.clone();
-        // The extra replica of an update does not stand for one that is stopped.
+        // A rolling update has an extra replica, which must not make a stopped container appear to run.
         let desired = state.desired.services.get(&service);
         let is_updating = desired.is_some_and(|it| it.replicas > 0)
             && state

@@ -1,6 +1,6 @@
 //! Creates and deletes the volumes of containers, from any node.
 //!
-//! Invariant: the resource goes after the storage, so an interrupted deletion can be repeated.
+//! Invariant: a volume's resource is deleted after its storage, so an interrupted deletion can be repeated.
 
 use super::changes::{commit, store};
 use super::inventory::ContainerView;
@@ -40,7 +40,8 @@ pub(crate) fn put(config: &mut Configuration, volume: &VolumeEntry) -> Result<()
     Ok(())
 }
 
-/// Fails if a service names the volume, or if it has snapshots. Nothing overrides that, because Compose always forces.
+/// Fails if a service names the volume, or if the volume has snapshots. No `force` overrides this, because Compose
+/// always sets that flag.
 pub(crate) fn check_deletable(cx: &KernelContext, volume: &VolumeEntry) -> Result<(), Failure> {
     if let Some(user) = volume.users.first() {
         return Err(format!("volume is in use by {user}; remove that first").into());
@@ -56,7 +57,7 @@ pub(crate) fn check_deletable(cx: &KernelContext, volume: &VolumeEntry) -> Resul
     Ok(())
 }
 
-/// The caller has used `check_deletable`.
+/// Deletes a volume's storage and then its resource. The caller must have called `check_deletable`.
 pub(crate) async fn delete(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -84,9 +85,10 @@ pub(crate) async fn delete(
     .await
 }
 
-/// Deletes the anonymous volumes of a container that has been removed, unless another has them too.
+/// Deletes the anonymous volumes of a container that has been removed, except those that another container uses.
 ///
-/// As with Docker, one that it has asked for by name stays: that is how people rescue the data of a removed container.
+/// As with Docker, a volume that the container has mounted by name stays: that is how people rescue the data of a
+/// removed container.
 pub(crate) async fn delete_anonymous(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -115,7 +117,7 @@ pub(crate) async fn delete_anonymous(
 
 fn check_unplanned(cx: &KernelContext, key: &str) -> Result<(), &'static str> {
     let state = &cx.get::<Scheduler>().state;
-    // One that was created since `check_deletable` has no replica until it starts.
+    // Check the services too: a container created since `check_deletable` has no replica until it starts.
     let desired = state.desired.services.values();
     if desired
         .flat_map(|it| &it.template.needs.volumes)
@@ -133,7 +135,8 @@ fn check_unplanned(cx: &KernelContext, key: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// The node that may still have the volume mounted. Taking it from there would end a machine with other containers.
+/// Returns the node that must delete the volume, which is the one that may still have it mounted, or `None` if the
+/// volume does not exist. Taking the volume from that node would end a virtual machine with other containers in it.
 fn holder_of(cx: &KernelContext, name: &str) -> Result<Option<NodeNumber>, Failure> {
     let storage = &cx.get::<Storage>().volumes;
     if has_placement_map(cx) && storage.distributed.volumes.is_none() {
@@ -149,7 +152,7 @@ fn holder_of(cx: &KernelContext, name: &str) -> Result<Option<NodeNumber>, Failu
     Ok(Some(reachable.unwrap_or_else(|| node(cx))))
 }
 
-/// The holder's part of `delete`.
+/// Deletes a volume's storage once it is no longer mounted. This runs on the node that `holder_of` has chosen.
 pub(super) async fn delete_when_unmounted(
     cx: &mut TaskContext,
     key: &str,
@@ -157,7 +160,7 @@ pub(super) async fn delete_when_unmounted(
 ) -> Result<(), Failure> {
     let deadline = cx.with(|kernel, _| kernel.now() + UNMOUNT_TIMEOUT);
     let unmounted = cx.retry(ROUND, deadline, |kernel| {
-        // A new container may have got it meanwhile.
+        // A new container may have been given the volume meanwhile.
         check_unplanned(kernel, key)?;
         let mounted = kernel.get::<Containers>().volumes_in_use(kernel, true);
         if mounted.iter().any(|it| it.as_str() == key) {
@@ -169,7 +172,7 @@ pub(super) async fn delete_when_unmounted(
     let result = delete_storage(cx, name).await;
     match cx.with(|kernel, _| holder_of(kernel, name))? {
         Some(_) => result,
-        // Both the client and the leader clean up after a container with `--rm`.
+        // The volume is gone, so an error does not matter: both the client and the leader clean up after `--rm`.
         None => Ok(()),
     }
 }
@@ -181,7 +184,8 @@ pub(crate) async fn release_volumes(
     cx: &mut TaskContext,
     storage_names: &[String],
 ) -> Result<(), Failure> {
-    // The other volumes are disks of users' machines, which do not stop by themselves.
+    // Wait only for containers' volumes. The others are disks of users' virtual machines, which do not stop by
+    // themselves.
     let mut names = Vec::from_iter(storage_names);
     names.retain(|it| key_of_storage(it).is_some());
 
@@ -198,7 +202,7 @@ pub(crate) async fn release_volumes(
 
 pub(super) async fn delete_storage(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
     if cx.with(|kernel, _| is_distributed(kernel, name)) {
-        // Only its writer may delete it.
+        // Only the node that has a distributed volume attached may delete it.
         change_distributed(cx, name, DistributedAction::Attach).await?;
         change_distributed(cx, name, DistributedAction::Delete).await?;
     } else {

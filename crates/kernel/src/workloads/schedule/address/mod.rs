@@ -1,5 +1,11 @@
 //! Keeps the cluster's address on one healthy node.
 //!
+//! Clients reach the cluster at one floating IP address, which must move when its node fails, but must never be on two
+//! nodes at once. A node *claims* the address by a conditional write to the replicated store. The claim gives it a
+//! *lease*, a limited time in which it may answer at the address, and which it renews by reading the store. The leader
+//! deletes the claim of a holder that has gone silent. A node that hands the address over is the *predecessor* until
+//! its connections have ended.
+//!
 //! `rayos_workloads::address` has the rules of the lease, and `rayos_ip::cluster_address` answers at the address.
 
 mod commands;
@@ -22,18 +28,19 @@ use rayos_workloads::state::{self, NodeNumber};
 
 const TABLE: &str = "cluster-address";
 const RECORD: &str = "record";
-/// The number and the MAC address of the node that has handed the address over, while it has connections.
+/// The field with the number and the MAC address of the former holder. It exists while that node still has connections.
 const PREDECESSOR: &str = "predecessor";
 
 const ROUND: Duration = Duration::from_millis(50);
-/// How often the former holder looks for its connections. Handshakes have this long to become connections.
+/// How often the former holder checks whether it still has connections. The first interval lets pending TCP handshakes
+/// complete.
 const LINGER_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a shutdown waits for the handover, and for the connections to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct AddressAgent {
-    /// The next round; `None` while the cluster has no address.
+    /// When `round` is to run next. `None` while the cluster has no address.
     pub due: Option<Instant>,
     claim: Option<AddressClaim>,
     /// The one request to the store that is in flight. It was sent at `sent_at`.
@@ -41,10 +48,10 @@ pub(super) struct AddressAgent {
     sent_at: Instant,
     retry_at: Instant,
     linger_until: Instant,
-    /// On the leader: the claim of another node, and when that node was last heard.
+    /// Only on the leader: the ID of another node's claim to the address, and when that node was last heard from.
     watched: Option<(u64, Instant)>,
     pause_cursor: PauseCursor,
-    /// Set once the machine shuts down.
+    /// When the shutdown stops waiting for the handover of the address. `None` until this node shuts down.
     stop_deadline: Option<Instant>,
     pub delays_shutdown: bool,
     is_held: bool,
@@ -58,10 +65,12 @@ impl AddressAgent {
         self.due = Some(now + ROUND);
         self.poll_request(cx);
         self.watch_holder(cx);
+
         let stack = cx.get::<Network>().stack();
         let interface = stack.cluster_interface(stack.cluster.configured());
         self.link_error = interface.err();
         self.is_vacant = holder(cx).is_none();
+
         if self.request.is_none()
             && now >= self.retry_at
             && is_store_available(cx)
@@ -70,6 +79,7 @@ impl AddressAgent {
             self.sent_at = now;
             self.request = Some(cx.get_mut::<Database>().update_table(update));
         }
+
         self.update_network(interface.ok(), cx);
         self.update_shutdown(cx);
     }
@@ -88,7 +98,8 @@ impl AddressAgent {
         }
     }
 
-    /// Only the leader judges the holder. Two nodes that cannot hear each other would take the address in turns.
+    /// Tracks when the holder of the address was last heard from. Only the leader does this, because two nodes that
+    /// cannot hear each other would otherwise take the address in turns.
     fn watch_holder(&mut self, cx: &KernelContext) {
         let now = cx.now();
         let pause = cx.pauses.pause_since(now, &mut self.pause_cursor);
@@ -119,25 +130,31 @@ impl AddressAgent {
         let now = cx.now();
         let own = node(cx);
         let is_eligible = interface.is_some() && self.is_willing(drained, cx);
+
         if !is_eligible && let Some(claim) = self.claim.take() {
             self.linger_until = now + LINGER_INTERVAL;
             return Some(release(claim, interface, cx));
         }
+
         if self.claim.is_some() {
-            // An empty update is a linearisable read.
+            // An empty update is a linearisable read, which renews the lease.
             return (now >= self.sent_at + RENEW_INTERVAL).then(|| TableUpdate::new(TABLE));
         }
+
         let holder = holder(cx);
         let is_silent = self.watched.is_some_and(|(_, at)| now >= at + REVOKE_AFTER);
-        // An own claim is left over from an earlier boot, or from a request that has timed out.
+        // If the store names this node as the holder, the claim is left over from an earlier boot, or from a request
+        // that has timed out.
         if is_silent || holder == Some(own) {
             return Some(if_unchanged(RECORD, cx).delete(RECORD));
         }
+
         if is_eligible && holder.is_none() {
             let id = u64::from_le_bytes(cx.random_bytes());
             let claim = self.claim.insert(AddressClaim::new(id, record(cx)));
             return Some(if_unchanged(RECORD, cx).put(RECORD, state::encode(&claim.record(own))));
         }
+
         if is_predecessor(cx) && now >= self.linger_until {
             self.linger_until = now + LINGER_INTERVAL;
             if connection_count(cx) == 0 {
@@ -148,7 +165,7 @@ impl AddressAgent {
     }
 
     fn is_willing(&self, drained: &SortedSet<NodeNumber>, cx: &KernelContext) -> bool {
-        // Draining the last node must not lock the admin out.
+        // A drained node gives up the address only if some member is not drained, so that the admin is not locked out.
         let mut members = cx.get::<Database>().member_roles();
         let is_relieved =
             drained.contains(&node(cx)) && members.any(|(member, _)| !drained.contains(&member));
@@ -162,6 +179,7 @@ impl AddressAgent {
         let now = cx.now();
         let expiry = self.claim.as_ref().and_then(|it| it.held_until(now));
         let lease = interface.zip(expiry);
+
         cx.with(|network: &mut Network, cx| {
             let mut tx = network.tx(now, &mut cx.machine, &mut cx.handlers);
             match lease {
@@ -169,6 +187,7 @@ impl AddressAgent {
                 None => tx.stack.release_cluster_addresses(),
             }
         });
+
         if self.is_held != lease.is_some() {
             self.is_held = lease.is_some();
             let verb = if self.is_held {
@@ -246,7 +265,7 @@ fn record(cx: &KernelContext) -> Option<AddressRecord> {
     state::decode(field(RECORD, cx)?).map(|(record, _)| record)
 }
 
-/// The node that has claimed the address. Without a leader, no claim can be renewed.
+/// Returns the node that has claimed the address. Without a leader there is none, because no claim can be renewed.
 fn holder(cx: &KernelContext) -> Option<NodeNumber> {
     match record(cx)? {
         AddressRecord::Claimed { node, .. } if is_store_available(cx) => Some(node),

@@ -67,7 +67,7 @@ fn find<'a>(call: &Call, cx: &'a KernelContext) -> Result<&'a Job, &'static str>
         .ok_or(NO_JOB)
 }
 
-/// Parses the options of one table, and returns the other words.
+/// Parses the words that belong to `options` into `settings`, and returns the other words.
 fn take_options<'t, T>(
     words: &[&'t str],
     options: &[OptionSpec<T>],
@@ -109,8 +109,10 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let words = take_options(&call.arguments[2..], IMAGE, &mut image)?;
     let words = take_options(&words, JOB_OPTIONS, &mut job)?;
     Job::new(&job)?;
+
     let words = [&["--name", name][..], &words[..]].concat();
     let mut spec = ServiceSpec::parse(Binding::Cluster, &image, &words)?;
+
     if let Some(exec) = &mut job.exec {
         let names = &cx.get::<Scheduler>().container_names;
         if let Some(container) = names.get(exec.as_str()) {
@@ -133,6 +135,7 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             &format!("job {}", spec.settings.name),
         )?;
     }
+
     spec.become_job(job)?;
     deploy(call, cx, spec)
 }
@@ -176,9 +179,10 @@ fn run(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let user = Some(call.subject.to_string());
     command_task(async move |mut cx| {
         store(&mut cx, TableUpdate::new(JOB_TABLE)).await?;
-        // The leader has yet to see a job that was just created.
+        // The leader may not have written the record of a job that was just created.
         cx.wait_until(|kernel| table(kernel).records.contains_key(&name))
             .await;
+
         let time = cx
             .with(|kernel, _| cluster_time(kernel))
             .ok_or("the cluster has no quorum; see cluster nodes")?;
@@ -187,9 +191,11 @@ fn run(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
             return Err("the job has just changed; see cron show".into());
         }
         cx.with(|kernel, _| kernel.with(Scheduler::round));
+
         cx.print_line(format_args!(
             "starting run {number} of {name}; see cron show {name}"
         ));
+
         let event = TimelineEvent {
             kind: EventKind::JobRun,
             project,

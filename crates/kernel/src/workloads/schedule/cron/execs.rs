@@ -1,6 +1,6 @@
-//! Runs the commands of jobs inside this node's replicas.
+//! Runs the commands of `exec` jobs inside this node's replicas.
 //!
-//! Limits: one run for each job. It is remembered after its end, so that it cannot start again.
+//! Limits: one run for each job. A run is remembered after it has ended, so that it cannot start again.
 
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::attach::{Attachment, ProcessEvent};
@@ -29,7 +29,7 @@ struct JobExec {
     status: RunStatus,
 }
 
-/// Dropping it kills the command.
+/// The running command of a job. Dropping this kills the command.
 struct JobProcess {
     attachment: Attachment,
     log: LogHandle,
@@ -37,7 +37,8 @@ struct JobProcess {
 }
 
 impl JobExecs {
-    /// Starts and kills commands as the records say. Only a node with a lease knows that they are current.
+    /// Starts and kills commands as the job table says. Call this only while the node holds its lease, because the
+    /// table may be out of date otherwise.
     pub(crate) fn follow(&mut self, table: &JobTable, boot: u64, cx: &mut KernelContext) {
         self.0.retain(|it| table.records.contains_key(&it.job));
         for exec in &mut self.0 {
@@ -116,7 +117,7 @@ impl JobExec {
                     process.write_log(RecordKind::Stderr, &bytes, cx)
                 }
                 Some(ProcessEvent::Exited(exit)) => {
-                    // The error may quote the command, which `cron show` must not.
+                    // The error may quote the command, which `cron show` must not reveal, so it goes only to the log.
                     if let Some(error) = exit.error {
                         process.write_log(RecordKind::Stderr, format!("{error}\n").as_bytes(), cx);
                         self.status.error = "the command did not finish; see cron logs".into();
@@ -158,6 +159,7 @@ fn start_command(
     let resource = ServiceResource::get(config, Binding::Cluster, job).ok_or(NO_JOB)?;
     let settings = resource.spec(config, Binding::Cluster, job)?.settings;
     let service = resource.cron.and_then(|it| it.exec).ok_or(NO_JOB)?;
+
     let container = cx
         .get::<Containers>()
         .table
@@ -166,10 +168,12 @@ fn start_command(
     let container = container
         .filter(|it| it.state == ContainerState::Running)
         .ok_or("the replica has stopped")?;
-    // Only this check holds however the job was made, and also if another project has taken the service's name.
+    // This is the only check of the project that covers every way of creating a job, and also the case that another
+    // project has since taken the service's name.
     if container.settings.project != settings.project {
         return Err(format!("{service} is not in the job's project").into());
     }
+
     let name = container.settings.name.clone();
     let stream = settings.log_stream(Binding::Cluster);
     let spec = ExecSpec {

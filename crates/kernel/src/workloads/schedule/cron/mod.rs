@@ -1,7 +1,9 @@
 //! Jobs: services that run on a schedule. `rayos_cron` decides when.
 //!
-//! A job is a service's resource with a table `cron`, so projects, limits, shares and backups treat it as a service.
-//! Its runs are only in the store, so the configuration's history neither grows with them nor repeats them.
+//! In the configuration, a job is a service's resource with a table `cron`, so projects, limits, shares and backups
+//! treat it as a service. A *run* is one execution of a job: a new container, or with `exec` a command inside a replica
+//! of another service. The leader records the runs only in the replicated store, so the configuration's history does
+//! not grow with them, and a rollback does not repeat them.
 
 mod commands;
 mod execs;
@@ -39,7 +41,8 @@ fn cluster_time(cx: &KernelContext) -> Option<ClusterTime> {
 }
 
 impl CronAgent {
-    /// Returns whether the records have changed. A node without a lease may be replaying old changes.
+    /// Reads the job table from the store, and returns whether it has changed. Failed and missed runs go to the
+    /// timeline only if `holds_lease`, because a node without a lease may be replaying old changes.
     pub(super) fn maybe_read(&mut self, holds_lease: bool, cx: &KernelContext) -> bool {
         let stored = cx.get::<Database>().table(JOB_TABLE);
         let Some((version, table)) = stored.filter(|(version, _)| *version != self.table.version)
@@ -118,7 +121,7 @@ impl CronAgent {
         for name in self.table.jobs.keys() {
             let help = "Whether a job has failed or missed a run, and has not recovered.";
             let value = Value::Gauge(self.table.is_failing(name).into());
-            // Prometheus sets the label `job` itself.
+            // The label is `service`, because Prometheus sets the label `job` itself.
             emit(
                 &[("service", name)],
                 visit,

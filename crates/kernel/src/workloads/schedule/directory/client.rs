@@ -1,6 +1,6 @@
 //! Operations on a file in the directory of a project.
 //!
-//! The responses come from a guest, and are not trusted. Callers check the user's rights.
+//! The responses come from a Linux virtual machine, and are not trusted. Callers check the user's rights.
 
 use super::forward::{self, DirectoryMessage};
 use super::server::{self, DirectoryReply, DirectoryRequest, REQUEST_TIMEOUT};
@@ -22,16 +22,16 @@ pub(crate) const DIRECTORY_MODE: u32 = 0o755;
 const PATH_BYTES_MAX: usize = 4096;
 const ERROR_CHARS_MAX: usize = 300;
 const ENTRIES_MAX: usize = 100_000;
-/// A listing may take this part of the spare heap.
+/// A listing may take at most the spare heap divided by this number.
 const LISTING_HEAP_DIVISOR: usize = 8;
 const INVALID_RESPONSE: &str = "the project's virtual machine sent an invalid response";
 
 #[derive(Clone)]
 pub(crate) struct ProjectFile {
     pub project: ProjectName,
-    /// Empty for the directory itself.
+    /// The path within the project's directory. Empty for the directory itself.
     pub path: String,
-    /// The mount that has taken the first write. Another one may lack the data.
+    /// Identifies the mount of the volume that took the first write. After a remount, the written data may be missing.
     written_mount: Option<u64>,
 }
 
@@ -101,7 +101,7 @@ impl ProjectFile {
         Err("the directory has too many entries to list".into())
     }
 
-    /// Returns fewer than `CHUNK_BYTES` only at the end of the file.
+    /// Reads one chunk at `offset`. It has fewer than `CHUNK_BYTES` only at the end of the file.
     pub(crate) async fn read(&mut self, cx: &mut TaskContext, offset: u64) -> PathResult<Vec<u8>> {
         match self.request(cx, PathOperation::Read { offset }).await? {
             PathResponse::Data(bytes) => Ok(bytes),
@@ -155,6 +155,7 @@ impl ProjectFile {
             user: user.map(|it| it.name().into()),
             file: PathRequest { path, operation },
         };
+
         let deadline = cx.with(|kernel, _| kernel.now() + REQUEST_TIMEOUT);
         while cx.with(|kernel, _| kernel.now()) < deadline {
             let home = cx.with(|kernel, _| server::home_of(kernel, &self.project));
@@ -165,6 +166,7 @@ impl ProjectFile {
                 let message = |id| DirectoryMessage::Request(id, request.clone());
                 forward::call(cx, home, message, deadline).await
             };
+
             match reply {
                 DirectoryReply::Retry => {
                     cx.set_progress(format!("waiting for node {home}, which has the directory"));
@@ -189,7 +191,8 @@ impl ProjectFile {
     }
 }
 
-/// A client that downloads a directory must not be led out of it.
+/// Whether an entry of a listing is a plain file name. A name such as `..` would make a client that downloads the
+/// directory write outside it.
 fn is_file_name(name: &str) -> bool {
     const NAME_BYTES_MAX: usize = 255;
     let is_special = matches!(name, "" | "." | "..");

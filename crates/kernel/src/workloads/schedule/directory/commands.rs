@@ -80,7 +80,7 @@ fn put(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         keeps_existing: call.has(KEEP),
     };
     image_task(async move |mut cx| {
-        // Nothing must be created without input.
+        // Fail before the file is created if the client cannot send any input.
         cx.pipe()?;
         let result = upload.run(&mut cx).await;
         let outcome = result.map_err(|error| file.failure(&error))?;
@@ -104,7 +104,7 @@ impl FileUpload {
                     && !self.is_directory
                     && !self.file.path.is_empty() =>
             {
-                // A container that started before its file was copied has left an empty directory.
+                // A container that started before its bind-mounted file was copied has left an empty directory here.
                 let removal = PathOperation::Remove { is_directory: true };
                 self.file.request(cx, removal).await.is_err()
             }
@@ -112,11 +112,13 @@ impl FileUpload {
             Err(PathError::NotFound) => false,
             Err(error) => return Err(error),
         };
+
         if exists && self.keeps_existing {
-            // The sender must not get a broken pipe.
+            // Read and discard the input, so that the sender does not get a broken pipe.
             while let Ok(Some(_)) = cx.read_stdin().await {}
             return Ok("kept");
         }
+
         if self.is_directory || self.file.path.is_empty() {
             let operation = PathOperation::MakeDirectory {
                 mode: DIRECTORY_MODE,
@@ -126,10 +128,10 @@ impl FileUpload {
                 .request(cx, PathOperation::SetStat(self.change))
                 .await?;
         } else if exists {
-            // A bind mount of the file would not see a replacement.
+            // Write in place, because a bind mount of the file would not see a new file of the same name.
             self.overwrite(cx).await?;
         } else {
-            // `--keep` must never find half a file.
+            // Write to a temporary name first, so that a later `--keep` never finds half a file.
             let to = self.file.path.clone();
             let directory = to.trim_end_matches(|it: char| it != '/');
             let id: [u8; 8] = cx.with(|kernel, _| kernel.random_bytes());

@@ -1,4 +1,4 @@
-//! Carries requests for a project's files, and syncs, to the volume's node.
+//! Forwards file requests and syncs to the node that has the volume.
 //!
 //! A client repeats its request until it has the reply. The server remembers `CALLS_MAX` calls, to run each only once.
 //! Syncs are counted apart, so that a backup of many volumes displaces no request for a file.
@@ -25,7 +25,7 @@ const CALL_EXPIRY: Duration = Duration::from_secs(10);
 pub enum DirectoryMessage {
     Request(u64, DirectoryRequest),
     Reply(u64, DirectoryReply),
-    /// Names any volume of a container, as `storage` does. Answered by `Synced`.
+    /// Asks to sync any volume of a container, given by its name in `storage`. Answered by `Synced`.
     Sync(u64, String),
 }
 
@@ -40,7 +40,7 @@ struct IncomingCall {
     from: NodeNumber,
     heard_at: Instant,
     result: Receiver<DirectoryReply>,
-    /// The message, once it has been sent.
+    /// The encoded reply, once it has been sent. It is kept in case the client repeats the request.
     reply: Option<Vec<u8>>,
     sync_task: Option<Receiver<Result<(), Failure>>>,
 }
@@ -82,7 +82,7 @@ pub(super) async fn call(
 }
 
 fn send(cx: &mut KernelContext, node: NodeNumber, message: &[u8]) {
-    // If this fails, the client repeats its request.
+    // Ignore a failed send, because the client repeats its request.
     let _ = cx
         .get_mut::<Cluster>()
         .send(node, ClusterChannel::Files, message);
@@ -101,6 +101,7 @@ impl DirectoryCalls {
                     .extend(decode::<DirectoryMessage>(bytes).map(|(message, _)| (from, message)));
             }
         });
+
         for (from, message) in messages {
             match message {
                 DirectoryMessage::Request(id, request) => {
@@ -124,6 +125,7 @@ impl DirectoryCalls {
                 }
             }
         }
+
         for call in self.incoming.iter_mut().filter(|it| it.reply.is_none()) {
             if let Some(result) = call.result.try_recv() {
                 let reply = result.unwrap_or(DirectoryReply::Retry);
@@ -132,12 +134,13 @@ impl DirectoryCalls {
                 call.reply = Some(message);
             }
         }
+
         self.incoming
             .retain(|it| cx.now() < it.heard_at + CALL_EXPIRY);
         self.outgoing.retain(|(_, sender)| !sender.is_closed());
     }
 
-    /// Returns whether the call is new and has room. A repeated one gets its reply again.
+    /// Returns whether the call is new and there is room for it. If the call is a repeat, sends its reply again.
     fn admit(
         &mut self,
         id: u64,

@@ -1,7 +1,11 @@
 //! The directories of projects, which every node serves as `/projects/NAME`.
 //!
-//! A directory is an ext4 volume, which only Linux reads, and only on one node: its home. A `client` sends each request
-//! to the `server` of that node, if necessary through `forward`.
+//! A project's *directory* holds the sources of its bind mounts. It is an ext4 volume, which only a Linux virtual
+//! machine can read, and only on one node at a time: the directory's *home*. The home follows the services that mount
+//! the volume, so it can change between two requests.
+//!
+//! `ProjectFile` is the client. It sends each request to the `DirectoryServer` of the home, if necessary through
+//! `DirectoryCalls`, and repeats it if the home has changed.
 
 pub(crate) mod client;
 pub(crate) mod commands;

@@ -1,6 +1,10 @@
 //! Serves the directories whose home is this node, each in a task.
 //!
-//! Limits: `OPEN_DIRECTORIES_MAX`, of which a user has a share; further requests wait. Each client has one request in a queue.
+//! A directory's *home* is the one node that may mount its volume. The task *leases* the volume: it has it mounted in a
+//! Linux virtual machine, and keeps it for a while after the last request.
+//!
+//! Limits: `OPEN_DIRECTORIES_MAX`, of which a user has a share; further requests wait. Each client has one request in a
+//! queue.
 //! Invariant: a volume is leased only while the plan gives it to no other node.
 
 use crate::cluster::Cluster;
@@ -36,28 +40,28 @@ use rayos_volumes::{VolumeError, VolumeId, VolumeOwner};
 use rayos_workloads::state::{DESIRED_STATE, NodeNumber};
 use serde::{Deserialize, Serialize};
 
-/// It covers the first boot of Linux, and formatting.
+/// How long a request may take. This is long enough for the first boot of Linux and for formatting the volume.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
-/// Each may need a machine of its own.
+/// How many directories may be open at once. Each may need a Linux virtual machine of its own.
 const OPEN_DIRECTORIES_MAX: usize = 8;
 const LINGER_TIME: Duration = Duration::from_secs(10);
-/// The same after a write, because a remount would fail the upload.
+/// How long a directory stays mounted after a write. This exceeds `LINGER_TIME`, because a remount fails an upload.
 const UPLOAD_LINGER_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct DirectoryRequest {
     pub project: String,
-    /// Who is charged if this creates the directory.
+    /// The user whose share is charged if this request creates the directory.
     pub user: Option<String>,
     pub file: PathRequest,
 }
 
 #[derive(Serialize, Deserialize)]
 pub enum DirectoryReply {
-    /// This node is busy, or not the home.
+    /// The client should ask again: this node is busy, or is not the one that has the directory.
     Retry,
     Error(PathError),
-    /// `mount` is random for each lease.
+    /// The result of the request. `mount` is a random number that changes each time the volume is mounted.
     Response {
         mount: u64,
         response: PathResponse,
@@ -76,21 +80,21 @@ type RequestQueue = RefCell<VecDeque<(DirectoryRequest, Sender<DirectoryReply>)>
 #[derive(Default)]
 pub(crate) struct DirectoryServer {
     open: Vec<OpenDirectory>,
-    /// Whether a request or a reply waits for somebody who polls.
+    /// Whether the control loop must run again at once, because a task has a request or a reply to poll.
     pub needs_tick: bool,
 }
 
 struct OpenDirectory {
     project: ProjectName,
-    /// Who has opened it, unless that was an admin.
+    /// The user who has opened the directory. `None` for an admin.
     user: Option<String>,
-    /// It ends with the task, which cancels the requests in it.
+    /// The waiting requests. The task owns the queue, so the requests are cancelled when the task ends.
     queue: Weak<RequestQueue>,
     _task: Receiver<Result<(), Failure>>,
 }
 
 impl DirectoryServer {
-    /// A cancelled reply means `Retry`.
+    /// Queues a request. If the returned receiver is cancelled, the caller treats that as `Retry`.
     pub(super) fn submit(
         &mut self,
         cx: &mut KernelContext,
@@ -120,10 +124,12 @@ impl DirectoryServer {
         } else if self.open.len() == OPEN_DIRECTORIES_MAX {
             return None;
         }
+
         let holders = self.open.iter().map(|it| it.user.as_deref());
         if user.is_some() && !has_share_left(OPEN_DIRECTORIES_MAX, holders, &user) {
             return None;
         }
+
         let queue = Rc::<RequestQueue>::default();
         let task_queue = queue.clone();
         self.open.push(OpenDirectory {
@@ -176,7 +182,8 @@ fn all_settings(cx: &KernelContext) -> impl Iterator<Item = ContainerSettings> {
     all_services(config).chain(all_containers(config))
 }
 
-/// The projects that have a directory. The name of a volume tells only a short one, so services are asked too.
+/// Returns the projects that have a directory. Only a short project name can be recovered from the name of its volume,
+/// so the projects of services are tried too.
 pub(super) fn project_names(cx: &KernelContext) -> Vec<String> {
     let volumes = cx
         .get::<Storage>()
@@ -199,7 +206,8 @@ pub(super) fn project_names(cx: &KernelContext) -> Vec<String> {
         .collect()
 }
 
-/// Without services, a directory stays where it is attached, so that clients of two nodes do not take it in turns.
+/// Returns the node that serves a project's directory: that of a replica which mounts it. Without such a replica, the
+/// directory stays where it is attached, so that the clients of two nodes do not take it in turns.
 pub(super) fn home_of(cx: &KernelContext, project: &ProjectName) -> NodeNumber {
     if is_local(cx, project) {
         return node(cx);
@@ -241,6 +249,7 @@ async fn serve(cx: &mut TaskContext, project: &ProjectName, queue: &RequestQueue
         Ok(files) => files,
         Err(reply) => return sender.send(reply),
     };
+
     let mount = cx.with(|kernel, _| u64::from_le_bytes(kernel.random_bytes()));
     loop {
         let result = files.request(cx, &request.file).await;
@@ -252,11 +261,12 @@ async fn serve(cx: &mut TaskContext, project: &ProjectName, queue: &RequestQueue
             Ok(Err(error)) => sender.send(DirectoryReply::Error(error)),
             Err(failure) => return sender.send(failure.into()),
         }
+
         let linger_time = match request.file.operation {
             PathOperation::Create { .. } | PathOperation::Write { .. } => UPLOAD_LINGER_TIME,
             _ => LINGER_TIME,
         };
-        // The reply may have to go to another node.
+        // Another tick is needed in case the reply has to be forwarded to another node.
         request_tick(cx);
         let deadline = cx.with(|kernel, _| kernel.now() + linger_time);
         let next = cx.poll_each_tick(|kernel| {
@@ -279,12 +289,13 @@ async fn lease(
     cx.wait_until(is_storage_ready).await;
     let is_distributed = !cx.with(|kernel, _| is_local(kernel, project));
     if is_distributed {
-        // With an outdated plan, this node would take the volume from a running service.
+        // Catch up with the store. With an outdated plan, this node would take the volume from a running service.
         store(cx, TableUpdate::new(DESIRED_STATE)).await?;
         if cx.with(|kernel, _| has_placement_map(kernel)) {
             ensure_diststore(cx).await?;
         }
     }
+
     match cx.with(|kernel, _| find_volume(kernel, project)) {
         Ok(_) => {}
         Err(VolumeError::NoVolume) => {
@@ -300,8 +311,9 @@ async fn lease(
         }
         Err(error) => return Err(Failure::from(error).into()),
     }
+
     let user = request.user.as_deref().and_then(UserId::named);
-    // If the volume leaves this node from now on, a service has taken it, and the lease must not take it back.
+    // If the volume leaves this node from now on, a service has taken it, and opening must not take it back.
     let must_be_attached = is_distributed && cx.with(|kernel, _| is_still_here(kernel, project));
     let mut observer = cx.clone();
     let mut opening = pin!(VolumeFiles::open(
@@ -311,7 +323,8 @@ async fn lease(
         must_be_attached,
         user
     ));
-    // The volume is taken over only after Linux has booted. By then, a service may have got it.
+
+    // The volume is taken over only after Linux has booted. Give up if a service on another node gets it meanwhile.
     let opened = poll_fn(|context| {
         if observer.with(|kernel, _| home_of(kernel, project) != node(kernel)) {
             return Poll::Ready(Err(DirectoryReply::Retry));
@@ -321,7 +334,8 @@ async fn lease(
     opened.await
 }
 
-/// Services that are bound to a node would never see a distributed volume of that name.
+/// Fails if services mount this directory as a volume that is local to their node. They would never see a new
+/// distributed volume of the same name.
 fn check_not_bound(cx: &KernelContext, volume: &str) -> Result<(), Failure> {
     let mut mounts = all_settings(cx).flat_map(|it| it.volumes);
     let scheduled = cx.get::<Scheduler>().state.desired.services.values();

@@ -1,4 +1,4 @@
-//! Syncs the volumes of containers before a snapshot, on whichever node.
+//! Syncs the volumes of containers before a snapshot, wherever they are.
 //!
 //! Limits: a task for each volume. They run together, so a guest that hangs takes no time from the others.
 
@@ -18,7 +18,8 @@ use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_workloads::state::NodeNumber;
 
-/// Returns what a snapshot will leave out: a note for each volume that could not be synced. The log has the reasons.
+/// Syncs the volumes, and returns a note for each one that could not be synced, which says what a snapshot will lack.
+/// The reasons go to the log.
 pub(crate) async fn sync_volumes(cx: &mut TaskContext, names: &[String]) -> Vec<String> {
     let mut tasks = Vec::new();
     for name in names.iter().filter(|it| is_container_volume(it)) {
@@ -50,7 +51,7 @@ fn is_container_volume(name: &str) -> bool {
 
 async fn sync_volume(cx: &mut TaskContext, name: String) -> Result<(), Failure> {
     let deadline = cx.with(|cx, _| cx.now() + VOLUME_SYNC_TIMEOUT);
-    // A local volume may have the name of a distributed one.
+    // Always sync on this node too, because a local volume may have the same name as a distributed one.
     sync_mounted(cx, &name).await?;
     let Some(writer) = cx.with(|cx, _| remote_writer(cx, &name)) else {
         return Ok(());
@@ -74,7 +75,8 @@ fn is_down(cx: &KernelContext, peer: NodeNumber) -> bool {
     !cx.get::<Cluster>().joined_nodes().contains(&peer)
 }
 
-/// Whether a service uses the volume. Its last node stays its writer after that, but has nothing to sync.
+/// Whether a replica in the plan uses the volume. If none does, the volume's last node is still recorded as its writer,
+/// but has nothing to sync.
 fn is_in_use(cx: &KernelContext, name: &str) -> bool {
     let replicas = cx.get::<Scheduler>().state.plan.replicas.iter();
     let volumes = replicas.flat_map(|it| &it.needs.volumes);

@@ -1,4 +1,4 @@
-//! Serves a copy of files on the node of the container.
+//! Serves `docker cp`, `export` and `diff` on the node of the container.
 
 use super::{ContainerFrame, ContainerStream, unexpected_frame};
 use crate::cluster::kv::TableUpdate;
@@ -18,7 +18,8 @@ use rayos_docker::archive::PROJECT_MOUNT;
 use rayos_oci::archive::{AbsentMount, ArchiveEvent, ArchiveOperation};
 use rayos_workloads::state::DESIRED_STATE;
 
-/// A copy holds a machine and volumes, so neither a client nor a guest may stall it for longer.
+/// How long a copy may make no progress. It occupies a Linux virtual machine and volumes, so neither the client nor the
+/// guest may stall it for ever.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) async fn serve(
@@ -31,6 +32,7 @@ pub(super) async fn serve(
     let view = view.ok_or("the container has been removed")?;
     let mut settings = Box::new(ContainerSettings::clone(&view.settings));
     select_volumes(&mut settings, &operation);
+
     settings.has_distributed_volumes = cx.with(|kernel, _| {
         let config = kernel.config.current();
         let service = ServiceResource::get(config, view.binding(), &view.service);
@@ -38,9 +40,10 @@ pub(super) async fn serve(
         spec.is_some_and(|it| it.needs.can_change_node())
     });
     if settings.has_distributed_volumes && !settings.volumes.is_empty() {
-        // With an outdated plan, this node would take a volume from a running service.
+        // Catch up with the store. With an outdated plan, this node would take a volume from a running service.
         store(cx, TableUpdate::new(DESIRED_STATE)).await?;
     }
+
     let absent_mounts = cx.with(|kernel, _| take_absent_mounts(kernel, &mut settings));
     let mut observer = cx.clone();
     let mut starting = Box::pin(FileCopy::start(
@@ -50,7 +53,7 @@ pub(super) async fn serve(
         operation,
         absent_mounts,
     ));
-    // The volumes are taken over only after Linux has booted.
+    // The volumes are taken over only after Linux has booted, so keep checking that no other node uses them.
     let started = poll_fn(|context| {
         for mount in &settings.volumes {
             observer.with(|kernel, _| check_volume_is_free(kernel, &mount.volume))?;
@@ -59,6 +62,7 @@ pub(super) async fn serve(
     });
     let copy = started.await?;
     drop(starting);
+
     let mut moved_at = cx.with(|kernel, _| kernel.now());
     let relayed = cx.poll_each_tick(|kernel| {
         match relay(kernel, &copy, client) {
@@ -85,7 +89,8 @@ fn select_volumes(settings: &mut ContainerSettings, operation: &ArchiveOperation
     };
     let rest = path.strip_prefix(PROJECT_MOUNT);
     if rest.is_some_and(|it| it.is_empty() || it.starts_with('/')) {
-        // A user of the project could mount all of its own directory anyway.
+        // Mount the project's whole directory. This gives no new access, because a user of the project could bind-mount
+        // all of it anyway.
         let own = settings
             .project
             .as_ref()
@@ -102,7 +107,8 @@ fn select_volumes(settings: &mut ContainerSettings, operation: &ArchiveOperation
     }
 }
 
-/// Removes the volumes that other nodes use, so that the other files can still be copied.
+/// Returns the mount points that the copy cannot reach: those in memory, and the volumes that other nodes use. It
+/// removes these volumes from `settings`, so that the other files can still be copied.
 fn take_absent_mounts(cx: &KernelContext, settings: &mut ContainerSettings) -> Vec<AbsentMount> {
     let mut in_memory = Vec::from(["/dev", "/proc", "/sys"]);
     in_memory.extend(
@@ -120,12 +126,15 @@ fn take_absent_mounts(cx: &KernelContext, settings: &mut ContainerSettings) -> V
         error: format!("{target} is only in the container's memory; use docker exec with tar"),
         is_volume: false,
     }));
-    // A client that cannot stat it sends the archive to `/`. Any mount there overrides this.
+
+    // If `PROJECT_MOUNT` merely did not exist, the client would send its archive to `/`, so make it an error. A real
+    // mount at that path overrides this entry.
     absent.push(AbsentMount {
         target: PROJECT_MOUNT.into(),
         error: format!("cannot reach {PROJECT_MOUNT}; use a running container with a bind mount"),
         is_volume: false,
     });
+
     for mount in core::mem::take(&mut settings.volumes) {
         match check_volume_is_free(cx, &mount.volume) {
             Ok(()) => settings.volumes.push(mount),
@@ -171,6 +180,7 @@ fn relay(
         return Ok(RelayProgress::Finished);
     }
     copy.check(cx)?;
+
     let mut progress = RelayProgress::Blocked;
     while copy.stream.has_room()
         && let Some(frame) = client.try_receive()?
@@ -182,6 +192,7 @@ fn relay(
         }
         progress = RelayProgress::Moved;
     }
+
     while client.has_room()
         && let Some(event) = copy.next_event(cx)?
     {

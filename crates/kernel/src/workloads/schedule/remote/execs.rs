@@ -24,12 +24,13 @@ use rayos_oci::WindowSize;
 use rayos_workloads::state::{NodeNumber, encode};
 
 const OWNER_BYTES_MAX: usize = 256 << 10;
-/// What an instance counts as without its texts.
+/// The bytes that each instance is charged in addition to the size of its configuration.
 const INSTANCE_BYTES: usize = 1 << 10;
 const LIFETIME: Duration = Duration::from_secs(300);
 const ID_BYTES: usize = 32;
 
-/// An ID begins with the number of its node, so that any node can find the instance.
+/// Returns a new ID for an exec instance. It begins with the number of the node, so that any node can find the
+/// instance.
 pub(crate) fn new_exec_id(cx: &mut KernelContext, node: NodeNumber) -> String {
     let mut bytes: [u8; ID_BYTES] = cx.random_bytes();
     bytes[0] = node;
@@ -50,10 +51,10 @@ struct ExecInstance {
     key: ExecKey,
     config: Box<ExecConfig>,
     charged_bytes: usize,
-    /// `None` until it is started.
+    /// The status of the process. `None` until the instance is started.
     status: Option<Rc<Cell<ProcessStatus>>>,
     attachment: Weak<Attachment>,
-    /// `None` from its start until it is seen to have ended.
+    /// When the instance is forgotten. `None` from the start of the process until it is seen to have ended.
     expires: Option<Instant>,
 }
 
@@ -102,7 +103,7 @@ pub(crate) struct ExecTable(Vec<ExecInstance>);
 impl ExecTable {
     fn expire(&mut self, now: Instant) {
         for instance in &mut self.0 {
-            // A client that still reads the output will ask for the exit code.
+            // Keep the instance while a client still reads its output, because that client will ask for the exit code.
             if !instance.state().is_running && instance.attachment.strong_count() == 0 {
                 instance.expires.get_or_insert(now + LIFETIME);
             }
@@ -125,6 +126,7 @@ impl ExecTable {
     ) -> Result<(), &'static str> {
         let texts = config.spec.arguments.len() + config.spec.environment.len();
         let charged_bytes = INSTANCE_BYTES + texts * size_of::<String>() + encode(&config).len();
+
         loop {
             let owned = self
                 .0
@@ -142,6 +144,7 @@ impl ExecTable {
                 oldest.ok_or("too many of your exec commands are running; try again later")?;
             self.0.remove(index);
         }
+
         self.0.push(ExecInstance {
             key,
             config,

@@ -1,4 +1,4 @@
-//! What a node asks about the containers of another, and what follows.
+//! The messages between a client's node and the node of a container.
 
 use crate::workloads::schedule::inventory::ContainerView;
 use alloc::boxed::Box;
@@ -8,7 +8,7 @@ use rayos_oci::archive::{ArchiveEvent, ArchiveOperation};
 use rayos_oci::{ExecSpec, ProcessEntry, UsageSample, WindowSize};
 use serde::{Deserialize, Serialize};
 
-/// The first message of a stream. The node that sends it has authorised it.
+/// The first message of a stream. The sending node has already authorised the request.
 #[derive(Serialize, Deserialize)]
 pub enum ContainerRequest {
     Process(ReplicaRef, ProcessRequest),
@@ -43,18 +43,18 @@ pub enum ContainerFrame {
         bytes: Vec<u8>,
     },
     Started,
-    /// The container has left this node without having started.
+    /// The container was taken off this node before it started.
     Withdrawn,
     Processes(Vec<ProcessEntry>),
     Usage(UsageSample),
     HealthLog(HealthLog),
     Exec(Box<ExecConfig>, ExecState),
-    /// The ID and the bytes of each container of the node.
+    /// The ID of each container on the node, and the size of its own files in bytes.
     RootSizes(Vec<(String, u64)>),
     LocalState(LocalState),
 }
 
-/// What the removal of a node would lose, and other nodes cannot see.
+/// What only a node itself knows about the data that its removal from the cluster would lose.
 #[derive(Default, Serialize, Deserialize)]
 pub struct LocalState {
     /// The names of the users' volumes in the node's pool, or `None` if it cannot read that pool.
@@ -62,11 +62,12 @@ pub struct LocalState {
     pub is_needed_by_ledger: bool,
 }
 
-/// A container in the table of its node.
+/// Names a container in the container table of its node.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct ReplicaRef {
     pub name: String,
-    /// The request was authorised for this project. A container of another one may have got the name since.
+    /// The project for which the request was authorised. The node checks it, because a container of another project may
+    /// have got the name since.
     pub project: Option<String>,
 }
 
@@ -79,14 +80,15 @@ impl ReplicaRef {
     }
 }
 
-/// Each is answered with `Done`, unless it says otherwise.
+/// A request about a container's processes. The answer is `Done`, unless the variant names another.
 #[derive(Serialize, Deserialize)]
 pub enum ProcessRequest {
     /// `Started`, `Output`, and `End` or `Withdrawn` follow. The client sends `Data` and `End`.
     Attach {
         has_input: bool,
         replays_log: bool,
-        /// Whether it is meant for the first run on this node, which may be over.
+        /// Whether the client attaches to a start that was already requested. If the container has ended by then, the
+        /// stream ends instead of waiting for the next start.
         is_late: bool,
     },
     Resize(WindowSize),
@@ -99,7 +101,7 @@ pub enum ProcessRequest {
     Usage,
     /// Answered with `HealthLog`.
     HealthLog,
-    /// Only for a replica of an ordinary service.
+    /// Restarts the container in place. This is only for a replica of an ordinary service, not a Docker container.
     Restart,
 }
 
@@ -110,14 +112,15 @@ pub struct ExecKey {
     pub owner: String,
 }
 
-/// Each is answered with `Done`, unless it says otherwise.
+/// A request about an exec instance. The answer is `Done`, unless the variant names another.
 #[derive(Serialize, Deserialize)]
 pub enum ExecRequest {
     Create(Box<ExecConfig>),
     /// Answered with `Exec` if the instance exists.
     Inspect,
     Resize(WindowSize),
-    /// Goes on like `ProcessRequest::Attach`. The exit code is known before `End`.
+    /// Starts the command. The stream goes on as for `ProcessRequest::Attach`. By the time of `End`, `Inspect` has the
+    /// exit code.
     Start,
 }
 

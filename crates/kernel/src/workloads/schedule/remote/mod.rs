@@ -1,4 +1,8 @@
 //! Requests to the node of a container, which may be this one.
+//!
+//! A client may connect to any node, but only a container's own node can reach its processes and files. The client's
+//! node authorises the request, and opens a `ContainerStream` to the container's node. The stream begins with one
+//! `ContainerRequest`, and `ContainerFrame`s follow in both directions. A request to this node takes the same path.
 
 mod archive;
 mod execs;
@@ -22,7 +26,7 @@ use alloc::boxed::Box;
 use rayos_base::time::Duration;
 use rayos_workloads::state::NodeNumber;
 
-/// A node that has just died must not hold up `docker compose ps`.
+/// The timeout of `call_briefly`. It is short, so that a node that has just died does not hold up `docker compose ps`.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -53,7 +57,7 @@ pub(crate) async fn call(
     stream.receive(cx).await
 }
 
-/// Like `call`, for an answer that the caller can do without.
+/// Like `call`, but returns `None` on an error or after `BRIEF_TIMEOUT`. It is for answers that are optional.
 pub(super) async fn call_briefly(
     cx: &mut TaskContext,
     node: NodeNumber,

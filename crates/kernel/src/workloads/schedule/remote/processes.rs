@@ -37,12 +37,14 @@ pub(super) async fn serve(
     request: ProcessRequest,
 ) -> Result<(), Failure> {
     if matches!(request, ProcessRequest::Attach { .. }) {
-        // The client's node may have seen the plan first.
+        // Wait for the container to appear, because the client's node may have seen the plan before this node.
         cx.wait_until(|cx| replica.find(cx).is_ok() || stream.is_closed())
             .await;
     }
+
     let name = replica.name.as_str();
     let now = cx.with(|cx, _| replica.find(cx).map(|_| cx.now()))?;
+
     let mut reply = ContainerFrame::Done;
     match request {
         ProcessRequest::Attach {
@@ -56,6 +58,7 @@ pub(super) async fn serve(
             if replays_log {
                 Box::pin(replay_log(cx, stream, replica)).await?;
             }
+
             reply = ContainerFrame::End;
             if !(is_late && has_ended) {
                 let exit = relay(cx, stream, &attachment).await?;
@@ -90,6 +93,7 @@ pub(super) async fn serve(
             reply = ContainerFrame::Usage(sample);
         }
     }
+
     stream.push(&reply);
     Ok(())
 }
@@ -115,7 +119,8 @@ async fn restart(cx: &mut TaskContext, replica: &ReplicaRef) -> Result<(), Failu
     Ok(())
 }
 
-/// Must be polled in the tick of the attachment, which gets all later output.
+/// Sends the container's log up to now. The caller must first poll this in the same tick in which it has attached: the
+/// attachment gets all output from that tick on, so a later start would send some lines twice.
 async fn replay_log(
     cx: &mut TaskContext,
     stream: &ContainerStream,
@@ -158,10 +163,11 @@ pub(super) async fn relay(
             has_started = true;
             stream.push(&ContainerFrame::Started);
         }
+
         loop {
             let count = attachment.write(cx, &input);
             input.drain(..count);
-            // A process that does not read must not keep a client that has left.
+            // Even if the process does not read its input, go on to notice a client that has left.
             if !input.is_empty() && !stream.is_closed() {
                 break;
             }
@@ -172,6 +178,7 @@ pub(super) async fn relay(
                 None => break,
             }
         }
+
         while stream.has_room()
             && let Some(event) = attachment.next_event(cx)
         {

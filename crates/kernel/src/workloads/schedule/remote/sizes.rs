@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
 use rayos_workloads::state::NodeNumber;
 
-/// The answers so far, so that each node is asked once.
+/// The sizes of containers' own files, cached by node so that each node is asked only once.
 #[derive(Default)]
 pub(crate) struct RootSizes(SortedMap<NodeNumber, Vec<(String, u64)>>);
 
