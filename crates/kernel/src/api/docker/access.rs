@@ -1,6 +1,6 @@
 //! Which shell command each endpoint counts as.
 //!
-//! Invariant: no handler runs before the gate has authorised that command. So roles, the policy and the audit trail
+//! Invariant: no handler runs before the kernel has authorised that command. So roles, the policy and the audit trail
 //! apply as in the shell, whatever a handler forgets.
 
 use crate::subsystem::{Failure, KernelContext, Permit};
@@ -15,7 +15,7 @@ use rayos_docker::{
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnDisconnect {
     Cancel,
-    /// It makes a change in several steps, and ends by itself.
+    /// The handler runs to its end, because it makes a change in several steps.
     Finish,
 }
 
@@ -44,7 +44,7 @@ pub(super) const fn command_for(route: &Route) -> (&'static str, OnDisconnect) {
         Route::Stream(route) => match route {
             StreamRoute::Stats(_) => ("containers list", Cancel),
             StreamRoute::Logs(_) => ("schedule logs", Cancel),
-            // They show arguments.
+            // These answers include the arguments of processes, so they need more than the right to list containers.
             StreamRoute::Top(_) | StreamRoute::ExecInspect(_) => ("containers show", Cancel),
             StreamRoute::Kill(_) => ("schedule scale", Finish),
             StreamRoute::Pause(_) => ("containers pause", Finish),

@@ -37,6 +37,7 @@ pub(super) async fn handle(
     | ArchiveRoute::Export(reference)
     | ArchiveRoute::Changes(reference)) = &route;
     let container = exchange.find_container(cx, reference).await?;
+
     let path = String::from(exchange.query().get("path").unwrap_or_default());
     let operation = match route {
         ArchiveRoute::Export(_) => ArchiveOperation::Export,
@@ -46,13 +47,15 @@ pub(super) async fn handle(
         ArchiveRoute::Get(_) => ArchiveOperation::Get(path.clone()),
         ArchiveRoute::Put(_) => return Box::pin(put(cx, exchange, &container, &path)).await,
     };
+
     let copy = RemoteCopy::open(cx, &container, &path, operation)?;
-    // The status depends on the first event.
+    // The HTTP status depends on the first event, so wait for it before the response begins.
     let mut event = copy.next_event(cx).await?;
     if let ArchiveEvent::Stat(stat) = &event {
         exchange.add_header(STAT_HEADER, &stat_header(stat));
         event = copy.next_event(cx).await?;
     }
+
     match route {
         ArchiveRoute::Stat(_) => exchange.reply_empty(StatusCode::OK),
         ArchiveRoute::Changes(_) => {
@@ -97,10 +100,12 @@ async fn put(
             .filter(|_| query.flag("copyUIDGID")),
         keeps_kinds: query.flag("noOverwriteDirNonDir"),
     };
+
     let copy = RemoteCopy::open(cx, container, path, ArchiveOperation::Put(spec.clone()))?;
     let stream = &copy.stream;
+
     let mut start = Vec::new();
-    // The stream closes after an error, or at the archive's last entry. Its answer is still there then.
+    // The node closes the stream after an error, or at the archive's last entry. Its answer can still be read then.
     while !stream.is_closed()
         && let Some(bytes) = exchange.read_body(cx).await?
     {
@@ -112,6 +117,7 @@ async fn put(
             .await;
     }
     stream.push(&ContainerFrame::End);
+
     let event = copy.next_event(cx).await?;
     let is_new = container.kind == ContainerKind::Retained && container.status.starts == 0;
     if event != ArchiveEvent::RootChanged {
@@ -125,6 +131,7 @@ async fn put(
             .await
             .map_err(Failure::from)?;
     }
+
     exchange.reply_empty(StatusCode::OK);
     Ok(())
 }

@@ -65,9 +65,11 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         port: PORT,
     };
     parse_options(call.rest(), &[OPTIONS], &mut options)?;
+
     let expires = expiry_after(options.lifetime, cx)?;
     let host = options.host.unwrap_or_else(|| default_host(cx));
     let metadata = context_metadata(&name, &host, options.port).to_string();
+
     let change = ConfigChange::by_caller(call, cx);
     Ok(CommandOutcome::wait(
         CONFIGURE_TIMEOUT,
@@ -78,10 +80,11 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
                 let mut user = User::find(config, &name)?;
                 user.certificates.insert(hash, expires.clone());
                 config.put(&name, &user);
-                // An answer would end up in the archive.
+                // Print no message, because it would end up in the tar archive on the output.
                 Ok(String::new())
             };
             change.commit(&mut task, &mut edit).await?;
+
             let files = [
                 ("ca.pem", roots),
                 ("cert.pem", issued.pem),

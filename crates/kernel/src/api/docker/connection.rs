@@ -15,7 +15,8 @@ use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
 use rayos_docker::{ApiError, Request, Route};
 
-/// It is long, because docker-py fails a request if its pooled connection has been closed.
+/// How long a connection may wait for its next request. The time is long, because docker-py fails a request if its
+/// pooled connection has been closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(super) struct Connection {
@@ -30,7 +31,7 @@ impl Connection {
         while let Some(parsed) = self.next_request(cx).await {
             self.wait_for_turn(cx).await;
             let scope = cx.with(|cx, _| {
-                // The scope of a deleted user would have no limits.
+                // Check first that the user still exists, because the scope of a deleted user would have no limits.
                 let is_valid = Authenticator::new(cx).is_valid(&self.caller);
                 is_valid.then(|| Scope::of(cx, self.caller.subject))
             });
@@ -49,7 +50,8 @@ impl Connection {
         self.pipe.borrow_mut().verdict = Some(Verdict::Succeeded);
     }
 
-    /// Waits until the client has read the last response and sent a head. Returns `None` if it will send none.
+    /// Waits until the client has read the last response and sent the head of the next request. Returns `None` if the
+    /// client has left, or has been idle for too long.
     async fn next_request(&self, cx: &mut TaskContext) -> Option<Result<Request, ApiError>> {
         let deadline = cx.with(|cx, _| cx.now()) + IDLE_TIMEOUT;
         let mut parsed_bytes = 0;

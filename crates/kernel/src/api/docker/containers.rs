@@ -38,7 +38,7 @@ pub(super) async fn handle(
     }
 }
 
-/// A container that is not stored yet.
+/// A container that has been parsed from a create request, but is not stored in the configuration yet.
 struct NewContainer {
     image: FoundImage,
     record: ContainerRecord,
@@ -102,7 +102,8 @@ async fn create(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
     Ok(())
 }
 
-/// Whether this is a service of Compose without `restart`. With `restart: "no"`, the user has decided.
+/// Whether the request creates a container for a Compose service that has no `restart` key. An explicit `restart: "no"`
+/// does not count, because the user has decided.
 fn lacks_restart_policy(body: &Value) -> bool {
     let policy = json::field(json::field(body, "HostConfig"), "RestartPolicy");
     let is_service = json::field(body, "Labels")["com.docker.compose.oneoff"] == "False";
@@ -186,6 +187,7 @@ impl NewContainer {
     ) -> Result<(), ApiError> {
         let exposed = self.image.config["ExposedPorts"].as_object();
         let image_ports = Vec::from_iter(exposed.into_iter().flat_map(|it| it.keys()).cloned());
+
         let mut networks = Ok(Vec::new());
         let mut edit = |config: &mut Configuration,
                         settings: &mut ContainerSettings,
@@ -202,6 +204,7 @@ impl NewContainer {
             mounts.create_volumes(config)?;
             check(settings, record, self.image.is_linux)
         };
+
         let result = lifecycle::create(
             cx,
             change,
@@ -211,7 +214,8 @@ impl NewContainer {
             &mut edit,
         )
         .await;
-        // This error has the status that the client expects.
+
+        // Return a networking error first, because only the original has the HTTP status that the client expects.
         self.warnings.extend(networks?);
         result?;
         Ok(())
@@ -241,7 +245,7 @@ async fn update(
     Ok(())
 }
 
-/// Refuses what would otherwise fail only at the start, or never be removed.
+/// Refuses settings with which the container would fail only at its start, or would never be removed despite `--rm`.
 fn check(
     settings: &ContainerSettings,
     record: &ContainerRecord,

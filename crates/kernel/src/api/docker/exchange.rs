@@ -1,8 +1,8 @@
 //! One request and its response, as a handler sees them.
 //!
-//! Before a handler runs, the gate has authorised and recorded the shell command that `access` gives for its route.
-//! That leaves the projects to the handler: it shows only what `scope` sees, and changes only what `authorize` allows.
-//! `ConfigChange::commit` itself checks the final settings of a limited user's services (`schedule::confinement`).
+//! Before a handler runs, the kernel has authorised and audited the shell command that `command_for` gives for its
+//! route. The handler must still check the projects: it shows only what `scope` sees, and changes only what `authorize`
+//! allows. `ConfigChange::commit` itself checks the final settings of the services that a user with limits changes.
 //!
 //! A handler answers once: with `reply*`, `start_stream`, `hijack` or an error. When the client leaves, a handler that
 //! reads or streams is dropped, and one that changes something runs to its end.
@@ -24,7 +24,8 @@ use serde_json::{Value, json};
 
 /// How long a client may pause in the middle of a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(120);
-/// docker-py reads a head through a buffer and the stream from the socket, so it loses output that arrives with the head.
+/// The pause between the head of a hijacked response and its first output. docker-py reads the head through a buffer
+/// and the stream from the socket, so it loses output that arrives together with the head.
 const HIJACK_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,7 +37,8 @@ enum Response {
 
 pub(super) struct Exchange {
     pub(super) request: Request,
-    /// The author as the gate saw them. A user who is deleted later would seem to have no limits.
+    /// The author of any configuration change, captured when the request was authorised. If it were looked up later, a
+    /// user who has been deleted meanwhile would seem to have no limits.
     pub(super) change: Option<ConfigChange>,
     pipe: SharedPipe,
     scope: Scope,
@@ -73,19 +75,21 @@ impl Exchange {
         &self.scope
     }
 
-    /// A container's labels can hold passwords, such as those for a proxy.
+    /// Whether the caller may see a container's label. Labels can hold passwords, such as those for a proxy, so a
+    /// caller who may not see settings gets only the labels of Compose.
     pub(super) fn sees_label(&self, key: &str) -> bool {
         self.scope.sees_settings() || key.starts_with(COMPOSE_LABEL_PREFIX)
     }
 
-    /// Allows a change to something of `project`, and returns its author.
+    /// Checks that the caller may change things in `project`, and returns the `ConfigChange` with which to do so.
     pub(super) fn authorize(&self, project: Option<&str>) -> Result<ConfigChange, ApiError> {
         self.scope.check_project(project)?;
         let change = self.change.clone();
         change.ok_or_else(|| ApiError::forbidden("the request is not authorised"))
     }
 
-    /// Finds a container by its name, its ID or a prefix of that. One outside the scope does not exist.
+    /// Finds a container by its name, its ID or a prefix of its ID. A container that the caller may not see is not
+    /// found.
     pub(super) async fn find_container(
         &self,
         cx: &mut TaskContext,
@@ -136,7 +140,7 @@ impl Exchange {
         }
     }
 
-    /// Reads the whole body. An empty one is `null`.
+    /// Reads the whole body and parses it as JSON. An empty body is `null`.
     pub(super) async fn json(&mut self, cx: &mut TaskContext) -> Result<Value, ApiError> {
         let mut body = Vec::new();
         while body.len() <= JSON_BYTES_MAX
@@ -287,7 +291,7 @@ impl Exchange {
         {
             self.send(b"0\r\n\r\n");
         }
-        // A client that cannot send all of its body reports that, and not our answer.
+        // Read the rest of the body. A client that cannot send all of it reports that failure instead of the response.
         self.discard_body(cx).await;
         self.request.http.keeps_alive()
     }
@@ -298,7 +302,7 @@ impl Exchange {
 
     fn send_head(&mut self, status: StatusCode, length: Option<u64>) -> OutgoingFraming {
         let mut head = format!("{}{}", status.line(), self.headers).into_bytes();
-        // `finish` reads the rest of the body, so that is no reason to close the connection.
+        // Hide the unread body from `end_head`, which would close the connection for it. `finish` reads the rest.
         let body = core::mem::take(&mut self.request.http.body);
         let framing = self.request.http.end_head(status.code(), length, &mut head);
         self.request.http.body = body;
@@ -307,7 +311,7 @@ impl Exchange {
     }
 
     fn send(&self, bytes: &[u8]) {
-        // The credential may have been revoked while the handler was making a change.
+        // Send nothing once the connection is closed: the credential may have been revoked while the handler ran on.
         if !self.is_closed() {
             self.pipe.borrow_mut().output.extend(bytes);
         }

@@ -43,7 +43,7 @@ fn visible_config(exchange: &Exchange, view: &ContainerView) -> ContainerConfig 
     config
 }
 
-/// What the answers need of an image. It is empty until this node has the image.
+/// The facts about an image that list and inspect need. `config` and `bytes` are empty until this node has the image.
 #[derive(Default)]
 struct ImageFacts {
     digest: Digest,
@@ -69,7 +69,7 @@ impl ImageFacts {
                     .into_iter()
                     .fold(0, u64::saturating_add),
             );
-            // The image's command would pass for the one that is hidden.
+            // If the container's command is hidden, omit the image's too, because it would be shown as the container's.
             if exchange.scope().sees_settings() {
                 facts.config = contents.config(&digest)["config"].clone();
             }
@@ -98,7 +98,7 @@ pub(super) async fn inspect(
     answer["Config"]["Labels"] = labels_json(exchange, &view);
     if let Some(health) = view.status.health {
         let mut log = fetch_health_log(cx, &view).await.unwrap_or_default();
-        // An error may quote the command.
+        // The output of a failed health check may quote its command, which this caller must not see.
         if !exchange.scope().sees_settings() {
             log.results.clear();
         }
@@ -129,6 +129,7 @@ fn describe(
         "Driver": "rayos",
         "Platform": if view.is_linux { "linux" } else { "wasi" },
     });
+
     answer["State"] = state_json(&view.status);
     answer["Config"] = config.config_json(image);
     answer["Config"]["Image"] = config.image_reference(&view.settings.image).into();
@@ -137,8 +138,9 @@ fn describe(
     if view.is_linux {
         answer["HostConfig"]["ShmSize"] = view.settings.linux.shm_bytes.into();
     }
+
     mounts::inspect(cx.config.current(), view, &mut answer);
-    // Ansible expects these in the image's own spelling.
+    // Ansible expects these keys exactly as the image spells them.
     for name in ["ExposedPorts", "Volumes"] {
         for (key, _) in image[name].as_object().into_iter().flatten() {
             answer["Config"][name][key] = json!({});
@@ -156,7 +158,7 @@ fn state_json(status: &RunStatus) -> Value {
         "Restarting": status.state == RunState::Restarting,
         "OOMKilled": status.is_oom_killed,
         "Dead": false,
-        // It is no process of the node.
+        // A container is not a process of the node, so it has no PID there.
         "Pid": 0,
         "ExitCode": exit_code(status),
         "Error": status.error,
@@ -174,7 +176,8 @@ fn health_json(health: Health, status: &RunStatus, log: HealthLog) -> Value {
             "Output": result.output,
         })
     }));
-    // As in Docker. Compose would otherwise wait for ever for a dependency that keeps crashing.
+    // As in Docker, a container without a process is unhealthy. Compose would otherwise wait for ever for a dependency
+    // that keeps crashing.
     let health = if status.state.has_process() {
         health
     } else {
@@ -208,7 +211,7 @@ pub(super) async fn write_disk_usage(
     write_list(cx, exchange, views, &filters, None, true).await
 }
 
-/// The answer is sent entry by entry, because all of it could take megabytes.
+/// Writes the JSON array of containers entry by entry, because the whole array could take megabytes.
 async fn write_list(
     cx: &mut TaskContext,
     exchange: &mut Exchange,
@@ -228,6 +231,7 @@ async fn write_list(
         if !is_listed(filters, &entry, exit_code(&view.status), health) {
             continue;
         }
+
         if image.digest != view.settings.digest {
             // One unreadable image must not hide all containers.
             image = ImageFacts::read(cx, exchange, view.settings.digest)
@@ -240,6 +244,7 @@ async fn write_list(
         if has_sizes {
             image.add_sizes(sizes.get(cx, &view).await, &mut entry);
         }
+
         if count > 0 {
             text.push(',');
         }
@@ -252,11 +257,12 @@ async fn write_list(
             break;
         }
     }
+
     text += "]\n";
     exchange.write(cx, text.as_bytes()).await
 }
 
-/// Returns the visible containers, newest first, that pass the filters which need a lookup.
+/// Returns the containers that the caller may see, newest first, after the filters `before`, `since` and `ancestor`.
 async fn candidates(
     cx: &mut TaskContext,
     exchange: &Exchange,

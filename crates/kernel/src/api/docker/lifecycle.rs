@@ -21,7 +21,7 @@ use rayos_oci::signal_number;
 use rayos_workloads::run::{RunState, StopOptions};
 use serde_json::json;
 
-/// The clock may be set while a client waits for `until`.
+/// How often `events` reads the clock again, because the clock may be set while a client waits for `until`.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl From<LifecycleError> for ApiError {
@@ -197,18 +197,19 @@ async fn wait(
         ApiError::bad_request("invalid condition; expected not-running, next-exit or removed")
     })?;
     let view = exchange.find_container(cx, reference).await?;
-    // The client starts the container only when it has the headers.
+    // Send the headers before the wait, because `docker run` starts the container only when it has them.
     exchange.start_stream(JSON_CONTENT_TYPE);
     let status = lifecycle::wait(cx, &view, condition).await;
     let result = json!({ "StatusCode": status.exit_code.unwrap_or(0) });
     exchange.write_json(cx, &result).await
 }
 
-/// Services that the shell has stopped are no garbage.
+/// Removes stopped containers that were created through the Docker API. Services that were stopped in the shell stay.
 async fn prune(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiError> {
     let filters = exchange.query().filters(&["label", "label!", "until"])?;
     let now = cx.with(|kernel, _| kernel.clock.at(kernel.now()));
     let until_ns = filters.until(now)?.map_or(u64::MAX, |it| it.as_nanos());
+
     let mut deleted = Vec::new();
     let mut sizes = RootSizes::default();
     let mut reclaimed_bytes = 0_u64;
@@ -220,8 +221,9 @@ async fn prune(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiE
         if !is_selected {
             continue;
         }
+
         let bytes = sizes.get(cx, &view).await.unwrap_or(0);
-        // It may have been started while others were removed.
+        // Check the current state, because the container may have been started while others were removed.
         if cx.with(|kernel, _| inventory::get(kernel, &view.id).is_some_and(is_stopped)) {
             let change = exchange.authorize(view.project.as_deref())?;
             match lifecycle::remove(cx, &change, &view, false).await {
@@ -234,6 +236,7 @@ async fn prune(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiE
             }
         }
     }
+
     exchange.reply_json(
         StatusCode::OK,
         &json!({ "ContainersDeleted": deleted, "SpaceReclaimed": reclaimed_bytes }),
@@ -247,9 +250,11 @@ async fn events(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
     let since_ns = query.time("since")?.map(|it| it.as_nanos());
     let until_ns = query.time("until")?.map(|it| it.as_nanos());
     let times = since_ns.unwrap_or(0)..=until_ns.unwrap_or(u64::MAX);
+
     let kept = cx.with(|kernel, _| EventLog::of(kernel).numbers());
     let wants_past = since_ns.is_some() || until_ns.is_some();
     let mut number = if wants_past { kept.start } else { kept.end };
+
     exchange.start_stream(JSON_CONTENT_TYPE);
     loop {
         let left_ns = times
@@ -258,6 +263,7 @@ async fn events(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
         let timeout = Duration::from_nanos(left_ns).min(CLOCK_CHECK_INTERVAL);
         let has_next = move |kernel: &KernelContext| number < EventLog::of(kernel).numbers().end;
         cx.wait_at_most(timeout, &has_next).await;
+
         let event = match cx.with(|kernel, _| EventLog::of(kernel).get(number).cloned()) {
             Some(event) => event,
             None if cx.with(|kernel, _| has_next(kernel)) => {
@@ -268,6 +274,7 @@ async fn events(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
             None if left_ns == 0 => return Ok(()),
             None => continue,
         };
+
         number += 1;
         let message = message_of(exchange, &event);
         if exchange.scope().sees(event.project.as_deref())

@@ -1,4 +1,16 @@
 //! The Docker Engine API: a task for each connection that a server hands over.
+//!
+//! Docker's clients expect one daemon on one host, with one all-powerful user. Here they get a cluster with many users:
+//! a request may arrive at any node, and concern a container on any other. Clients come through SSH, or through TLS
+//! with a certificate. The server authenticates the client and hands its bytes over in a *pipe*, a pair of buffers. A
+//! `Connection` reads the requests, and passes each to its handler as an `Exchange`.
+//!
+//! - Each endpoint is authorised and audited as the shell command that does the same.
+//! - A caller's *scope* is the set of projects that the caller may see. A *user with limits* has only some projects.
+//! - A container that this API creates is *retained*: it is a service of its own with at most one replica, and keeps
+//!   its ID and files while it is stopped. The replicas of ordinary services are listed as containers too.
+//! - The *inventory* is this node's list of all containers in the cluster, each as a `ContainerView`.
+//! - A container's *annotations* keep the parts of the create request that `inspect` must return as they were sent.
 
 mod access;
 mod archive;
@@ -51,11 +63,11 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::with_constructor(|_| Box::<Docker>::default())
 };
 
-/// Room for the buffers of a request, and for its parsed JSON.
+/// The heap that must be free for one request: for its buffers, and for its parsed JSON.
 const REQUEST_BYTES: usize = 1 << 20;
-/// A stream may be silent for as long as its client stays.
+/// The timeout of a connection's task, which is in effect none. A stream may be silent for as long as its client stays.
 const NO_TIMEOUT: Duration = Duration::from_nanos(u64::MAX / 2);
-/// How long a change may go on without its client. It covers the longest stop timeout.
+/// How long a handler that makes a change may go on after its client has left. This exceeds the longest stop timeout.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(900);
 
 counters! {
@@ -77,23 +89,24 @@ pub struct Docker {
     tasks: Vec<ConnectionTask>,
     counters: DockerCounters,
     port: DockerPort,
-    /// Who has begun a request in this tick.
+    /// The users who have begun a request in this tick.
     requesters: Vec<Subject>,
 }
 
-/// Dropping it cancels the task.
+/// The task that serves one connection. Dropping this cancels the task.
 struct ConnectionTask {
     connection: Rc<Connection>,
     result: Receiver<Result<(), Failure>>,
-    /// Set once the client has left.
+    /// When the task is cancelled at the latest. `None` until the client has left.
     deadline: Option<Instant>,
 }
 
 impl Docker {
     /// Serves the API to a client that the caller has authenticated.
     ///
-    /// The caller moves the bytes and bounds the input. It sets `has_input_ended` and `is_disconnected`, and causes a
-    /// tick after each change. It closes the connection once there is a `verdict` and no more output.
+    /// The caller moves the bytes between the client and `pipe`, and limits the size of the input. It sets the pipe's
+    /// `has_input_ended` and `is_disconnected`, and causes a tick after each change. It closes the connection once the
+    /// pipe has a `verdict` and no more output.
     pub fn accept(
         &mut self,
         cx: &mut KernelContext,
@@ -132,7 +145,8 @@ impl Docker {
         self.port.relay(cx);
     }
 
-    /// A request may parse all services, so one on each of a user's connections would stall the control loop.
+    /// Returns whether a user may begin a request now; each user gets one per tick. A request may parse all services,
+    /// so one on each of a user's connections at once would stall the control loop.
     fn maybe_begin_request(&mut self, subject: Subject) -> bool {
         let is_first = !self.requesters.contains(&subject);
         if is_first {
@@ -157,7 +171,7 @@ impl Docker {
         self.check_memory(cx)
     }
 
-    /// Leaves room for the input that each client may send without being asked.
+    /// Fails unless the heap has room for one more request, and for the input that every client may send at any time.
     fn check_memory(&self, cx: &KernelContext) -> Result<(), Failure> {
         let promised_bytes = self.tasks.len() * rayos_ssh::WINDOW_BYTES;
         if cx.spare_heap_bytes() < REQUEST_BYTES + promised_bytes {
@@ -193,7 +207,8 @@ impl Subsystem for Docker {
         self.serve(cx);
     }
 
-    /// A server may have seen its client leave after `step`, in the last tick before the node sleeps.
+    /// Serves the connections once more. A server may have seen its client leave after `step`, in the last tick before
+    /// the node sleeps.
     fn send(&mut self, cx: &mut KernelContext) {
         self.serve(cx);
     }
@@ -203,7 +218,7 @@ impl Subsystem for Docker {
         needs_tick.then(|| cx.now())
     }
 
-    /// For the clients of SSH it only cleans up, which can wait for the next round.
+    /// Only TLS clients keep this subsystem busy. For SSH clients it only cleans up, which can wait for the next round.
     fn is_idle(&self, _: &KernelContext) -> bool {
         !self.port.has_clients()
     }

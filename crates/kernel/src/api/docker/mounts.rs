@@ -1,4 +1,9 @@
 //! The mounts of a container, for create and inspect.
+//!
+//! Docker's bind mounts name paths on the host, but a container here may run on any node, and no node has the client's
+//! files. So each bind mount becomes a subpath of the *project's directory*, a volume into which the user copies the
+//! files. `plan` translates a request into options of the container, and `MountPlan::warnings` tells the user which
+//! sources have yet to be copied.
 
 use super::exchange::Exchange;
 use super::volumes::{VolumeTable, parse_project};
@@ -28,9 +33,9 @@ use rayos_docker::volumes::{DRIVER, check_driver};
 use rayos_oci::files::{PathError, PathOperation, PathResponse, PathResult};
 use serde_json::{Value, json};
 
-/// Holds the part of the request that is about mounts.
+/// The key of the container's annotation that keeps the mounts of the create request, for `inspect`.
 const ANNOTATION: &str = "mounts";
-/// Its directory serves the containers that have no project.
+/// The project whose directory has the bind mounts of the containers that belong to no project.
 const DEFAULT_PROJECT: &str = "default";
 const BLANK_DIRECTORIES_MAX: usize = 64;
 
@@ -45,7 +50,7 @@ pub(super) struct MountPlan {
     new_volumes: Vec<VolumeEntry>,
 }
 
-/// The project of the volumes that a request names.
+/// Returns the project of the volumes that a create request names, which a container without a project label joins.
 pub(super) async fn project_of(
     cx: &mut TaskContext,
     exchange: &Exchange,
@@ -62,7 +67,8 @@ pub(super) async fn project_of(
     Ok(sources.find_map(|source| {
         let volume = table.find(source)?;
         let project = ProjectName::parse(volume.resource.project.as_deref()?)?;
-        // With a name such as `pgdata`, a user with limits would draw the containers of others into the project.
+        // Ignore a volume whose name does not show its project. By creating one such as `pgdata`, a user with limits
+        // could otherwise draw the containers of others into that user's project.
         let is_id = source.len() == 2 * size_of::<Digest>() && volume.resource.is_anonymous();
         let names_project = project.is_prefix_of(source) || source == volume.key.as_str();
         let may_be_bait = project.owns(&volume.key) && !names_project && !is_id;
@@ -91,6 +97,7 @@ pub(super) async fn plan(
     Box::pin(plan.adopt_sources(cx, &mut requests))
         .await
         .map_err(|error| Failure::from(format!("cannot read the project's directory: {error}")))?;
+
     for request in &requests.mounts {
         plan.add_request(
             cx,
@@ -99,10 +106,12 @@ pub(super) async fn plan(
             !requests.working_directory.is_empty(),
         )?;
     }
+
     for (path, options) in &requests.tmpfs {
         let options = if options.is_empty() { "rw" } else { options };
         plan.set("--tmpfs", format!("{path}:{options}"));
     }
+
     let mut targets = Vec::from_iter(requests.targets().cloned());
     // Later containers override earlier ones.
     for from in requests.volumes_from.iter().rev() {
@@ -120,6 +129,7 @@ pub(super) async fn plan(
             }
         }
     }
+
     let of_image = unmounted_image_paths(&image_defaults::read(cx, image).await?, &targets);
     for path in requests.declared_paths.iter().chain(&of_image) {
         if !targets.contains(path) {
@@ -128,6 +138,7 @@ pub(super) async fn plan(
             targets.push(mount.path);
         }
     }
+
     if !plan.new_volumes.is_empty() {
         check_driver(&requests.driver, &[])?;
     }
@@ -155,7 +166,8 @@ impl MountPlan {
         self.options.extend([option.into(), value]);
     }
 
-    /// Finds the data that `schedule apply` has for sources such as `~/data` and `../data`.
+    /// For a bind source such as `~/data` or `../data`, looks for data that `schedule apply` has stored under another
+    /// spelling of the path, and mounts that data if it exists.
     async fn adopt_sources(
         &self,
         cx: &mut TaskContext,
@@ -196,6 +208,7 @@ impl MountPlan {
                 request.source
             )));
         }
+
         if matches!(
             wanted.source,
             MountSource::Bind(_) | MountSource::Tmpfs { .. }
@@ -207,12 +220,14 @@ impl MountPlan {
             }
             return Ok(());
         }
+
         let mut mount =
             self.volume_mount(cx, table, &request.source, &request.labels, &wanted.target)?;
         mount.subpath.clone_from(&wanted.subpath);
         mount.is_read_only = wanted.is_read_only;
         mount.is_nocopy = wanted.is_nocopy;
-        // When Compose replaces a container of `schedule apply`, it hands the anonymous volumes on without their subpaths.
+        // When Compose replaces a container of `schedule apply`, it passes on the anonymous volumes without their
+        // subpaths, so restore the subpath.
         if is_compose
             && mount.subpath.is_empty()
             && self.directory.is_anonymous_volume(&mount.volume)
@@ -243,6 +258,7 @@ impl MountPlan {
             self.new_volumes.push(new.clone());
             new
         };
+
         self.check_volume(&volume)?;
         let seems_own = self.project.as_ref().is_some_and(|it| it.owns(&volume.key));
         Ok(VolumeMount {
@@ -274,14 +290,15 @@ impl MountPlan {
         }
     }
 
-    /// For the change that creates the container.
+    /// Adds the resources of the new volumes. Call this within the configuration change that creates the container.
     pub(super) fn create_volumes(&self, config: &mut Configuration) -> Result<(), Failure> {
         self.new_volumes
             .iter()
             .try_for_each(|it| volumes::put(config, it))
     }
 
-    /// Looks for the sources of bind mounts, once the container exists. Compose may still rename it.
+    /// Returns warnings about the bind mounts, with a `docker cp` command for each source that the cluster lacks. The
+    /// commands name the container by `id`, because Compose may still rename it.
     pub(super) async fn warnings(self, cx: &mut TaskContext, id: &str) -> Vec<String> {
         let mut missing = Vec::new();
         let mut warnings = Vec::new();
@@ -295,6 +312,7 @@ impl MountPlan {
             let Some(subpath) = bind_subpath(mount) else {
                 continue;
             };
+
             if !matches!(propagation.as_str(), "" | "private" | "rprivate") {
                 warnings.push(format!(
                     "{source}: {propagation} has no effect, because mounts do not propagate"
@@ -308,8 +326,10 @@ impl MountPlan {
                 }
             }
         }
+
         let has_inner = missing.iter().any(|(it, _)| it.is_in_working_directory());
-        // Later, a copy of everything could overwrite the cluster's data with an old state.
+        // Advise copying the whole working directory only while the cluster has no files. Later, that copy could
+        // overwrite the cluster's data with an old state.
         if has_inner && Box::pin(self.is_directory_blank(cx)).await {
             missing.retain(|(it, _)| !it.is_in_working_directory());
             warnings.push(copy_advice(&self.requests.working_directory, "", id));
@@ -353,8 +373,8 @@ impl MountPlan {
         false
     }
 
-    /// Returns whether the source has contents. Creates its parent, so that one command suits a file and a directory,
-    /// before and after a start.
+    /// Returns whether the source of a bind mount is a file or a non-empty directory. If the source is missing, creates
+    /// its parent, so that the same `docker cp` command works for a file and a directory, before and after a start.
     async fn prepare_source(&self, cx: &mut TaskContext, subpath: &str) -> PathResult<bool> {
         let mut file = self.file(subpath)?;
         let operation = match file.stat(cx).await {
@@ -382,7 +402,7 @@ fn copy_advice(source: &str, subpath: &str, id: &str) -> String {
     )
 }
 
-/// Keeps the slash.
+/// Returns the directory part of a path, with its trailing slash.
 fn parent_of(path: &str) -> &str {
     path.trim_end_matches(|it: char| it != '/')
 }
@@ -402,7 +422,7 @@ fn original_request(container: &ContainerView) -> Value {
         .unwrap_or_default()
 }
 
-/// `Mounts` of list and inspect.
+/// Returns the value of `Mounts` for the answers of list and inspect.
 pub(super) fn mount_points(config: &Configuration, container: &ContainerView) -> Value {
     let requests = MountRequests::parse(&original_request(container)).unwrap_or_default();
     let settings = &container.settings;
@@ -433,6 +453,7 @@ pub(super) fn mount_points(config: &Configuration, container: &ContainerView) ->
                 "Propagation": "",
             })
         };
+
         point["Destination"] = mount.path.as_str().into();
         point["Mode"] = request.map_or("", |it| it.mode.as_str()).into();
         point["RW"] = (!mount.is_read_only).into();

@@ -1,4 +1,4 @@
-//! The networks and ports of a container's creation and description.
+//! The networks and ports of a container, for create and inspect.
 
 use super::exchange::Exchange;
 use crate::security::users::Scope;
@@ -30,7 +30,8 @@ use rayos_workloads::state::slot_of;
 use rayos_workloads::virtual_address::service_address;
 use serde_json::{Value, json};
 
-/// Holds the spellings of `create`, as a JSON object.
+/// The key of the container's annotation that keeps the network mode, links and ports as the create request spelled
+/// them. Its value is a JSON object.
 const ANNOTATION: &str = "networking";
 const NONE_IS_EXCLUSIVE: &str = "a container cannot be in the network none and in another";
 
@@ -42,7 +43,7 @@ pub(super) fn not_found(reference: &str) -> ApiError {
     ApiError::not_found(format!("network {reference} not found"))
 }
 
-/// Finds a network by its ID, its name or a prefix of its ID. One outside the scope does not exist.
+/// Finds a network by its ID, its name or a prefix of its ID. A network that the caller may not see is not found.
 pub(super) fn find_network<'a>(
     all: &'a SortedMap<String, NetworkView>,
     scope: &Scope,
@@ -61,7 +62,8 @@ pub(super) fn find_network<'a>(
     }
 }
 
-/// The project of the first network in the body of `create` that has one. One such as `proxy` is for many projects.
+/// Returns the project of the first network in a create request that belongs to one. Unless the caller has limits, a
+/// network counts only if it is named after its project, because one such as `proxy` serves many projects.
 pub(super) fn project_of(config: &Configuration, scope: &Scope, body: &Value) -> Option<String> {
     let all = networks::list(config);
     let request = NetworkingRequest::parse(body).ok()?;
@@ -72,7 +74,7 @@ pub(super) fn project_of(config: &Configuration, scope: &Scope, body: &Value) ->
         .find_map(|(network, _)| network.resource.project.clone())
 }
 
-/// Finds the container whose network a new one is to share.
+/// Finds the container whose network a new container is to share, as with `--network container:NAME`.
 pub(super) async fn find_owner(
     cx: &mut TaskContext,
     exchange: &Exchange,
@@ -85,7 +87,7 @@ pub(super) async fn find_owner(
     }
 }
 
-/// Puts a new container into the pod of `owner`, which gets one if necessary.
+/// Puts a new container into the pod of `owner`, so that they share a network. If `owner` has no pod, it gets one.
 pub(super) async fn join_pod(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -98,16 +100,20 @@ pub(super) async fn join_pod(
             "cannot share the network of {name}, which is in another project"
         )));
     }
+
     if owner.settings.pod.is_some() {
         settings.pod.clone_from(&owner.settings.pod);
         return Ok(());
     }
+
     if is_attached(owner) {
         return Err(ApiError::conflict(format!(
             "{name} was started without sharing its network; stop it first"
         )));
     }
-    // Its successor exists beside it for a while, with the same ports, and so needs another pod.
+
+    // Name the pod after the owner's ID. When Compose recreates the owner, both containers exist for a while with the
+    // same ports, so they need different pods.
     let short = Name::truncated(&owner.id);
     settings.pod = settings.name_in_project(&short).or(Some(short));
     lifecycle::update(cx, change, owner, &mut |_, theirs, _| {
@@ -118,7 +124,7 @@ pub(super) async fn join_pod(
     Ok(())
 }
 
-/// Finds the network of each endpoint. The first may be given twice.
+/// Finds the network of each endpoint. A request may name its first network twice, and then the later endpoint wins.
 fn resolve<'a>(
     all: &'a SortedMap<String, NetworkView>,
     scope: &Scope,
@@ -141,7 +147,7 @@ fn resolve<'a>(
 
 /// Sets the networks and ports of a new container, and returns warnings.
 ///
-/// It allocates ports, so it belongs into the change that creates the container.
+/// It allocates host ports, so it must be called within the configuration change that creates the container.
 pub(super) fn configure(
     config: &Configuration,
     scope: &Scope,
@@ -161,7 +167,7 @@ pub(super) fn configure(
         warnings.push("links give host names, but no environment variables".into());
     }
     for (network, mut endpoint) in resolve(&all, scope, request.endpoints, &mut warnings)? {
-        // Compose names each link in both places.
+        // Compose lists each link both in `HostConfig` and in the endpoint, so drop the duplicates.
         request.links.retain(|it| !endpoint.links.contains(it));
         endpoint.links.append(&mut request.links);
         connect(network, &endpoint, settings, annotations)?;
@@ -222,7 +228,7 @@ fn publish(
         if bindings.is_empty() {
             continue;
         }
-        // Those with the least choice come first.
+        // Publish the bindings with the fewest possible host ports first, so that the others do not take those ports.
         bindings.sort_indirect_by_key(|it| {
             it.host_ports
                 .as_ref()
@@ -291,7 +297,9 @@ pub(super) fn connect(
         );
         return Err(Failure::with_verdict(Verdict::Forbidden, text));
     }
-    // Unlike `membership`, this leaves out the default network that a project gives a container which has none yet.
+
+    // Search `memberships` directly. The method `membership` would also find the default network that a project gives
+    // to a container which has no network yet.
     if settings
         .memberships
         .iter()
@@ -300,6 +308,7 @@ pub(super) fn connect(
         let text = format_args!("endpoint already exists in network {name}");
         return Err(Failure::with_verdict(Verdict::Forbidden, text));
     }
+
     let spelling = annotation(annotations, ANNOTATION);
     let mode = spelling["NetworkMode"].as_str().unwrap_or_default();
     if network_owner(mode).is_some() {
@@ -309,6 +318,7 @@ pub(super) fn connect(
     if !settings.memberships.is_empty() && (has_no_network || network.key == NO_NETWORK) {
         return Err(Failure::malformed(format_args!("{NONE_IS_EXCLUSIVE}")));
     }
+
     network.check_addresses(&endpoint.addresses)?;
     let membership = NetworkMembership {
         network: network.key.clone(),
@@ -321,6 +331,7 @@ pub(super) fn connect(
             "cannot join {name}: too many networks, or invalid or too many aliases, addresses or links"
         )));
     }
+
     if !endpoint.driver_options.is_empty() {
         let options = Value::from_iter(endpoint.driver_options.clone());
         annotations.insert(driver_options_key(&network.key), options.to_string());
@@ -357,7 +368,7 @@ pub(super) const fn is_attached(view: &ContainerView) -> bool {
     view.status.state.is_alive()
 }
 
-/// An address at which the other members of the network reach the container.
+/// Returns an address at which the other containers in the network reach this container, if it is running.
 pub(super) fn address(
     config: &Configuration,
     view: &ContainerView,
@@ -388,7 +399,7 @@ fn virtual_address(config: &Configuration, view: &ContainerView) -> Ipv4Addr {
     }
 }
 
-/// Go's empty lists are `null`.
+/// Returns a JSON array, or `null` for an empty list, which is how Docker's Go code encodes it.
 fn list_or_null(items: Vec<String>) -> Value {
     if items.is_empty() {
         Value::Null
@@ -485,7 +496,7 @@ pub(super) fn describe(config: &Configuration, view: &ContainerView, answer: &mu
         .unwrap_or_else(|| port_map(&mappings));
 }
 
-/// Adds them to an entry of `list`.
+/// Adds the networks and ports to a container's entry in the answer of `list`.
 pub(super) fn summarize(config: &Configuration, view: &ContainerView, entry: &mut Value) {
     let spelling = annotation(&view.annotations, ANNOTATION);
     let endpoints = endpoints(config, view, &spelling);

@@ -40,6 +40,7 @@ pub(super) async fn handle(
         containers,
         used,
     };
+
     let find = |reference: &str| find_network(&snapshot.all, exchange.scope(), reference);
     match &route {
         NetworkRoute::List => list(exchange, &snapshot),
@@ -174,6 +175,7 @@ async fn create(
             "{name} is a pre-defined network and cannot be created"
         )));
     }
+
     let labels = SortedMap::from_iter(request.labels);
     let labelled = labels.get(PROJECT_LABEL).map(String::as_str);
     let project = match labelled.or(exchange.scope().only_project()) {
@@ -181,6 +183,7 @@ async fn create(
         None => None,
     };
     let change = exchange.authorize(project.as_deref())?;
+
     let now = cx.with(|kernel, _| kernel.clock.at(kernel.now()));
     let resource = ContainerNetworkResource {
         name: name.into(),
@@ -195,6 +198,7 @@ async fn create(
         key: resource.key()?,
         resource,
     };
+
     let mut is_added = false;
     change
         .commit(cx, &mut |config, _| {
@@ -208,14 +212,15 @@ async fn create(
             "network with name {name} already exists"
         )));
     }
+
     let answer = json!({ "Id": network.id(), "Warning": request.warnings.join("; ") });
     exchange.reply_json(StatusCode::CREATED, &answer);
     Ok(())
 }
 
-/// Returns the name of a new network's project.
+/// Checks that the caller may give a new network of `project` this name, and returns the project's normalised name.
 fn check_project(scope: &Scope, project: &str, network: &str) -> Result<String, ApiError> {
-    // Compose would put the containers of the project `blog` into anybody's `blog_default`.
+    // Compose would put the containers of the project `blog` into a network `blog_default`, whoever has created it.
     let may_be_foreign = network.contains('_') && !network.starts_with(&format!("{project}_"));
     if scope.is_limited() && may_be_foreign {
         return Err(ApiError::forbidden(format!(
@@ -240,6 +245,7 @@ async fn delete(
         )));
     }
     let change = exchange.authorize(network.resource.project.as_deref())?;
+
     let mut attached = snapshot
         .containers
         .iter()
@@ -249,7 +255,9 @@ async fn delete(
             "error while removing network: network {name} has active endpoints"
         )));
     }
-    // A project's own networks need no resource, and `docker compose down` must be able to remove them.
+
+    // Only the networks that a job has joined explicitly count. Its project's own networks work without a resource, and
+    // `docker compose down` must be able to remove them.
     let has_job = cx.with(|kernel, _| {
         let mut joined = inventory::jobs(kernel)
             .iter()
@@ -261,6 +269,7 @@ async fn delete(
             "error while removing network: a job has joined network {name}; see cron list"
         )));
     }
+
     change
         .commit(cx, &mut |config, _| {
             if !config.remove::<ContainerNetworkResource>(&network.key) {

@@ -10,7 +10,7 @@ const INPUT_FRAME_BYTES: usize = 16 << 10;
 
 pub(super) enum RelayEnd {
     Finished,
-    /// The container has left its node without having started.
+    /// The container was taken off its node before it started.
     Withdrawn,
 }
 
@@ -18,9 +18,9 @@ pub(super) struct Relay {
     pub stream: ContainerStream,
     pub encoder: OutputEncoder,
     pub has_input: bool,
-    /// Only a terminal has them.
+    /// The key sequence with which the client detaches. `None` unless the process has a terminal.
     pub detach_keys: Option<DetachKeys>,
-    /// Input waits until the start, which may be on another node.
+    /// Whether the process has started. Input is held back until then, because the container may start on another node.
     pub has_started: bool,
 }
 
@@ -58,6 +58,7 @@ impl Relay {
         {
             return Some(Ok(RelayEnd::Finished));
         }
+
         while exchange.is_writable() {
             match self.stream.try_receive().transpose()? {
                 Ok(ContainerFrame::Output { is_stderr, bytes }) => {
@@ -92,7 +93,7 @@ impl Relay {
                 input = keys.filter(&input);
             }
             self.stream.push(&ContainerFrame::Data(input));
-            // The server must tell the client that there is room again.
+            // Wake the server, so that it tells the client that there is room for more input.
             cx.wake_all();
         }
     }

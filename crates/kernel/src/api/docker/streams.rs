@@ -75,7 +75,8 @@ fn open(
     Ok(cx.with(|cx, _| remote::open(cx, node, request)))
 }
 
-/// What a node refuses does not fit the state of its container.
+/// Converts an error from a container's node. A plain failure becomes 409 Conflict, because it means that the request
+/// does not fit the container's state.
 fn node_error(failure: Failure) -> ApiError {
     match failure.verdict {
         Verdict::Failed => ApiError::conflict(failure.text),
@@ -119,11 +120,13 @@ async fn send_log(
     request.query.has_exits = false;
     request.container = Some(view.replica.clone());
     request.ends_at_restart = true;
+
     let nodes = match view.kind {
         ContainerKind::Bound => Vec::from_iter(view.node),
         _ => cx.with(|cx, _| member_nodes(cx)),
     };
     let mut client = cx.with(|cx, _| LogClient::new(cx, &nodes, request));
+
     let poll = |cx: &mut KernelContext| {
         while exchange.is_writable()
             && let Poll::Ready(next) = client.poll_line()
@@ -138,11 +141,13 @@ async fn send_log(
         exchange.is_closed().then_some(())
     };
     cx.poll_each_tick(poll).await;
-    // Most containers have never been on the other nodes.
+
+    // Report only a failure of the container's own node, because most containers have never been on the others.
     let Some((_, failure)) = client.failures().find(|(node, _)| view.node == Some(*node)) else {
         return;
     };
-    // Compose follows the next run by itself, but an error would end the logs of all its containers.
+    // Send only a notice in these cases. Compose follows the container's next start by itself, but an error would end
+    // the logs of all its containers.
     if follows || cx.with(|cx, _| inventory::is_on_failed_node(cx, view)) {
         exchange.write_now(&encoder.encode_notice(&failure.text));
     } else {
@@ -156,12 +161,14 @@ async fn attach(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Ap
     if matches!(view.status.state, RunState::Paused | RunState::Restarting) {
         return Err(wrong_state(&view));
     }
+
     let query = exchange.query();
     let has_terminal = view.settings.stdio.has_terminal;
     let has_input = query.flag("stdin");
     let replays_log = query.flag("logs");
     let keys = DetachKeys::parse(query.get("detachKeys").unwrap_or_default())?;
     let encoder = OutputEncoder::new(has_terminal, query.flag("stdout"), query.flag("stderr"));
+
     if !query.flag("stream") {
         exchange.hijack(cx, encoder.content_type()).await;
         if replays_log {
@@ -169,12 +176,14 @@ async fn attach(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Ap
         }
         return Ok(());
     }
+
     let request = ProcessRequest::Attach {
         has_input,
         replays_log,
         is_late: false,
     };
-    // The client starts the container as soon as it has the response.
+    // The client starts the container as soon as it has the response, so attach before responding. If the container's
+    // node has failed, respond first, because the container must move before it can be attached.
     let stream = if cx.with(|cx, _| inventory::is_on_failed_node(cx, &view)) {
         exchange.hijack(cx, encoder.content_type()).await;
         let Some(moved) = wait_for_live_node(cx, &view.id).await else {
@@ -188,13 +197,14 @@ async fn attach(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Ap
         exchange.hijack(cx, encoder.content_type()).await;
         stream
     };
+
     let mut relay = Relay::new(stream, encoder);
     relay.has_input = has_input;
     relay.detach_keys = has_terminal.then_some(keys);
     follow_start(cx, exchange, view, relay).await
 }
 
-/// Returns `None` if the container is removed first.
+/// Waits until the container is no longer on a failed node. Returns `None` if the container is removed first.
 async fn wait_for_live_node(cx: &mut TaskContext, id: &str) -> Option<ContainerView> {
     let poll = |cx: &mut KernelContext| match inventory::get(cx, id) {
         Some(view) if inventory::is_on_failed_node(cx, view) => None,
@@ -216,7 +226,7 @@ fn attach_late(
     open(cx, view, request)
 }
 
-/// Runs the relay, and attaches again if the start puts the container elsewhere.
+/// Runs the relay, and attaches again if the container is started on another node or as another replica.
 async fn follow_start(
     cx: &mut TaskContext,
     exchange: &mut Exchange,
@@ -237,6 +247,7 @@ async fn follow_start(
             has_moved.then_some(Ok(RelayEnd::Withdrawn))
         });
         let end = end.await?;
+
         view = match (end, cx.with(|cx, _| inventory::get(cx, &view.id).cloned())) {
             (RelayEnd::Withdrawn, Some(current)) => current,
             (RelayEnd::Withdrawn, None) => {
@@ -272,11 +283,11 @@ async fn kill(cx: &mut TaskContext, exchange: &Exchange, name: &str) -> ApiResul
         return Err(wrong_state(&view));
     }
     let has_sibling = cx.with(|kernel, _| inventory::has_sibling(kernel, &view));
-    // Only a retained container follows the options of a stop.
+    // Only a Docker container (a retained service) can be killed by the stop below. Others need the signal itself.
     if signal != SIGKILL || view.kind != ContainerKind::Retained {
         call(cx, &view, ProcessRequest::Signal(signal)).await?;
     }
-    // One of several replicas is started again, as after a crash.
+    // A killed replica of a service with several replicas is not stopped, but starts again as after a crash.
     if signal != SIGKILL || has_sibling {
         return Ok(());
     }
@@ -350,6 +361,7 @@ async fn stats(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Api
     if is_stream && is_one_shot {
         return Err(ApiError::bad_request("one-shot needs stream=false"));
     }
+
     let mut previous = None;
     let mut latest = sample(cx, &view).await?;
     if !is_stream && !is_one_shot && latest.is_some() {
@@ -357,6 +369,7 @@ async fn stats(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Api
         previous = latest;
         latest = sample(cx, &view).await?;
     }
+
     exchange.start_stream(JSON_CONTENT_TYPE);
     loop {
         let stats = streams::stats_json(&view.id, &view.name, latest.as_ref(), previous.as_ref());
@@ -364,6 +377,7 @@ async fn stats(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Api
         if !is_stream {
             return Ok(());
         }
+
         cx.sleep(STATS_INTERVAL).await;
         let Some(current) = cx.with(|cx, _| inventory::get(cx, &view.id).cloned()) else {
             return Ok(());
@@ -397,7 +411,8 @@ impl<'a> ExecRef<'a> {
             .map_err(node_error)
     }
 
-    /// The caller's limits may have changed since it created the instance.
+    /// Finds an exec instance of the caller. It checks the instance's project again, because the caller's limits may
+    /// have changed since the instance was created.
     async fn find(
         cx: &mut TaskContext,
         exchange: &Exchange,
@@ -419,6 +434,7 @@ async fn create_exec(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) 
     let body = exchange.json(cx).await?;
     let view = exchange.find_container(cx, name).await?;
     exchange.authorize(view.project.as_deref())?;
+
     let config = Box::new(ExecConfig {
         container_id: view.id.clone(),
         replica: ReplicaRef::of(&view),
@@ -431,7 +447,8 @@ async fn create_exec(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) 
     let (Some(node), RunState::Running) = (view.node, view.status.state) else {
         return Err(wrong_state(&view));
     };
-    // The request was recorded before its body had arrived.
+
+    // Audit the request again with its command, because the first record was written before the body had arrived.
     let command = rayos_compose::join_words(&config.spec.arguments);
     let summary = format!(
         "exec {:.SHORT_ID_DIGITS$} {}",
@@ -440,6 +457,7 @@ async fn create_exec(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) 
     );
     let caller = cx.caller();
     cx.with(|cx, _| access::authorize(cx, caller, "containers exec", &summary))?;
+
     let id = cx.with(|cx, _| remote::new_exec_id(cx, node));
     let exec = ExecRef { id: &id, node };
     exec.call(cx, ExecRequest::Create(config)).await?;
@@ -452,7 +470,7 @@ async fn start_exec(cx: &mut TaskContext, exchange: &mut Exchange, id: &str) -> 
     let (exec, config, _) = ExecRef::find(cx, exchange, id).await?;
     exchange.authorize(config.replica.project.as_deref())?;
     let is_detached = fields::flag(&body, "Detach")?;
-    // This request chooses the framing, even if the process has a terminal.
+    // `Tty` of this start request chooses the framing of the output, even if the process was created with a terminal.
     let encoder = OutputEncoder::new(
         fields::flag(&body, "Tty")?,
         config.has_stdout,

@@ -29,7 +29,7 @@ pub(super) async fn handle(
     let caller = cx.caller();
     let answer = match route {
         SystemRoute::Ping => {
-            // The classic builder posts to `/build`, and shows our error.
+            // Make clients use the classic builder, which posts to `/build` and shows the error from there.
             exchange.add_header("Builder-Version", "1");
             exchange.add_header("Swarm", "inactive");
             exchange.reply(StatusCode::OK, "text/plain", b"OK");
@@ -40,7 +40,7 @@ pub(super) async fn handle(
             .with(|cx, _| info(cx, exchange.scope(), caller))
             .to_json(),
         SystemRoute::DiskUsage => return Box::pin(disk_usage(cx, exchange)).await,
-        // `docker system prune` asks for this too.
+        // There is no build cache, but `docker system prune` calls this endpoint too.
         SystemRoute::PruneBuildCache => json!({ "CachesDeleted": [], "SpaceReclaimed": 0 }),
     };
     exchange.reply_json(StatusCode::OK, &answer);
@@ -63,7 +63,7 @@ async fn disk_usage(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(),
 }
 
 fn info(cx: &KernelContext, scope: &Scope, caller: Subject) -> EngineInfo {
-    // All nodes have this secret, and it never changes.
+    // The engine's ID is derived from this secret, because all nodes have it and it never changes.
     let seed = cx
         .get::<Cluster>()
         .keyring()
@@ -84,10 +84,12 @@ fn info(cx: &KernelContext, scope: &Scope, caller: Subject) -> EngineInfo {
         nodes: ClusterOverview::new(cx).nodes_up(),
         ..EngineInfo::default()
     };
+
     for resources in allocatable(cx) {
         info.cpu_percent = info.cpu_percent.saturating_add(resources.cpu_percent);
         info.memory_bytes = info.memory_bytes.saturating_add(resources.memory_bytes);
     }
+
     for container in inventory::containers(cx).filter(|it| scope.sees(it.project.as_deref())) {
         match container.status.state {
             RunState::Running | RunState::Restarting => info.running += 1,

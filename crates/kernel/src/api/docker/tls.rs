@@ -1,7 +1,7 @@
 //! The port for clients with a certificate.
 //!
-//! Invariants: it is open only while a user has a certificate. An unknown client holds nothing here: it waits within
-//! the limits of `net::tls` until it has sent data, and is then refused in one step.
+//! Invariants: the port is open only while some user has a certificate. An unknown client holds no resources here: it
+//! waits within the limits of the network's TLS layer until it has sent data, and is then refused in one step.
 
 use super::{Docker, Lookup};
 use crate::net::network::Network;
@@ -22,7 +22,7 @@ use rayos_tcp::{ServicePorts, TcpOptions};
 pub(super) const PORT: u16 = 2376;
 const INPUT_BYTES_MAX: usize = 64 << 10;
 const _: () = assert!(INPUT_BYTES_MAX > rayos_docker::HEAD_BYTES_MAX);
-/// Only probes show that the client of a silent stream has vanished.
+/// The options of a client's connection. Only keep-alive probes show that the client of a silent stream has vanished.
 const TCP_OPTIONS: TcpOptions = TcpOptions {
     keep_alive: Some(Duration::from_secs(60)),
     ..TcpOptions::NO_DELAY
@@ -32,7 +32,7 @@ const NOT_ACCEPTED: &str =
 
 #[derive(Default)]
 pub(super) struct DockerPort {
-    /// The result of opening the port, while it is wanted.
+    /// The result of opening the port. `None` while the port is not wanted.
     pub opened: Option<Result<(), &'static str>>,
     /// Whether a pipe has changed in this tick, which its task may not have seen.
     pub has_changed: bool,
@@ -50,7 +50,7 @@ impl Docker {
         }
     }
 
-    /// The error is the response for the client.
+    /// Authenticates a new client by its certificate, and starts serving it. The error is the HTTP response to send.
     fn admit(&mut self, cx: &mut KernelContext, id: StreamId) -> Result<(), String> {
         let fingerprint = cx.get::<Network>().tls.client_fingerprint(id);
         let hash = fingerprint.map(SecretHash);
@@ -188,7 +188,8 @@ fn maybe_send(streams: &mut dyn Streams, id: StreamId, pipe: &mut Pipe) -> bool 
     pipe.output.len() < before
 }
 
-/// A close looks like a half-close, so only an upgraded connection outlasts the end of its input.
+/// Whether a connection is over. TCP cannot tell a close from a half-close, so the end of the input counts as a close
+/// unless the connection was upgraded to a raw stream.
 fn has_ended(state: StreamState, pipe: &Pipe) -> bool {
     let has_left = state == StreamState::Closed || (pipe.has_input_ended && !pipe.is_upgraded);
     let is_answered = pipe.verdict.is_some() && pipe.output.is_empty();

@@ -24,7 +24,7 @@ use rayos_docker::{ApiError, ApiVersion, Filters, StatusCode, UNKNOWN, VolumeRou
 use rayos_http::JSON_CONTENT_TYPE;
 use serde_json::{Value, json};
 
-/// How much of a list is made in one step of the control loop.
+/// How many bytes of a volume list are built in one step of the control loop.
 const STEP_BYTES: usize = 16 << 10;
 
 /// The volumes of the cluster, for one caller.
@@ -48,7 +48,7 @@ impl VolumeTable {
             .filter(|it| self.scope.sees(it.resource.project.as_deref()))
     }
 
-    /// Also takes the name that the shell has for it.
+    /// Finds a visible volume by its Docker name, or else by its key, the name that the shell uses.
     pub(super) fn find(&self, name: &str) -> Option<&VolumeEntry> {
         if name.is_empty() {
             return None;
@@ -57,7 +57,7 @@ impl VolumeTable {
         named.or_else(|| self.visible().find(|it| it.key.as_str() == name))
     }
 
-    /// Adds a volume to this table only. One without a name is anonymous.
+    /// Adds a volume to this table, but not to the configuration. With an empty `name`, the volume is anonymous.
     pub(super) fn add(
         &mut self,
         cx: &mut TaskContext,
@@ -74,6 +74,7 @@ impl VolumeTable {
                 .map(WallTime::as_nanos),
         };
         self.scope.check_project(resource.project.as_deref())?;
+
         if name.is_empty() {
             let id: [u8; 32] = cx.with(|cx, _| cx.random_bytes());
             resource.name = Hex(&id).to_string();
@@ -81,6 +82,7 @@ impl VolumeTable {
                 .labels
                 .insert(ANONYMOUS_LABEL.into(), String::new());
         }
+
         let Some(key) = resource.new_key(self.scope.is_limited()) else {
             return Err(ApiError::bad_request(format!(
                 "invalid volume name \"{}\"; use letters, digits, _, . or -, or an absolute path for a bind mount",
@@ -92,6 +94,7 @@ impl VolumeTable {
             resource,
             ..VolumeEntry::default()
         };
+
         let has_resource =
             cx.with(|cx, _| cx.config.current().contains::<VolumeResource>(&entry.key));
         for other in self
@@ -99,7 +102,7 @@ impl VolumeTable {
             .iter()
             .filter(|it| it.key == entry.key || it.resource.name == name)
         {
-            // Compose takes over what `schedule apply` has made.
+            // Compose may take over a volume that `schedule apply` has created, which has the same key but no resource.
             let is_own = other.users.is_empty() || other.resource.project == entry.resource.project;
             if has_resource || other.key != entry.key || !is_own {
                 return Err(ApiError::conflict(format!(
@@ -108,6 +111,7 @@ impl VolumeTable {
             }
             entry.is_local = other.is_local;
         }
+
         self.all.push(entry.clone());
         Ok(entry)
     }
@@ -141,7 +145,7 @@ pub(super) async fn handle(
     Ok(())
 }
 
-/// No node has a path for it, so its mount point is the name that `--volume` takes.
+/// Returns a volume's JSON. No node has a path for a volume, so `Mountpoint` is the name that `--volume` takes.
 fn describe(volume: &VolumeEntry) -> Value {
     let resource = &volume.resource;
     json!({
@@ -158,7 +162,7 @@ fn describe(volume: &VolumeEntry) -> Value {
 pub(super) fn disk_usage(volume: &VolumeEntry) -> Value {
     let mut entry = describe(volume);
     entry["UsageData"] = json!({ "Size": volume.used_bytes, "RefCount": volume.users.len() });
-    // It may be in the pool of another node.
+    // A local volume may be in the pool of another node, where this node cannot see its size.
     if volume.is_local && volume.used_bytes == 0 {
         entry["UsageData"]["Size"] = UNKNOWN.into();
     }
@@ -271,12 +275,14 @@ async fn prune(
     let takes_named = filters
         .flag("all")?
         .unwrap_or(exchange.version() < ApiVersion(1, 42));
+
     let mut deleted = Vec::new();
     let mut reclaimed_bytes = 0;
     for volume in table.visible() {
         let is_selected =
             (takes_named || volume.resource.is_anonymous()) && has_labels(volume, &filters);
-        // The others may be what `project delete` has kept, or what a restore or a rollback has left without services.
+        // Prune only volumes that have a resource. The others may be data that `project delete` has kept, or that a
+        // restore or a rollback has left without services.
         let has_resource =
             cx.with(|cx, _| cx.config.current().contains::<VolumeResource>(&volume.key));
         if is_selected
@@ -290,6 +296,7 @@ async fn prune(
             reclaimed_bytes += volume.used_bytes;
         }
     }
+
     exchange.reply_json(
         StatusCode::OK,
         &json!({ "VolumesDeleted": deleted, "SpaceReclaimed": reclaimed_bytes }),

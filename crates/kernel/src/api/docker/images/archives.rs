@@ -47,15 +47,17 @@ async fn load_image(
         names.push(author.new_tag(tag)?);
         lines.push(format!("Loaded image: {tag}\n"));
     }
+
     if names.is_empty() {
         let id = archived.id(cx).await?;
         lines.push(format!("Loaded image ID: {}\n", digest_text(&id)));
-        // A private image of somebody else may only pretend to have this ID.
+        // Only the caller's own images count, because somebody else's private image may merely pretend to have this ID.
         let is_known = visible(cx, exchange).with_id(id).any(|it| it.is_own);
         if !is_known {
             names.push(untagged_name(author.namespace.as_deref(), &id));
         }
     }
+
     if let Some(name) = names.pop() {
         let image = Box::pin(archived.store(cx, &author.change, name, author.user)).await?;
         for name in names {
@@ -63,6 +65,7 @@ async fn load_image(
         }
         wait_for_copy(cx, exchange, &image).await?;
     }
+
     for line in lines {
         exchange.write_json(cx, &json!({ "stream": line })).await?;
     }
@@ -78,16 +81,19 @@ pub(super) async fn import(cx: &mut TaskContext, exchange: &mut Exchange) -> Res
             "only a file for linux/amd64 can be imported; download a URL first",
         ));
     }
+
     let process = parse_changes(&query.all("changes"))?;
     let reference = query
         .get("repo")
         .map(|it| join_reference(it, query.get("tag")));
     let name = reference.map(|it| author.new_tag(&it)).transpose()?;
+
     let mut upload = LayerImport::new(cx, author.user).await?;
     while let Some(bytes) = exchange.read_body(cx).await? {
         upload.write(cx, &bytes).await?;
     }
     let (layer, _pin) = upload.finish(cx).await?;
+
     let now = cx.with(|cx, _| cx.clock.at(cx.now()));
     let config = imported_config(
         &process,
@@ -97,6 +103,7 @@ pub(super) async fn import(cx: &mut TaskContext, exchange: &mut Exchange) -> Res
     );
     let linux = LinuxImage::new(config.to_string().as_bytes(), Vec::from([layer]))?;
     let name = name.unwrap_or_else(|| untagged_name(author.namespace.as_deref(), &linux.id()));
+
     exchange.start_stream(JSON_CONTENT_TYPE);
     let image = Box::pin(linux.store(cx, &author.change, name, author.user, None)).await?;
     wait_for_copy(cx, exchange, &image).await?;
@@ -122,17 +129,20 @@ pub(super) async fn save(
             let tag = catalog.named(reference).and_then(|it| it.tag.as_deref());
             wanted.push((&entry_of(&catalog, reference)?.image, tag));
         }
+
         if wanted.len() > SAVED_IMAGES_MAX {
             return Err(ApiError::bad_request(format!(
                 "too many images (at most {SAVED_IMAGES_MAX})"
             )));
         }
     }
+
     let mut saver = ArchiveSaver::default();
     for (image, tag) in wanted {
         saver.add(cx, image, tag.as_slice()).await?;
     }
     saver.finish()?;
+
     exchange.start_stream("application/x-tar");
     while let Some(chunk) = saver.next_chunk(cx).await? {
         for part in chunk.chunks(WRITE_BYTES_MAX) {

@@ -92,7 +92,8 @@ struct ImageAuthor {
 
 impl ImageAuthor {
     fn authorize(cx: &mut TaskContext, exchange: &Exchange) -> Result<Self, ApiError> {
-        // A private name affects no project, so any of the caller's will do.
+        // A user with limits changes only private image names, which affect no project, so any of their projects will
+        // do.
         let project = exchange
             .scope()
             .limited_user()
@@ -105,7 +106,8 @@ impl ImageAuthor {
         })
     }
 
-    /// Returns the name in the table for a name that the caller gives.
+    /// Returns the name under which the image table stores a name that the caller gives: in canonical form, and in the
+    /// caller's private namespace if there is one.
     fn new_name(&self, text: &str) -> Result<String, ApiError> {
         let parts = NameParts::parse(text).filter(|it| it.namespace.is_none() && !it.is_id());
         let mut parts = parts.ok_or_else(invalid_reference)?;
@@ -116,6 +118,7 @@ impl ImageAuthor {
         Ok(images::canonical_name(&parts.to_string())?)
     }
 
+    /// Like `new_name`, but refuses a name with a digest.
     fn new_tag(&self, text: &str) -> Result<String, ApiError> {
         if text.contains('@') {
             return Err(ApiError::bad_request(DIGEST_RESERVED));
@@ -194,6 +197,7 @@ async fn list(cx: &mut TaskContext, exchange: &Exchange) -> Result<Value, ApiErr
     let dangling = filters.flag("dangling")?;
     let mut patterns = filters.values("reference");
     patterns.extend(query.get("filter"));
+
     let mut period = 0..u64::MAX;
     for name in filters.values("since") {
         period.start = period
@@ -205,6 +209,7 @@ async fn list(cx: &mut TaskContext, exchange: &Exchange) -> Result<Value, ApiErr
             .end
             .min(inspect(cx, exchange, name).await?.created_secs());
     }
+
     let catalog = visible(cx, exchange);
     let now = cx.with(|cx, _| cx.clock.at(cx.now()));
     let mut rows = Vec::<Value>::new();
@@ -239,6 +244,7 @@ pub(super) async fn disk_usage(cx: &mut TaskContext, exchange: &Exchange) -> (Va
             Some(ImageContents::Module { size }) => Vec::from([(entry.image.digest, *size)]),
             None => Vec::new(),
         };
+
         for (digest, size) in &layers {
             let count = user_counts.entry(*digest).or_default();
             *count += 1;
@@ -248,6 +254,7 @@ pub(super) async fn disk_usage(cx: &mut TaskContext, exchange: &Exchange) -> (Va
         }
         images.push((describe(&catalog, entry, contents).summary(), layers));
     }
+
     let mut rows = Vec::new();
     for (mut row, layers) in images {
         let shared = layers.iter().filter(|(digest, _)| user_counts[digest] > 1);
@@ -286,12 +293,14 @@ async fn delete(
     let is_forced = exchange.query().flag("force");
     let catalog = visible(cx, exchange);
     let id = entry_of(&catalog, reference)?.id;
+
     let mut doomed = match catalog.named(reference) {
         Some(entry) => Vec::from([entry]),
         None => Vec::from_iter(catalog.with_id(id)),
     };
     let is_last = doomed.len() == catalog.with_id(id).count();
     doomed.retain(|it| it.is_removable);
+
     let conflict =
         |why: &str| ApiError::conflict(format!("conflict: unable to delete {reference} {why}"));
     let user = catalog.users(id).next();
@@ -316,6 +325,7 @@ async fn delete(
             ));
         }
     }
+
     catalog::untag(cx, &author.change, &doomed).await?;
     let mut items = untagged_items(&doomed);
     if is_last && user.is_none() {
@@ -339,13 +349,14 @@ async fn prune(cx: &mut TaskContext, exchange: &Exchange) -> Result<Value, ApiEr
     let takes_named = filters.flag("dangling")? == Some(false);
     let catalog = visible(cx, exchange);
     let now = cx.with(|cx, _| cx.clock.at(cx.now()));
+
     let mut doomed = Vec::new();
     let mut items = Vec::new();
     for entry in catalog.distinct() {
         if catalog.users(entry.id).next().is_some() {
             continue;
         }
-        // Without its labels, nobody can tell whether a filter protects an image.
+        // Keep an image that cannot be read: without its labels, it is unknown whether a filter protects it.
         let Ok(contents) = ImageContents::read(cx, &entry.image.digest).await else {
             continue;
         };
@@ -357,6 +368,7 @@ async fn prune(cx: &mut TaskContext, exchange: &Exchange) -> Result<Value, ApiEr
             doomed.extend(names);
         }
     }
+
     let mut reclaimed_bytes = 0;
     if !doomed.is_empty() {
         catalog::untag(cx, &author.change, &doomed).await?;

@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 fn new_client(cx: &mut TaskContext, exchange: &Exchange) -> Result<RegistryClient, Failure> {
-    // A limited user does not hold NET. The role has allowed this request.
+    // A user with limits lacks the capability NET, so the kernel connects for them. Their role has allowed the request.
     let subject = if exchange.scope().is_limited() {
         Subject::KERNEL
     } else {
@@ -49,7 +49,7 @@ async fn find(
     let reference = cx.with(|cx, _| ImageReference::resolve(cx, text));
     let reference = reference.ok_or_else(invalid_reference)?;
     let mut client = new_client(cx, exchange)?;
-    // The password for Docker Hub is not meant for a mirror.
+    // Do not send the password for Docker Hub to a mirror.
     if !reference.is_mirrored
         && let Some(login) =
             login_of_header(exchange.header("X-Registry-Auth").unwrap_or_default())?
@@ -84,6 +84,7 @@ pub(super) async fn pull(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
             "pulling all tags is not supported; name a tag",
         ));
     }
+
     let text = images::canonical_name(&text)?;
     let (mut client, manifest) = find(cx, exchange, &text).await?;
     let target = Box::pin(client.select(cx, &manifest)).await?;
@@ -91,7 +92,8 @@ pub(super) async fn pull(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
         ManifestTarget::Linux { layers, .. } => (ImagePlatform::Linux, layers.clone()),
         _ => (ImagePlatform::Wasm, Vec::new()),
     };
-    // Only its configuration tells that an image with tar layers is for WebAssembly.
+
+    // An image with tar layers can be for WebAssembly too, which only the image's configuration tells.
     if wanted.is_some()
         && let ManifestTarget::Linux { config, .. } = &target
     {
@@ -105,15 +107,18 @@ pub(super) async fn pull(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
             "no matching manifest for that platform in {text}"
         )));
     }
+
     let old_id = cx.with(|cx, _| {
         Some(image_id(
             cx,
             &images::find(cx.config.current(), &name)?.digest,
         ))
     });
+
     let manifest_digest = digest_text(&sha256(&[&manifest.bytes]));
     exchange.start_stream(JSON_CONTENT_TYPE);
     exchange.write_json(cx, &pull_heading(&text)).await?;
+
     let received = client.received.clone();
     let (sender, stored) = channel();
     let task = cx.start_subtask(IMAGE_TIMEOUT, async move |mut cx: TaskContext| {
@@ -129,6 +134,7 @@ pub(super) async fn pull(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
         Ok(())
     });
     follow(cx, exchange, task, &layers, &received).await?;
+
     let image = stored.await.map_err(Failure::from)?;
     let status = if old_id == Some(cx.with(|cx, _| image_id(cx, &image.digest))) {
         "Image is up to date"
@@ -140,7 +146,8 @@ pub(super) async fn pull(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
     write_status(cx, exchange, &format!("Status: {status} for {text}")).await
 }
 
-/// Reports the layers until the task ends. It runs by itself, so a client that stops reading holds up no download.
+/// Reports the progress of the layers until the download `task` ends. The task runs by itself, so a client that stops
+/// reading does not hold up the download.
 async fn follow(
     cx: &mut TaskContext,
     exchange: &mut Exchange,
@@ -163,6 +170,7 @@ async fn follow(
             }
         }
     }
+
     task.await.map_err(Failure::from)??;
     for (layer, bytes) in layers.iter().zip(reported) {
         let status = if bytes == 0 {
@@ -177,7 +185,8 @@ async fn follow(
     Ok(())
 }
 
-/// Only checks the password. The client keeps it, and sends it with each pull.
+/// Handles `docker login` by checking the password with the registry. Nothing is stored: the client keeps the password,
+/// and sends it with each pull.
 pub(super) async fn log_in(
     cx: &mut TaskContext,
     exchange: &mut Exchange,
