@@ -5,7 +5,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Begins the error for a root disk that must be replaced.
+/// The prefix of the error message which tells the node that a container's root disk must be replaced.
 pub const ROOT_DAMAGED: &str =
     "its root disk is damaged; the next start has only the image's files and the volumes";
 
@@ -14,47 +14,48 @@ pub struct ArchiveSpec {
     pub root: RootSpec,
     pub mounts: Vec<MountSpec>,
     pub has_read_only_root: bool,
-    /// For `Changes`: a fresh clone of the image.
+    /// For `ArchiveOperation::Changes`: the slot of a fresh clone of the image, with which the root disk is compared.
     pub image_slot: Option<usize>,
     pub operation: ArchiveOperation,
     pub absent_mounts: Vec<AbsentMount>,
 }
 
-/// A mount that the copy lacks. It would reach the files that the mount covers instead.
+/// A mount of the container that is not available while files are copied, such as a tmpfs or a volume that another node
+/// uses. Paths in it fail with `error`, because they would otherwise reach the files hidden under the mount.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbsentMount {
     pub target: String,
     pub error: String,
-    /// Whether the archive of a directory above it would be incomplete.
+    /// Whether the mount is a volume. An archive of a directory above it would then be incomplete.
     pub is_volume: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootSpec {
     pub slot: usize,
-    /// Whether the disk is used again, even after a crash.
+    /// Whether the root disk is kept for the container's next start, even after a crash.
     pub is_retained: bool,
-    /// Unpacked at the first use of a retained disk. The archives may lack their final zeros.
+    /// Tar archives to unpack when a disk with `is_retained` is first used. They may lack the final zero blocks.
     pub initial_archives: Vec<(ExtractSpec, Vec<u8>)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArchiveOperation {
     Stat(String),
-    /// Answered by `Stat`, and then `Data`.
+    /// Reads a path as a tar archive. Answered by `Stat`, and then `Data`.
     Get(String),
-    /// The archive follows, and ends with the stream.
+    /// Unpacks a tar archive into the container. The archive's bytes follow, up to the end of the stream.
     Put(ExtractSpec),
-    /// Answered by `Data`.
+    /// Reads the container's file system as a tar archive, like `docker export`. Answered by `Data`.
     Export,
-    /// Answered by `Change`s.
+    /// Lists the paths that differ from the image, like `docker diff`. Answered by `Change` events.
     Changes,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExtractSpec {
     pub directory: String,
-    /// `USER[:GROUP]`, in place of the owners in the archive.
+    /// The `USER[:GROUP]` who gets the unpacked files, in place of the owners in the archive.
     pub owner: Option<String>,
     /// Whether it is an error to replace a directory with a file, or a file with a directory.
     pub keeps_kinds: bool,
@@ -65,11 +66,11 @@ pub enum ArchiveEvent {
     Stat(EntryStat),
     Data(Vec<u8>),
     Change(ChangeKind, String),
-    /// This or one of the following is the last event.
+    /// The operation has succeeded. This variant and each of those below it end the stream.
     Done,
     NotFound,
     Failed(String),
-    /// In place of `Done`, if `Put` has written outside of the volumes.
+    /// Sent in place of `Done` if `Put` has written to the root disk, and not only to volumes.
     RootChanged,
 }
 
@@ -77,14 +78,14 @@ pub enum ArchiveEvent {
 pub struct EntryStat {
     pub name: String,
     pub size_bytes: u64,
-    /// With the file type, as in `st_mode`.
+    /// The permissions and the file type, as in `st_mode`.
     pub mode: u32,
     pub modified_unix_secs: u32,
-    /// An absolute path, or empty.
+    /// The target of a symbolic link as an absolute path. Empty for other files.
     pub link_target: String,
 }
 
-/// The numbers are Docker's.
+/// How a path differs from the image. The numbers are those of Docker's API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeKind {
     Modified = 0,

@@ -17,7 +17,7 @@ pub const PARTIAL_SUFFIX: &str = ".rayos-part";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PathRequest {
-    /// Relative to the volume. Symbolic links resolve as if that were the root.
+    /// The path, relative to the volume. Symbolic links resolve as if the volume were the root directory.
     pub path: String,
     pub operation: PathOperation,
 }
@@ -33,7 +33,7 @@ pub enum PathOperation {
     Read {
         offset: u64,
     },
-    /// Also creates missing parents. An existing file stays as it is, and an empty directory is replaced.
+    /// Creates a file and its missing parents. An existing file stays as it is, and an empty directory is replaced.
     Create {
         mode: u32,
         is_exclusive: bool,

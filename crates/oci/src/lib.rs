@@ -1,7 +1,11 @@
-//! What a node and the init of a Linux container tell each other.
+//! The protocol between a node and the init process of its Linux VMs.
 //!
-//! Both listen on vsock port [`PORT`]. The side that opens a stream sends one request, and its peer answers with
-//! [`Event`]s. A message is its length as a little-endian `u32`, followed by its postcard encoding. The node does not
+//! RayOS runs Linux containers in a virtual machine, also called the *machine* or the *guest*. Its process 1 is the
+//! *init*, which mounts disks, and starts and watches containers on behalf of the node (the *host*). A *slot* is the
+//! position at which the node has attached a disk to the VM. The *runtime* is the file with Linux and the init.
+//!
+//! Both sides listen on vsock port `PORT`. The side that opens a stream sends one request, and its peer answers with
+//! `Event`s. A message is its length as a little-endian `u32`, followed by its postcard encoding. The node does not
 //! trust the guest.
 //!
 //! The init's own parsers are here, too, because they do no I/O and the fuzz targets cannot link the init.
@@ -45,68 +49,71 @@ use alloc::vec::Vec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Change this whenever a message changes. Prefer adding one, because all nodes share a runtime during an update.
+/// The protocol version. Change it whenever an existing message changes. Prefer adding a new message, because old and
+/// new nodes use the same Linux runtime during a rolling update.
 pub const VERSION: u32 = 6;
 pub const PORT: u32 = 1;
-/// The longest message that a guest may send, with its length.
+/// The size limit for a message from the guest, including its length prefix.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 10;
 /// The longest time between two answers to `Watch`.
 pub const REPORT_INTERVAL_SECONDS_MAX: u64 = 5;
-/// Begins the console line with which the init gives up.
+/// The prefix of the console line that the init prints when it fails fatally.
 pub const INIT_FAILED: &str = "the init failed: ";
 /// A runtime file has this signature, the kernel's length as a little-endian `u32`, the kernel, and the initramfs.
 pub const RUNTIME_SIGNATURE: &[u8; 8] = b"RAYLINUX";
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GuestRequest {
-    /// The init is listening, and its machine can be cloned. This is not answered.
+    /// The init is listening, and its VM can be cloned. The node does not answer.
     Ready { version: u32 },
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostRequest {
-    /// Formats the first disk and applies the layers, whose bytes follow. `Exited(0)` means that the disk is unmounted.
+    /// Formats the first disk and unpacks image layers onto it; their bytes follow on the stream. `Exited(0)` means
+    /// that the disk is complete and unmounted.
     Unpack { layer_sizes: Vec<u64> },
     /// Starts a container. [`ContainerCommand`]s follow. After `Exited` or `Failed`, none of its processes is left.
     Start(Box<ContainerSpec>),
-    /// Runs another process with the first one's directory and environment. [`ContainerCommand`]s follow.
-    /// Closing the stream kills it.
+    /// Runs another process in a container, by default with the main process's directory and environment.
+    /// `ContainerCommand`s follow. Closing the stream kills the process.
     Exec { container: u32, spec: ExecSpec },
-    /// Answered by one `Process` for each, and `Exited(0)`.
+    /// Lists a container's processes. Answered by one `Process` event for each process, and then `Exited(0)`.
     ListProcesses { container: u32 },
-    /// Answered by `Usage`.
+    /// Asks for a container's resource usage. Answered by `Usage`.
     MeasureUsage { container: u32 },
     /// Sets the wall clock, in nanoseconds since 1970. This is not answered.
     SetTime(u64),
-    /// Fits the file systems to the volumes. Answered by `Exited(0)`.
+    /// Adjusts the file systems to the size and the available space of their volumes. Answered by `Exited(0)`.
     FitVolumes(Vec<VolumeSpace>),
-    /// Answered by `Listening` and `Usage` again and again, and by `OutOfMemory`.
+    /// Monitors a container. The init keeps sending `Listening` and `Usage`, and sends `OutOfMemory` when that occurs.
     Watch { container: u32 },
-    /// Followed by a [`CacheAllowance`] whenever that changes. The init keeps answering with [`Event::Reclaimable`].
+    /// Opens the stream on which the node sends a `CacheAllowance` whenever the allowance changes. The init keeps
+    /// answering with `Event::Reclaimable`.
     LimitCaches,
-    /// The first request to a clone, and only the first: its own entropy, and the time as in `SetTime`. Answered by
-    /// `Started`.
+    /// Gives a freshly cloned VM its own entropy, and the time as in `SetTime`. It must be the first request, and is
+    /// sent only once. Answered by `Started`.
     Resume {
         seed: [u8; 32],
         time_ns: Option<u64>,
     },
     /// Mounts a volume, which is formatted if it is blank, or makes it writable again. Answered by `Exited(0)`.
     Mount { slot: usize },
-    /// After `Exited(0)`, Linux no longer writes to the volume. This fails while a deleted file is in use.
+    /// Makes a volume read-only. After `Exited(0)`, Linux no longer writes to it. Fails while a deleted file is in use.
     MakeReadOnly { slot: usize },
-    /// After `Exited(0)`, the disk is unmounted, and can be detached.
+    /// Unmounts a disk. After `Exited(0)`, the node can detach it.
     Unplug { slot: usize },
-    /// After `Started`, each [`files::PathRequest`] is answered by a [`files::PathResult`].
+    /// Gives the node access to a volume's files. After `Started`, each `PathRequest` is answered by a `PathResult`.
     ServeFiles { slot: usize },
-    /// Answered by [`archive::ArchiveEvent`]s.
+    /// Copies files into or out of a container. Answered by `ArchiveEvent`s.
     Archive(Box<archive::ArchiveSpec>),
-    /// After `Exited(0)`, the volume has all that was written to its files before.
+    /// Flushes a volume's file system. After `Exited(0)`, all earlier writes to its files have reached the volume.
     Sync { slot: usize },
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContainerCommand {
-    /// The answer to `Mounted`.
+    /// Lets the container's process start. It is the node's answer to `Event::Mounted`.
     Run,
     Freeze,
     Thaw,
@@ -118,11 +125,13 @@ pub enum ContainerCommand {
     },
     Kill,
     Signal(i32),
-    /// The node limits how much of it `InputTaken` has yet to confirm, so the init can always read commands.
+    /// Bytes for the process's standard input. The node limits how many bytes `InputTaken` has not yet confirmed, so
+    /// unread input never keeps the init from reading further commands.
     Input(Vec<u8>),
     CloseInput,
     Resize(WindowSize),
-    /// While this is true, the init leaves the output in its pipes, unless the process has ended.
+    /// Pauses (true) or resumes (false) the forwarding of output. While paused, the init leaves the output in the
+    /// process's pipes, unless the process has ended.
     HoldOutput(bool),
 }
 
@@ -130,7 +139,7 @@ pub enum ContainerCommand {
 pub struct VolumeSpace {
     pub slot: usize,
     pub size_bytes: u64,
-    /// How much the pools can still store. Beyond that, writers must get `ENOSPC`.
+    /// How many more bytes the storage pools can take for this volume. Beyond that, writers must get `ENOSPC`.
     pub room_bytes: u64,
 }
 
@@ -144,18 +153,18 @@ pub enum Event {
     /// Ends any stream, with a message for the user.
     Failed(String),
     ErrorOutput(Vec<u8>),
-    /// The first answer to `Start`. The node sends `Run` once it refuses writes to the read-only disks, and only then
-    /// does any code of the image run.
+    /// The first answer to `Start`: the container's disks are mounted. The node then write-protects the read-only disks
+    /// and sends `Run`. No code of the image runs before that.
     Mounted,
     /// The TCP ports that listen on an address other than loopback.
     Listening(Vec<u16>),
     /// Linux has killed a process of the container for lack of memory.
     OutOfMemory,
-    /// In an answer to `Watch`, only `cpu_us` and `memory_bytes` are set.
+    /// A container's resource usage. In an answer to `Watch`, only `cpu_us` and `memory_bytes` are set.
     Usage(ContainerUsage),
-    /// How many bytes of cache the machine has beyond its reservation.
+    /// How many bytes of cache the VM has beyond the memory that its containers have reserved.
     Reclaimable(u64),
-    /// The process of `Start` or `Exec` runs. This is its number in the machine.
+    /// The process of a `Start` or `Exec` request is running. The field is its PID in the VM's root namespace.
     Spawned(u32),
     InputTaken(usize),
     Process(ProcessEntry),
@@ -164,17 +173,17 @@ pub enum Event {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MountSpec {
     pub slot: usize,
-    /// A directory or a file of the volume. Empty means all of it.
+    /// The directory or file of the volume to mount. Empty means the whole volume.
     pub subpath: String,
     pub target: String,
     pub is_read_only: bool,
-    /// Whether an empty source stays empty, whatever the image has at the target.
+    /// Docker's `nocopy`: an empty volume is not filled with the files that the image has at the target.
     pub is_nocopy: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerSpec {
-    /// No two starts in a machine have the same.
+    /// Identifies the container in later requests. Each start in a VM gets a new ID.
     pub id: u32,
     pub root: archive::RootSpec,
     pub hostname: String,
@@ -201,10 +210,10 @@ pub struct NetworkSpec {
     /// Containers with the same address share a network namespace.
     pub address: [u8; 4],
     pub prefix_length: u8,
-    /// Also the name server.
+    /// The address of the gateway, which is also the name server.
     pub gateway: [u8; 4],
     pub gateway_mac: [u8; 6],
-    /// The address of the machine's card.
+    /// The MAC address of the VM's network card.
     pub mac: [u8; 6],
     pub mtu: u16,
 }
@@ -222,7 +231,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<Option<(T, usize)>, I
     decode_within(bytes, MESSAGE_BYTES_MAX)
 }
 
-/// Like `decode`, with another limit.
+/// Like `decode`, but accepts messages of up to `bytes_max`.
 pub fn decode_within<T: DeserializeOwned>(
     bytes: &[u8],
     bytes_max: usize,

@@ -12,18 +12,18 @@ pub const OPEN_FILES_MAX: u64 = 1 << 20;
 /// Docker's default capabilities, as `/proc/self/status` shows them.
 const CAPABILITIES_DEFAULT: u64 = 0xa804_25fb;
 const CAPABILITIES_ALL: u64 = u64::MAX;
-/// `IPC_LOCK`, `SYS_NICE` and `SYS_RESOURCE`, which give no access to a neighbour.
+/// `IPC_LOCK`, `SYS_NICE` and `SYS_RESOURCE`, which give no access to other containers in the same VM.
 const CAPABILITIES_HARMLESS: u64 = (1 << 14) | (1 << 23) | (1 << 24);
 const NAMESPACED_SYSCTLS: &str = "net/ fs/mqueue/ kernel/msg kernel/sem kernel/shm";
-/// In the order of their numbers, from 0.
+/// The names of Linux's capabilities, in the order of their numbers, from 0.
 const CAPABILITIES: &str = "CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP \
     LINUX_IMMUTABLE NET_BIND_SERVICE NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO \
     SYS_CHROOT SYS_PTRACE SYS_PACCT SYS_ADMIN SYS_BOOT SYS_NICE SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG MKNOD LEASE \
     AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE MAC_ADMIN SYSLOG WAKE_ALARM BLOCK_SUSPEND AUDIT_READ PERFMON BPF \
     CHECKPOINT_RESTORE";
-/// In the order of their numbers, from 0.
+/// The names of the resources of setrlimit(2), in the order of their numbers, from 0.
 const RESOURCES: &str = "cpu fsize data stack core rss nproc nofile memlock as locks sigpending msgqueue nice rtprio rttime";
-/// In the order of their numbers, from 1.
+/// The names of Linux's signals, in the order of their numbers, from 1.
 const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP \
     TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
 const SIGRTMIN: i32 = 34;
@@ -54,7 +54,8 @@ pub struct LinuxOptions {
     pub grace_seconds: u64,
     /// Whether the node's time zone replaces that of the image.
     pub has_node_time_zone: bool,
-    /// Whether process 1 is a reaper, which runs the command.
+    /// Docker's `--init`: whether the container's process 1 is a reaper of zombies, which runs the command as its
+    /// child.
     pub has_init: bool,
 }
 
@@ -112,7 +113,7 @@ impl LinuxOptions {
             || self.tmpfs_mounts.iter().any(|it| it.flags & MS_NODEV == 0)
     }
 
-    /// Takes `PATH[:OPTION,...]`.
+    /// Adds a tmpfs mount, given as `PATH[:OPTION,...]`. Returns `None` if the text is invalid.
     pub fn add_tmpfs(&mut self, text: &str) -> Option<()> {
         let (path, options) = text.split_once(':').unwrap_or((text, ""));
         let path = path.trim_end_matches('/');
@@ -121,6 +122,7 @@ impl LinuxOptions {
         if !path.starts_with('/') || has_dots || is_known {
             return None;
         }
+
         let mut mount = TmpfsMount {
             path: path.into(),
             flags: MS_NOSUID | MS_NODEV | MS_NOEXEC,
@@ -150,7 +152,7 @@ impl LinuxOptions {
         Some(())
     }
 
-    /// Takes `NAME=SOFT[:HARD]`.
+    /// Adds a resource limit, given as `NAME=SOFT[:HARD]`. Returns `None` if the text is invalid.
     pub fn add_ulimit(&mut self, text: &str) -> Option<()> {
         let parse = |limit: &str| match limit {
             "-1" => Some(u64::MAX),
@@ -170,7 +172,8 @@ impl LinuxOptions {
         Some(())
     }
 
-    /// Takes `KEY=VALUE`. Unlike in Docker, any key will do, because the kernel is not the node's.
+    /// Adds a sysctl, given as `KEY=VALUE`. Unlike in Docker, any key is allowed, because it only affects the Linux
+    /// kernel in the container's VM, and not the node.
     pub fn add_sysctl(&mut self, text: &str) -> Option<()> {
         let (key, value) = text.split_once('=')?;
         if !is_dotted_name(key) || !key.contains('.') || value.is_empty() {
@@ -180,7 +183,7 @@ impl LinuxOptions {
         Some(())
     }
 
-    /// Takes `NAME:IP` or `NAME=IP`.
+    /// Adds an entry for `/etc/hosts`, given as `NAME:IP` or `NAME=IP`.
     pub fn add_host(&mut self, text: &str) -> Option<()> {
         let (name, address) = text.split_once([':', '='])?;
         let address = address.trim_matches(['[', ']']).parse().ok()?;
@@ -208,7 +211,7 @@ pub fn capability_mask(text: &str) -> Option<u64> {
     }
 }
 
-/// Takes a name or a number. An empty text means SIGTERM.
+/// Parses a signal's name or number. An empty text means SIGTERM.
 pub fn signal_number(text: &str) -> Option<i32> {
     let text = text.to_ascii_uppercase();
     let name = text.trim_start_matches("SIG");
@@ -229,7 +232,7 @@ fn position(names: &str, name: &str) -> Option<u32> {
     Some(names.split(' ').position(|it| it == name)? as u32)
 }
 
-/// Checks a `KEY=VALUE`, and spells it as Linux expects.
+/// Validates a tmpfs option of the form `KEY=VALUE`, and returns it in the spelling that Linux expects.
 fn tmpfs_option(text: &str) -> Option<String> {
     let (key, value) = text.split_once('=')?;
     Some(match (key, value.strip_suffix('%')) {
@@ -241,7 +244,7 @@ fn tmpfs_option(text: &str) -> Option<String> {
     })
 }
 
-/// Parses a size of up to 1 TiB. For Docker, `1kb` is 1,024 bytes, too.
+/// Parses a size of up to 1 TiB. As in Docker, all units are binary: `1kb` is 1,024 bytes.
 pub fn binary_size(text: &str) -> Option<u64> {
     const BYTES_MAX: f64 = (1_u64 << 40) as f64;
     let number = text.trim_end_matches(char::is_alphabetic);

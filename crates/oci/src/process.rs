@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 pub const SIGKILL: i32 = 9;
 pub const SIGTERM: i32 = 15;
-/// `USER_HZ` is 100.
+/// The unit of the CPU times in `/proc`, given that Linux's `USER_HZ` is 100.
 const TICK_MS: u64 = 10;
-/// Docker's clients look for these phrases in the error of a start.
+/// Docker's clients look for this phrase and the next two in the error message of a container that failed to start.
 pub const NOT_IN_PATH: &str = "executable file not found in $PATH";
 pub const NO_SUCH_FILE: &str = "no such file or directory";
 pub const PERMISSION_DENIED: &str = "permission denied";
@@ -19,11 +19,11 @@ pub struct WindowSize {
     pub rows: u16,
 }
 
-/// What the standard streams of a process are.
+/// How the standard streams of a process are connected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessIo {
     pub has_input: bool,
-    /// The initial size of its terminal. Without one, it has pipes.
+    /// The initial size of the process's terminal. `None` means that the process gets pipes instead.
     pub terminal: Option<WindowSize>,
 }
 
@@ -38,21 +38,21 @@ pub struct ExecSpec {
     pub working_directory: Option<String>,
 }
 
-/// What a container has used since it started. `None` means that it is not measured.
+/// What a container has used since it started. A field that is `None` is not measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerUsage {
     pub cpu_us: u64,
     pub memory_bytes: u64,
     /// The part of `memory_bytes` that is cache and not in use.
     pub inactive_file_bytes: u64,
-    /// Its limit, or else the memory that it sees.
+    /// The container's memory limit or, without a limit, the total memory that the container sees.
     pub memory_limit_bytes: u64,
     pub pids: u64,
     pub network: Option<TransferredBytes>,
     pub block: Option<TransferredBytes>,
 }
 
-/// A usage, with the clocks and the cores of the node that has measured it.
+/// A container's usage, together with the wall-clock time, the uptime and the core count of the node that measured it.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct UsageSample {
     pub usage: ContainerUsage,
@@ -69,7 +69,7 @@ pub struct TransferredBytes {
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessEntry {
-    /// Its number in the machine.
+    /// The PID in the VM's root namespace, not in the container's.
     pub pid: u32,
     pub uid: u32,
     pub cpu_ms: u64,
@@ -77,9 +77,9 @@ pub struct ProcessEntry {
 }
 
 impl ProcessEntry {
-    /// Takes the files of these names in `/proc/PID`.
+    /// Parses the contents of the files `status`, `stat` and `cmdline` in `/proc/PID`.
     pub fn parse(pid: u32, status: &str, stat: &str, cmdline: &str) -> Option<Self> {
-        // The name before these fields may contain anything.
+        // The command's name in `stat` may contain spaces and parentheses, so the fields start after the last `)`.
         let (_, fields) = stat.rsplit_once(')')?;
         let user_ticks = proc_field(fields, "", 11)?;
         let system_ticks = proc_field(fields, "", 12)?;
@@ -94,7 +94,7 @@ impl ProcessEntry {
     }
 }
 
-/// A number of the line that starts with `key`.
+/// Finds the line of a `/proc` file that starts with `key`, and parses word number `index` after the key as a number.
 pub fn proc_field(text: &str, key: &str, index: usize) -> Option<u64> {
     let line = text
         .lines()

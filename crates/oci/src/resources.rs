@@ -8,9 +8,9 @@ pub const INIT_CACHE_BYTES_MAX: u64 = 48 << 20;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerResources {
     pub memory_limit_bytes: Option<u64>,
-    /// Never less than the limit.
+    /// The memory that is guaranteed to the container (`memory.low`). It is never less than `memory_limit_bytes`.
     pub memory_reservation_bytes: u64,
-    /// 100 is one core.
+    /// The CPU limit, in percent of one core.
     pub cpu_percent: Option<u64>,
     pub pids_limit: Option<u64>,
 }
@@ -19,8 +19,8 @@ pub struct ContainerResources {
 pub struct CacheAllowance {
     /// The sum of the containers' reservations, which they may fill as they like.
     pub reserved_bytes: u64,
-    /// How much cache they may have beyond that. Zero means that the node is short of memory.
+    /// How much cache the containers may have beyond `reserved_bytes`. Zero means that the node is short of memory.
     pub cache_bytes: u64,
-    /// When this becomes true, the machine must give back memory at once, or the node ends it.
+    /// When this becomes true, the VM must give back memory at once by killing processes, or the node stops the VM.
     pub is_oom_victim: bool,
 }

@@ -4,7 +4,8 @@ use core::net::{IpAddr, SocketAddr};
 
 const TCP_LISTEN: &str = "0A";
 
-/// Returns the local address of the line's socket, if that listens. A mapped IPv4 address becomes a plain one.
+/// Returns the local address of the socket that `line` describes, if the socket is listening. An IPv4-mapped IPv6
+/// address is returned as an IPv4 address.
 pub fn listening_address(line: &str) -> Option<SocketAddr> {
     let field = |index| line.split_whitespace().nth(index);
     if field(3)? != TCP_LISTEN {

@@ -13,9 +13,10 @@ pub struct UnixUser {
 }
 
 impl UnixUser {
-    /// Resolves `USER[:GROUP]`. A number needs no entry, and a group replaces all of the user's own.
+    /// Resolves `USER[:GROUP]`. A numeric ID needs no entry in the files. If `GROUP` is given, it replaces all of the
+    /// user's own groups.
     ///
-    /// No ID is `u32::MAX`, which would tell Linux to leave the ID unchanged.
+    /// The ID `u32::MAX` is refused, because it would tell Linux to leave the ID unchanged.
     pub fn look_up(text: &str, passwd: &str, group_file: &str) -> Result<Self, String> {
         let (user, group) = text.split_once(':').unwrap_or((text, ""));
         let user = if user.is_empty() { "0" } else { user };
@@ -39,7 +40,7 @@ impl UnixUser {
         })
     }
 
-    /// Adds a supplementary group. A number needs no entry.
+    /// Adds a supplementary group, by name or number. A number needs no entry in `group_file`.
     pub fn add_group(&mut self, group: &str, group_file: &str) -> Result<(), String> {
         let gid = find(group_file, group).map_or(group, |[_, _, gid, ..]| gid);
         let gid = id(gid).ok_or_else(|| format!("the image has no group {group:?}"))?;

@@ -1,21 +1,22 @@
-//! What a workload takes of a node, for the shares of users.
+//! The node resources that a workload needs, for the quotas of users.
 
 use crate::storage::bundle;
 use crate::subsystem::KernelContext;
 use rayos_config::{Claim, Configuration, ResourceKey};
 
-/// Amounts of all that workloads compete for. A container and a machine take a tenant each, so tenants need no count.
+/// An amount of each resource that workloads compete for. Tenant numbers are limited too, but need no field, because
+/// each container and each virtual machine takes exactly one.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Demand {
-    /// Memory in the heap, for interpreted programs.
+    /// Memory in the kernel's heap, for interpreted WebAssembly programs.
     pub heap_bytes: usize,
-    /// Other memory, for compiled programs and virtual machines.
+    /// Memory outside of the heap, for compiled WebAssembly programs and virtual machines.
     pub memory_bytes: usize,
     pub cpu_percent: usize,
     pub containers: usize,
     pub machines: usize,
     pub ports: usize,
-    /// What the planner sets aside for a replica.
+    /// The disk space that the scheduler reserves for a replica.
     pub disk_bytes: usize,
     pub network_bytes_per_s: usize,
 }
@@ -29,7 +30,8 @@ impl Demand {
         }
     }
 
-    /// A Linux container runs in a virtual machine.
+    /// The demand of a container with `bytes` of memory. A Linux container also counts as a virtual machine, because it
+    /// runs in one.
     pub(super) fn of_container(cx: &KernelContext, bytes: usize, is_linux: bool) -> Self {
         let mut demand = Self {
             containers: 1,
@@ -91,8 +93,8 @@ impl Demand {
     }
 }
 
-/// Whether a workload is an admin's. It then takes memory only while it runs, whereas a user's has been promised its
-/// memory, and can start at any time.
+/// Whether the workload `key` exists and is charged to no user, as an admin's workloads are. Such a workload takes
+/// memory only while it runs. A user's workload keeps its memory while it is stopped, so that it can start at any time.
 pub(super) fn is_uncharged(current: &Configuration, key: &ResourceKey) -> bool {
     current.raw(key).is_some() && current.owner(key).is_none()
 }

@@ -23,17 +23,17 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) const CHECK_FAILED: &str = "internal error while validating the program; see log";
 
-/// The size limit for machine code, of which the engine makes a copy.
+/// The size limit for compiled code. It is half of the spare heap, because the WebAssembly engine copies the code.
 pub(super) fn code_bytes_max(cx: &KernelContext) -> usize {
     cx.spare_heap_bytes() / 2
 }
 
-/// Runs a long job, as soon as the queue has room for it.
+/// Runs `work` as a long-running job, as soon as the job queue has room for it.
 pub(super) async fn run_job<T: Send + 'static>(
     cx: &mut TaskContext,
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    // A full queue drops the job, which must not take its input along.
+    // A full queue drops the job's closure. `work` is shared, so that it survives for the next attempt.
     let work = Arc::new(Mutex::new(Some(work)));
     let start = |kernel: &mut KernelContext| {
         let work = work.clone();
@@ -50,7 +50,8 @@ pub(super) async fn run_job<T: Send + 'static>(
     }
 }
 
-/// Reads a file of the exchange partition, if it exists.
+/// Reads a file from the exchange partition (the FAT file system for the user's files). Returns `None` if the file does
+/// not exist.
 pub(super) async fn read_file(
     cx: &mut TaskContext,
     path: &str,

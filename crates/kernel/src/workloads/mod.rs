@@ -1,4 +1,14 @@
 //! Containers, virtual machines and other work of tenants.
+//!
+//! A workload is code that the node runs for a user. Workloads compete for memory, cores and devices, and the node
+//! trusts none of them. The cluster scheduler decides where they run; the other modules run them on this node.
+//!
+//! Terms:
+//! - A *tenant* is the identity that holds a workload's capabilities and device quotas. Tenant 0 is the kernel.
+//! - A *program* is the WebAssembly module of a container. The node interprets it, or runs it as compiled code.
+//! - A *machine* or *guest* is a virtual machine (VM). A *sandbox* is a VM in which Linux containers run.
+//! - The *control loop* steps the kernel's subsystems, and one iteration is a *tick*. A step must not block.
+//! - A *task* is a future that the control loop polls. A *job* is a closure that runs outside of the control loop.
 
 pub mod containers;
 mod demand;

@@ -1,7 +1,8 @@
 //! The recent output of a container or a virtual machine.
 //!
-//! It is for consoles, errors and crash reports. Past output is read from the log, which gets a copy of it.
-//! A reader's cursor is an offset into all bytes that were ever written. A slow reader loses old ones, and delays nobody.
+//! The buffer serves consoles, error messages and crash reports. Older output is read from the log, which gets a copy.
+//! A reader's cursor is an offset into all bytes that were ever written. A slow reader misses old output, and never
+//! delays the writer.
 
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use alloc::collections::VecDeque;
@@ -37,13 +38,13 @@ pub(super) fn log_time_ns(cx: &KernelContext) -> u64 {
         .map_or(now.as_nanos(), |time| time.as_nanos())
 }
 
-/// Whether a buffer that can do without may take this much more of the heap.
+/// Whether the heap can spare `bytes` for an optional buffer without touching its reserve.
 pub(super) fn is_spare(bytes: usize) -> bool {
     can_allocate(bytes + RESERVE_BYTES as usize)
 }
 
 impl StdoutBuffer {
-    /// For output that is not logged, such as that of a serial line.
+    /// Appends output without copying it to the log, as for a VM's serial line.
     pub fn append(&mut self, bytes: &[u8]) {
         let newest = &bytes[bytes.len().saturating_sub(RETAINED_BYTES)..];
         let excess = (self.bytes.len() + newest.len()).saturating_sub(RETAINED_BYTES);
@@ -82,7 +83,8 @@ impl StdoutBuffer {
         new
     }
 
-    /// Makes the output the answer of a command. A script gets an error rather than only the end of it.
+    /// Writes the buffered output to a command's report. If the beginning was lost, a user gets a warning, but a script
+    /// gets an error, so that it does not mistake the rest for the whole output.
     pub(super) fn report(&self, cx: &mut TaskContext) -> Result<(), Failure> {
         let warning = (self.total > RETAINED_BYTES as u64).then(|| {
             format!(
@@ -106,7 +108,7 @@ impl StdoutBuffer {
         Ok(())
     }
 
-    /// Appends the end of the output to an error, which replaces all other output of a command.
+    /// Returns `error` with the last lines of output appended. A command that fails shows nothing but its error.
     pub fn with_tail(&self, error: &str) -> String {
         const LINES: usize = 4;
         const BYTES: usize = 320;

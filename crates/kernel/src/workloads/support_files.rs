@@ -48,7 +48,8 @@ pub(crate) async fn read(cx: &mut TaskContext, name: &str) -> Result<Vec<u8>, Fa
     .into())
 }
 
-/// Reads a file with the `trusted` digest: from the running update if it has the file, or else from any partition.
+/// Reads a file that ships with the kernel, and checks it against the `trusted` digest. If the node runs an installed
+/// update that has the file, reads that copy. Otherwise searches all partitions.
 pub(super) async fn read_bundled(
     cx: &mut TaskContext,
     file: BundledFile,
@@ -60,11 +61,13 @@ pub(super) async fn read_bundled(
             kernel.get_mut::<Storage>().bundle.is_damaged[file as usize] = is_damaged
         });
     };
+
     let update = cx.with(|kernel, _| kernel.get::<Storage>().bundle.find_in_update(file));
     let partitions = match update {
         Some((slot, entry)) => Vec::from([SupportPartition::Update(slot, entry.range)]),
         None => SupportPartition::all(cx),
     };
+
     let mut problem = String::from("not found, or too large for this node's memory");
     for partition in partitions {
         match partition.read(cx, file.name(), bytes_max).await {
@@ -83,7 +86,8 @@ pub(super) async fn read_bundled(
     Err(problem)
 }
 
-/// Hashes over several ticks. A job would have to wait for the compiler, which may take minutes.
+/// Hashes `bytes` in the control loop, spread over several ticks. A job might be queued behind the compilation of a
+/// program, which may take minutes.
 async fn hash(cx: &mut TaskContext, bytes: &[u8]) -> Digest {
     let mut hasher = Hasher::default();
     for chunk in bytes.chunks(HASH_BYTES) {
@@ -94,7 +98,7 @@ async fn hash(cx: &mut TaskContext, bytes: &[u8]) -> Digest {
 }
 
 enum SupportPartition {
-    /// An update's slot, and where it has the file.
+    /// The disk region of an installed update, and the byte range of the file in that region.
     Update(DiskRegion, Range<u64>),
     Boot(DiskRegion),
     Exchange,
@@ -129,8 +133,9 @@ impl SupportPartition {
     }
 }
 
-/// Fetches a support file. Its signature has the digest of its name in place of the compiler's, and zeros in place of
-/// the module's, so that it cannot pass for machine code.
+/// Fetches a support file from the compile service, and verifies its signature. The service signs it like compiled
+/// code, but with the digest of the file's name in place of the compiler's digest, and zeros in place of the module's
+/// digest. So a support file can never be accepted as compiled code.
 async fn fetch_file(
     cx: &mut TaskContext,
     service: CompileService,
@@ -161,6 +166,7 @@ pub(super) async fn request_from_service(
     let url = Url::parse(&format!("http://{}/{path}", service.address))?;
     cx.wait_until(|it| it.get::<Network>().stack().is_ready_for(url.address()))
         .await;
+
     let body = PostBody {
         content_type: "application/wasm",
         body: module.into(),
@@ -173,6 +179,7 @@ pub(super) async fn request_from_service(
         kernel.get_mut::<NetClients>().fetch(fetch, reply)
     });
     let fetch = fetch.await?;
+
     let body = fetch.body_preview();
     match fetch.result() {
         Some(Err(error)) => Err(report::failure(error, &fetch).into()),

@@ -83,6 +83,7 @@ fn apply_interfaces(config: &Configuration, cx: &mut KernelContext) -> Vec<Resou
         let nics = &mut cx.machine;
         let handlers = &mut cx.handlers;
         let clients = network.stack().dhcp.views();
+
         for (tenant, index) in Vec::from_iter(clients.map(|it| (it.tenant, it.interface))) {
             if tenant == Tenant::KERNEL {
                 continue;
@@ -92,6 +93,7 @@ fn apply_interfaces(config: &Configuration, cx: &mut KernelContext) -> Vec<Resou
                 network.remove_tenant_interface(now, index, nics, handlers);
             }
         }
+
         let tenants = missing
             .range(1..)
             .filter_map(|it| Tenant::new((*it).into()));

@@ -3,6 +3,10 @@
 //! Loads demonstrate that quotas are enforced, and that a tenant over its quota does not slow down others. A load
 //! issues operations at its own rate and does not retry denied ones.
 //!
+//! A *load* is a stream of operations of one kind (`LoadKind`) on behalf of one tenant. The device handlers admit or
+//! deny each operation as they would for a real workload, and may return a *ticket*, which counts against the tenant's
+//! limit of concurrent operations until the load releases it.
+//!
 //! Limits: one load per tenant; `LOAD_BUFFERS_MAX` concurrent reads.
 //! Invariants: a load releases everything when it ends; tenants take turns, so all get the
 //! same share of a step.
@@ -433,6 +437,7 @@ impl LoadRun {
         } else {
             self.next_sector
         };
+
         let tenant = self.spec.tenant;
         let operation = read_at(sector);
         let Ok(ticket) = handlers.admit(now, tenant, operation) else {
@@ -443,6 +448,7 @@ impl LoadRun {
             handlers.release(tenant, operation, ticket);
             return None;
         };
+
         let request = IoRequest {
             disk,
             tag: IoTag {
@@ -465,6 +471,7 @@ impl LoadRun {
             }
             return None;
         }
+
         if let Some(ticket) = ticket {
             let pushed = self.read_tickets.push((sector, ticket));
             invariant!(

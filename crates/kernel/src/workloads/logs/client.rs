@@ -12,11 +12,11 @@ use rayos_workloads::state::NodeNumber;
 
 struct LogSource {
     node: NodeNumber,
-    /// `None` after its end or its failure.
+    /// The stream of the node's answer. `None` after the stream has ended or failed.
     stream: Option<NodeStream<LogFrame>>,
-    /// Why it has not answered, until it does.
+    /// Why the node's stream failed. It is cleared when the node answers again.
     failure: Option<Failure>,
-    /// From which time on it is asked again.
+    /// The timestamp from which lines are requested when the client reconnects to the node.
     resume_ns: u64,
 }
 
@@ -26,7 +26,8 @@ pub(crate) struct LogClient {
     sources: Vec<LogSource>,
 }
 
-/// The bound services of other nodes only happen to have the same names.
+/// Returns the nodes that may have logs for `source`. For a service that is bound to this node, that is only this node:
+/// a service of the same name on another node is unrelated.
 pub(super) fn nodes_of(cx: &KernelContext, source: &LogSelector) -> Vec<NodeNumber> {
     if source.is_bound == Some(true) {
         return vec![streams::local_node(cx)];
@@ -38,7 +39,8 @@ fn open(cx: &mut KernelContext, node: NodeNumber, request: &LogRequest) -> NodeS
     streams::open(cx, node, StreamService::Logs, request)
 }
 
-/// Prints the nodes that fail. Returns false if all have answered, and none had any lines.
+/// Deletes the logs that `source` selects on every node, and prints a line for each node that fails. Returns false if
+/// all nodes have answered and none had such logs.
 pub(crate) async fn delete(cx: &mut TaskContext, source: LogSelector) -> bool {
     let nodes = cx.with(|cx, _| nodes_of(cx, &source));
     let request = LogRequest::Delete(source);
@@ -60,7 +62,7 @@ pub(crate) async fn delete(cx: &mut TaskContext, source: LogSelector) -> bool {
 }
 
 impl LogClient {
-    /// The caller has authorised the request.
+    /// Sends `request` to each of `nodes`. The caller must have authorised the request.
     pub(crate) fn new(cx: &mut KernelContext, nodes: &[NodeNumber], request: LogRead) -> Self {
         let mut client = Self {
             merge: LogMerge::new(request.query.tail),
@@ -83,7 +85,8 @@ impl LogClient {
         });
     }
 
-    /// Asks new nodes, and asks those that have failed for what they have not sent.
+    /// Sends the request to nodes that have joined, and asks nodes whose stream has failed for the lines that are
+    /// missing.
     pub(super) fn reconnect(&mut self, cx: &mut KernelContext) {
         self.request.query.tail = None;
         self.request.query.row_bytes = None;
@@ -100,7 +103,7 @@ impl LogClient {
         }
     }
 
-    /// Returns `None` once each node has ended or failed.
+    /// Returns the next line of the merged logs, or `None` once the stream of every node has ended or failed.
     pub(crate) fn poll_line(&mut self) -> Poll<Option<LogLine>> {
         loop {
             let has_received = self.maybe_receive();

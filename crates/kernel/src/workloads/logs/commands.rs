@@ -27,11 +27,12 @@ use rayos_workloads::state::{NodeNumber, replica_name};
 const CTRL_C: u8 = 0x03;
 const CONTAINER_LINES: usize = 20;
 const SERVICE_LINES: usize = 100;
-/// What a line takes beside its text. These also keep a report within its number of cells.
+/// The bytes that a line takes in a report in addition to its text, as plain text and as a table row. Counting them
+/// against the size of a page also keeps the report within its limit of cells.
 const PLAIN_ROW_BYTES: usize = 15;
 const TABLE_ROW_BYTES: usize = 112;
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
-/// The search itself does not count.
+/// The timeout of a log command. The time spent waiting for the nodes to search their logs does not count.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
@@ -95,7 +96,8 @@ fn container_logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Comman
     Ok(run(LogClient::new(cx, &[node], request), None))
 }
 
-/// Shows the logs of all nodes. `words` are of `OPTIONS`. `unknown` is the error if no node has a line.
+/// Shows the logs that `source` selects, from all nodes. `words` are the command's options, as in `OPTIONS`. `unknown`
+/// is the error to return if no node has a line although no filter was given.
 pub(crate) fn show(
     cx: &mut KernelContext,
     source: LogSelector,
@@ -110,7 +112,8 @@ pub(crate) fn show(
     if since.is_none() {
         query.tail.get_or_insert(SERVICE_LINES);
     }
-    // A first page might end before the lines that follow.
+    // Limit the answer to one page, except for `--follow --since` without `--tail`. There the old lines might not fit
+    // into a page, which would leave a gap between them and the new lines.
     if !request.follows || query.tail.is_some() {
         query.row_bytes = Some(TABLE_ROW_BYTES);
     }
@@ -146,7 +149,7 @@ fn run(mut client: LogClient, unknown: Option<&'static str>) -> CommandOutcome {
     })
 }
 
-/// Each node sends one page.
+/// Collects the lines of all nodes, and shows the progress of the search. Each node sends at most one page of lines.
 async fn collect(cx: &mut TaskContext, client: &mut LogClient) -> Vec<LogLine> {
     let progress = cx.progress_line();
     let mut lines = Vec::new();
@@ -181,6 +184,7 @@ fn print(client: &LogClient, lines: Vec<LogLine>, report: &mut Report) {
     } else {
         report.lazy_text(Box::new(LabelledLines(lines.clone())));
     }
+
     if let Some(next_ns) = next_ns {
         let option = if query.tail.is_some() {
             "--until"
@@ -191,6 +195,7 @@ fn print(client: &LogClient, lines: Vec<LogLine>, report: &mut Report) {
             .fields("more")
             .text("next", &format!("{option} {}", exact_time(next_ns)));
     }
+
     if is_plain {
         return;
     }
@@ -203,6 +208,7 @@ fn print(client: &LogClient, lines: Vec<LogLine>, report: &mut Report) {
             .continue_text("warning")
             .line(format_args!("node {node} keeps logs only in memory"));
     }
+
     let mut table = report.data_table("lines", columns![time node service replica stream text]);
     for line in &lines {
         let time = exact_time(line.time_ns);
@@ -230,7 +236,8 @@ fn replica_of(line: &LogLine) -> String {
     }
 }
 
-/// No output can pass for the end of a run, because the label says so.
+/// Formats a line with its time, replica and node. A container's exit is marked in the label and not in the text, so
+/// the container's own output cannot imitate it.
 fn labelled(line: &LogLine) -> String {
     let time = WallTime::from_nanos(line.time_ns).text();
     let state = if line.kind == RecordKind::Exit {
@@ -246,7 +253,8 @@ fn labelled(line: &LogLine) -> String {
     )
 }
 
-/// They take none of the report's memory, which the table needs.
+/// Log lines that are formatted only when they are printed. They take none of the report's limited memory, which the
+/// table of the same lines needs.
 struct LabelledLines(Vec<LogLine>);
 
 impl LazyLines for LabelledLines {
@@ -262,9 +270,9 @@ impl LazyLines for LabelledLines {
 struct Follower {
     client: LogClient,
     plain: PlainTextFilter,
-    /// What the terminal has had no room for.
+    /// Output that did not fit into the terminal's buffer yet.
     output: Vec<u8>,
-    /// The nodes of which the user has been told.
+    /// The nodes for which "does not answer" has already been printed.
     unanswered: Vec<NodeNumber>,
     reconnect_at: Instant,
 }
@@ -292,6 +300,7 @@ impl Terminal for Follower {
             };
             self.output.extend(text.replace('\n', "\r\n").bytes());
         }
+
         let known = core::mem::take(&mut self.unanswered);
         for (node, _) in self.client.failures() {
             if !known.contains(&node) {
@@ -300,6 +309,7 @@ impl Terminal for Follower {
             }
             self.unanswered.push(node);
         }
+
         if keys.contains(&CTRL_C) || (has_ended && self.output.is_empty()) {
             return None;
         }
@@ -307,6 +317,7 @@ impl Terminal for Follower {
             self.reconnect_at = cx.now() + RECONNECT_INTERVAL;
             self.client.reconnect(cx);
         }
+
         let count = capacity.min(self.output.len());
         if count > 0 {
             cx.request_tick();

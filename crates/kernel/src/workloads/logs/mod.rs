@@ -1,6 +1,14 @@
 //! Reads the logs of containers, from any node.
 //!
-//! `Containers` writes them, and `rayos_monitoring::logs` has the format and the search.
+//! A service's replicas move between nodes, and each node keeps only the output that was written there. So a reader
+//! must ask all nodes, merge their lines by time, and cope with nodes that do not answer. `LogClient` does that, and
+//! `read` produces one node's answer. `Containers` writes the logs, and `rayos_monitoring::logs` has the format and the
+//! search.
+//!
+//! Terms:
+//! - A *page* is an answer of limited size, which fits into the report of a command.
+//! - A request that *follows* also gets new lines as they are written, as with `docker logs --follow`.
+//! - A *bound* service belongs to one node, and the scheduler does not place it. Only that node has its logs.
 
 mod client;
 mod commands;

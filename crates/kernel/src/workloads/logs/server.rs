@@ -15,7 +15,8 @@ use rayos_monitoring::logs::{LogFrame, LogQuery, LogReader, LogSelector, LogSnap
 use serde::{Deserialize, Serialize};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
-/// A segment, a poll's lines and their frame, which a client that stops reading leaves in memory.
+/// The heap that a streaming reader may hold while its client does not read: a log segment, the lines of one poll, and
+/// the frame that encodes them.
 const READER_BYTES: usize = 512 << 10;
 
 #[derive(Serialize, Deserialize)]
@@ -28,9 +29,10 @@ pub(super) enum LogRequest {
 pub(crate) struct LogRead {
     pub query: LogQuery,
     pub follows: bool,
-    /// The name in its node's table, if one container is meant. Following ends with it.
+    /// The container's name in the container table of its node, if the request is for a single container. Following
+    /// then ends when the container ends.
     pub container: Option<String>,
-    /// Docker's clients ask again after a restart.
+    /// Whether following also ends when the container restarts. Docker's clients then send a new request.
     pub ends_at_restart: bool,
 }
 
@@ -83,7 +85,7 @@ async fn serve(
     Ok(())
 }
 
-/// Whether a disk may hold logs that the store cannot change.
+/// Whether the node has a storage pool that may hold logs, but the log store cannot write to that pool now.
 fn is_pool_unavailable(cx: &KernelContext) -> bool {
     let storage = cx.get::<Storage>();
     let store = &cx.get::<Chunks>().store;
@@ -117,8 +119,8 @@ fn take_snapshot(
     writers.snapshot(now, time_ns, source)
 }
 
-/// Sends what was written before the first poll, and goes on if the request follows. `has_room` returns `None` once
-/// the client has left.
+/// Passes the log lines written so far to `send`, and then new lines if `request.follows` is set. `has_room` tells
+/// whether the client can take more, and returns `None` once the client has disconnected.
 pub(crate) async fn read(
     cx: &mut TaskContext,
     mut request: LogRead,
@@ -129,10 +131,12 @@ pub(crate) async fn read(
     if !is_paged && !is_spare(READER_BYTES) {
         return Err("the node has too little free memory to stream a log".into());
     }
+
     if let Some(name) = &request.container
         && request.query.source.is_bound == Some(true)
     {
-        // Only its node knows the number of a bound container.
+        // The records of a container that is bound to this node carry a container number, which only this node knows.
+        // So the client cannot have put the number into the query.
         let origin = cx.with(|cx, _| {
             cx.get::<Containers>()
                 .table
@@ -141,6 +145,7 @@ pub(crate) async fn read(
         });
         request.query.source.container = Some(origin.unwrap_or_default().container);
     }
+
     let source = &request.query.source;
     let mut start = None;
     loop {
@@ -148,6 +153,7 @@ pub(crate) async fn read(
         let is_last = cx.with(|cx, _| request.has_ended(cx));
         let end = cx.with(|cx, _| take_snapshot(cx, source, is_first || is_last));
         wait_for_store(cx, &|cx| cx.get::<Containers>().logs.is_stored(end, source)).await?;
+
         let query = request.query.clone();
         let mut reader =
             cx.with(|cx, _| LogReader::new(query, start, end, &cx.get::<Chunks>().store));
@@ -163,6 +169,7 @@ pub(crate) async fn read(
             (state == ReadState::Done).then_some(())
         };
         cx.poll_each_tick(poll).await;
+
         if is_first {
             let is_persistent = cx.with(|cx, _| cx.get::<Chunks>().store.is_persistent());
             send(LogFrame::CaughtUp { is_persistent });
@@ -170,6 +177,7 @@ pub(crate) async fn read(
         if is_last || has_room().is_none() {
             return Ok(());
         }
+
         start = Some(end);
         cx.wait_at_most(FOLLOW_INTERVAL, &|cx| request.has_ended(cx))
             .await;

@@ -96,7 +96,8 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         cx.get_mut::<RealTime>().counters.refused += 1;
     }
     let (id, _) = slot?;
-    // Record the core: at boot, tasks are created in another order, in which they might not all fit.
+    // Save the chosen core with the task. At boot, tasks are created in another order, in which they might not all fit
+    // if their cores were chosen again.
     let core = option_map(&["--core", &format!("{}", id.core)], TASK_SPECS)?;
     task.0.merge(&core);
     configure(call, cx, move |config, _| {
@@ -172,6 +173,7 @@ fn latency(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
         has_load: false,
     };
     options::parse_options(call.arguments, &[PROBE], &mut probe_options)?;
+
     let spec = RealTimeSpec {
         priority: PRIORITY_MAX,
         strictness: Strictness::Soft,
@@ -182,6 +184,7 @@ fn latency(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
             probe_options.interval,
         )
     };
+
     let span = Duration::from_nanos(probe_options.span);
     let start = move |real_time: &mut RealTime, kernel: &mut KernelContext, reply| {
         let task = real_time.create(
@@ -198,6 +201,7 @@ fn latency(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
         cores(kernel)?.load(loaded_core)?;
         Ok::<_, Failure>(())
     };
+
     Ok(CommandOutcome::wait(
         span.saturating_add(TIMEOUT),
         async move |mut cx| {

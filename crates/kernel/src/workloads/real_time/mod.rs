@@ -1,5 +1,13 @@
 //! Named real-time tasks: admission, and binding to their workloads.
 //!
+//! A real-time task gets a *budget* of processor time in each *period*, before a *deadline*. The cores' schedulers can
+//! only keep that promise if a core is not overbooked, so each new or changed task must pass a schedulability analysis
+//! (*admission*). The schedulers know a task only by its core and *slot* (an index); this module adds names.
+//!
+//! A task may run the jobs of a container, a virtual machine or a tenant, which is its `Client`. A *group* is a task
+//! inside which other tasks run, and a *service* is a task that other tasks call (not a service of containers). A
+//! task's group and service are its *partners*, and must be on the same core.
+//!
 //! Limits: `REAL_TIME_TASKS_MAX` tasks, and the last `DEADLINE_MISSES_MAX` misses.
 //! Invariant: the tasks of each core pass every required check of the analysis.
 
@@ -237,6 +245,7 @@ impl RealTime {
             let Some(task) = self.at(core, miss.task) else {
                 continue;
             };
+
             let culprit = miss
                 .culprit
                 .or(task.spec.group)
@@ -252,6 +261,7 @@ impl RealTime {
                 }
                 Some(_) => "preempted",
             };
+
             let culprit = Name::truncated(culprit.map_or("kernel", |it| &it.name));
             let task = task.name.clone();
             self.misses.truncate(DEADLINE_MISSES_MAX - 1);
@@ -367,6 +377,7 @@ impl RealTime {
             RealTimeWork::Service,
             "no such service; see rt tasks",
         )?;
+
         let mut spec = options.spec;
         spec.group = group.map(|it| it.id.index);
         let contender = self
@@ -380,6 +391,8 @@ impl RealTime {
             spec.resource = Some(Resource::Service(service.id.index));
         }
         spec.check()?;
+
+        // A task must run on the same core as its group, its service and the other users of its lock.
         let bound_to = group.or(service).or(contender).map(|it| it.id.core);
         if let Some(bound) = bound_to
             && let Some(wanted) = options.core
@@ -394,6 +407,7 @@ impl RealTime {
         if cores.is_empty() {
             return Err(NO_CORE.into());
         }
+
         if self.tasks.len() >= REAL_TIME_TASKS_MAX {
             return Err(TOO_MANY.into());
         }

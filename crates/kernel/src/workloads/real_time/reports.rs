@@ -72,6 +72,7 @@ pub(super) fn tasks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result
             time(spec.deadline), work(real_time, task).as_str()
         });
     }
+
     let mut table = report.table(
         "measured",
         columns![name jobs misses throttled cpu_ns max_latency_ns max_response_ns],

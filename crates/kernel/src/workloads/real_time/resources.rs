@@ -1,4 +1,4 @@
-//! Real-time tasks, isolated cores and the reserve as resources.
+//! The configuration of real-time tasks, isolated cores and the CPU reserve.
 
 use super::commands::{TASK_SPECS, TaskOptions, parse_name};
 use super::{
@@ -26,7 +26,7 @@ impl Resource for CoresConfig {
 }
 
 impl CoresConfig {
-    /// Returns which cores are isolated, and the reserve in percent.
+    /// Returns which cores are isolated, and the percentage of each other core that is reserved for ordinary threads.
     fn parse(&self) -> Result<([bool; CORES_MAX], u64), Failure> {
         let mut is_isolated = [false; CORES_MAX];
         for &core in &self.isolate {
@@ -54,14 +54,14 @@ impl TaskConfig {
         TaskOptions::read(&Vec::from_iter(words.iter().map(String::as_str)))
     }
 
-    /// Checks all but admission, which depends on the machine's cores.
+    /// Validates the task, except for the schedulability analysis, which depends on the node's cores.
     fn check(&self, name: &str, config: &Configuration) -> Result<(), Failure> {
         parse_name(name)?;
         let mut task = self.parse()?;
         if task.partners().any(|it| !config.contains::<Self>(it)) {
             return Err("no such group or service; see rt tasks".into());
         }
-        // The partners' slots are not known yet, and do not matter here.
+        // The slots of the task's group and service are not known yet. Any slot will do for this check.
         task.spec.group = task.group.map(|_| 0);
         if task.service.is_some() {
             task.spec.resource = Some(spec::Resource::Service(0));
@@ -108,7 +108,8 @@ impl RealTime {
     fn apply(&mut self, config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
         self.delete_stale_tasks(config, cx);
         let mut tasks = Vec::from_iter(config.all::<TaskConfig>());
-        // Groups and services precede their users, and pinned tasks those that can go anywhere.
+        // Create groups and services before the tasks that use them, and tasks with a fixed core before tasks that can
+        // run on any core.
         let rank = |it: TaskOptions| (it.partners().count(), it.core.is_none());
         tasks.sort_by_cached_key(|(_, task)| task.parse().ok().map(rank));
         // One change may make room for another, so repeat while there is progress.
@@ -129,10 +130,11 @@ impl RealTime {
         }
     }
 
-    /// Deletes the tasks that are gone or must be created anew, after the tasks that refer to their slots.
+    /// Deletes the tasks that have left the configuration or must be recreated. Tasks that use such a task as their
+    /// group or service refer to its slot, so they are deleted first.
     fn delete_stale_tasks(&mut self, config: &Configuration, cx: &mut KernelContext) {
         let mut stale = Vec::<&NamedTask>::new();
-        // A task is younger than its partners.
+        // `tasks` is in order of creation, so a task comes after its group and its service, and one pass suffices.
         for task in self.tasks.iter().filter(|it| !self.is_probe(it.id)) {
             let new = config
                 .get::<TaskConfig>(&task.name)

@@ -1,7 +1,12 @@
 //! Memory reclaim: compresses cold pages, compacts frames, shrinks the heap.
 //!
-//! This module decides when to reclaim; `memory` does the work, in a series of short jobs. A pass visits the compiled
-//! programs and then each virtual machine.
+//! Reclaiming means visiting every page, which takes too long for the control loop. So this module only decides when to
+//! reclaim, and the platform's memory code does the work in a series of short jobs.
+//!
+//! Terms:
+//! - A *pass* visits the memory of the compiled WebAssembly programs, and then that of each virtual machine.
+//! - A *sweep* is one job of a pass. It returns the position at which the next sweep continues.
+//! - A page is *cold* once a number of passes, which the `ReclaimPolicy` sets, have found it unused.
 
 mod commands;
 
@@ -37,7 +42,7 @@ const SHRINK_AFTER: Duration = Duration::from_secs(1);
 const POLICY_VALUE_MAX: u64 = 86_400;
 const DEFAULT_PERCENT: u64 = 85;
 const DEFAULT_SECONDS: u64 = 60;
-/// Below this much free memory, programs compress their own pages, and VM pages are compressed too.
+/// With the `Demand` policy, a pass compresses pages only while the node has less free memory than this.
 const DEMAND_BYTES: u64 = 4 << 20;
 
 pub(crate) struct Reclaim {
@@ -54,7 +59,7 @@ pub(crate) struct Reclaim {
 /// Where the next step starts, as an owner and a position in that owner's memory.
 #[derive(Clone, Copy, Default)]
 struct SweepCursor {
-    /// Owner 0 stands for the programs, and owner `n + 1` for the VM with index `n`.
+    /// Owner 0 stands for all compiled WebAssembly programs, and owner `n + 1` for the running VM with index `n`.
     owner: usize,
     position: u64,
 }
@@ -135,6 +140,7 @@ impl Reclaim {
                 self.cursor.position = 0;
             }
         }
+
         if pass.job.is_some() || !cx.jobs.has_capacity() {
             return Some(pass);
         }
@@ -145,6 +151,7 @@ impl Reclaim {
         if !is_wanted {
             return None;
         }
+
         let goal = pass.goal;
         let SweepCursor { owner, position } = self.cursor;
         let job = if owner == 0 {

@@ -1,6 +1,7 @@
-//! Deletes snapshots of schedules and backups when a pool is almost full.
+//! Deletes scheduled and backup snapshots when a pool is almost full.
 //!
-//! Under a snapshot, overwriting a file takes space, and deleting it frees none. So a service cannot help itself.
+//! While a volume has a snapshot, overwriting a file takes new space, and deleting a file frees none. So a service
+//! cannot make room in a full pool by itself.
 
 use super::Lookup;
 use super::target::{SCHEDULE_PREFIX, object_node};
@@ -19,11 +20,12 @@ use rayos_objects::node::ObjectNode;
 use rayos_objects::volume::{SNAPSHOT_VOLUMES_MAX, VolumeRecord, VolumeSnapshot};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Long enough for the replicas to begin freeing a deleted snapshot.
+/// The pause after a cleanup pass. It is long enough for the replicas to begin freeing a deleted snapshot.
 const PAUSE: Duration = Duration::from_secs(8);
-/// This part of a pool should be free. It is less than the shares of users leave, and more than `room_for_files` does.
+/// Cleanup begins when less than 1/`FREE_DIVISOR` of a pool is free. Users who stay within their quotas leave more free
+/// than that, and file systems only run out of space later, at the margin of `room_for_files`.
 const FREE_DIVISOR: u64 = 10;
-/// A snapshot that holds less than this part of the pool is not worth losing.
+/// A snapshot is deleted only if that frees at least 1/`HELD_DIVISOR` of the pool.
 const HELD_DIVISOR: u64 = 1000;
 
 struct FullPool {
@@ -33,7 +35,7 @@ struct FullPool {
 }
 
 fn full_pool(node: &ObjectNode, number: u8) -> Option<FullPool> {
-    // A read-only pool frees nothing.
+    // Deleting a snapshot would free nothing in a read-only pool.
     let disk = node
         .heartbeat_of(number)?
         .disk
@@ -46,20 +48,22 @@ fn full_pool(node: &ObjectNode, number: u8) -> Option<FullPool> {
 }
 
 enum CleanupOutcome {
-    /// The line for the log.
+    /// A snapshot was deleted. The field is the line for the log.
     Deleted(String),
-    /// The warning for `status`.
+    /// A snapshot holds space, but was not deleted. The field is the warning that `status` shows.
     Blocked(String),
 }
 
-/// Deletes at most one snapshot. Followers only look for a reason to warn.
+/// One search for a snapshot to delete. The cluster's leader deletes at most one set of snapshots. The other nodes only
+/// look for a reason to warn.
 struct CleanupPass {
     node: ObjectNode,
     is_leader: bool,
     pools: Vec<FullPool>,
-    /// Backups take volumes of the same group at one instant.
+    /// The project, pod or service of each volume. A backup snapshots the volumes of such a group at one instant.
     groups: SortedMap<String, String>,
-    /// The volumes that did not answer. Each further query would wait for a timeout.
+    /// The IDs of the volumes that did not answer in this pass. They are skipped, because each further query would wait
+    /// for a timeout.
     unreachable: Vec<u64>,
 }
 
@@ -72,6 +76,7 @@ impl CleanupPass {
                 oldest_first.insert(snapshot.image, (volume, record, snapshot));
             }
         }
+
         let mut warning = None;
         for &(volume, record, snapshot) in oldest_first.values() {
             let name = &snapshot.name;
@@ -86,6 +91,7 @@ impl CleanupPass {
             let Some(number) = self.node_relieved_by(record, snapshot).await else {
                 continue;
             };
+
             let problem = format!("the pool of node {number} is almost full");
             // A backup may have begun in the meantime.
             if self.is_leader && self.may_delete(name) {
@@ -95,10 +101,11 @@ impl CleanupPass {
                     volumes.join(", ")
                 );
                 let client = self.node.volumes();
-                // The next pass tries again.
+                // If the deletion fails, the next pass tries again.
                 client.delete_snapshots(volumes, name.clone()).await.ok()?;
                 return Some(CleanupOutcome::Deleted(line));
             }
+
             let remedy = if name.starts_with(BACKUP_PREFIX) {
                 "wait for the running backup, or cancel it".into()
             } else {
@@ -121,7 +128,8 @@ impl CleanupPass {
         !heartbeats.any(|it| it.is_backup_running)
     }
 
-    /// Returns a node in whose full pool the snapshot holds enough blocks that the volume has overwritten or discarded.
+    /// Returns a node whose pool is almost full, if deleting `snapshot` would free enough space there. A snapshot takes
+    /// space for the blocks that the volume has since overwritten or discarded.
     async fn node_relieved_by(
         &mut self,
         record: &VolumeRecord,
@@ -135,9 +143,10 @@ impl CleanupPass {
             .iter()
             .find(|it| record.has_replica_on(it.node))?;
         let enough_bytes = pool.size_bytes / HELD_DIVISOR;
+
         let mut bases = Vec::from([record.head]);
         if self.may_delete(&snapshot.name) {
-            // What it shares with the nearest snapshots that stay would not be freed.
+            // Blocks that the snapshot shares with the nearest older or newer snapshot that is kept would not be freed.
             let kept = record
                 .snapshots
                 .iter()
@@ -146,6 +155,7 @@ impl CleanupPass {
             bases.extend(images.iter().rfind(|it| **it < snapshot.image));
             bases.extend(images.iter().find(|it| **it > snapshot.image));
         }
+
         let client = self.node.volumes();
         for base in bases {
             let measured =
@@ -161,7 +171,8 @@ impl CleanupPass {
         Some(pool.node)
     }
 
-    /// Returns the volumes whose snapshots called `name` form a set with that of `volume`.
+    /// Returns `volume` and the other volumes whose snapshot `name` was taken at the same instant. These snapshots are
+    /// only useful together, so they are deleted together.
     fn taken_with(&self, volume: &str, name: &str) -> Vec<String> {
         let is_of_project = name.contains('/');
         let group = self
@@ -176,7 +187,7 @@ impl CleanupPass {
                 volumes.push(other.clone());
             }
         }
-        // A larger group was not taken at one instant.
+        // One snapshot operation covers at most this many volumes, so a larger group was not taken at one instant.
         volumes.truncate(SNAPSHOT_VOLUMES_MAX);
         volumes
     }
@@ -186,7 +197,7 @@ impl CleanupPass {
 pub(super) struct SnapshotCleanup {
     pub warning: Option<String>,
     running: Option<Receiver<Option<CleanupOutcome>>>,
-    /// What the full pools lacked at the last check.
+    /// How far the full pools were below their target of free space at the last check, in total.
     missing_bytes: u64,
     check_at: Instant,
 }

@@ -53,7 +53,8 @@ struct SnapshotGroup {
 }
 
 impl SnapshotGroup {
-    /// Resolves `TARGET@NAME`, or a name that nothing else has. `None` leaves the word to the pool.
+    /// Finds the snapshots of distributed volumes that `word` names: `TARGET@NAME`, or a bare name that nothing else
+    /// has. Returns `None` if the caller should look for `word` in the node's local pool instead.
     fn find(cx: &KernelContext, word: &str) -> Result<Option<Self>, Failure> {
         let Ok(node) = object_node(cx) else {
             return Ok(None);
@@ -122,8 +123,9 @@ fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 
 fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let target = call.text(VOLUME).unwrap_or_default();
-    // A valid name has no colon, unlike those of backups and schedules.
+    // `name_argument` refuses colons, so the name cannot collide with the snapshots of backups and schedules.
     let name = name_argument(call, NAME)?;
+
     if is_local(cx, target) {
         let command = VolumeCommand::Change(VolumeChange::Snapshot {
             volume: name_argument(call, VOLUME)?,
@@ -138,6 +140,7 @@ fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
             Ok(())
         }));
     }
+
     check_new_name(cx, &name)?;
     let TargetVolumes {
         volumes, dangling, ..
@@ -145,6 +148,7 @@ fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
     let answer = format!("created snapshot {name} of {}", volumes.join(", "));
     let has_quota = cx.has_quota(call.subject);
     let node = object_node(cx)?.clone();
+
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let left_out = sync_volumes(&mut cx, &volumes).await;
         let taken = node.spawn(async move |node| {
@@ -172,7 +176,7 @@ fn print_dangling(cx: &mut TaskContext, volumes: &[String]) {
     }
 }
 
-/// Fails if a machine of this node uses one of the volumes, or if a service on any node may.
+/// Fails if a virtual machine of this node uses one of the volumes, or if a running service mounts one on any node.
 fn check_unused(cx: &KernelContext, volumes: &[String]) -> Result<(), Failure> {
     for volume in volumes {
         cx.get::<Guests>().check_volume_unused(volume)?;
@@ -223,8 +227,9 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
     let is_project = project_of(target).is_some();
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         release_volumes(&mut cx, &volumes).await?;
-        // Attaching fences a replica that is still stopping. A single volume may be the disk of a machine that only
-        // its writer knows of, so it is not taken over.
+        // Attaching a volume makes this node its writer, which fences off a container that is still stopping elsewhere.
+        // That is only done for a project: a single volume may be the disk of a virtual machine on another node, which
+        // this node does not know about.
         if is_project {
             cx.with(|kernel, _| check_unused(kernel, &volumes))?;
             for volume in &volumes {

@@ -1,6 +1,14 @@
 //! Snapshots of volumes and of projects, by command and on a schedule.
 //!
-//! The pool and the distributed storage take them. This subsystem knows which volumes belong together, and who uses them.
+//! The storage layers take the snapshots: the node's pool for local volumes, and the distributed store for replicated
+//! ones. They do not know which volumes belong to one application, or which services use them. This subsystem does, so
+//! that it can snapshot all volumes of a project at one instant, and refuse to roll back a volume that is in use.
+//!
+//! Terms:
+//! - A *target* is what the user names: a volume, or `project:NAME` for all volumes of a Compose project.
+//! - A *set* consists of the snapshots of several volumes that were taken at one instant, under one name.
+//! - A *dangling* volume is an anonymous volume whose Docker container is gone.
+//! - An *image* is the number under which the distributed store keeps a snapshot's data. Later ones are higher.
 
 mod cleanup;
 mod commands;

@@ -26,9 +26,9 @@ use serde::{Deserialize, Serialize};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const INTERVAL_SECS_MIN: u64 = 10;
-/// Long enough for an election and another attempt.
+/// How long a snapshot may be late before the node warns. It allows for a leader election and another attempt.
 const OVERDUE_AFTER: Duration = Duration::from_secs(15);
-/// Leaves room for snapshots that are taken by hand.
+/// The most snapshots that a schedule may keep. It leaves room on the volume for snapshots that are taken by hand.
 const KEEP_MAX: u64 = 48;
 
 const EVERY: Argument = required("TIME", ArgumentKind::Text).named("--every");
@@ -57,7 +57,7 @@ pub(super) const CONTROLLER: Controller = Controller {
     apply,
 };
 
-/// Its name is its target.
+/// The configuration of a schedule. The resource's name is the volume or `project:NAME` to take snapshots of.
 #[derive(Default, Serialize, Deserialize)]
 struct SnapshotSchedule {
     every: String,
@@ -128,12 +128,14 @@ impl SnapshotSeries {
         time.is_some_and(|it| !it.contains('/'))
     }
 
-    /// Deletes whole sets, so that each one that stays can be restored.
+    /// Deletes the oldest snapshots beyond `keep`. A snapshot is deleted from all of its volumes, so that each snapshot
+    /// that stays can be restored completely.
     async fn prune(&self, node: &ObjectNode) -> ObjectStoreResult<()> {
         let mut oldest_first = SortedMap::new();
         let mut sets = SortedMap::<String, Vec<String>>::new();
         for (volume, record) in node.volumes().list().iter() {
-            // The prefix names the project, so this also finds the volumes that have left it.
+            // For a project, search all volumes: the prefix names the project, so this also finds the snapshots of
+            // volumes that have left the project.
             if !self.is_of_project && !self.volumes.contains(volume) {
                 continue;
             }
@@ -155,10 +157,10 @@ impl SnapshotSeries {
     }
 
     async fn take(&self, node: &ObjectNode, unix_secs: u64) -> ObjectStoreResult<()> {
-        // A lower `keep` must make room on a volume that has no snapshot left.
+        // Prune first as well: if the volume is at its limit of snapshots, lowering `keep` must make room.
         self.prune(node).await?;
         let name = self.name_at(unix_secs);
-        // No schedule may use the snapshots that are reserved for backups.
+        // With a quota, the schedule cannot use up the part of the limit on snapshots that is reserved for backups.
         let has_quota = true;
         node.volumes()
             .snapshot(self.volumes.clone(), name, has_quota)
@@ -205,7 +207,8 @@ impl ScheduleRunner {
             .is_some_and(|it| now.since(it) >= OVERDUE_AFTER);
     }
 
-    /// Returns whether the current interval has its snapshot. If not, the leader starts to take it.
+    /// Returns whether the current interval needs no further snapshot. If it needs one and this node is the cluster's
+    /// leader, starts to take the snapshot.
     fn catch_up(
         &mut self,
         cx: &KernelContext,
@@ -217,7 +220,8 @@ impl ScheduleRunner {
         let now_secs = now.as_secs();
         let node = object_node(cx)?;
 
-        // Snapshots of a project that is down would all be alike, and displace those from before its problem.
+        // Pause while the project is down. Its snapshots would all be alike, and would displace the snapshots from
+        // before the problem for which it was taken down.
         let found = resolver.resolve(cx, target)?;
         self.is_paused = found.is_down;
         if self.is_paused {
@@ -234,7 +238,7 @@ impl ScheduleRunner {
             keep: self.schedule.keep as usize,
         };
         let start_secs = now_secs - now_secs % interval_secs;
-        // The upper bound keeps a clock that was set back from suspending the schedule.
+        // Ignore snapshots from later intervals. Otherwise a clock that was set back would suspend the schedule.
         let current = series.name_at(start_secs)..series.name_at(start_secs + interval_secs);
         for volume in &series.volumes {
             let record = node.volumes().get(volume)?;

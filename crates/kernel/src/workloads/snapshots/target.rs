@@ -39,7 +39,8 @@ pub(super) fn has_snapshot(node: &ObjectNode, volume: &str, name: &str) -> bool 
     record.is_ok_and(|it| it.snapshot(name).is_ok())
 }
 
-/// Finds the volumes of targets. It parses the configuration at most once.
+/// Finds the volumes that a volume name or `project:NAME` stands for. It caches the projects, so that it parses the
+/// configuration at most once.
 #[derive(Default)]
 pub(super) struct TargetResolver {
     catalog: OnceCell<ProjectCatalog>,
@@ -49,7 +50,7 @@ pub(super) struct TargetResolver {
 #[derive(Default)]
 pub(super) struct TargetVolumes {
     pub volumes: Vec<String>,
-    /// The dangling volumes that it leaves out.
+    /// The anonymous volumes of removed containers, which the snapshot leaves out.
     pub dangling: Vec<String>,
     /// Whether the target is a project whose volumes no service mounts.
     pub is_down: bool,
@@ -59,9 +60,10 @@ pub(super) struct TargetVolumes {
 #[derive(Default)]
 pub(super) struct SnapshotCoverage {
     pub volumes: Vec<String>,
-    /// Why a rollback of `volumes` would return only a part of the project to that time.
+    /// The reasons why rolling back `volumes` would restore only a part of the project, as messages for the user.
     pub gaps: Vec<String>,
-    /// The dangling volumes that lack the snapshot. No container will see them, so they are no gap.
+    /// The anonymous volumes of removed containers that lack the snapshot. No container will mount them again, so they
+    /// do not count as `gaps`.
     pub dangling: Vec<String>,
 }
 
@@ -83,7 +85,8 @@ impl TargetResolver {
         Ok(volumes)
     }
 
-    /// Returns at least one volume. Fails rather than leave out one that a project may use again.
+    /// Returns the volumes that a new snapshot of `target` covers; there is at least one. Fails if the snapshot would
+    /// have to leave out a volume that the project may use again.
     pub(super) fn resolve(
         &self,
         cx: &KernelContext,
@@ -111,7 +114,8 @@ impl TargetResolver {
             }
         }
 
-        // Each `down` leaves more dangling volumes. Only right after it are some of them the project's current data.
+        // Each `compose down` leaves more anonymous volumes behind. They are included only while the project is down,
+        // because only then do some of them hold the project's latest data.
         if found.is_down && found.volumes.len() + found.dangling.len() <= SNAPSHOT_VOLUMES_MAX {
             found.volumes.append(&mut found.dangling);
         }
@@ -124,7 +128,7 @@ impl TargetResolver {
         Ok(found)
     }
 
-    /// Fails unless at least one volume has the snapshot.
+    /// Finds the volumes of `target` that have `snapshot`. Fails if there are none.
     pub(super) fn coverage(
         &self,
         cx: &KernelContext,
@@ -166,7 +170,8 @@ impl SnapshotCoverage {
         }
     }
 
-    /// Looks for volumes that were taken together with these, and have since been deleted or have left the project.
+    /// Adds to `gaps` the volumes that were snapshotted together with `self.volumes`, but have since been deleted or
+    /// have left the project.
     fn check_sets(&mut self, node: &ObjectNode, snapshot: &str) {
         let records = node.volumes().list();
         let mut holders = SortedMap::new();

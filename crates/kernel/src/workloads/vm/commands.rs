@@ -87,7 +87,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let mut table = report.table("virtual machines", columns);
     for guest in &cx.get::<Guests>().all {
         let settings = &guest.settings;
-        // Every sandbox is nominally as large as the node.
+        // A sandbox's configured size is almost the node's whole memory, so show what it uses instead.
         let memory_bytes = if settings.is_sandbox {
             guest.statistics.used_bytes
         } else {
@@ -108,6 +108,7 @@ fn statistics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<()
     let digest = guest.digest.map(|it| format!("{}", Hex(&it)));
     let mut options = settings.options.clone();
     options.retain(|it| !it.starts_with("cmdline="));
+
     report
         .fields("machine")
         .text("state", guest.state())
@@ -124,11 +125,13 @@ fn statistics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<()
         .value("busy_ns", statistics.busy)
         .value("reserved_bytes", statistics.reserved_bytes)
         .value("used_bytes", statistics.used_bytes);
+
     let mut table = report.table("devices", columns![device requests protocol_errors]);
     for kind in settings.devices() {
         let counts = statistics.devices[kind as usize];
         table.row(cells! { kind.name(), counts.requests, counts.protocol_errors });
     }
+
     let mut table = report.table("exits", columns![reason count]);
     for (reason, count) in EXIT_REASONS
         .into_iter()

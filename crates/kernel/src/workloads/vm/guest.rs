@@ -1,5 +1,12 @@
 //! One VM of this node, and its life cycle.
 //!
+//! A VM goes through the phases of `GuestPhase`: off, starting (`VmLaunch` loads its boot files over many ticks), on,
+//! and clearing (a job erases its memory). None of these may block the control loop.
+//!
+//! Commands such as `vm clone` and `vm migrate` work on a running VM for many ticks, during which it may stop or
+//! restart. They hold a *claim* (`VmClaim`): the exclusive right to operate on the VM until it stops. A claim can
+//! suspend the VM.
+//!
 //! Invariant: one command at a time may claim a VM. Dropping the claim, as on Ctrl-C, resumes the VM.
 
 use super::bios::BiosLoader;
@@ -177,6 +184,7 @@ impl Guest {
                 self.end(cx, *running);
             }
         }
+
         let GuestPhase::Clearing(ref job, after_stop) = self.phase else {
             return None;
         };
@@ -190,7 +198,8 @@ impl Guest {
         Some(after_stop)
     }
 
-    /// Resets the VM after a remount of the pool. It may have lost writes, so its file systems must recover.
+    /// Stops or resets the VM after a remount of the storage pool. Writes may have been lost, so the guest's file
+    /// systems must recover as after a crash.
     fn check_disks(&mut self, cx: &KernelContext) {
         const REMOUNTED: &str = "lost its disks when the pool was remounted";
         let GuestPhase::On(running) = &mut self.phase else {
@@ -200,7 +209,7 @@ impl Guest {
             return;
         }
         if self.settings.is_sandbox {
-            // The restart policies of its containers apply.
+            // A sandbox is not rebooted. It fails, and the restart policies of its containers apply.
             running.stop_reason = Some(SliceOutcome::Failed(REMOUNTED));
         } else if cx.now() >= self.since + REBOOT_UPTIME_MIN {
             let name = &self.settings.name;
@@ -281,7 +290,8 @@ pub(super) struct VmLaunch {
     bios: Option<BiosLoader>,
     loader: LinuxLoader,
     hasher: Hasher,
-    /// Until when the launch waits for memory that sandboxes have borrowed. Their slices cause the ticks.
+    /// Until when the launch waits for sandboxes to give back memory. It needs no polling interval, because the time
+    /// slices of those sandboxes keep waking the control loop.
     reclaim_deadline: Option<Instant>,
 }
 
@@ -319,6 +329,7 @@ impl VmLaunch {
             Some(parts) => parts,
             None => assemble(cx, settings, GuestMemory::new(settings.memory_bytes)?)?,
         };
+
         if settings.kernel.is_empty() && is_storage_ready(cx) {
             let bios = self.bios.get_or_insert_with(|| BiosLoader::start(cx));
             let Some(digest) = bios.step(&mut parts, settings)? else {
@@ -327,6 +338,7 @@ impl VmLaunch {
             };
             return Ok(Some((parts, digest)));
         }
+
         let is_loaded = if is_storage_ready(cx) {
             self.read(cx, settings, &mut parts.board.memory)?
         } else {
@@ -336,6 +348,7 @@ impl VmLaunch {
             self.parts = Some(parts);
             return Ok(None);
         }
+
         self.loader
             .prepare_boot(&mut parts, &settings.devices(), &settings.command_line)?;
         self.hasher.update(settings.command_line.as_bytes());
@@ -359,7 +372,8 @@ impl VmLaunch {
         {
             let Some((id, _)) = &self.file else {
                 let (notifier, notified) = channel();
-                // The paths come from the configuration. The gate has checked them against their author's role.
+                // The kernel may read these paths with its own rights: they come from the configuration, and were
+                // checked against their author's role when they were configured.
                 let request = file_request(path, FileAction::Send)?;
                 match files.start(FileOwner::KERNEL, request, Some(notifier)) {
                     Err(FileError::Busy) => {}
@@ -367,6 +381,7 @@ impl VmLaunch {
                 }
                 return Ok(false);
             };
+
             match files.read(*id) {
                 None => {
                     self.file = None;
@@ -394,7 +409,8 @@ impl VmLaunch {
 }
 
 impl Guests {
-    /// Assembles a VM into which another is then copied. If that fails, `clear_abandoned` frees its memory.
+    /// Assembles an empty VM as the destination of a clone, a restore or a migration. If the caller drops the parts,
+    /// `clear_abandoned` frees their memory.
     pub(super) fn new_parts(
         &mut self,
         cx: &mut KernelContext,
@@ -453,6 +469,7 @@ impl Guests {
         } else {
             Ok(())
         };
+
         let guest = &mut self.all[index];
         let GuestPhase::Starting(launch) = &mut guest.phase else {
             return;
@@ -466,6 +483,7 @@ impl Guests {
         let Some(loaded) = stepped.transpose() else {
             return;
         };
+
         let name = guest.settings.name.clone();
         let by = launch.by;
         let reply = launch.reply.take();
@@ -480,6 +498,7 @@ impl Guests {
             }
             Ok(())
         });
+
         if let Err(failure) = &result {
             self.all[index].record_stop(cx, Level::Warn, &failure.text);
         }
@@ -489,6 +508,7 @@ impl Guests {
     }
 }
 
+/// A command's exclusive right to operate on a running VM. Dropping the claim resumes a VM that it has suspended.
 pub(super) struct VmClaim {
     mode: Rc<Cell<ClaimMode>>,
     pub settings: VmSettings,
@@ -557,7 +577,8 @@ impl VmClaim {
         self.mode.set(ClaimMode::Suspended);
         poll_guests(cx, SLOW_POLL, |guests, kernel| {
             let running = self.running(guests)?;
-            // The guest's caches may not match its disk, and a copy of it would never find out.
+            // After a remount of the pool, the guest's caches may not match its disk. A copy of the VM would open the
+            // disk anew, and never notice.
             if running.disks.iter().any(|it| it.is_stale(kernel)) {
                 return Err("the machine lost its disks in a remount; restart it".into());
             }

@@ -166,6 +166,7 @@ impl OutgoingMigration {
     pub(super) async fn run(&mut self, cx: &mut TaskContext) -> Result<MigrationStats, Failure> {
         let started_at = now(cx);
         self.sync(cx).await?;
+
         let mut shortest = COPY_TIMEOUT;
         let mut stalled_rounds = 0;
         while (shortest > SHORT_ROUND || self.rounds < 3)
@@ -181,6 +182,8 @@ impl OutgoingMigration {
             }
             shortest = shortest.min(elapsed);
         }
+
+        // The downtime begins: the VM stays suspended for the last round and the commit.
         let stopped = now(cx);
         let sent_before = self.sent_bytes;
         self.busy_since = None;
@@ -190,12 +193,14 @@ impl OutgoingMigration {
         self.sync(cx).await?;
         self.commit(cx).await?;
         let ended = now(cx);
+
         self.forward_frames(cx).await?;
         self.send(cx, false).await?;
         if self.disk.is_some() {
             let name = VolumeName::truncated(&self.claim.settings.volume);
             change_volumes(cx, VolumeOwner::Users, VolumeChange::Delete { name }).await?;
         }
+
         Ok(MigrationStats {
             elapsed: ended.since(started_at),
             last_round_bytes: self.sent_bytes - sent_before,
@@ -231,6 +236,7 @@ impl OutgoingMigration {
                 self.send_and_yield(cx).await?;
             }
         }
+
         for batch in self.claim.batches(cx, !is_first).await? {
             self.send_pages(cx, &batch).await?;
         }
@@ -253,6 +259,7 @@ impl OutgoingMigration {
         if pages.is_empty() {
             return self.send_and_yield(cx).await;
         }
+
         for numbers in pages.chunks(PAGES_PER_TICK) {
             self.claim
                 .with_board(cx, |_, board, _| {
@@ -293,7 +300,8 @@ impl OutgoingMigration {
     async fn commit(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.forward_frames(cx).await?;
         let is_paused = with_guests(cx, |guests, _| {
-            // The guest may have seen the power button, and would switch itself off on the other node.
+            // If this node is shutting down, the guest may have seen the power button, and would switch itself off on
+            // the destination.
             guests.check_node_stays_on()?;
             guests.check_childless(&self.claim.settings.name)?;
             guests.is_changed = true;
@@ -391,13 +399,15 @@ struct IncomingVm {
 
 impl Guests {
     pub(super) fn step_streams(&mut self, cx: &mut KernelContext) {
-        // Asking would keep the cluster awake in every tick. A new stream starts a round.
+        // Without migrations, look for new streams only in the ticks that end a round of all subsystems. Accessing
+        // `Cluster` in every tick would keep it awake, and a new stream causes such a round anyway.
         if self.outgoing.is_empty() && self.incoming.is_empty() && !cx.is_end_of_round() {
             return;
         }
         let Ok(streams) = bulk_streams(cx) else {
             return;
         };
+
         for (stream, _) in self.outgoing.extract_if(.., |(_, open)| open.is_closed()) {
             streams.close(stream);
         }
@@ -414,6 +424,7 @@ impl Guests {
                 is_ack_due: false,
             });
         }
+
         let mut migrations = core::mem::take(&mut self.incoming);
         migrations.retain_mut(|migration| {
             let mut records = core::mem::take(&mut migration.records);
@@ -540,6 +551,7 @@ impl IncomingMigration {
                 if let Some(link) = &mut running.link {
                     link.announce();
                 }
+
                 guests.is_changed = true;
                 cx.write_log(
                     Level::Info,
@@ -568,6 +580,7 @@ impl IncomingMigration {
         };
         guests.check_new(&settings)?;
         let parts = guests.new_parts(cx, &settings)?;
+
         if !settings.volume.is_empty() {
             let bytes = manifest.disk_blocks.saturating_mul(BLOCK_BYTES as u64);
             let owner = manifest.owner.as_deref().and_then(Subject::parse);
@@ -580,6 +593,7 @@ impl IncomingMigration {
                 creation,
             ));
         }
+
         self.stage = Stage::Copying(Box::new(IncomingVm {
             manifest,
             settings,
@@ -613,6 +627,7 @@ impl IncomingMigration {
             settings,
             mut parts,
         } = *machine;
+
         let name = manifest.name.clone();
         let digest = manifest.digest;
         let rules = parse_rules(&manifest.rules).map_err(|(_, failure)| failure)?;
@@ -620,6 +635,7 @@ impl IncomingMigration {
         guests.check_expected(&settings)?;
         parts.restore(saved)?;
         self.flush(guests, cx);
+
         guests.add(cx.now(), settings)?;
         let started = guests.set_rules(cx.now(), &name, rules).and_then(|()| {
             let running = guests.power_on(cx, &name, parts, Subject::KERNEL, digest)?;
@@ -630,6 +646,7 @@ impl IncomingMigration {
             guests.remove(&name);
             return Err(failure);
         }
+
         if guests.check_unscheduled(&name).is_ok() {
             ConfigChange::by_kernel("vm migrate").record(cx, |config| {
                 config.put(&name, &vm);
@@ -666,6 +683,7 @@ impl IncomingMigration {
                 VolumeChange::Delete { name },
             );
         }
+
         let node = self.stream.node;
         match &self.stage {
             Stage::Committed(_) => {}

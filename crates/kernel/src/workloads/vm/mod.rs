@@ -1,6 +1,16 @@
 //! Virtual machines: guest operating systems that run side by side.
 //!
-//! Each vCPU runs in time slices, as jobs on other cores, while the control loop serves the devices.
+//! A guest must not be able to stall the node. So each vCPU runs in time slices, as jobs on other cores, while the
+//! control loop serves the devices. Both need the VM's memory and device state, and the control loop must never wait
+//! for their lock: it tries the lock, and comes back in a later tick. `Guests` is the subsystem, `Guest` is one VM
+//! whether on or off, and `RunningVm` is the state of a VM that is on.
+//!
+//! Terms:
+//! - A *machine* or *guest* is a VM. Its *board* (`VmBoard`) is the memory and the devices behind the lock.
+//! - A *sandbox* is a VM that runs Linux containers. Its memory is *elastic*: not reserved up front.
+//! - A *scheduled* VM is started, moved and deleted by the cluster scheduler, and not by `vm` commands.
+//! - A *claim* (`VmClaim`) is a command's exclusive right to operate on a running VM, for example to migrate it.
+//! - A *zone* is a named group of VMs that inherit its rules.
 //!
 //! Limits: those below; guest memory is limited by the node's free memory.
 
@@ -69,7 +79,7 @@ use rayos_volumes::{VolumeName, VolumeOwner};
 
 uses!(Guests: Security, Storage, Network, NetClients, Cluster);
 
-/// The saved list whose only item holds the names of the machines that start at boot.
+/// The key under which the names of the VMs that start at boot are saved. The saved list has one item with all names.
 const MACHINES_ON_LIST: &str = "machines on";
 
 limits! {
@@ -108,7 +118,7 @@ pub(super) struct GuestSummary<'a> {
     pub busy: rayos_base::time::Duration,
 }
 
-/// The next slice of a vCPU. Slices are ordered by their fields, from the top.
+/// The next time slice of a vCPU. The derived order compares `due` first, so the minimum has waited longest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct DueSlice {
     due: Instant,
@@ -126,7 +136,7 @@ pub struct Guests {
     pub pressure: pressure::MemoryPressure,
     volume_client: VolumeClient,
     screen: VmScreen,
-    /// Whether the machines that were on before this boot have been started.
+    /// Whether the VMs that were on before this boot have been started again.
     is_restored: bool,
     /// Whether a machine was switched on or off since the last tick.
     is_changed: bool,
@@ -139,7 +149,8 @@ pub struct Guests {
     waiting: Vec<(Instant, Sender<()>)>,
     /// The tasks that clean up after imports.
     rollbacks: Vec<Receiver<Result<(), Failure>>>,
-    /// The memory of clones, restores and migrations that do not run yet.
+    /// The pages of VMs that are being cloned, restored or migrated here, and do not run yet. If such a VM is
+    /// abandoned, this reference lets a job clear its pages instead of the control loop.
     copies: Vec<Arc<spin::Mutex<RetiredPages>>>,
     shutdown: Option<shutdown::NodeShutdown>,
     refused: u64,
@@ -276,10 +287,12 @@ impl Guests {
         Ok([first].into_iter().chain(seed).collect())
     }
 
-    /// Fails unless the heap has room for all that the running machines and a new one may still allocate.
+    /// Fails unless the heap has room for all that the running VMs and a new VM with `memory` may still allocate.
     fn check_may_start(&self, cx: &KernelContext, memory: &GuestMemory) -> Result<(), Failure> {
         self.check_node_stays_on()?;
-        // The heap grows into the free memory that elastic guests leave.
+
+        // The unused memory of an elastic guest (a sandbox) needs no heap set aside: elastic guests leave some of the
+        // node's memory free, and the heap can grow into it.
         let needed = |is_elastic: bool, size: usize, used: usize| {
             let unused = if is_elastic {
                 0
@@ -301,6 +314,7 @@ impl Guests {
             memory.size_bytes(),
             memory.used_bytes(),
         );
+
         if own + others.sum::<usize>() > cx.spare_heap_bytes() {
             let mib = own.div_ceil(1 << 20);
             return Err(format_args!(
@@ -481,7 +495,8 @@ impl Subsystem for Guests {
             self.step_launch(cx);
             self.deliver_rule_changes(cx);
             self.step_machines(cx);
-            // An incoming migration polls for its results in the next tick.
+            // Start the disk requests in this tick, unless a migration is coming in: it only polls for the results of
+            // its own requests in the next tick.
             if self.incoming.is_empty() {
                 self.volume_client.start_now(cx);
             }
@@ -493,7 +508,8 @@ impl Subsystem for Guests {
     }
 
     fn send(&mut self, cx: &mut KernelContext) {
-        // All others have submitted their jobs by now, so the workers that are left are really idle.
+        // Start further vCPUs of the sandboxes that already run one. All other subsystems have submitted their jobs by
+        // now, so these vCPUs only take cores that are really idle.
         self.start_slices(cx, |it| !it.has_own_worker());
         if self.is_changed {
             self.is_changed = false;
@@ -507,7 +523,8 @@ impl Subsystem for Guests {
     }
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
-        // A log that is opened again is older than what is in memory.
+        // The saved settings are restored again when their log is reopened. They are then older than the state in
+        // memory.
         if self.is_restored {
             return;
         }

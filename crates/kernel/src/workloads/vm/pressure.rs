@@ -1,8 +1,13 @@
 //! Lends the node's free memory to sandboxes, and takes it back.
 //!
+//! A sandbox is a VM that runs Linux containers. Linux fills all memory that it gets with caches, so the node must tell
+//! each sandbox how much it may keep. A sandbox's *guarantee* is the memory that its containers have reserved, plus
+//! Linux's overhead. What it uses beyond that is *borrowed*.
+//!
 //! Each sandbox may cache half as much as is still free (the dynamic threshold of Choudhury and Hahne), so caches get
-//! equal shares, never fill the node, and shrink when anything else grows. If memory runs out nevertheless, those that
-//! need more wait. If that does not help, the one that has borrowed the most must kill processes, or is ended.
+//! equal shares, never fill the node, and shrink when anything else grows. If memory runs out nevertheless, sandboxes
+//! that need more wait. If one *starves* (waits too long), the sandbox that has borrowed the most becomes the *victim*:
+//! it must kill processes, or the node stops it.
 
 use super::Guests;
 use super::guest::Guest;
@@ -12,12 +17,14 @@ use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory::guest::{ELASTIC_WATERMARK_BYTES, GuestMemory, NO_MEMORY, free_bytes};
 use rayos_vmm::SliceOutcome;
 
-/// Caches leave this much free. Linux reports free pages late, and others must be able to grow meanwhile.
+/// The free memory that the caches of sandboxes must leave. Linux reports freed pages late, and other workloads must be
+/// able to grow meanwhile.
 const HEADROOM_BYTES: usize = 3 * ELASTIC_WATERMARK_BYTES;
 const STARVATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Linux takes up to 30 s to report all of its free pages.
+/// How long a starting VM waits for sandboxes to give back memory. Linux takes up to 30 s to report all free pages.
 pub(super) const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
-/// A victim has this long to return this part of what it has borrowed.
+/// The sandbox that must kill processes has this long to give back 1/`VICTIM_DIVISOR` of the memory that it has
+/// borrowed.
 const VICTIM_TIMEOUT: Duration = Duration::from_secs(10);
 const VICTIM_DIVISOR: usize = 16;
 const WARNING_DURATION: Duration = Duration::from_secs(3600);
@@ -26,11 +33,13 @@ const KILLED: &str = "the node ran out of memory; reserve some with --memory";
 
 #[derive(Default)]
 pub struct MemoryPressure {
-    /// What compiled WebAssembly programs have reserved, but not yet allocated.
+    /// The memory that compiled WebAssembly programs have reserved, but not yet allocated.
     pub program_bytes: usize,
-    /// That, and the guarantees of sandboxes that are not yet reserved.
+    /// Free memory that cannot be lent: `program_bytes`, plus the memory that is guaranteed to sandboxes but not yet
+    /// reserved for them.
     promised_bytes: usize,
-    /// The size of a virtual machine that could not start, and until when caches leave room for it.
+    /// The memory size of a VM that could not start, and the time until which the caches of sandboxes leave room for
+    /// it.
     wanted: Option<(usize, Instant)>,
     /// How much each sandbox may cache beyond its reservation.
     pub(super) cache_bytes: usize,
@@ -41,12 +50,12 @@ pub struct MemoryPressure {
 struct OomVictim {
     name: Name,
     deadline: Instant,
-    /// The machine is ended if it has still borrowed more than this at the deadline.
+    /// The node stops the sandbox if it still has more borrowed memory than this at the deadline.
     target_bytes: usize,
 }
 
 impl Guest {
-    /// What a sandbox uses beyond its guarantee.
+    /// The memory that a sandbox uses beyond its guaranteed amount. Zero for other VMs.
     fn borrowed_bytes(&self) -> usize {
         match self.running() {
             Some(running) if self.settings.is_sandbox => {
@@ -65,7 +74,7 @@ impl Guest {
 }
 
 impl Guests {
-    /// What sandboxes can give back without killing a process.
+    /// The memory that sandboxes can give back by dropping caches, without killing a process.
     pub fn reclaimable_bytes(&self) -> usize {
         let of_guest = |it: &Guest| it.statistics.reclaimable_bytes.min(it.borrowed_bytes());
         self.all.iter().map(of_guest).sum()
@@ -75,7 +84,8 @@ impl Guests {
         self.all.iter().map(Guest::borrowed_bytes).sum()
     }
 
-    /// Fails with `RECLAIMING` if sandboxes have borrowed the memory, and makes their caches shrink.
+    /// Checks that the node has `bytes` free for a new VM. If sandboxes have borrowed that memory, makes their caches
+    /// shrink, and fails with `RECLAIMING`, so that the caller can try again.
     pub(super) fn check_free_memory(
         &mut self,
         now: Instant,
@@ -115,6 +125,7 @@ impl Guests {
         if self.sandboxes.is_empty() {
             return;
         }
+
         let mut promised_bytes = pressure.program_bytes;
         for guest in &mut self.all {
             let reserved_bytes = guest.statistics.reserved_bytes;
@@ -128,9 +139,11 @@ impl Guests {
             }
         }
         pressure.promised_bytes = promised_bytes;
+
         let wanted_bytes = pressure.wanted.map_or(0, |(bytes, _)| bytes);
         let kept_bytes = HEADROOM_BYTES + promised_bytes + wanted_bytes;
         pressure.cache_bytes = free_bytes().saturating_sub(kept_bytes) / 2;
+
         if let Some(victim) = pressure.victim.take_if(|it| now >= it.deadline) {
             self.on_victim_deadline(&victim);
         } else if free_bytes() >= HEADROOM_BYTES + promised_bytes {
@@ -155,7 +168,8 @@ impl Guests {
     }
 
     fn on_victim_deadline(&mut self, victim: &OomVictim) {
-        // The victim's memory takes a while to come back, so all wait anew.
+        // The victim's memory takes a while to come back. Restart the starvation timers of all sandboxes, so that no
+        // second victim is chosen too early.
         for running in self.all.iter_mut().flat_map(Guest::running_mut) {
             running.memory_wait = None;
         }

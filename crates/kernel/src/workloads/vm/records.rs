@@ -55,7 +55,7 @@ pub struct VmManifest {
 }
 
 impl VmManifest {
-    /// Begins the manifest of a machine that leaves this node.
+    /// Returns a manifest with the name and the owner of a VM that is about to migrate. The caller fills in the rest.
     pub fn for_migration(name: &str, config: &Configuration) -> Self {
         Self {
             name: name.into(),

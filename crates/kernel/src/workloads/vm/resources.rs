@@ -1,7 +1,7 @@
-//! Virtual machines and zones, with their rules, as resources.
+//! Configuration resources for virtual machines and zones, with their rules.
 //!
-//! Whether a machine is on is the node's own state, so no file and no rollback starts or kills one. The scheduler's
-//! machines have no resource.
+//! Whether a VM is on is the node's own state and not configuration, so applying a file or rolling back never starts or
+//! kills a VM. The VMs that the scheduler manages have no resource.
 
 use super::settings::{OPTIONS, VmSettings};
 use super::zones::{ZONES_MAX, parse_rules};
@@ -51,7 +51,7 @@ impl Resource for VmConfig {
     const KIND: Kind = Kind::named("vm").per_node();
 }
 
-/// The names of the machines of the node whose view `config` is.
+/// The names of the VMs that `config` defines for its own node.
 pub(crate) fn machines_of(config: &Configuration) -> impl Iterator<Item = &str> {
     config.of_kind(VmConfig::KIND).into_keys()
 }
@@ -66,7 +66,7 @@ impl VmConfig {
     fn parse(&self, name: &str, node: u8) -> Result<VmSettings, Failure> {
         let mut settings = VmSettings::parse(name, &self.options.to_words(&[OPTIONS])?)?;
         if settings.mac.is_none() {
-            // A machine from a file must have the same address after every boot.
+            // A VM that a configuration file defines without a MAC address must get the same one after every boot.
             let mut hasher = Hasher::default();
             hasher.update(&[&[node], name.as_bytes()].concat());
             let [a, b, c, d, ..] = hasher.finish();
@@ -115,7 +115,8 @@ struct Definition<'a> {
     machine: Option<VmSettings>,
 }
 
-/// Returns the definitions with parents before their children. One more than fits is included, so that it is refused.
+/// Returns the zones and VMs in `config`, with parents before their children. If there are too many, the first one
+/// beyond the limit is included, so that applying it reports the error.
 fn definitions<'a>(
     config: &'a Configuration,
     errors: &mut Vec<ResourceError>,
@@ -141,14 +142,14 @@ fn definitions<'a>(
     let parents = SortedMap::from_iter(all.iter().map(|it| (it.name, it.parent.clone())));
     all.sort_indirect_by_key(|it| {
         let ancestors = core::iter::successors(Some(&it.parent), |name| parents.get(name.as_str()));
-        // A file may contain a cycle.
+        // The parents in a configuration file may form a cycle, so limit the count.
         ancestors.take(parents.len()).count()
     });
     all
 }
 
 impl Guests {
-    /// What this node's machines in `config` take of it.
+    /// Returns the node resources that each of this node's VMs in `config` needs.
     pub(in crate::workloads) fn demands(
         &self,
         cx: &KernelContext,
@@ -197,7 +198,7 @@ impl Guests {
         let rules = parse_rules(&new.rules)
             .map_err(|(index, failure)| error(failure).at("rules").at(index))?;
         let defined = self.define(now, new);
-        // A running machine cannot change its options, but its rules must follow.
+        // `define` fails if the options of a running VM have changed. The VM must get its new rules nevertheless.
         let is_own = self.get(new.name).is_ok_and(|it| !it.settings.is_scheduled);
         if defined.is_ok() || (is_own && new.machine.is_some()) {
             self.set_rules(now, new.name, rules).map_err(error)?;
@@ -222,7 +223,7 @@ impl Guests {
         Ok(())
     }
 
-    /// Removes the zones and machines that have no resource, and returns why some of them must stay.
+    /// Removes the zones and VMs that are not in `config`. Returns an error for each one that cannot be removed.
     fn remove_unwanted(&mut self, config: &Configuration) -> Vec<ResourceError> {
         let own = self.all.iter().filter(|it| !it.settings.is_scheduled);
         let mut keys = Vec::from_iter(own.map(|it| config.key(VmConfig::KIND, &it.settings.name)));

@@ -1,4 +1,11 @@
 //! A running VM: schedules its vCPUs and serves its devices.
+//!
+//! A vCPU runs as a job on a *worker* (a core that runs jobs), for one or more time *slices*. It then returns to the
+//! control loop with a `SliceOutcome`, which says when it should run again. Ringing its *doorbell* interrupts or wakes
+//! it. The control loop serves the devices, but only when it gets the VM's lock without waiting.
+//!
+//! A *suspended* VM starts no slices, because it is paused, stopping, migrated, or held by a command. It is *quiescent*
+//! once its last slice and disk transfer have ended. Only then can it be saved or released.
 
 use super::Lookup;
 use super::devices::console::GuestConsole;
@@ -41,7 +48,7 @@ const CHARGE_MIN: Duration = Duration::from_millis(2);
 /// If a guest on a shared core receives this many bytes in one tick, its next slice runs undisturbed. Otherwise, every
 /// further frame would pre-empt the guest.
 const STREAM_BYTES: usize = 16 << 10;
-/// A guest that has got this much while it waited for memory is not starving.
+/// A guest that waits for memory is not considered starving if its memory use has grown by this much.
 const PROGRESS_BYTES: usize = 1 << 20;
 const LOST: SliceOutcome = SliceOutcome::Failed("the virtual CPU failed; this is a bug in RayOS");
 
@@ -52,7 +59,7 @@ pub(super) struct VmStatistics {
     pub exits: ExitCounts,
     pub used_bytes: usize,
     pub reserved_bytes: usize,
-    /// The caches that a sandbox claims it could drop.
+    /// The size of the caches that a sandbox reports it could drop. The guest is not trusted to be right.
     pub reclaimable_bytes: usize,
     pub devices: [RequestCounts; DEVICE_COUNT],
     pub filter: GuestFilterStats,
@@ -66,7 +73,7 @@ enum VcpuSlot {
     Lost,
 }
 
-/// The state in which a claim holds its VM.
+/// Whether the command that has claimed a VM (see `VmClaim`) lets it run or keeps it suspended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClaimMode {
     Live,
@@ -114,10 +121,11 @@ pub(super) struct RunningVm {
     pub stop_reason: Option<SliceOutcome>,
     /// Whether the VM has migrated to another node.
     pub has_migrated: bool,
-    /// Applies only to elastic memory.
+    /// The guaranteed and the maximum memory of a sandbox. Other VMs reserve all their memory, and ignore this.
     pub memory_quota: MemoryQuota,
     pub memory_wait: Option<MemoryWait>,
-    /// The number of the node's workers, if the VM may have a second one only while that is idle.
+    /// For a sandbox, the number of cores that run jobs. The sandbox may run more than one vCPU at a time only while
+    /// some of those cores are idle. `None` for other VMs, which have no such limit.
     pub shared_workers: Option<usize>,
 }
 
@@ -133,6 +141,7 @@ impl RunningVm {
             processors,
         } = parts;
         let now = cx.now();
+
         let tenant = Security::lease_tenant(cx, CapabilitySet::NONE)?;
         let link = if settings.port.is_empty() && !settings.is_sandbox {
             None
@@ -145,13 +154,16 @@ impl RunningVm {
                 }
             }
         };
+
         for (index, disk) in disks.iter_mut().enumerate() {
             disk.describe(settings.sector_bytes_of(index), &mut board.chipset.devices);
         }
-        // The sizes of its volumes bound a machine, unless a rule sets a quota.
+        // Remove the default quota of disk space, because the sizes of its volumes already limit a VM. A zone's rule
+        // may still set a quota.
         cx.handlers
             .set_quota(now, tenant, Resource::BlockSpace, None);
         board.chipset.devices.has_work = true;
+
         let shares_core = processors.iter().any(|it| it.shares_core);
         let processors = processors
             .into_iter()
@@ -271,6 +283,7 @@ impl RunningVm {
             }
             self.account.schedule_retry(now);
         }
+
         self.collect_slices(now, statistics);
         for disk in &mut self.disks {
             if self.claim.strong_count() == 0 {
@@ -283,6 +296,7 @@ impl RunningVm {
                 disk.drop_requests(cx, &self.account);
             }
         }
+
         if self.devices_due(cx.get()).is_some_and(|due| due <= now) || self.is_finished() {
             self.serve(cx, volume_client, console_log, statistics);
         }
@@ -305,10 +319,12 @@ impl RunningVm {
                     for (sum, count) in statistics.exits.iter_mut().zip(exits) {
                         *sum += count;
                     }
+
                     if let Some(percent) = self.policy.processor_percent {
                         let started_at =
                             Instant::from_nanos(now.as_nanos().saturating_sub(elapsed.as_nanos()));
-                        // The minimum would allow only 500 wake-ups a second for each core.
+                        // A sandbox with a limit of at least one core is charged its real time. `CHARGE_MIN` would
+                        // allow it only 500 wake-ups a second for each core.
                         let has_whole_cores = self.shared_workers.is_some() && percent >= 100;
                         let charged = if has_whole_cores {
                             elapsed
@@ -319,6 +335,7 @@ impl RunningVm {
                         self.throttled_until =
                             self.throttled_until.max(started_at) + Duration::from_nanos(charge_ns);
                     }
+
                     if matches!(
                         outcome,
                         SliceOutcome::PoweredOff | SliceOutcome::Reset | SliceOutcome::Failed(_)
@@ -345,6 +362,7 @@ impl RunningVm {
         };
         let board = &mut *guard;
         let account = &mut self.account;
+
         let requests = |devices: &VmDevices| {
             devices
                 .transports
@@ -357,6 +375,7 @@ impl RunningVm {
         account.retry_at = None;
         board.memory.set_quota(self.memory_quota);
         self.memory_wait = MemoryWait::renew(self.memory_wait.take(), &board.memory, cx.now());
+
         if let Some(link) = &mut self.link {
             link.serve(cx, account, board);
         }
@@ -383,6 +402,7 @@ impl RunningVm {
             }
         }
         board.deliver_interrupts(None);
+
         let devices = &board.chipset.devices;
         statistics.used_bytes = board.memory.used_bytes();
         statistics.reserved_bytes = board.memory.reserved_bytes();
@@ -391,12 +411,14 @@ impl RunningVm {
         let has_work = devices.has_work;
         let has_completions = requests(devices) != before;
         drop(guard);
+
         for (index, (slot, doorbell)) in self.processors.iter().enumerate() {
             let is_spinning = matches!(slot, VcpuSlot::Idle(_, SliceOutcome::Spinning(_), _));
             if (has_work && index == 0) || (has_completions && is_spinning) {
                 doorbell.ring();
             }
         }
+
         if let Some(link) = &mut self.link {
             link.transmit(cx, account);
             let received_bytes = core::mem::take(&mut link.received_bytes);
@@ -446,18 +468,19 @@ impl RunningVm {
         all.min()
     }
 
-    /// Whether it has the one job to which it is entitled.
+    /// Whether this VM is a sandbox that already has the one vCPU job to which it is always entitled.
     pub(super) fn has_own_worker(&self) -> bool {
         self.shared_workers.is_some() && self.job_count() > 0
     }
 
-    /// Whether another job would give the VM more than a neighbour with one busy vCPU gets.
+    /// Whether this VM is a sandbox that must not start another vCPU job, because it has one and all workers are busy.
+    /// Another job would give it more than a neighbour with one busy vCPU gets.
     fn has_fair_share(&self, cx: &KernelContext) -> bool {
         let are_all_busy = |workers: usize| cx.jobs.pending_count() >= workers;
         self.shared_workers.is_some_and(are_all_busy) && self.job_count() > 0
     }
 
-    /// Whether no vCPU can start until a job has ended.
+    /// Whether a vCPU is already waiting for its turn, so that none can start until a job has ended.
     pub(super) fn is_taking_turns(&self, cx: &KernelContext) -> bool {
         self.machine.has_waiting_vcpu.load(SeqCst) && self.has_fair_share(cx)
     }

@@ -1,7 +1,16 @@
-//! Sandboxes: the machines in which Linux containers run.
+//! Sandboxes: the virtual machines in which Linux containers run.
 //!
-//! Invariants: dropping a [`Sandbox`] kills its machine. Each is a clone of a template, and has its own entropy and the
-//! right time before it serves any request.
+//! RayOS is not Linux, so a Linux container needs a Linux kernel in a VM. Unlike an ordinary VM, a sandbox must start
+//! quickly, and nobody chooses its size. So it is cloned from a VM that has already booted, is nominally almost as
+//! large as the node, and takes memory only as it uses it. Disks are attached while it runs.
+//!
+//! Terms:
+//! - The *init* is RayOS's process 1 in the sandbox. It starts the containers, and takes requests over vsock.
+//! - The *runtime* (`LinuxRuntime`) is the file with the Linux kernel and the init.
+//! - The *template* is the booted and frozen VM from which sandboxes are cloned.
+//!
+//! Invariants: dropping a `Sandbox` kills its VM. Each sandbox has its own entropy and the right time before it serves
+//! any request, although it is a clone.
 
 mod hotplug;
 mod limits;
@@ -45,15 +54,15 @@ pub struct Sandbox {
     name: Name,
     next_slot: Cell<usize>,
     pub vsock: Vsock,
-    /// `None` until the machine has booted.
+    /// Tells the guest how much it may cache. `None` until the VM has booted.
     caches: RefCell<Option<CacheNotifier>>,
     tenants: RefCell<Vec<Tenant>>,
 }
 
-/// The file with the kernel and the init.
+/// Identifies the file with the Linux kernel and the init process that a sandbox boots.
 pub struct LinuxRuntime {
     pub digest: Digest,
-    /// `None` for the runtime that came with the node's kernel.
+    /// The path of the runtime's file, or `None` for the runtime that came with the node's kernel.
     pub image_path: Option<String>,
 }
 
@@ -66,7 +75,7 @@ impl Sandbox {
     pub fn new(cx: &mut KernelContext, owner: &str) -> Rc<Self> {
         let id: [u8; ID_BYTES] = cx.random_bytes();
         let sandbox = Rc::new(Self {
-            // No machine of a user has a dot in its name.
+            // The dot prevents a collision with a user's VM, whose name cannot contain one.
             name: Name::format(format_args!("{owner:.25}.{}", Hex(&id))),
             next_slot: Cell::new(0),
             vsock: Vsock::default(),
@@ -77,9 +86,9 @@ impl Sandbox {
         sandbox
     }
 
-    /// Starts the machine, without disks. Its init takes requests once this has returned.
+    /// Starts the sandbox's VM, without disks. The guest's init process takes requests once this has returned.
     pub async fn boot(&self, cx: &mut TaskContext, runtime: LinuxRuntime) -> Result<(), Failure> {
-        // A predecessor may still hold the memory.
+        // Wait for dropped sandboxes to be removed, because they may still hold memory that this one needs.
         cx.wait_until(|it| it.get::<Guests>().sandboxes.dropped().next().is_none())
             .await;
         let (memory_bytes, processors) = cx.with(|cx, _| machine_size(cx));
@@ -107,7 +116,7 @@ impl Sandbox {
         Ok(())
     }
 
-    /// The hardware address of its network card.
+    /// The MAC address of the sandbox's network card.
     pub fn mac(&self, cx: &KernelContext) -> Result<[u8; 6], Failure> {
         let guest = cx.get::<Guests>().get(&self.name)?;
         Ok(guest.settings.mac.unwrap_or_default())
@@ -132,7 +141,7 @@ impl Sandbox {
         })
     }
 
-    /// Calls `poll` in every tick of the boot until it has a result, or the machine ends.
+    /// Calls `poll` in every tick until it returns a value. Fails if the VM ends, or after `BOOT_TIMEOUT`.
     async fn wait<T>(
         &self,
         cx: &mut TaskContext,
@@ -177,7 +186,8 @@ impl Sandbox {
         own.extend(tenants);
     }
 
-    /// The strictest quotas of its tenants, because the node cannot tell whose a request is.
+    /// For each resource, the strictest quota among the tenants of the sandbox's containers. The node cannot tell which
+    /// container has caused a device request.
     fn quotas(&self, cx: &KernelContext) -> [VmQuota; Resource::ALL.len()] {
         let tenants = self.tenants.borrow();
         let fallback = tenants.is_empty().then_some(Tenant::KERNEL);
@@ -191,7 +201,8 @@ impl Sandbox {
         limits.map(VmQuota::Set)
     }
 
-    /// Applies the limits. Returns the processor time and the memory that the machine has used, or why it has ended.
+    /// Applies `limits` to the sandbox's VM. Returns the VM's processor time and memory use, or an error that says why
+    /// the VM has ended.
     pub fn supervise(
         &self,
         cx: &mut KernelContext,
@@ -204,6 +215,7 @@ impl Sandbox {
             let GuestPhase::On(running) = &mut guest.phase else {
                 return Err(end_reason(guest));
             };
+
             if let Some(caches) = &mut *self.caches.borrow_mut() {
                 let is_oom_victim = running.memory_quota.is_oom_victim;
                 caches.step(&self.vsock, cx.now(), limits, cache_bytes, is_oom_victim);
@@ -211,11 +223,13 @@ impl Sandbox {
                     guest.statistics.reclaimable_bytes = bytes;
                 }
             }
+
             for disk in &running.disks {
                 if disk.volume.id.is_distributed() && !disk.is_detached {
                     volume_client::find(cx, VolumeOwner::Users, &disk.name)?;
                 }
             }
+
             running.is_paused = limits.is_paused;
             limits.update_quota(&mut running.memory_quota, guest.settings.memory_bytes);
             let percent_max = 100 * guest.settings.processors as u64;
@@ -232,6 +246,7 @@ impl Sandbox {
                     },
                 );
             }
+
             Ok((guest.statistics.busy, guest.statistics.used_bytes))
         })
     }
@@ -253,7 +268,8 @@ fn end_reason(guest: &Guest) -> Failure {
     why.into()
 }
 
-/// Changes the root disks or the images, as soon as the pool has room for the request.
+/// Applies `change` to the volumes that hold containers' root disks and images, as soon as the pool can take the
+/// request.
 pub async fn change_pool(cx: &mut TaskContext, change: VolumeChange) -> Result<(), Failure> {
     cx.wait_until(|it| it.get::<Storage>().volumes.can_submit_change())
         .await;

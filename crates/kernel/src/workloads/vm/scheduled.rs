@@ -76,7 +76,7 @@ impl Guests {
             .ok()
             .filter(|it| it.settings.is_scheduled && !it.has_migrated())?;
         let state = match &guest.phase {
-            // This is no crash, and no reason for a restart.
+            // A VM that stops because the node shuts down has not crashed, and the scheduler must not restart it.
             _ if self.is_shutting_down() => MachineState::Changing,
             GuestPhase::Off => MachineState::Off(&guest.stop_reason, &guest.console_log),
             GuestPhase::On(it) if it.is_paused => MachineState::Paused,

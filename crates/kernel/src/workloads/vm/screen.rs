@@ -46,6 +46,7 @@ impl VmScreen {
         if guests.is_empty() && self.shown.is_none() {
             return;
         }
+
         while let Some(display) = cx.machine.display()
             && let Some(key) = display.take_key()
         {
@@ -61,6 +62,7 @@ impl VmScreen {
                 running.keys.add(cx, &mut running.account, key);
             }
         }
+
         let now = cx.now();
         if self.due.is_some_and(|due| due <= now) {
             self.due = None;
@@ -71,6 +73,7 @@ impl VmScreen {
         let Some(display) = cx.machine.display() else {
             return;
         };
+
         let guest = self.index(guests).map(|index| &guests[index]);
         if guest.is_none() || self.size != (display.view().width, display.view().height) {
             self.show(display, guest);

@@ -64,7 +64,8 @@ pub struct VmSettings {
     pub volume: String,
     /// The logical sector size of that disk, if it is not the default.
     pub sector_bytes: Option<usize>,
-    /// Whether the end of `volume` is a second, read-only disk. It thus follows every copy of the machine.
+    /// Whether the end of `volume` holds cloud-init's seed data, which the guest sees as a second, read-only disk.
+    /// Being in the same volume, the seed is part of every clone, snapshot and migration.
     pub has_seed: bool,
     /// The NIC that the VM shares; empty if it has no network.
     pub port: String,
@@ -76,7 +77,7 @@ pub struct VmSettings {
     pub parent: String,
     /// Whether the scheduler starts, migrates and deletes the VM.
     pub is_scheduled: bool,
-    /// Whether the VM runs a Linux container. It counts as scheduled, too.
+    /// Whether the VM runs Linux containers. `is_scheduled` is then set, too.
     pub is_sandbox: bool,
     /// The options from which `parse` rebuilds these settings. They are sorted, so that equal settings compare equal.
     pub options: Vec<String>,
@@ -156,7 +157,8 @@ impl VmSettings {
         }
     }
 
-    /// A partition table counts in sectors, so the default must never change. A BIOS boots only from 512-byte sectors.
+    /// The logical sector size of disk number `disk`. A partition table counts in sectors, so the defaults must never
+    /// change. A BIOS boots only from 512-byte sectors.
     pub const fn sector_bytes_of(&self, disk: usize) -> usize {
         match (disk, self.sector_bytes) {
             (0, Some(bytes)) => bytes,

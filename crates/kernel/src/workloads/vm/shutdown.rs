@@ -9,7 +9,7 @@ use rayos_base::log::Level;
 use rayos_base::time::{Duration, Instant};
 use rayos_vmm::SliceOutcome;
 
-/// The button is pressed repeatedly, because a guest that is still booting misses it.
+/// The power button is pressed again at this interval, because a guest that is still booting misses it.
 const PRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// How long to wait for the disk requests of killed machines.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -17,7 +17,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct NodeShutdown {
     /// The machines that were on. They start again at the next boot.
     pub were_on: Vec<Name>,
-    /// When to press the buttons again, or `None` once the node no longer waits.
+    /// When to press the VMs' power buttons again, or `None` once the node no longer waits for the VMs.
     pub due: Option<Instant>,
     pressed: Vec<Name>,
     kill_at: Instant,
@@ -57,6 +57,7 @@ impl Guests {
         let Some(shutdown) = &mut self.shutdown else {
             return;
         };
+
         let now = cx.now();
         if now >= shutdown.kill_at + KILL_TIMEOUT
             || self.all.iter().all(|it| it.running().is_none())
@@ -69,10 +70,12 @@ impl Guests {
                 let Some(running) = guest.running_mut().ok().filter(|it| !it.has_migrated) else {
                     continue;
                 };
+
                 let reason = if now >= shutdown.kill_at {
                     "did not shut down in time"
                 } else if running.is_paused {
-                    // It may be quarantined, or run on another node after a broken migration.
+                    // A paused VM must not be resumed to shut down. It may be quarantined, or may already run on
+                    // another node after a broken migration.
                     "is paused"
                 } else {
                     let Some(mut board) = running.machine.try_lock() else {
@@ -80,7 +83,8 @@ impl Guests {
                     };
                     let is_handled = board.press_power_button();
                     drop(board);
-                    // A guest masks the button in the last steps of its shutdown.
+                    // Keep waiting for a guest that has handled an earlier press. It masks the power button in the last
+                    // steps of its shutdown.
                     if shutdown.pressed.contains(&name) {
                         continue;
                     }
@@ -90,6 +94,7 @@ impl Guests {
                     }
                     "does not handle the power button"
                 };
+
                 running.stop_reason = Some(SliceOutcome::Killed);
                 cx.write_log(
                     Level::Warn,

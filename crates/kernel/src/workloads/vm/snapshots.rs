@@ -98,6 +98,7 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
         .get(name_argument(call))?
         .settings
         .clone();
+
     let name = parse_name(call.text(1).unwrap_or_default())?;
     let mut settings = VmSettings {
         name: name.clone(),
@@ -112,12 +113,14 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
             return Err("a clone takes only valid --mac, --network, --zone and --parent".into());
         }
     }
+
     kernel.get_mut::<Guests>().check_new(&settings)?;
     let change = ConfigChange::by_caller(call, kernel);
     let planned = VmConfig::new(&settings.options, Vec::new())?;
     change.check_quota(kernel, |config| config.put(&name, &planned))?;
     let claim = VmClaim::new(kernel, &original.name)?;
     let user = kernel.charged_user(call.subject);
+
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         let mut parts = with_guests(&mut cx, |guests, kernel| {
             guests.new_parts(kernel, &settings)
@@ -131,6 +134,7 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
             next_tick(&mut cx, Duration::ZERO).await?;
         }
         parts.restore(&saved)?;
+
         if cx.with(|kernel, _| is_distributed(kernel, &settings.volume)) {
             clone_distributed_disk(&mut cx, &settings.volume, &name, user).await?;
             settings.set_volume(&name);
@@ -146,7 +150,8 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
                 },
             )
             .await;
-            // A user keeps the snapshot. Without it, each of the two disks would be charged for all shared blocks.
+            // If the clone is charged to a user, keep the disk snapshot. Without it, each of the two disks would be
+            // charged for all blocks that they share.
             if user.is_none() || cloned.is_err() {
                 with_guests(&mut cx, |guests, kernel| {
                     guests.volume_client.submit_change(
@@ -159,6 +164,7 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
             cloned?;
             settings.set_volume(&name);
         }
+
         let elapsed = with_guests(&mut cx, |guests, kernel| {
             let vm = VmConfig::new(&settings.options, Vec::new())?;
             guests.start_clone(kernel, settings, parts, claim.digest)?;
@@ -169,7 +175,7 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
             "cloned {} to {name} in {elapsed}",
             claim.settings.name
         ));
-        // The original resumes while the clone's resource is written.
+        // Let the original VM resume while the clone's configuration is written.
         drop(claim);
         ConfigChange::flush(&mut cx).await
     }))
@@ -195,7 +201,7 @@ impl Guests {
         });
         if started.is_err() && has_disk && is_distributed(cx, &name) {
             let volumes = &mut cx.get_mut::<Storage>().volumes;
-            // The caller needs to know why the start failed, not whether this did.
+            // Ignore the result: the caller needs to know why the start failed, not whether the deletion did.
             let _ = volumes.change_distributed(name, DistributedAction::Delete);
         } else if started.is_err() && has_disk {
             self.volume_client
@@ -243,6 +249,7 @@ async fn save(
         options: claim.settings.options.clone(),
         ..VmManifest::default()
     });
+
     let mut written = 0;
     let mut hasher = Hasher::default();
     let mut write = async |cx: &mut TaskContext, records: &mut VmRecordBuffer| {
@@ -259,6 +266,7 @@ async fn save(
         }
         next_tick(cx, Duration::ZERO).await
     };
+
     for batch in claim.batches(cx, false).await? {
         let used = claim.with_board(cx, |_, board, _| board.memory.used_page_numbers(&batch));
         for numbers in used.await?.chunks(PAGES_PER_TICK) {
@@ -273,16 +281,19 @@ async fn save(
         }
         next_tick(cx, Duration::ZERO).await?;
     }
+
     records.put_record(VmRecordKind::State, 0, &saved);
     records
         .bytes
         .resize(records.bytes.len().next_multiple_of(CHUNK_BYTES), 0);
     write(cx, &mut records).await?;
+
     // The last chunk holds the SHA-256 of all earlier chunks.
     let mut last = hasher.finish().to_vec();
     last.resize(CHUNK_BYTES, 0);
     transfer(cx, VolumeTransfer::for_chunk(volume, WRITE, written), &last).await?;
     transfer(cx, VolumeTransfer::flush(volume.id), &[]).await?;
+
     if !claim.settings.volume.is_empty() {
         snapshot_disk(cx, &claim.settings.volume, name, user).await?;
     }
@@ -295,9 +306,11 @@ pub(super) fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
     let settings = guest.settings.clone();
     let by = call.subject;
     let name = parse_name(call.text(1).unwrap_or_default())?;
+
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         cx.wait_until(is_storage_ready).await;
         let (parts, digest) = load(&mut cx, &settings, &name).await?;
+
         // Roll the disk back too, so that it matches the guest's caches.
         let has_disks = with_guests(&mut cx, |guests, kernel| {
             let disks = guests.open_disks(kernel, &settings)?;
@@ -321,6 +334,7 @@ pub(super) fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
             )
             .await?;
         }
+
         with_guests(&mut cx, |guests, kernel| {
             guests
                 .power_on(kernel, &settings.name, parts, by, digest)
@@ -344,6 +358,7 @@ async fn load(
     let mut records = VmRecordBuffer::default();
     let mut hasher = Hasher::default();
     let mut parts = None::<VmParts>;
+
     for index in 0..volume.blocks.div_ceil(volume_client::CHUNK_BLOCKS) {
         let chunk = read_chunk(cx, volume, index).await?;
         hasher.update(chunk.bytes());

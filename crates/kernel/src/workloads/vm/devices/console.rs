@@ -74,6 +74,7 @@ impl GuestConsole {
         if !output.is_empty() {
             *uses_console = false;
         }
+
         let transport = &mut chipset.devices.transports[VmDeviceKind::Console as usize];
         for left in (0..BATCH_CHAINS).rev() {
             let Some(chain) = transport.pop_available(SEND, memory) else {
@@ -86,6 +87,7 @@ impl GuestConsole {
                 account.retry_soon(cx);
             }
         }
+
         if !output.is_empty() {
             let write = Operation::ConsoleWrite {
                 bytes: output.len(),
@@ -94,6 +96,8 @@ impl GuestConsole {
                 console_log.append(&output);
             }
         }
+
+        // Input goes to the device to which the guest has last written.
         if !*uses_console {
             while chipset.serial.input.len() < INPUT_BYTES
                 && let Some(key) = self.input.pop()

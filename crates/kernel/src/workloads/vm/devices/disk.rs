@@ -34,16 +34,16 @@ struct SubmittedTransfer {
     completion: Receiver<VolumeTransferResult>,
 }
 
-/// How the busy disks of a machine share its tenant's requests.
+/// Divides the tenant's limit of concurrent block requests among the busy disks of a VM.
 struct TransferBudget {
-    /// How many transfers each may have in flight.
+    /// The number of transfers that each disk may have in flight.
     window: usize,
-    /// How many all of them have.
+    /// The number of transfers that all disks together have in flight.
     in_flight: usize,
 }
 
 pub(crate) struct GuestDisk {
-    /// The volume's name. A root disk is not deleted while this is held.
+    /// The volume's name. For a container's root disk, this reference also keeps the volume from being deleted.
     pub name: Rc<VolumeName>,
     pub volume: SizedVolume,
     /// Chunks changed during a migration.
@@ -56,9 +56,9 @@ pub(crate) struct GuestDisk {
     pub address: DiskAddress,
     /// Whether the guest can see the disk.
     is_described: bool,
-    /// Whether the disk only waits for its transfers in flight, and then leaves its slot.
+    /// Whether the disk has been detached. It only waits for its transfers in flight, and then frees its slot.
     pub is_detached: bool,
-    /// The unfinished parts, oldest first.
+    /// The unfinished parts of the guest's requests, oldest first, each with its transfer if that is in flight.
     parts: Vec<(RequestPart, Option<SubmittedTransfer>)>,
     retry_at: Instant,
 }
@@ -90,19 +90,23 @@ pub(crate) fn serve(
         }
     }
     disks.retain(|it| !it.can_leave());
-    // Queued reads would take the node's last frames. The retries of the waiting vCPUs lead here again.
+
+    // The guest is waiting for memory, and completing its reads would take the node's last free pages. The waiting
+    // vCPUs retry, which causes this function to be called again.
     if board.memory.must_wait() {
         return;
     }
+
     let busy_count = disks.iter().filter(|it| !it.is_idle()).count();
     if busy_count > BLOCK_TENANT_REQUESTS_MAX {
-        // Not all can have a transfer in flight, so they take turns.
+        // There are more busy disks than requests allowed, so the disks take turns.
         disks.rotate_left(1);
     }
     let mut budget = TransferBudget {
         window: (BLOCK_TENANT_REQUESTS_MAX / busy_count.max(1)).clamp(1, WINDOW_MAX),
         in_flight: disks.iter().flat_map(GuestDisk::in_flight).count(),
     };
+
     for disk in disks.iter_mut().filter(|it| !it.is_idle()) {
         disk.submit_transfers(cx, account, board, client, &mut budget);
     }
@@ -129,7 +133,8 @@ impl GuestDisk {
         }
     }
 
-    /// Makes the end of a machine's only volume its second disk.
+    /// Splits off the end of the volume, which holds cloud-init's seed data, and returns it as a second, read-only
+    /// disk.
     pub(crate) fn split_off_seed(&mut self) -> Self {
         self.blocks.end = self
             .volume
@@ -151,7 +156,7 @@ impl GuestDisk {
         let (transport, config) = devices.disk(self.address);
         *config = disk_request::config_space(self.block_count(), sector_bytes);
         transport.device_features |= match self.address {
-            // A growing ext4 zeroes its new inode tables, which must take no space.
+            // When ext4 grows, it zeroes its new inode tables. With `WRITE_ZEROES`, they take no space in the pool.
             DiskAddress::Slot(_) => disk_request::DISCARD | disk_request::WRITE_ZEROES,
             DiskAddress::Fixed(_) if self.is_read_only => disk_request::READ_ONLY,
             DiskAddress::Fixed(_) => disk_request::DISCARD,
@@ -159,7 +164,8 @@ impl GuestDisk {
         self.is_described = true;
     }
 
-    /// Follows the size of the volume, unless a seed is at its end.
+    /// Grows the disk if its volume has grown, and returns whether it did. A disk that shares its volume with
+    /// cloud-init's seed data never grows, because the seed is at the volume's end.
     pub(crate) fn maybe_grow(&mut self, cx: &KernelContext) -> bool {
         if self.block_count() != self.volume.blocks {
             return false;
@@ -174,7 +180,8 @@ impl GuestDisk {
         true
     }
 
-    /// Whether all requests will fail from now on, although the volume can be used again.
+    /// Whether the pool has been remounted since the disk was opened. All requests of this disk then fail, although the
+    /// volume can be opened again.
     pub(crate) fn is_stale(&self, cx: &KernelContext) -> bool {
         let volumes = &cx.get::<Storage>().volumes;
         !self.is_detached && volumes.is_remounted_since(self.volume.id)
@@ -218,6 +225,7 @@ impl GuestDisk {
         let (DiskAddress::Fixed(index) | DiskAddress::Slot(index)) = self.address;
         let memory = &mut board.memory;
         transport.set_notification(0, memory, true);
+
         for _ in 0..BATCH_CHAINS {
             if self.parts.len() >= WINDOW_MAX {
                 return;
@@ -251,6 +259,7 @@ impl GuestDisk {
         if cx.now() < self.retry_at {
             return account.schedule_retry(self.retry_at);
         }
+
         let storage = cx.get::<Storage>();
         let priority = storage.queues.default_priority(account.tenant);
         for at in 0..self.parts.len().min(budget.window) {
@@ -269,6 +278,7 @@ impl GuestDisk {
                 }
                 return account.retry_soon(cx);
             }
+
             match account.admit(cx, charge(part)) {
                 Ok(admitted) => {
                     let mut transfer =
@@ -312,12 +322,14 @@ impl GuestDisk {
                 return Some((part, submitted));
             };
             account.release(cx, done.admitted);
+
             if let Some(dirty) = &mut self.dirty_chunks
                 && part.operation.is_change()
             {
                 let blocks = part.blocks();
                 dirty.extend(blocks.start / CHUNK_BLOCKS..blocks.end.div_ceil(CHUNK_BLOCKS));
             }
+
             let chunk = match done.completion.try_recv().and_then(Result::ok) {
                 Some(Err(
                     VolumeError::Busy | VolumeError::Mounting | VolumeError::Unreachable(_),
@@ -331,12 +343,13 @@ impl GuestDisk {
             let unfinished = part.on_transferred(blocks, transport, &mut board.memory)?;
             Some((unfinished, None))
         });
+
         self.parts = unfinished.collect();
         self.parts
             .retain(|(part, submitted)| submitted.is_some() || !part.is_cancelled(transport));
     }
 
-    /// Forgets all that is not in flight, when the VM shuts down or the disk is detached.
+    /// Drops all requests that are not in flight. Called when the VM shuts down or the disk is detached.
     pub(crate) fn drop_requests(&mut self, cx: &mut KernelContext, account: &VmAccount) {
         self.parts.retain_mut(|(_, submitted)| {
             if let Some(done) = submitted.take_if(|it| it.completion.is_ready()) {
@@ -355,7 +368,8 @@ const fn charge(part: &RequestPart) -> Operation {
         VolumeOperation::Read => Operation::BlockRead { sector, sectors },
         VolumeOperation::Write { .. } => Operation::BlockWrite { sector, sectors },
         VolumeOperation::Flush | VolumeOperation::Commit => Operation::BlockFlush,
-        // It must stay within the tenant's space, but moves no data.
+        // A discard must stay within the tenant's disk space, but moves no data. So it counts as an empty write at the
+        // end of its range.
         VolumeOperation::Discard => Operation::BlockWrite {
             sector: part.sectors.end,
             sectors: 0,

@@ -27,7 +27,7 @@ pub(crate) struct GuestLink {
     is_blocked: bool,
     /// Bytes passed to the card since this counter was last reset.
     pub received_bytes: usize,
-    /// What a DHCP server has last given to the guest.
+    /// The address that a DHCP server has last given to the guest.
     pub address: Option<Ipv4Addr>,
 }
 
@@ -104,6 +104,7 @@ impl GuestLink {
         let card = &mut board.chipset.devices.card;
         let was_full = is_full(&card.sent);
         let received_before = card.received.len();
+
         let may_send = self.tx_queue.is_empty();
         while may_send && let Some(frame) = card.sent.front() {
             let operation = Operation::NetworkSend {
@@ -118,6 +119,7 @@ impl GuestLink {
         if !may_send {
             account.retry_soon(cx);
         }
+
         for _ in 0..FRAMES_MAX {
             self.is_blocked = !card.can_receive();
             if self.is_blocked {
@@ -130,6 +132,7 @@ impl GuestLink {
             let Some(frame) = next else {
                 break;
             };
+
             let operation = Operation::NetworkReceive {
                 bytes: frame.bytes.len(),
             };
@@ -149,6 +152,7 @@ impl GuestLink {
                 }
             }
         }
+
         if is_full(&card.sent) != was_full || card.received.len() != received_before {
             board.chipset.devices.has_work = true;
         }

@@ -1,4 +1,11 @@
 //! Connects a guest's devices to the node, and charges the VM's tenant.
+//!
+//! A guest can issue device requests faster than the node can serve them, and they are served in the control loop. So
+//! each device handles a limited batch of requests at a time, and asks to be served again if more are left.
+//!
+//! Disk, network, console, keyboard and GPU operations must be *admitted*: checked against the capabilities and quotas
+//! of the VM's *tenant*, the identity that it runs as. A *throttled* operation is over a quota and may be retried
+//! later; a *refused* one may not. `VmAccount` holds the tenant and the time of the next retry.
 
 pub(crate) mod console;
 pub(crate) mod disk;

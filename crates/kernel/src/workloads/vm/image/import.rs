@@ -1,7 +1,7 @@
 //! Copies a disk image from a URL or a file to a volume.
 //!
-//! qcow2 needs random access, so the image is first staged in a temporary volume. Its digest and its tables are checked
-//! there. It is unpacked to another one, which takes the place of the target once it is complete.
+//! qcow2 needs random access, so the image file is first staged in a temporary volume, where its digest and its tables
+//! are checked. It is then unpacked to a second volume, which replaces the target once it is complete.
 
 use super::rollback::{ImportRollback, StagedVolume};
 use crate::clients::commands::{check_capability, invalid_argument};
@@ -59,12 +59,14 @@ pub(crate) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) ->
     let work = async move |cx: &mut TaskContext, rollback: &ImportRollback| {
         let mut image = StagedImage::fetch(cx, rollback, source, None).await?;
         let bytes = image.map.disk_bytes;
+
         let find = |cx: &mut TaskContext| {
             cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, &name))
         };
         let target = find(cx).ok();
         if target.is_some_and(|it| it.id.is_distributed()) {
-            // It cannot be cloned. At least a damaged cluster must not cost it its contents.
+            // A distributed volume cannot be cloned for staging, so it is overwritten in place. Decode the whole image
+            // first, so that a damaged image does not destroy the volume's contents.
             image.copy_to(cx, None).await?;
             let volume = find(cx)?;
             check_unused(cx, volume)?;
@@ -83,7 +85,7 @@ pub(crate) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) ->
             staged.replace(cx, name).await?;
         } else {
             let name = parse_name(&name)?;
-            // Fail before the work, where possible.
+            // Check the name now, so that a conflict is reported before the slow unpacking.
             cx.with(|kernel, _| {
                 kernel
                     .get::<Storage>()
@@ -94,9 +96,11 @@ pub(crate) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) ->
             image.unpack(cx, staged.volume).await?;
             rollback.publish(cx, staged, &name).await?;
         }
+
         cx.print_line(format_args!("wrote {bytes} bytes to volume {name}"));
         Ok(())
     };
+
     let user = kernel.charged_user(call.subject);
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         ImportRollback::run(&mut cx, user, work).await
@@ -150,6 +154,7 @@ impl StagedImage {
         cx.wait_until(is_storage_ready).await;
         let staged = rollback.create_volume(cx, IMAGE_BYTES_MAX).await?;
         let mut file = ChunkCursor::new(staged.volume);
+
         let mut bytes = 0;
         let mut hasher = expected.map(|_| Hasher::default());
         let append = async |cx: &mut TaskContext, data: &[u8]| {
@@ -167,6 +172,7 @@ impl StagedImage {
             }
             DiskImageSource::File(path) => stream_chunks(cx, &path, append).await?,
         }
+
         if let Some(digest) = hasher.map(Hasher::finish)
             && Some(digest) != expected
         {
@@ -174,6 +180,7 @@ impl StagedImage {
                 format_args!("the image does not match --sha256; it has {}", Hex(&digest)).into(),
             );
         }
+
         file.flush(cx).await?;
         let map = ImageMap::new(&file.read(cx, 0..HEADER_BYTES).await?, bytes)?;
         let mut image = Self { staged, file, map };
@@ -181,10 +188,10 @@ impl StagedImage {
         Ok(image)
     }
 
-    /// Walks the tables, and refuses an image whose compressed clusters alone would fill the pool.
+    /// Walks the image's qcow2 tables, and refuses an image whose compressed clusters alone would fill the pool.
     async fn check(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         let spare_bytes = cx.with(|kernel, _| kernel.spare_heap_bytes()) as u64;
-        // A compressed cluster may be stored in twice its size.
+        // The heap must hold a cluster twice: inflated, and compressed, which may take twice the cluster's size.
         if 3 * self.map.cluster_bytes.max(BATCH_BYTES) > spare_bytes {
             return Err("the node's heap has no room for the image's clusters; see mem".into());
         }
@@ -227,7 +234,7 @@ impl StagedImage {
         Ok(job?.await??)
     }
 
-    /// Writes the disk to a volume that reads as zeros.
+    /// Writes the image's contents to `volume`, which must read as zeros, and deletes the staged image.
     pub(super) async fn unpack(
         mut self,
         cx: &mut TaskContext,
@@ -239,7 +246,7 @@ impl StagedImage {
         self.staged.delete(cx).await
     }
 
-    /// Decodes all extents. Without a disk, that only checks them.
+    /// Decodes all extents of the image, and writes them to `disk`. Without a disk, only checks that they decode.
     async fn copy_to(
         &mut self,
         cx: &mut TaskContext,
@@ -266,7 +273,7 @@ impl StagedImage {
 /// Accesses a volume by bytes. Writes must ascend, and be flushed before the first read.
 pub(crate) struct ChunkCursor {
     volume: SizedVolume,
-    /// The chunk that `bytes` holds, unless that is empty.
+    /// The number of the chunk that `bytes` holds. It has no meaning while `bytes` is empty.
     number: u64,
     bytes: Vec<u8>,
     writes: Vec<Receiver<VolumeTransferResult>>,
@@ -340,7 +347,8 @@ impl ChunkCursor {
         Ok(())
     }
 
-    /// Writes hold buffers that all machines share, so call this before waiting for anything else.
+    /// Waits for the writes in flight. They hold buffers that all VMs share, so call this before waiting for anything
+    /// else.
     pub(crate) async fn finish_writes(&mut self) -> Result<(), Failure> {
         for write in self.writes.drain(..) {
             write.await??;

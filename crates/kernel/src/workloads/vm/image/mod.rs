@@ -1,4 +1,11 @@
 //! `vm create --image`: from a cloud image to a machine with SSH.
+//!
+//! The command imports a qcow2 or raw image into a new volume, creates and starts the VM, and waits for its DHCP
+//! address and its SSH server. A step can fail, or be interrupted, minutes after the first one; `ImportRollback` then
+//! removes the VM and the volumes.
+//!
+//! The *seed* is the small disk from which cloud-init reads the host name, the SSH keys and the user data. It is stored
+//! at the end of the VM's volume, so that clones, snapshots and migrations include it.
 
 pub(super) mod import;
 mod rollback;
@@ -33,7 +40,7 @@ use rayos_volumes::VolumeOwner;
 const DISK_BYTES_DEFAULT: u64 = 8 << 30;
 /// The time that a guest has to ask for an address, and then to start its SSH server. Emulated guests need minutes.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
-/// A directive, a MIME archive, or gzip.
+/// The prefixes of user data that cloud-init understands: a directive such as `#cloud-config`, a MIME archive, or gzip.
 const USER_DATA_SIGNATURES: [&[u8]; 3] = [b"#", b"Content-Type", b"\x1f\x8b"];
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -77,6 +84,7 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
             "--image creates the disk; leave out --disk, or use --size"
         )));
     }
+
     let disk = format!("disk={}", call.arguments[0]);
     let words = [
         &["mem=512M", "net=eth0", "sector=512"],
@@ -87,6 +95,7 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
     let settings = new_settings(call, kernel, &words)?;
     let source = DiskImageSource::parse(&options.image, call, kernel)?;
     let name = settings.name.clone();
+
     // Fail before the download, where possible.
     if volume_client::find(kernel, VolumeOwner::Users, &name).is_ok() {
         return Err(
@@ -96,6 +105,7 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
     let now = kernel.now();
     let memory = kernel.get_mut::<Guests>().new_memory(now, &settings)?;
     assemble(kernel, &settings, memory)?;
+
     let change = ConfigChange::by_caller(call, kernel);
     let by = call.subject;
     let work = async move |cx: &mut TaskContext, rollback: &ImportRollback| {
@@ -108,6 +118,7 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
                 Ok(String::new())
             })
             .await?;
+
         let started = cx.with(|kernel, _| launch(kernel, &name, by))?;
         started.await??;
         let address = wait_for_address(cx, &name)
@@ -120,6 +131,7 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
             wait_for_ssh(cx, &name, address).await
         }
     };
+
     let user = kernel.charged_user(call.subject);
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         ImportRollback::run(&mut cx, user, work).await
@@ -174,6 +186,7 @@ impl CloudImageOptions {
             )
             .into());
         }
+
         let seed_at = bytes.next_multiple_of(SEED_BYTES as u64);
         let staged = rollback
             .create_volume(cx, seed_at + SEED_BYTES as u64)
@@ -183,6 +196,7 @@ impl CloudImageOptions {
         let mut disk = ChunkCursor::new(volume);
         disk.write(cx, seed_at, &seed).await?;
         disk.flush(cx).await?;
+
         if settings.kernel.is_empty() && disk.read(cx, 510..512).await? != [0x55, 0xaa] {
             return Err("the image is not a bootable disk: it has no boot sector".into());
         }
@@ -218,7 +232,8 @@ fn with_console(cx: &mut TaskContext, name: &str, why: Failure) -> Failure {
     })
 }
 
-/// A port that stays closed is no failure, because a filter or the user data may keep the node out.
+/// Waits until the guest's SSH server answers. A timeout only prints a note, because a packet filter or the user data
+/// may block connections from the node.
 async fn wait_for_ssh(cx: &mut TaskContext, name: &str, address: Ipv4Addr) -> Result<(), Failure> {
     let until = cx.with(|kernel, _| kernel.now() + BOOT_TIMEOUT);
     while cx.with(|kernel, _| kernel.now()) < until {
@@ -229,7 +244,7 @@ async fn wait_for_ssh(cx: &mut TaskContext, name: &str, address: Ipv4Addr) -> Re
             let fetch = Fetch::new(kernel.now(), url);
             kernel.get_mut::<NetClients>().fetch(fetch, reply)
         });
-        // An SSH server sends its version, and hangs up.
+        // The probe is an HTTP request. An SSH server answers it with its version, and closes the connection.
         if let Ok(fetch) = probe.await
             && let Some(Err(FetchError::NotHttp | FetchError::Broken(_))) = fetch.result()
         {

@@ -20,21 +20,23 @@ use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
 use rayos_volumes::{VolumeChange, VolumeError, VolumeOwner};
 
-/// Longer than any command runs.
+/// The timeout of the background task that undoes an import. It must be longer than any command runs.
 const TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
 #[derive(Default)]
 pub(super) struct ImportRollback {
-    /// To whom the volumes are charged.
+    /// The user to whom the new volumes are charged.
     user: Option<UserId>,
     volumes: RefCell<Vec<(VolumeOwner, Name)>>,
-    /// Until this has succeeded, the last of `volumes` may be another command's.
+    /// The pending creation of the last entry in `volumes`. Until it has succeeded, a volume of that name may belong to
+    /// another command, and must not be deleted.
     creation: RefCell<Option<Receiver<Result<(), VolumeError>>>>,
-    /// The machine, by its MAC address, because another command may take its name first.
+    /// The MAC address of the VM to remove. The name would not identify the VM, because another command may take that
+    /// name first.
     pub machine: Cell<Option<[u8; 6]>>,
 }
 
-/// A volume that no user can reach yet.
+/// A temporary volume of an import, which no user can reach yet.
 pub(super) struct StagedVolume {
     name: Name,
     pub volume: SizedVolume,
@@ -45,7 +47,7 @@ impl StagedVolume {
         delete_if_present(cx, VolumeOwner::Import, self.name).await
     }
 
-    /// Makes this the contents of a volume of the users, in one transaction.
+    /// Replaces the contents of the user volume `target` with this volume, in one transaction.
     pub(super) async fn replace(self, cx: &mut TaskContext, target: Name) -> Result<(), Failure> {
         let volume = self.name;
         change_volumes(
@@ -67,6 +69,7 @@ impl ImportRollback {
             user,
             ..Self::default()
         });
+
         let (commit, committed) = channel();
         let shared = rollback.clone();
         let (finish, finished) = channel();
@@ -89,6 +92,7 @@ impl ImportRollback {
             guests.rollbacks.retain(|it| !it.is_ready());
             guests.rollbacks.push(task);
         });
+
         let result = work(cx, &rollback).await;
         commit.send(result.is_ok());
         finished.await?;
@@ -104,7 +108,7 @@ impl ImportRollback {
             .await
     }
 
-    /// Clones a volume of the users.
+    /// Clones the user volume `volume` into a staged volume.
     pub(super) async fn copy_volume(
         &self,
         cx: &mut TaskContext,
@@ -130,7 +134,7 @@ impl ImportRollback {
         Ok(StagedVolume { name, volume })
     }
 
-    /// Gives a complete volume to the users.
+    /// Turns a complete staged volume into the user volume `name`.
     pub(super) async fn publish(
         &self,
         cx: &mut TaskContext,
@@ -144,7 +148,7 @@ impl ImportRollback {
         self.add_volume(cx, VolumeOwner::Users, name, change).await
     }
 
-    /// Submits a change after which `owner` has the volume `name`.
+    /// Submits `change`, which creates the volume `name` for `owner`, and records that volume for `undo`.
     async fn add_volume(
         &self,
         cx: &mut TaskContext,
@@ -180,7 +184,7 @@ impl ImportRollback {
     }
 
     async fn undo(&self, cx: &mut TaskContext) -> Result<(), Failure> {
-        // A creation that failed has left nothing.
+        // Wait for a pending creation. Its error does not matter, because a failed creation leaves nothing to delete.
         let _ = self.finish_creation(cx).await?;
         if let Some(mac) = self.machine.get() {
             remove_machine(cx, mac).await?;

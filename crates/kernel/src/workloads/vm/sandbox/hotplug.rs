@@ -18,16 +18,19 @@ use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
 const ID_BYTES: usize = 8;
 const RETAINED_PREFIX: &str = "root.";
-/// One that is forgotten fails one more start.
+/// The number of damaged root disks that the node remembers. If it forgets one, the container fails one more start
+/// before its disk is replaced.
 const DAMAGED_ROOTS_MAX: usize = 128;
 
-/// A container's root disk, whose volume the holder creates. It is deleted once it is dropped and detached. Those that a
-/// power cut has left are deleted when the next one is made. Only the scheduler deletes retained ones.
+/// A handle to a container's root disk. The holder creates the volume, which is deleted once all handles are dropped
+/// and the disk is detached. Volumes left over from a power cut are deleted when the next root disk is made. The
+/// exception is a *retained* disk, which keeps a container's files between starts: only the scheduler deletes it.
 pub struct RootDisk(Rc<VolumeName>);
 
 #[derive(Default)]
 pub(crate) struct RootDisks {
-    /// Each is shared with its `RootDisk` and its `GuestDisk`.
+    /// The names of the root disks in use. Each `Rc` is shared with the disk's `RootDisk` handles and its `GuestDisk`,
+    /// so its count tells whether the disk is still needed.
     names: Vec<Rc<VolumeName>>,
     damaged: Vec<VolumeName>,
     cleanup: Option<Receiver<Result<(), Failure>>>,
@@ -39,7 +42,7 @@ impl RootDisk {
         Self::named(cx, VolumeName::format(format_args!("sandbox.{}", Hex(&id))))
     }
 
-    /// Several holders may have the same disk.
+    /// Returns a handle to the root disk `name`. Several handles may refer to the same disk.
     pub fn named(cx: &mut KernelContext, name: VolumeName) -> Self {
         if let Some(held) = cx.get::<Guests>().roots.find(&name) {
             return Self(held.clone());
@@ -52,7 +55,8 @@ impl RootDisk {
         Self(name)
     }
 
-    /// The name of a disk that outlasts its holders. With another image, a container gets another disk.
+    /// The volume name of a retained root disk, which is kept while its container is stopped. The name depends on the
+    /// image, so a container gets a new disk when its image changes.
     pub fn retained_name(container_id: &str, image: &Digest) -> VolumeName {
         let hash = sha256(&[container_id.as_bytes(), &image[..]]);
         VolumeName::format(format_args!("{RETAINED_PREFIX}{}", Hex(&hash[..13])))
@@ -62,14 +66,14 @@ impl RootDisk {
         name.starts_with(RETAINED_PREFIX)
     }
 
-    /// The retained disks that nobody holds.
+    /// The root disks that are kept for stopped containers, and to which no handle exists.
     pub fn idle_retained(cx: &KernelContext) -> Vec<VolumeName> {
         let mut names = unheld_roots(cx);
         names.retain(|it| Self::is_retained(it));
         names
     }
 
-    /// Clones the snapshot, unless the disk exists and is intact.
+    /// Creates the disk as a clone of the image's `snapshot`. An existing disk is kept, unless it is marked as damaged.
     pub async fn prepare(
         &self,
         cx: &mut TaskContext,
@@ -89,6 +93,7 @@ impl RootDisk {
             cx.with(|cx, _| check_unused(cx))?;
             change_pool(cx, VolumeChange::Delete { name: name.clone() }).await?;
         }
+
         cx.with(|cx, _| {
             cx.get_mut::<Guests>()
                 .roots
@@ -153,7 +158,7 @@ async fn delete_unused_roots(mut cx: TaskContext) -> Result<(), Failure> {
     let mut unused = cx.with(|cx, _| unheld_roots(cx));
     unused.retain(|it| !RootDisk::is_retained(it));
     for name in unused {
-        // An earlier run may be deleting it already.
+        // Ignore errors, because an earlier cleanup task may already be deleting the volume.
         let _ = change_pool(&mut cx, VolumeChange::Delete { name }).await;
     }
     Ok(())
@@ -162,7 +167,7 @@ async fn delete_unused_roots(mut cx: TaskContext) -> Result<(), Failure> {
 impl Sandbox {
     /// Puts a `RootDisk` or a user's volume into a free slot of the booted machine. The first disk gets slot 0.
     pub async fn attach_disk(&self, cx: &mut TaskContext, name: &str) -> Result<usize, Failure> {
-        // A predecessor may still hold the volume.
+        // A sandbox that is still stopping may hold the volume.
         cx.wait_until(|it| it.get::<Guests>().check_volume_unused(name).is_ok())
             .await;
         with_guests(cx, |guests, cx| {
@@ -181,7 +186,8 @@ impl Sandbox {
         })
     }
 
-    /// Slots take turns, so that one that the guest has failed to unplug does not fail every later start.
+    /// Picks a free disk slot, round robin. Otherwise a slot that the guest has failed to unplug would be picked again,
+    /// and fail every later container start.
     fn take_slot(&self, disks: &[GuestDisk]) -> Result<usize, Failure> {
         let first = self.next_slot.get();
         for slot in (first..DISK_SLOTS).chain(0..first) {
@@ -196,14 +202,15 @@ impl Sandbox {
         )
     }
 
-    /// Takes a disk away, whatever the guest's kernel does. Does nothing if the machine has ended.
+    /// Detaches the disk in `slot`, without the cooperation of the guest's kernel. Does nothing if the VM has ended.
     pub fn detach_disk(&self, cx: &mut KernelContext, slot: usize) {
         if let Ok(disk) = self.disk(cx, slot) {
             disk.is_detached = true;
         }
     }
 
-    /// Refuses or allows further writes to a disk, whatever the guest's kernel does.
+    /// Refuses or allows further writes to the disk in `slot`. The node enforces this, so the guest's kernel cannot
+    /// bypass it.
     pub fn write_protect(
         &self,
         cx: &mut KernelContext,

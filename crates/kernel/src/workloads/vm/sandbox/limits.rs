@@ -9,33 +9,36 @@ use rayos_vmm::devices::vsock::{Vsock, VsockStream};
 
 /// Linux manages memory in sections of this size.
 const SECTION_BYTES: usize = 128 << 20;
-/// What Linux and the init need beside the containers: this much, and a part of the memory that they manage.
+/// The fixed memory that Linux and the init process need in addition to the containers. They also need
+/// 1/`OVERHEAD_DIVISOR` of the memory that they manage.
 const OVERHEAD_BYTES: usize = 16 << 20;
 const OVERHEAD_DIVISOR: usize = 32;
-/// For the caches of the init and of journals.
+/// Extra room in a sandbox's memory limit, for the caches of the init process and of file system journals.
 const SLACK_BYTES: usize = 3 * INIT_CACHE_BYTES_MAX as usize;
-/// Each new allowance wakes the machine, so it is rounded, and sent only if it differs by a quarter.
+/// The cache allowance is rounded down to a multiple of this. Each new allowance wakes the VM, so it is also sent only
+/// if it differs from the last one by more than a quarter.
 const CACHE_STEP_BYTES: usize = 8 << 20;
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy)]
 pub struct SandboxLimits {
-    /// 100 is one core.
+    /// The CPU limit, in percent of one core.
     pub cpu_percent: Option<u64>,
     pub is_paused: bool,
-    /// Like the limit, this is without Linux's overhead.
+    /// The memory that is guaranteed to the containers. Like `memory_limit_bytes`, it excludes Linux's overhead.
     pub memory_reservation_bytes: usize,
     pub memory_limit_bytes: Option<usize>,
 }
 
-/// Tells the init how much it may cache.
+/// Tells a sandbox's init process how much memory the guest may use for caches.
 pub(super) struct CacheNotifier {
     stream: VsockStream,
     connected_at: Instant,
     sent: Option<CacheAllowance>,
 }
 
-/// The memory and the processors of every sandbox: all but the heap's share and the control loop's core.
+/// Returns the memory size and the vCPU count of every sandbox: all of the node except the kernel's heap and the core
+/// of the control loop.
 pub(super) fn machine_size(cx: &KernelContext) -> (usize, usize) {
     let memory = cx.memory();
     let bytes = memory.total_bytes.saturating_sub(memory.heap_bytes) as usize;
@@ -43,7 +46,7 @@ pub(super) fn machine_size(cx: &KernelContext) -> (usize, usize) {
     (bytes.next_multiple_of(SECTION_BYTES), processors)
 }
 
-/// Jobs leave the first core to the control loop, unless it is the only one.
+/// The number of cores that run jobs. The first core is left to the control loop, unless it is the only one.
 pub fn worker_count(cx: &KernelContext) -> usize {
     cx.cpu().cores.len().max(2) - 1
 }
@@ -54,7 +57,7 @@ pub const fn with_overhead(bytes: usize) -> usize {
 }
 
 impl SandboxLimits {
-    /// For a machine in which only the init works, with up to `memory_bytes`.
+    /// The limits of a sandbox without containers, in which only the init process works, with up to `memory_bytes`.
     pub const fn of_init(memory_bytes: usize) -> Self {
         Self {
             cpu_percent: Some(100),
@@ -77,8 +80,10 @@ impl SandboxLimits {
         }
     }
 
-    /// The node's limit is only for a hostile kernel, and an honest one must never reach it. That may hold as many freed
-    /// pages as used ones until its next report, and in time writes to the descriptors of all pages of the machine.
+    /// Sets the memory that the node guarantees to the VM, and the limit that it enforces. That limit only guards
+    /// against a hostile guest kernel, and an honest kernel must never reach it. It is generous, because Linux may hold
+    /// as many freed pages as used ones until it next reports them, and in time writes to the `struct page` of every
+    /// page of the VM.
     pub(super) fn update_quota(&self, quota: &mut MemoryQuota, machine_bytes: usize) {
         quota.guaranteed_bytes = with_overhead(self.memory_reservation_bytes);
         let limit_bytes = match self.memory_limit_bytes {
@@ -87,7 +92,7 @@ impl SandboxLimits {
             }
             None => usize::MAX,
         };
-        // It never falls, because the pages of a container that has left come back late.
+        // Never lower the limit, because the guest gives back the pages of a removed container only later.
         quota.limit_bytes = quota.limit_bytes.max(Some(limit_bytes));
     }
 }
@@ -103,7 +108,7 @@ impl CacheNotifier {
         }
     }
 
-    /// The init's latest report of its caches, if there is a new one.
+    /// The size of the caches that the guest could drop, if its init process has sent a new report.
     pub(super) fn take_reclaimable_bytes(&self) -> Option<usize> {
         let mut latest = None;
         self.stream.read(|received| {
@@ -128,6 +133,7 @@ impl CacheNotifier {
         if self.stream.is_peer_finished() && now >= self.connected_at + RECONNECT_INTERVAL {
             *self = Self::connect(vsock, now);
         }
+
         let mut cache_bytes = (offered_bytes - offered_bytes % CACHE_STEP_BYTES) as u64;
         if limits.memory_limit_bytes.is_some() {
             cache_bytes = cache_bytes.min(INIT_CACHE_BYTES_MAX);
@@ -137,6 +143,7 @@ impl CacheNotifier {
             cache_bytes,
             is_oom_victim,
         };
+
         let is_current = self.sent.is_some_and(|sent| {
             let is_close = sent.cache_bytes.abs_diff(cache_bytes) <= sent.cache_bytes / 4;
             is_close

@@ -1,4 +1,7 @@
-//! The template: a machine that has booted, of which all sandboxes are clones.
+//! The template: a booted Linux VM, of which all sandboxes are clones.
+//!
+//! Booting Linux for each container would be slow. So the node boots it once, freezes the VM when its init process is
+//! ready and idle, and starts each sandbox from that state. The clones share the template's pages copy-on-write.
 //!
 //! Invariant: a template has had no disk and no request, and never runs again. It is only memory and a saved state, so
 //! a node that shuts down does not wait for it.
@@ -25,11 +28,12 @@ use rayos_oci::{GuestRequest, RUNTIME_SIGNATURE, VERSION, encode};
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
 use rayos_vmm::{LinuxLoader, SliceOutcome, VmParts};
 
-/// Whatever a machine with one small container does not need is off, to save time and memory. Each new disk,
-/// namespace and cgroup waits for RCU grace periods, so those are expedited.
+/// The Linux command line of a sandbox. Features that a VM with one small container does not need are off, to save time
+/// and memory. Each new disk, namespace and cgroup waits for RCU grace periods, so those are expedited.
 ///
-/// Nothing may grow with the size of the machine: a clone copies each page of a hash table that it writes to. It also
-/// copies the descriptor of each page that it ever uses, so processes start in a small zone (`movablecore`).
+/// The memory that a clone uses must not grow with the VM's nominal size. A clone copies each page of a kernel hash
+/// table that it writes to, so the tables have fixed sizes. It also copies the `struct page` of each page that it ever
+/// uses, so processes start in a small memory zone (`movablecore`).
 const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=off cryptomgr.notests tsc=reliable \
     transparent_hugepage=never init_on_alloc=0 lsm=landlock audit=0 8250.nr_uarts=1 rcupdate.rcu_expedited=1 \
     movablecore=12% swiotlb=noforce dhash_entries=65536 ihash_entries=32768 thash_entries=8192";
@@ -37,7 +41,8 @@ const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=off cryptomgr.notes
 const COPY_BYTES: usize = 256 << 10;
 /// How long the template outlives the last sandbox, so that a restart is fast.
 const LINGER: Duration = Duration::from_secs(300);
-/// It goes sooner if less than this part of the node's memory would be free.
+/// An unused template is dropped before `LINGER` has passed if less than 1/`FREE_MEMORY_DIVISOR` of the node's memory
+/// would be free.
 const FREE_MEMORY_DIVISOR: u64 = 8;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const DAMAGED: &str = "the image linux-runtime is damaged; delete it, and pull it again";
@@ -52,7 +57,7 @@ pub(super) struct SandboxTemplate {
 #[derive(Default)]
 pub(crate) struct TemplateCache {
     current: Option<Rc<SandboxTemplate>>,
-    /// Alive while a task boots a template. If that task is cancelled, the next one begins anew.
+    /// Has a strong reference while a task boots a template. If that task is cancelled, the next task boots anew.
     booting: Weak<()>,
     unused_since: Option<Instant>,
     pub check_at: Option<Instant>,
@@ -95,7 +100,7 @@ impl SandboxTemplate {
         sandbox.expect_message(cx, stream, &ready).await?;
         let mut memory = GuestMemory::new(PAGE_BYTES)?;
         let freeze_when_idle = |running: &mut RunningVm, now: Instant| {
-            // Every clone would repeat the work that is left.
+            // Freeze the VM only when it is idle. Otherwise every clone would repeat the work that is left.
             let is_due = running.next_due().is_some_and(|(due, _)| due <= now);
             if is_due || running.is_suspended() || sandbox.vsock.has_packets() {
                 return None;
@@ -125,8 +130,8 @@ impl SandboxTemplate {
     }
 }
 
-/// Ends a machine unless a vCPU is running, and returns its state. Its memory is swapped for `memory` in the same step,
-/// so that no device can write to it afterwards.
+/// Stops the VM and returns its saved state, or returns `None` if a vCPU is running. The VM's memory is swapped for
+/// `memory` in the same step, so that no device can write to the template's memory afterwards.
 fn try_freeze(running: &mut RunningVm, memory: &mut GuestMemory) -> Option<Vec<u8>> {
     let machine = running.machine.clone();
     let processors = running.processors()?;
@@ -144,6 +149,7 @@ async fn load(
 ) -> Result<VmParts, Failure> {
     let mut parts =
         cx.with(|cx, _| assemble(cx, settings, GuestMemory::elastic(settings.memory_bytes)?))?;
+
     let mut loader = LinuxLoader::default();
     let mut kernel_bytes = None;
     let memory = &mut parts.board.memory;
@@ -167,6 +173,7 @@ async fn load(
         Ok(())
     })
     .await?;
+
     loader.prepare_boot(&mut parts, &settings.devices(), COMMAND_LINE)?;
     Ok(parts)
 }
@@ -233,7 +240,8 @@ impl Guests {
         let memory = cx.memory();
         let is_short = memory.free_bytes < launch_bytes + memory.total_bytes / FREE_MEMORY_DIVISOR;
         if is_short && launch_bytes > 0 {
-            // The launch reserves its memory in this tick, and cannot wait for a job.
+            // A starting VM reserves its memory in this tick. So free the template's pages here, and not later in a
+            // job.
             self.template.current = None;
         } else if is_short || now >= unused_since + LINGER {
             self.retire_template();

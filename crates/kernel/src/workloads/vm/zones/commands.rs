@@ -193,14 +193,17 @@ fn change_rules(
     let answer = format!("{verb} {name}");
     let mut rules = guests.zones.own_rules(&name).to_vec();
     change(&mut rules)?;
-    // Unlike the controller's check, this one counts a refusal for `limits`.
+    // The configuration's controller checks the limits too, but only this check counts the refusal in the output of the
+    // `limits` command.
     guests.zones.check_room(&name, &rules)?;
+
     if guests.check_unscheduled(&name).is_err() {
         guests.set_rules(now, &name, rules)?;
         let note = "temporary: the scheduler may replace the machine; use a zone";
         report.text("").line(&*answer).line(note);
         return Ok(CommandOutcome::Done);
     }
+
     configure(call, cx, move |config, _| {
         let edited = edit_rules(config, &name, |lines| {
             let mut rules = parse_rules(lines).map_err(|(_, failure)| failure)?;

@@ -1,5 +1,12 @@
 //! Zones: a tree of rules, and a queue that propagates changes to VMs.
 //!
+//! A *zone* is a named group of VMs. Each zone or VM may have a parent, and inherits the rules of its ancestors. A
+//! *rule* allows or denies a capability, sets a quota, or filters packets. All rules that apply to a VM form its
+//! *policy* (`VmPolicy`).
+//!
+//! One change can affect every VM, and applying a policy needs the VM's lock, which a vCPU may hold. So changes are
+//! queued, and delivered to a few VMs in each tick. Each running VM records how many changes it has seen.
+//!
 //! Invariants: zones and VMs share one namespace; a parent outlives its children; there are no cycles;
 //! the nearest rule wins.
 
@@ -87,7 +94,7 @@ impl Zones {
         self.rules.get(of).map_or(&[], Vec::as_slice)
     }
 
-    /// Checks that `rules` fit in place of the owner's current ones.
+    /// Checks that the limits on rules still hold if `rules` replace the current rules of the zone or VM `of`.
     fn check_room(&mut self, of: &str, rules: &[ZoneRule]) -> Result<(), &'static str> {
         for (is_filter, max) in [(false, ZONE_RULES_MAX), (true, ZONE_FILTERS_MAX)] {
             let count =
@@ -182,7 +189,7 @@ impl Guests {
         if parent.is_empty() {
             return Ok(());
         }
-        // The parent may be about to leave this node.
+        // A parent VM that is stopping or has migrated may be about to be removed from this node.
         if let Ok(guest) = self.get(parent)
             && (guest.is_stopping() || guest.has_migrated())
         {
@@ -316,6 +323,7 @@ impl Guests {
         };
         let is_affected = missed > 0 || self.ancestry(&name).any(has_changed);
         let policy = is_affected.then(|| self.policy_of(&name));
+
         let Ok(running) = self.all[index].running_mut() else {
             return;
         };
@@ -323,6 +331,7 @@ impl Guests {
             Some(policy) => running.try_apply_policy(cx, policy),
             None => true,
         };
+
         if is_delivered {
             running.subscription.seen = self.zones.changes;
             running.subscription.missed += missed;
@@ -350,7 +359,7 @@ pub(super) enum ZoneRule {
     Packets(Rule),
 }
 
-/// Parses the rules of one owner. An error includes the index of its line.
+/// Parses the rules of one zone or VM. An error includes the index of its line.
 pub(super) fn parse_rules(lines: &[String]) -> Result<Vec<ZoneRule>, (usize, Failure)> {
     let mut rules = Vec::new();
     for (index, line) in lines.iter().enumerate() {
