@@ -127,6 +127,7 @@ pub fn on_exception(frame: &TrapFrame) -> ! {
         frame.vector,
         frame.rip,
     );
+
     let name = EXCEPTION_NAMES[frame.vector as usize % EXCEPTION_NAMES.len()];
     if frame.vector != PAGE_FAULT {
         report_and_end(
@@ -134,6 +135,7 @@ pub fn on_exception(frame: &TrapFrame) -> ! {
             &fault,
         );
     }
+
     let address = cpu::fault_address();
     let access = match (frame.error & 2 != 0, frame.error & 16 != 0) {
         (_, true) => "execution of",
@@ -226,6 +228,7 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
         (false, true) => "rebooting after a pause",
         (false, false) => "rebooting",
     };
+
     serial::write_unlocked(CANCEL);
     let mut line = EmergencySerial;
     // Writes cannot fail. The report goes to the serial line first, as that is the least likely to be broken.
@@ -245,12 +248,14 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
         });
         let writer =
             writer.map(|memory| last_panic::PanicRecordWriter::begin(memory, when, core, reason));
+
         let _ = report(&mut line, reason, fault, TRACE_TAIL);
         let _ = writeln!(line, "{end}");
         if let Some(mut writer) = writer {
             let _ = report(&mut writer, reason, fault, TRACE_TAIL);
             writer.seal();
         }
+
         if let Some(hooks) = HOOKS.get() {
             (hooks.with_screen)(&mut |screen| {
                 // The screen is small, and the log that follows the trace says more.
@@ -259,6 +264,7 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
             });
         }
     }
+
     serial::write_unlocked(END);
     serial::wait_until_sent();
     if is_halting {
@@ -323,6 +329,7 @@ fn write_registers(out: &mut dyn Write, frame: &TrapFrame) -> fmt::Result {
         ("cr2", cpu::fault_address()),
         ("err", frame.error),
     ];
+
     writeln!(out, "registers:")?;
     for row in registers.chunks(4) {
         for (name, value) in row {
@@ -340,6 +347,7 @@ fn write_backtrace(out: &mut dyn Write, fault: &FaultContext<'_>) -> fmt::Result
         writeln!(out, "  (no function names: {error})")?;
     }
     let symbols = symbols.ok();
+
     if let Some(at) = fault.at {
         write_frame(
             out,
@@ -347,6 +355,7 @@ fn write_backtrace(out: &mut dyn Write, fault: &FaultContext<'_>) -> fmt::Result
             at,
         );
     }
+
     // Endless recursion is shown as one frame with a count.
     let mut last = 0;
     let mut repeats = 0u64;
@@ -366,6 +375,7 @@ fn write_backtrace(out: &mut dyn Write, fault: &FaultContext<'_>) -> fmt::Result
             write_frame(out, location, address);
         }
     });
+
     write_repeats(out, repeats);
     if shown > FRAMES_SHOWN_MAX {
         writeln!(out, "  ... and {} more", shown - FRAMES_SHOWN_MAX)

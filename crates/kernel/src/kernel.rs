@@ -149,13 +149,16 @@ impl Kernel {
             phase(self);
             now = self.record_phase(index, now);
         }
+
         self.cx.start_batch_jobs(now);
         self.cx.end_tick();
         self.cx.extend_timeouts_after_pause(now);
+
         let polls_at = self.cx.polls_at.take();
         if polls_at.is_none() && self.cx.machine.prepare_sleep(now) {
             return Some(now);
         }
+
         let cx = &*self.cx;
         let sessions = self.sessions.iter();
         let sessions = sessions.filter_map(|(session, _)| session.next_deadline(now));

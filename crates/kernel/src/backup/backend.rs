@@ -125,6 +125,7 @@ impl TargetBackend {
                 fetch = fetch.with_body(PostBody { content_type, body });
             }
             let fetch = fetch.with_method(method).keeping_body(FILE_BYTES_MAX);
+
             let sent = self
                 .task
                 .start_request(|cx, reply| cx.get_mut::<NetClients>().fetch(fetch, reply));
@@ -133,6 +134,7 @@ impl TargetBackend {
                 let status = fetch.result().ok_or("the request was cancelled")??.status;
                 Ok::<_, Failure>((status, fetch.into_body()))
             };
+
             let (failure, is_temporary) = match answer.await {
                 Ok((200..300, body)) => return Ok(Some(body)),
                 Ok((status, body)) => match &*S3Client::error_code(&body).unwrap_or_default() {
@@ -144,6 +146,7 @@ impl TargetBackend {
                 },
                 Err(failure) => (failure, true),
             };
+
             let pause = Duration::from_secs(1).doubled(attempt);
             attempt += 1;
             if !is_temporary || attempt == ATTEMPTS {

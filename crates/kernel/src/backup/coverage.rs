@@ -77,11 +77,13 @@ pub(super) fn record(
         unix_secs: manifest.unix_secs,
         ..BackupRecord::default()
     };
+
     for project in inventory::settings(cx).filter_map(|it| it.project.as_ref()) {
         if new.projects.iter().all(|it| it != project.as_str()) {
             new.projects.push(project.as_str().into());
         }
     }
+
     let prefixes = storage_names("");
     for section in &manifest.sections {
         let (list, volume) = match &section.kind {
@@ -93,6 +95,7 @@ pub(super) fn record(
             list.push(volume.clone());
         }
     }
+
     let mut update = TableUpdate::new(TABLE).put(&new.field(), encode(&new));
     for old in records(cx) {
         if !old.is_reachable(cx) && old.field() != new.field() {

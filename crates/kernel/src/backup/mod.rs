@@ -275,11 +275,13 @@ impl Backups {
         if let Some((other, _)) = self.running.as_ref().filter(|it| !it.1.is_ready()) {
             return Err(format!("{other} is running; wait, or see backup cancel").into());
         }
+
         self.unlocking = None;
         let (reply, answer) = channel();
         self.last = format!("{title} did not finish");
         self.transferred_bytes = 0;
         self.begin_span(cx, &title);
+
         let failed = format!("{title} failed");
         let task = cx.start_task(TIMEOUT, async move |mut task| {
             let result = Box::pin(work(task.clone())).await;
@@ -297,6 +299,7 @@ impl Backups {
             reply.send(result);
             Ok(())
         });
+
         self.running = Some((title, task));
         Ok(answer)
     }
@@ -357,6 +360,7 @@ impl Backups {
         let began_secs = unix_secs(cx);
         let update = TableUpdate::new(TABLE).put(&name, began_secs.to_string());
         let is_scheduler = target.is_scheduled_here(cx);
+
         self.start(
             cx,
             format!("the backup to {name}"),
@@ -366,6 +370,7 @@ impl Backups {
                     operations::create(&mut task, &name, &target, keys, &mut skipped).await;
                 let kinds = [EventKind::BackupDone, EventKind::BackupFailed];
                 record_result(&mut task, kinds, &name, user, &result);
+
                 let problem = match &result {
                     Err(failure) => Some(format!("failed: {}", failure.text)),
                     Ok(_) => skipped.first().map(|it| format!("left out volume {it}")),
@@ -373,6 +378,7 @@ impl Backups {
                 let is_recorded = result.is_ok()
                     && is_scheduler
                     && crate::cluster::kv::update(&mut task, update).await.is_ok();
+
                 task.with(|cx, _| {
                     cx.is_unsaved = true;
                     if let Some(state) = cx.get_mut::<Self>().targets.get_mut(&name) {
@@ -396,10 +402,12 @@ impl Subsystem for Backups {
         if let Some(node) = cx.get::<ObjectStore>().node() {
             node.state().own.is_backup_running = self.running.is_some();
         }
+
         if cx.now() < self.check_at {
             return;
         }
         self.check_at = cx.now() + CHECK_INTERVAL;
+
         let now_secs = unix_secs(cx);
         let mut due = None;
         for (name, state) in &mut self.targets {
@@ -409,6 +417,7 @@ impl Subsystem for Backups {
                 continue;
             };
             state.is_orphaned = state.target.is_orphaned(cx);
+
             let Some(start) = interval_start(cx, name) else {
                 // The first backup waits for one interval, so that a half-restored cluster displaces no good one.
                 let update = TableUpdate::new(TABLE).require(name, FieldCondition::Absent);
@@ -416,11 +425,13 @@ impl Subsystem for Backups {
                 cx.get_mut::<Database>().update_table(update);
                 continue;
             };
+
             if start > state.began_secs {
                 // Another node has written a backup since.
                 cx.is_unsaved |= state.problem.is_some();
                 state.problem = None;
             }
+
             // A clock that was set back must not suspend the schedule.
             let age = now_secs.abs_diff(start);
             state.is_overdue = age > 2 * interval;
@@ -431,6 +442,7 @@ impl Subsystem for Backups {
                 due = Some(name.clone());
             }
         }
+
         if let Some(name) = due {
             // It cannot be refused: the target exists, and nothing else is running.
             let _ = self.start_backup(cx, name, None);

@@ -72,6 +72,7 @@ pub(super) async fn change_and_prune(
     let node = task.with(|cx, _| cx.config.current().node());
     let pool = task.with(|cx, _| cx.get::<Storage>().volumes.pool_id().unwrap_or(0));
     let series = target.snapshot_series(name, node);
+
     // Nodes that are up take turns, because each would delete the other's snapshots as leftovers.
     let peers = task.with(|cx, _| cx.get::<Cluster>().joined_nodes());
     let is_down = |owner: &str| {
@@ -83,6 +84,7 @@ pub(super) async fn change_and_prune(
     if target.is_shared() {
         task.with(|cx, _| set_lock_owner(cx, name, Some(owner.clone())));
     }
+
     let locked = async {
         repository.lock(&owner, &is_down).await?;
         // A leftover that stays must not prevent a backup. The next one tries again.
@@ -90,6 +92,7 @@ pub(super) async fn change_and_prune(
         let answer = work(task, &mut repository).await;
         let _ = delete_leftovers(task, &mut repository, &series).await;
         let answer = answer?;
+
         let removed = task.with(|cx, _| removed_nodes(cx));
         match repository.prune(node, target.keep, &removed).await {
             Ok(0) => Ok(answer),
@@ -97,6 +100,7 @@ pub(super) async fn change_and_prune(
             Err(it) => Err(format!("cannot remove old backups: {}", it.text).into()),
         }
     };
+
     let result = locked.await;
     if repository.unlock().await {
         task.with(|cx, _| set_lock_owner(cx, name, None));
@@ -189,6 +193,7 @@ async fn save(
     let node = task.with(|cx, _| cx.config.current().node());
     let mut archive = Writer::new(repository, node).await?;
     let mut left_out = Vec::from(NEVER_SAVED.map(String::from));
+
     archive.add(ArchiveEntry::Store).await?;
     if store::export(task, async |data| archive.write(&data).await).await? {
         left_out.push("the layout of shards, and some writes to them during the backup".into());
@@ -198,6 +203,7 @@ async fn save(
         distributed::save(node, &mut archive).await?;
     }
     archive.end_section(SectionKind::ClusterData).await?;
+
     let names = task.with(|cx, _| volume_names(cx, storage.as_ref()));
     left_out.extend(sync_volumes(task, &names).await);
     if let Some(node) = &storage {
@@ -205,6 +211,7 @@ async fn save(
         *skipped = distributed_volumes::save(node, series, &groups, &mut archive).await?;
     }
     volumes::save(task, &mut archive).await?;
+
     let (config, programs) = task.with(|cx, _| {
         if cx.config.is_shared {
             left_out.push(other_nodes_note(node));
@@ -216,17 +223,20 @@ async fn save(
         config.retain(|key| key.visibility(cx.config.schemas()) != Visibility::Internal);
         (config, Containers::stored_programs(cx))
     });
+
     for digest in programs {
         let program = Containers::load_program(task, &digest).await?;
         archive.add(ArchiveEntry::Program(digest)).await?;
         archive.write(&program).await?;
     }
     archive.end_section(SectionKind::Programs).await?;
+
     for (key, json) in config.iter() {
         let entry = ArchiveEntry::Resource(key.clone(), json.into());
         archive.add(entry).await?;
     }
     archive.end_section(SectionKind::Configuration).await?;
+
     archive.manifest.left_out.extend(left_out);
     archive.finish().await
 }
@@ -261,11 +271,13 @@ async fn use_own_volumes(
         .left_out
         .retain(|it| *it != other_nodes_note(author));
     manifest.left_out.push(other_nodes_note(node));
+
     let Some((number, own)) = repository.newest_of(node).await? else {
         return Ok(format!(
             "node {node} has no backup; add --id for the local volumes of node {author}"
         ));
     };
+
     let time = WallTime::from_secs(own.unix_secs);
     for volume in own.sections.iter().filter_map(Section::local_volume) {
         let note = unsynced_note(&volume.name);
@@ -273,6 +285,7 @@ async fn use_own_volumes(
             manifest.left_out.push(note);
         }
     }
+
     manifest
         .sections
         .extend(own.sections.into_iter().filter(is_local));
@@ -410,6 +423,7 @@ pub(super) async fn restore(
         String::new()
     };
     let saved = read_config(&mut repository, &manifest, node).await?;
+
     // The checks must see the distributed volumes, also right after a boot.
     let storage = object_node(task).await?;
     let mut selection = task.with(|cx, _| Selection::new(cx, &options, saved, &mut manifest))?;
@@ -418,6 +432,7 @@ pub(super) async fn restore(
         release_volumes(task, &selection.volumes).await?;
     }
     task.with(|cx, _| selection.check_conflicts(cx, &options, storage.as_ref()))?;
+
     if !options.is_selective() {
         check_blank(task, &options).await?;
     }
@@ -427,9 +442,11 @@ pub(super) async fn restore(
             Reader::new(&mut repository, section).verify().await?;
         }
     }
+
     if let Some(replicas) = manifest.replicas {
         objects::start_storage(task, replicas.clamp(1, 3)).await?;
     }
+
     manifest.contents = SortedMap::new();
     for section in core::mem::take(&mut manifest.sections) {
         let archive = &mut Reader::new(&mut repository, &section);
@@ -451,9 +468,11 @@ pub(super) async fn restore(
             }
         }
     }
+
     for _ in selection.resources.iter() {
         manifest.count(Some("resource"));
     }
+
     // The configuration comes last, so that the services that it starts find their data.
     let mut warnings = String::new();
     let mut merge = |config: &mut Configuration, cx: &KernelContext| {
@@ -468,6 +487,7 @@ pub(super) async fn restore(
         Err(ChangeError::Resource(it)) => Err(format!("{}: {}", it.key, it.failure.text))?,
         result => result?,
     }
+
     let mut answer = describe("restored", number, &manifest);
     if options.project.is_some() && options.new_name.is_none() && !options.is_local {
         answer += "\ncontainers that ran at the time of the backup start by themselves; see ps";
@@ -475,6 +495,7 @@ pub(super) async fn restore(
     for line in origin.lines().chain(warnings.lines()) {
         answer += &format!("\n{line}");
     }
+
     task.with(|cx, _| {
         for error in cx.config.errors() {
             answer += &format!("\nnot in force: {}: {}", error.key, error.failure.text);

@@ -74,6 +74,7 @@ impl Selection {
             programs: None,
             volumes: Vec::new(),
         };
+
         manifest.sections.retain(|it| match it.kind {
             SectionKind::ClusterData => !options.is_local && !options.is_selective(),
             SectionKind::DistributedVolume(_) => !options.is_local,
@@ -82,6 +83,7 @@ impl Selection {
             SectionKind::Programs => !options.is_local && options.volume.is_none(),
             SectionKind::Configuration => false,
         });
+
         if let Some(project) = &options.project {
             selection.keep_project(cx, project, options.new_name.as_deref(), manifest)?;
         } else if let Some(volume) = &options.volume {
@@ -95,10 +97,12 @@ impl Selection {
         if options.is_local || options.volume.is_some() {
             selection.resources.retain(|_| false);
         }
+
         let is_empty = selection.volumes.is_empty() && selection.resources.iter().next().is_none();
         if options.is_selective() && is_empty {
             return Err("the backup has no such project or volume".into());
         }
+
         // Nodes may have unrelated local volumes of the same name.
         let has_local_volume = manifest
             .sections
@@ -109,6 +113,7 @@ impl Selection {
         if options.is_selective() && has_local_volume && is_foreign {
             return Err(format!("the newest backup has the local volumes of node {author}; add --local-volumes for this node's, or --id").into());
         }
+
         let needs_cluster = manifest.sections.iter().any(|it| {
             matches!(
                 it.kind,

@@ -98,12 +98,14 @@ pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Re
     let previous = previous_local(archive).await?;
     // A cancelled backup leaves it behind. This also fails if the pool is not usable, and so might list no volumes.
     delete_copy(task).await?;
+
     for volume in task.with(|cx, _| list(cx)) {
         let name = VolumeName::truncated(&volume.name);
         let saved = save_blocks(task, volume, &previous, archive).await;
         let saved = saved.and(delete_copy(task).await);
         saved.map_err(|it| format!("volume {name}: {}", it.text))?;
     }
+
     let mut directories = task.with(|cx, _| Containers::volume_directories(cx));
     while let Some(directory) = directories.pop_first() {
         // A backup must not contain backups, nor their locks.
@@ -113,6 +115,7 @@ pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Re
         let Some(rows) = access_file(task, &directory, FileAction::List, Vec::new()).await? else {
             continue;
         };
+
         archive
             .add(ArchiveEntry::Directory(directory.clone()))
             .await?;
@@ -130,6 +133,7 @@ pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Re
             }
         }
     }
+
     archive.end_section(SectionKind::Files).await
 }
 
@@ -176,6 +180,7 @@ async fn save_blocks(
         let random = u64::from_le_bytes(cx.random_bytes());
         *cx.get_mut::<Backups>().boot_id.get_or_insert(random)
     });
+
     // A rollback may come just before or after the copy. So the earlier lineage is saved, and the later one compared.
     volume.lineage = find(task, VolumeOwner::Users, &volume.name)?.lineage;
     let copying = VolumeChange::Copy {
@@ -185,10 +190,12 @@ async fn save_blocks(
     };
     change(task, VolumeOwner::Backup, copying).await?;
     let lineage = find(task, VolumeOwner::Users, &volume.name)?.lineage;
+
     let copy = find(task, VolumeOwner::Backup, COPY)?;
     volume.generation = copy.generation;
     // It may have grown since it was listed.
     volume.bytes = copy.size_bytes;
+
     let base = previous.iter().find_map(|section| {
         let saved = section.local_volume()?;
         let is_ancestor = saved.boot_id == volume.boot_id && saved.lineage == lineage;
@@ -198,6 +205,7 @@ async fn save_blocks(
             used_bytes: copy.data_bytes,
         })
     });
+
     let source = VolumeCopy {
         task: task.clone(),
         id: copy.id,
@@ -220,6 +228,7 @@ pub(super) async fn restore(
         change(task, owner, VolumeChange::Detach { volume: own() }).await?;
         change(task, owner, VolumeChange::Delete { name: own() }).await?;
     }
+
     let creation = |user| VolumeChange::Create {
         name: own(),
         kind,
@@ -231,6 +240,7 @@ pub(super) async fn restore(
     if change(task, owner, creation(user)).await.is_err() {
         change(task, owner, creation(None)).await?;
     }
+
     let id = task.with(|cx, _| cx.get::<Storage>().volumes.volume_named(owner, &saved.name))?;
     while let Some(BlockChange { blocks, data }) = archive.next_change().await? {
         if blocks.is_empty() {
@@ -243,6 +253,7 @@ pub(super) async fn restore(
         transfer(task, (id, blocks), operation, &data.unwrap_or_default()).await?;
     }
     transfer(task, (id, 0..0), VolumeOperation::Flush, &[]).await?;
+
     let volume = own();
     let limits = VolumeLimits {
         requests_per_s: saved.requests_per_s,

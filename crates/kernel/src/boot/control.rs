@@ -48,6 +48,7 @@ fn run(_: usize) {
     let mut kernel = Kernel::new(metal());
     progress::stage("devices");
     let mut is_booting = true;
+
     let mut throttle = Throttle::new(clock::now());
     loop {
         let tick_start = clock::now();
@@ -56,6 +57,7 @@ fn run(_: usize) {
         if is_booting {
             is_booting = follow_boot(&mut kernel);
         }
+
         let metal: &mut Metal = kernel.machine_mut();
         let has_more = screen::poll() | metal.draw_display() | serial::renew_budget();
         // Drawing may have set a new deadline for updating the display.
@@ -63,6 +65,7 @@ fn run(_: usize) {
         let drawn = metal.next_device_deadline(tick_end);
         let next = next.into_iter().chain(drawn).min();
         TICK_SINCE.store(0, Release);
+
         if let Some(pause_end) = throttle.charge(tick_start, tick_end)
             && sched::may_have_waiters(CORE)
         {
@@ -70,6 +73,7 @@ fn run(_: usize) {
             // The pause has consumed any wake-up, so parking could miss an event.
             continue;
         }
+
         match next {
             _ if has_more => sched::yield_now(),
             Some(deadline) => sched::park_until(deadline),

@@ -57,6 +57,7 @@ pub(crate) fn start_secondary_cores(acpi: &Acpi, missing: &mut MissingDevices) {
             "APIC IDs above 254 need x2APIC; these cores stay off",
         );
     }
+
     let own = apic::id();
     // Core 0 is the boot core, whatever its position in the ACPI tables.
     let mut ids: Vec<u32, CORES_MAX> = Vec::new();
@@ -73,6 +74,7 @@ pub(crate) fn start_secondary_cores(acpi: &Acpi, missing: &mut MissingDevices) {
     if ids.len() < 2 {
         return;
     }
+
     clock::begin_sync_check();
     match start_listed(&ids) {
         Ok(()) if (1..ids.len()).all(is_online) => {
@@ -103,6 +105,7 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
             local.apic_id.store(*id, Relaxed);
         }
     }
+
     let parameters = TrampolineParameters::new(memory::root_page_table(), enter, &cores);
     let page = TrampolinePage::install(&parameters.to_page())?;
     let others = &ids[1..];
@@ -111,9 +114,12 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
     if !cpu::has_hypervisor() {
         pause(Duration::from_millis(10));
     }
+
     others
         .iter()
         .for_each(|id| apic::send_startup_ipi(*id, page.physical_address()));
+
+    // A core that missed the first startup IPI gets a second one.
     if !wait_for(others.len(), Duration::from_millis(20)) {
         for (core, id) in ids.iter().enumerate().skip(1) {
             if !is_online(core) {

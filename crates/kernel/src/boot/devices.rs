@@ -46,11 +46,13 @@ pub(crate) fn prepare_discovery(
             "no driver for its disks, network and keyboard; use a hypervisor with virtio or NVMe";
         note_missing(missing, "Hyper-V VMBus", reason);
     }
+
     let without = || (!settings.mmio.is_empty()).then(|| (Box::new(NoPciBus) as _, "none"));
     let Some((config, access)) = find_config(acpi).or_else(without) else {
         note_missing(missing, "pci", "no PCI bus found");
         return None;
     };
+
     Some(DevicesSetup {
         config,
         access,

@@ -74,6 +74,7 @@ pub(super) fn screen_of(buffer: &FrameBuffer) -> Option<FirmwareScreen> {
         },
         _ => return None,
     };
+
     let geometry = FramebufferGeometry {
         width: info.width,
         height: info.height,

@@ -235,6 +235,7 @@ impl Machine for Metal {
             features: cpu::features(),
             cores: Vec::new(),
         };
+
         for index in 0..self.cores_present {
             let Some(local) = core_local::for_core(index) else {
                 return;

@@ -115,9 +115,11 @@ pub(crate) fn power_off() -> ! {
             }
         }
     }
+
     if let Some((register, value)) = METHODS.get().and_then(|methods| methods.sleep.as_ref()) {
         register.write(*value);
     }
+
     let message = match method {
         Some(_) => {
             io_delay();

@@ -31,6 +31,7 @@ pub fn parse_start_info(
     if version < 1 {
         return Err(BootError::NoMemoryMap);
     }
+
     let mut description = BootDescription::new("pvh");
     let command_line = match word(info, 24)? {
         0 => "",
@@ -46,6 +47,7 @@ pub fn parse_start_info(
     };
     description.missing_config = warning.map(|reason| ("ramdisk", reason));
     description.acpi_root = Some(word(info, 32)?).filter(|root| *root != 0);
+
     let map = word(info, 40)?;
     let count = (word(info, 48)? as u32) as usize;
     let bytes =

@@ -116,11 +116,14 @@ fn take_over(
     failure::set_panic_action(config.on_panic);
     LOG.set_levels(config.log_levels.clone());
     progress::set_verbose(config.is_boot_verbose);
+
     stage("processor");
     cpu::enable_protections();
     pic::remap_and_mask();
+
     stage("ACPI tables");
     let acpi = Acpi::read(description.acpi_root, &physical::firmware_bytes);
+
     stage("page tables");
     if let Some(action) = config.boot_failure {
         failure::inject_failure(action);
@@ -130,11 +133,13 @@ fn take_over(
     }
     memory::address_space::allow_write_combining();
     screen::remap_early(description.screen);
+
     stage("heap");
     if let Err(error) = memory::start_heap(&description.memory, &config.memory) {
         panic!("cannot set up memory: {error}");
     }
     let firmware_log = read_firmware_log(&mut description, acpi.as_ref().ok());
+
     let stack = match memory::allocate_stack("idle-0", LARGE_STACK_BYTES as u64) {
         Ok(stack) => stack,
         Err(error) => panic!("cannot allocate a stack for the first core: {error}"),
@@ -163,6 +168,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     };
     memory::reclaim_loader_memory();
     cores::load_exception_stacks(0);
+
     if let Some(LastPanic { core, reason, .. }) = &state.last_panic {
         let text = format_args!("the previous boot panicked on core {core}: {reason}");
         log(Level::Critical, text);
@@ -173,11 +179,13 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     if let Some(reason) = state.firmware_log.warning {
         note_missing(&mut state.missing, "firmware log", reason);
     }
+
     let acpi = acpi_or_default(&mut state);
     stage("clock");
     start_clock(&acpi, &mut state.missing);
     stage("interrupts");
     start_interrupts(&acpi, &mut state.missing);
+
     stage("cores");
     cores::enable_features(0);
     if let Err(error) = sched::become_idle_thread(state.stack) {
@@ -192,9 +200,11 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     }
     let apic_ids = core_local::online_cores().map(|(core, it)| (core, it.apic_id.load(Relaxed)));
     memory::set_topology(&acpi.topology, apic_ids);
+
     stage("power management");
     power::init(&acpi);
     super::power::enable_power_button(&acpi, &mut state.missing);
+
     stage("consoles");
     connect_serial(&acpi, &mut state.missing);
     let screen = screen::start(
@@ -203,10 +213,12 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         &acpi,
         &mut state.missing,
     );
+
     stage("PCI");
     let devices = devices::prepare_discovery(&acpi, &state.config, &mut state.missing);
     stage("TPM");
     let tpm = tpm::probe_tpm(&acpi, &state.config, &mut state.missing);
+
     stage("control loop");
     let boot = BootView {
         path: state.description.path,
@@ -226,11 +238,13 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         ramdisk: state.description.ramdisk,
         firmware_log: state.firmware_log.bytes,
     };
+
     // Start the watchdog first, so that the control loop never runs unwatched.
     watchdog::start();
     if let Err(error) = sched::jobs::start_workers(control::wake) {
         log(Level::Error, format_args!("cannot start a worker: {error}"));
     }
+
     let cores_present = acpi.cores.len() + acpi.excess_cores;
     let uefi = state.description.runtime_services.map(UefiRuntime::new);
     let metal =

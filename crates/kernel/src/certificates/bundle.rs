@@ -67,6 +67,7 @@ impl IssueInputs {
         let floating = cx.get::<Network>().stack().cluster.configured();
         names.extend(floating.iter().map(|it| it.to_string()));
         names.retain(|name| is_valid_server_name(name));
+
         // Nodes without a store cannot agree on a generated secret.
         let derived = || {
             Some(AuthoritySecret::new(
@@ -75,6 +76,7 @@ impl IssueInputs {
             ))
         };
         let authority = own.authority.or_else(derived).or(own.spare_authority)?;
+
         Some(Self {
             names,
             authority: authority.at(unix_secs),
@@ -159,6 +161,7 @@ impl BundleSources {
         if inputs.prefers_aes_gcm {
             provider.prefer_aes_gcm();
         }
+
         let authorities = match self
             .previous
             .filter(|it| it.inputs.trusted == inputs.trusted)
@@ -170,6 +173,7 @@ impl BundleSources {
                 .map(|it| Authority::new(it))
                 .collect::<Result<_, _>>()?,
         };
+
         let mut certificates = SortedMap::new();
         let mut roots = TrustedRoots::mozilla();
         let mut problems = Vec::new();
@@ -185,6 +189,7 @@ impl BundleSources {
                 Err(why) => problems.push(format!("{name}: {}", why.text())),
             }
         }
+
         let root_count = roots.count();
         let all = certificates.values().cloned().collect();
         let config = Config::new(

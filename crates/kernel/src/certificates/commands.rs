@@ -76,6 +76,7 @@ fn certificates(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResul
         for (name, certificate) in &bundle.certificates {
             row(name, certificate, &certificate.names);
         }
+
         let is_saved =
             cx.config.disk == ConfigDisk::Loaded && cx.get::<Certificates>().authority.is_some();
         let origin = match bundle.inputs.authority.origin {
@@ -95,6 +96,7 @@ fn certificates(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResul
         if let Some((_, from)) = bundle.inputs.authority.successor {
             fields.text("replaced_at", &date(from));
         }
+
         for problem in &bundle.problems {
             report.continue_text("problems").line(problem.as_str());
         }
@@ -160,12 +162,14 @@ fn rotate(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             Failure::malformed(format_args!("OVERLAP is a time such as 24h, or now"))
         })?,
     };
+
     let random = cx.random_bytes();
     Ok(configure_loaded(call, cx, move |config, cx| {
         let now = unix_secs(cx).ok_or(NO_CLOCK)?;
         let stored = config
             .get::<AuthoritySecret>("")
             .ok_or("the authority is not stored yet; see raft status")?;
+
         let mut authority = stored.at(now);
         let from = now + overlap.as_nanos() / 1_000_000_000;
         // Clients may have fetched a successor already, so only its date changes. `now` is for a leak, which includes it.
@@ -175,6 +179,7 @@ fn rotate(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             .map_or(random, |it| it.0);
         authority.successor = Some((next, from));
         config.put("", &authority.at(now));
+
         Ok(if from > now {
             format!(
                 "a new authority takes over at {}; give clients both roots from tls authority",
@@ -200,6 +205,7 @@ fn import(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
                     &String::from_utf8_lossy(&read_file(&mut task, path, TLS_PEM_BYTES_MAX).await?);
                 pem.push('\n');
             }
+
             let provider = current_bundle(&mut task, false).await?.provider.clone();
             let parse = move || {
                 Certificate::from_pem(pem.as_bytes(), &provider)
@@ -207,6 +213,7 @@ fn import(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             };
             let certificate = run_job(&mut task, parse).await?.map_err(TlsError::text)?;
             let hosts = certificate_names(certificate.pem.as_bytes()).unwrap_or_default();
+
             let mut edit = |config: &mut Configuration, _: &KernelContext| {
                 config.put(&name, &certificate);
                 let mut answer = format!("imported {name}; you can delete the file with its key");

@@ -127,6 +127,7 @@ async fn fetch_url(
             && (!is_saved || files::is_storage_ready(kernel))
     })
     .await;
+
     let span = cx.with(|kernel, _| begin_span(kernel, &url));
     let owner = files::task_owner(cx);
     let fetched = cx.request(|kernel, reply| {
@@ -135,18 +136,21 @@ async fn fetch_url(
         let file = file
             .map(|request| files.start(owner, request, None))
             .transpose()?;
+
         let headers = span.map(|open| kernel.spans.headers(open.context()));
         let headers = headers.unwrap_or_default();
         let mut fetch = Fetch::new(now, url).with_headers(headers);
         if let Some(file) = file {
             fetch = fetch.saving_to(file);
         }
+
         let begun = kernel.get_mut::<NetClients>().fetch(fetch, reply);
         if let (Err(_), Some(file)) = (&begun, file) {
             kernel.get_mut::<Storage>().files.cancel(file);
         }
         begun.map_err(Failure::from)
     });
+
     let fetched = fetched.await;
     cx.with(|kernel, _| end_span(kernel, span, &fetched));
     fetched

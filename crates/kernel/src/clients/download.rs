@@ -61,6 +61,7 @@ pub(crate) async fn stream_url(
     if offset > 0 {
         headers += &format!("Range: bytes={offset}-\r\n");
     }
+
     let is_partial = Rc::new(Cell::new(false));
     let bytes = Rc::new(RefCell::new(Vec::new()));
     let (notifier, mut arrivals) = channel();
@@ -84,6 +85,7 @@ pub(crate) async fn stream_url(
         let pushed = fetches.push(PendingFetch { reply, fetch, pipe });
         pushed.map_err(|_| NetClients::BUSY_MESSAGE)
     })?;
+
     // A server may ignore the range, and send the whole file (RFC 9110, 14.2).
     let mut unwanted_bytes = offset as usize;
     while arrivals.recv().await.is_ok() {

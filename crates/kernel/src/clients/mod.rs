@@ -263,6 +263,7 @@ impl NetClients {
         let mut released = Vec::new();
         let release = &mut |lookup| released.push(lookup);
         self.has_more = false;
+
         let fetches = self
             .urgent_fetches
             .iter_mut()
@@ -288,6 +289,7 @@ impl NetClients {
                 pipe.is_partial.set(fetch.is_partial());
             }
         }
+
         let is_over = |pending: &PendingFetch| pending.fetch.result().is_some();
         while let Some(index) = self.fetches.iter().position(is_over) {
             if let Some(pending) = self.fetches.remove(index) {
@@ -297,6 +299,7 @@ impl NetClients {
         for pending in self.urgent_fetches.extract_if(.., |it| is_over(it)) {
             pending.reply.send(pending.fetch);
         }
+
         self.resolutions.retain_mut(|it| {
             if it.reply.is_closed() {
                 release(it.lookup.id());
@@ -305,6 +308,7 @@ impl NetClients {
             let found = it.lookup.step(now, &it.name, &mut self.resolver, release);
             found.map(|found| it.reply.send_replace(found)).is_none()
         });
+
         let answer = |query: &PendingQuery| self.resolver.answer(query.lookup);
         let is_over = |query: &mut PendingQuery| query.reply.is_closed() || answer(query).is_some();
         for query in self.queries.extract_if(.., is_over) {
@@ -313,6 +317,7 @@ impl NetClients {
                 query.reply.send(result.clone());
             }
         }
+
         for lookup in released {
             self.resolver.release(lookup, datagrams, streams);
         }

@@ -42,6 +42,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         fields.text("node", advice);
         return Ok(());
     };
+
     let counters = transport.counters();
     fields
         .value("node", transport.node())
@@ -52,6 +53,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("handshakes_refused", counters.handshakes_refused)
         .count("admitted_with_token", counters.admitted)
         .count("tokens_refused", counters.tokens_refused);
+
     report
         .fields("ignored datagrams")
         .count("other_key", counters.other_key)

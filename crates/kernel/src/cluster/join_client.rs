@@ -46,6 +46,7 @@ impl JoinClient {
             else {
                 return;
             };
+
             while outcome.is_none()
                 && let Some(datagram) = tx.take_udp(socket)
             {
@@ -56,12 +57,14 @@ impl JoinClient {
                 tx.close_udp(socket);
                 return;
             }
+
             self.socket = Some(socket);
             if let Some(datagram) = self.joiner.next_datagram(now) {
                 // Ignore a send error, because an unanswered datagram is resent.
                 let _ = tx.send_udp(socket, self.to, &datagram);
             }
         });
+
         if let Some(outcome) = outcome {
             self.reply.send_replace(outcome);
         }

@@ -140,6 +140,7 @@ impl Overlays {
             })?;
             Some(network)
         };
+
         let now = cx.now();
         let pairing = self
             .pairings
@@ -156,6 +157,7 @@ impl Overlays {
             });
         pairing.address = address;
         pairing.last_seen = now;
+
         let share = announcement.share?;
         let secret = cx.get::<Cluster>().shared_secret()?;
         if pairing.peer_share != Some((share, secret)) {
@@ -166,6 +168,7 @@ impl Overlays {
             keys.receiving = key(&share, &pairing.own_share);
             keys.received = Default::default();
         }
+
         let keys = pairing.keys.clone();
         let cipher = Box::new(PairCipher { keys });
         let Some(network) = network else {
@@ -175,6 +178,7 @@ impl Overlays {
             router.set_boot_id(node, sender.boot_id?);
             return Some(());
         };
+
         let peer = cx.get_mut::<Network>().fabric_mut()?.on_hosts_announced(
             now,
             network,
@@ -192,6 +196,7 @@ impl Overlays {
         self.pairings
             .retain(|_, it| now < it.last_seen + PEER_TIMEOUT);
         let nodes = cluster.joined_nodes();
+
         let mut router = cx.get::<Network>().container_router.borrow_mut();
         router
             .peers
@@ -214,6 +219,7 @@ impl Overlays {
             }
         }
         drop(router);
+
         let fabric = cx.get_mut::<Network>().fabric_mut()?;
         fabric.remove_peers(|vni, peer| {
             peer.node.is_some_and(|node| {
@@ -222,6 +228,7 @@ impl Overlays {
                     .is_none_or(|it| it.address != peer.address)
             })
         });
+
         for (network, tunnel) in fabric.tunnels() {
             for &node in &nodes {
                 let share = self

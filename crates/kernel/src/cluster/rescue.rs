@@ -246,6 +246,7 @@ fn show_loss(cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
         }
         result => result?,
     };
+
     let mut fields = report.fields("this node");
     fields.value("last_entry", store.last_entry.index);
     if let Some(count) = store.missing_shard_count {
@@ -261,6 +262,7 @@ fn show_loss(cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
         let text = "unknown since the reboot; none if there were no more nodes than replicas";
         fields.text("missing_shards", text);
     }
+
     let mut text = report.text("");
     for line in CONSEQUENCES.lines() {
         text.line(line);
@@ -288,6 +290,7 @@ fn rescue(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
         return Ok(CommandOutcome::Done);
     };
     let code = parse_confirmation_code(code)?;
+
     let steps = if cx.config.enrollment.is_some() {
         "install, reboot and cluster admit"
     } else {
@@ -300,10 +303,12 @@ fn rescue(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
             // A node that has just booted has not met the others. This listens for as long as their announcements are apart.
             task.wait_until(|cx| check_code(cx, code).is_err()).await;
             task.with(|cx, _| check_code(cx, code))?;
+
             task.with(|cx, _| {
                 set_rescuing(cx, true);
                 cx.with(|rescue: &mut Rescue, cx| rescue.start(cx));
             });
+
             let deadline = task.with(|cx, _| cx.now() + COMMAND_TIMEOUT);
             let ended = task.retry(POLL_INTERVAL, deadline, |cx| {
                 let cluster = cx.get::<Cluster>();
@@ -313,6 +318,7 @@ fn rescue(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
                 Ok(())
             });
             ended.await?;
+
             ConfigChange::flush(&mut task).await?;
             task.print_line(format_args!(
                 "this node is a new cluster; log warn names lost shards. Add nodes with {steps}"

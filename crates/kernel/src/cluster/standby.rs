@@ -72,6 +72,7 @@ impl Standby {
         let now = cx.now();
         let mut invitation = None;
         self.probes.retain(|it| !it.answered.is_closed());
+
         cx.with(|network: &mut Network, cx| {
             let subnet = network.stack().peer_network();
             let mut tx = network.tx(now, &mut cx.machine, &mut cx.handlers);
@@ -94,6 +95,7 @@ impl Standby {
                 }
                 tx.release_udp(datagram);
             }
+
             if self.next_deadline().is_some_and(|due| due <= now) {
                 self.beacon_at = now + BEACON_INTERVAL;
                 if let Some(broadcast) = subnet.and_then(|own| own.broadcast()) {
@@ -106,6 +108,7 @@ impl Standby {
                 }
             }
         });
+
         if let Some((from, node, token)) = invitation
             && client.is_none()
             && self.join.is_none()

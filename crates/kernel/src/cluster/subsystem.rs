@@ -453,6 +453,7 @@ impl Member {
         let socket = opened.inspect_err(|error| {
             cx.write_log(Level::Error, "cluster", format_args!("{error}"));
         });
+
         let mut transport = Box::new(ClusterTransport::new(setup));
         if let Some(contact) = contact {
             transport.add_contact(contact);
@@ -480,6 +481,7 @@ impl Subsystem for Cluster {
             return;
         };
         member.skip_pauses(now, cx);
+
         cx.with(|network: &mut Network, cx| {
             let mut tx = network.tx(now, &mut cx.machine, &mut cx.handlers);
             member.has_backlog = false;
@@ -496,12 +498,14 @@ impl Subsystem for Cluster {
                 tx.release_udp(datagram);
             }
         });
+
         if self.fenced_key != member.transport.fenced_key() {
             self.fenced_key = member.transport.fenced_key();
             // A new generation is saved without delay.
             cx.config.generation += 1;
             cx.wake_all();
         }
+
         member
             .tcp
             .receive(cx, &mut member.transport, &mut member.bulk);
@@ -546,12 +550,14 @@ impl Subsystem for Cluster {
         {
             self.join_client = None;
         }
+
         if is_disk_read(cx) {
             self.is_started = true;
         }
         if !self.is_started {
             return;
         }
+
         let now = cx.now();
         let Some(member) = &mut self.member else {
             return;
@@ -561,11 +567,13 @@ impl Subsystem for Cluster {
             member.reseed_at = now + RESEED_INTERVAL;
             member.transport.reseed(&cx.random_bytes());
         }
+
         let subnet = cx.get::<Network>().stack().peer_network();
         let broadcast = subnet.and_then(|own| own.broadcast());
         member.transport.step(now, broadcast.map(IpAddr::V4));
         member.echoes.step(now);
         member.traces.step(now);
+
         while let Some(notice) = member.transport.take_notice() {
             cx.write_log(notice.level(), "cluster", format_args!("{notice}"));
         }

@@ -23,10 +23,12 @@ fn addresses_must_be_host_addresses() {
     assert_eq!(config.ip, AddressSource::Fixed { address, prefix });
     assert_eq!(config.gateway, Some(Ipv4Addr::new(10, 0, 0, 1)));
     assert_eq!((config.dns.len(), config.problems.len()), (2, 0));
+
     let config = Config::parse("ip=off gateway=off dns=off");
     assert_eq!((config.ip, config.gateway), (AddressSource::Off, None));
     assert_eq!((config.dns.len(), config.problems.len()), (0, 0));
     assert_eq!(Config::parse("ip=off ip=dhcp").ip, AddressSource::Dhcp);
+
     for word in [
         "ip=10.0.0.2",
         "ip=10.0.0.2/33",

@@ -131,6 +131,7 @@ impl DeviceHandlers {
         port: impl FnOnce() -> Option<u16>,
     ) -> Result<Option<ConcurrencyTicket>, AdmitError> {
         let result = self.try_admit(now, tenant, operation, port);
+
         let state = &mut self.tenants[tenant.index()];
         let counts = &mut state.counts[operation.device_class().index()];
         match &result {
@@ -170,6 +171,7 @@ impl DeviceHandlers {
             let taken = state.try_charge(now, tenant, &cost);
             return taken.map(|()| None).map_err(AdmitError::Quota);
         }
+
         let request = CapabilityRequest {
             port: port(),
             bytes: operation.byte_count(),
@@ -182,10 +184,12 @@ impl DeviceHandlers {
                 reason,
             })
         })?;
+
         if let Err(error) = state.try_charge(now, tenant, &cost) {
             self.grants.refund(&request, passed);
             return Err(AdmitError::Quota(error));
         }
+
         match passed.ticket {
             // Release the ticket now, because callers do not call `release` for operations that hold no resources.
             Some(ticket) if !operation.needs_release() => self.grants.release(ticket),
@@ -361,6 +365,7 @@ impl TenantState {
             requested,
             ready_at,
         };
+
         if let Some((resource, requested)) = cost.bound
             && let Some(limit) = self.quotas[resource.index()].limit
             && requested > limit
@@ -378,12 +383,15 @@ impl TenantState {
                 return Err(over(resource, requested, limit, None));
             }
         }
+
+        // The rate is checked last, because a successful check takes its tokens.
         if let Some((resource, requested)) = cost.rate
             && let Some(bucket) = &mut self.quotas[resource.index()].bucket
             && let Err(ready_at) = bucket.take(now, requested)
         {
             return Err(over(resource, requested, bucket.rate_per_s(), ready_at));
         }
+
         if let Some((resource, requested)) = cost.held {
             let quota = &mut self.quotas[resource.index()];
             quota.used += requested;

@@ -89,6 +89,7 @@ impl Mdns {
         else {
             return;
         };
+
         if *node != cx.node_number() && cx.boot_view().config.name.is_none() {
             *node = cx.node_number();
             let seed = u64::from_le_bytes(cx.random_bytes());
@@ -96,6 +97,7 @@ impl Mdns {
             **responder = MdnsResponder::new(&default_label(*node), false, seed);
             responder.counters = counters;
         }
+
         let now = cx.now();
         let socket = *socket;
         let was_claimed = responder.claimed_name().is_some();
@@ -104,6 +106,7 @@ impl Mdns {
         let send = |tx: &mut Tx<'_>, interface, to, bytes: &[u8]| {
             let _ = tx.send_udp_on(socket, interface, HOP_LIMIT, to, bytes);
         };
+
         while let Some(datagram) = tx.take_udp(socket) {
             responder.set_addresses(now, addresses(tx.stack));
             let interface = datagram.interface;
@@ -115,6 +118,7 @@ impl Mdns {
             let is_own = interfaces
                 .find_by_address(Tenant::KERNEL, from.address)
                 .is_some();
+
             if !is_own && (is_on_link || datagram.local.address == MDNS_GROUP) {
                 let reply = responder.receive(now, interface, from.port, datagram.payload());
                 if is_on_link && let Some(reply) = reply {
@@ -123,6 +127,7 @@ impl Mdns {
             }
             tx.release_udp(datagram);
         }
+
         if responder.state == MdnsState::Silent {
             return;
         }
@@ -131,6 +136,7 @@ impl Mdns {
         responder.step(now, &mut |interface, bytes| {
             send(&mut tx, interface, group, bytes)
         });
+
         if let Some(name) = responder.claimed_name()
             && !was_claimed
         {

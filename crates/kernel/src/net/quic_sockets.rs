@@ -52,10 +52,12 @@ impl QuicSockets {
         quic.shared
             .memory
             .set_spare_heap_bytes(tls.spare_bytes + BYTES_MIN);
+
         for (serial, receiver) in self.jobs.extract_if(.., |(_, it)| it.is_ready()) {
             let result = receiver.try_recv().and_then(Result::ok);
             quic.on_handshake_job_done(serial, result.ok_or("internal TLS error"));
         }
+
         let mut tx = stack.tx(now, &mut cx.machine, &mut *cx.handlers);
         let mut bytes = Vec::new();
         for socket in self.sockets.iter().map(|(_, it)| *it).chain(self.client) {
@@ -64,11 +66,13 @@ impl QuicSockets {
                 let remote = datagram.remote;
                 datagram.payload().clone_into(&mut bytes);
                 tx.release_udp(datagram);
+
                 let guard = &mut tx.stack.firewall.guard;
                 if Some(socket) != self.client && guard.is_blocked(remote.address) {
                     guard.dropped += 1;
                     continue;
                 }
+
                 let interfaces = &tx.stack.interfaces;
                 let is_own = interfaces
                     .find_by_address(Tenant::KERNEL, local.address)
@@ -78,12 +82,14 @@ impl QuicSockets {
                 }
             }
         }
+
         self.http3.step();
     }
 
     /// Sends datagrams; called after the services have run.
     pub(super) fn send(&mut self, stack: &mut Stack, tls: &Tls, cx: &mut KernelContext) {
         self.start_jobs(tls, cx);
+
         let now = cx.now();
         let mut tx = stack.tx(now, &mut cx.machine, &mut *cx.handlers);
         let quic = &mut self.http3.quic;
@@ -102,12 +108,14 @@ impl QuicSockets {
                 let _ = tx.send_udp_from(socket, source, remote, datagram);
             }
         });
+
         if let Some(socket) = self.client
             && !quic.connections().any(|it| it.is_client)
         {
             self.client = None;
             tx.close_udp(socket);
         }
+
         let is_used = |port| {
             quic.listeners.contains_key(&port)
                 || quic.connections().any(|it| it.path.local.port == port)

@@ -65,17 +65,21 @@ impl PanelWriter {
         let cpu = cx.cpu();
         let memory = cx.memory();
         self.update_load(&cpu);
+
         let cores = cpu.cores.len();
         let plural = if cores == 1 { "" } else { "s" };
         let used = memory.total_bytes.saturating_sub(memory.free_bytes) / MEBIBYTE;
         let total = memory.total_bytes / MEBIBYTE;
+
         let address = cx.get::<Network>().stack().first_address();
         let address = address.map(|(ip, length)| Text::format(format_args!("{ip}/{length}")));
         let port = cx.machine.port(0).map(|port| port.info());
+
         let seconds = now.as_nanos() / 1_000_000_000;
         let hours = seconds / 3600;
         let minutes = seconds / 60 % 60;
         let uptime = format_args!("{hours}:{minutes:02}:{:02}", seconds % 60);
+
         let item = |label, value| PanelItem { label, value };
         let text = |text: fmt::Arguments<'_>| Some(Text::format(text));
         [

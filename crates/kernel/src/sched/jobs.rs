@@ -240,6 +240,7 @@ pub fn abort_current_job() -> ! {
         }
         Some(worker)
     });
+
     if let Some(Worker { role, job, .. }) = worker {
         match role {
             // If there is no memory for a replacement, the remaining workers take over.
@@ -247,6 +248,7 @@ pub fn abort_current_job() -> ! {
             Role::Task(task, _) => retire(task),
             Role::Retired => {}
         }
+
         if let Some((number, _)) = job {
             let result = None;
             let begun = None;

@@ -49,6 +49,7 @@ impl RealTimeCores for MachineCores {
                 .map(Some)
                 .map_err(|_| NO_THREAD)
         };
+
         let thread = match spec.work {
             RealTimeWork::Periodic => start(run_periodic, STACK_BYTES)?,
             RealTimeWork::Service => start(run_service, STACK_BYTES)?,
@@ -57,6 +58,7 @@ impl RealTimeCores for MachineCores {
             }
             RealTimeWork::Group => None,
         };
+
         let task = Box::new(Task::new(id.index, spec, thread.map(|it| it.slot())));
         edit(id.core, |queue| {
             if let Some(schedule) = &mut queue.policy.schedule {

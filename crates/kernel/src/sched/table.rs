@@ -217,12 +217,14 @@ pub fn view(view: &mut ThreadsView, now: Instant) {
         if matches!(state, ThreadState::Free | ThreadState::Ended) {
             continue;
         }
+
         let core = thread.core.load(Relaxed);
         let mut nanos = thread.run_nanos.load(Relaxed);
         if state == ThreadState::Running && CURRENT[core].load(Relaxed) == slot {
             let since = Instant::from_nanos(RUNNING_SINCE[core].load(Relaxed));
             nanos += now.since(since).as_nanos();
         }
+
         let (name, stack) = thread.info.with(|info| (info.name.clone(), info.stack));
         let row = ThreadView {
             id: slot as u64,
@@ -245,6 +247,7 @@ pub fn view(view: &mut ThreadsView, now: Instant) {
         // Cannot fail: the view has a row for each slot.
         let _ = view.threads.push(row);
     }
+
     view.refused = REFUSED.get();
     view.high_water = HIGH_WATER.load(Relaxed);
 }
@@ -319,12 +322,14 @@ pub(super) fn prepare(
             SpawnError::Memory(error)
         })?,
     };
+
     thread.info.with(|label| {
         label.name = Text::truncated(options.name);
         label.stack = Some(stack);
         label.entry = Some(options.entry);
         label.argument = options.argument;
     });
+
     thread.priority.store(options.priority, Relaxed);
     thread.is_pinned.store(options.pinned_to.is_some(), Relaxed);
     thread.evicted_from.store(0, Relaxed);
@@ -335,9 +340,11 @@ pub(super) fn prepare(
     thread.longest_wait_nanos.store(0, Relaxed);
     thread.switches.store(0, Relaxed);
     thread.stack_scanned_at.store(0, Relaxed);
+
     thread.context.prepare(stack.top(), run, slot);
     let core = options.pinned_to.unwrap_or_else(core_local::index);
     thread.core.store(core, Release);
+
     // Hold the core's lock, so that a late wake-up meant for the slot's previous thread sees the new generation and is
     // ignored.
     CORES[core]

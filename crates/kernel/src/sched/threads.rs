@@ -302,6 +302,7 @@ pub(super) fn wake_locked(queue: &mut RunQueue, id: ThreadId, core: usize) -> Wo
     if thread.generation.load(Relaxed) != id.generation {
         return Woken::NotWaiting;
     }
+
     match thread.state() {
         ThreadState::Parked => {}
         ThreadState::Sleeping => {
@@ -315,6 +316,7 @@ pub(super) fn wake_locked(queue: &mut RunQueue, id: ThreadId, core: usize) -> Wo
         }
         ThreadState::Free | ThreadState::Claimed | ThreadState::Ended => return Woken::NotWaiting,
     }
+
     thread.set_state(ThreadState::Ready);
     match idle_core_for(thread, core) {
         Some(other) => {
@@ -410,6 +412,7 @@ fn choose(queue: &mut RunQueue, core: usize, from: usize, idle: usize, now: Inst
         THREADS[slot].set_state(ThreadState::Ready);
         enqueue(core, queue, slot, now);
     }
+
     let ran = now.since(Instant::from_nanos(RUNNING_SINCE[core].load(Relaxed)));
     let is_running = THREADS[from].state() == ThreadState::Running;
     if queue.policy.schedule.is_some() || queue.defers_devices {
@@ -422,6 +425,7 @@ fn choose(queue: &mut RunQueue, core: usize, from: usize, idle: usize, now: Inst
             apic::defer_device_interrupts(queue.defers_devices);
         }
     }
+
     let stays = is_running && !queue.policy.preempts(&runnable(from), ran);
     let to = if stays {
         from
@@ -443,6 +447,7 @@ fn choose(queue: &mut RunQueue, core: usize, from: usize, idle: usize, now: Inst
         CURRENT[core].store(next, Relaxed);
         next
     };
+
     let slice = queue.policy.slice(&runnable(to)).map(|slice| now + slice);
     let wake = queue.sleepers.last().map(|(due, _)| *due);
     let sample = (to != idle).then(|| sampling::next(core)).flatten();

@@ -42,6 +42,7 @@ fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
             .with_level(Level::Warning)
             .with_outcome(Outcome::Denied)
     };
+
     match &record.event {
         AuditEvent::Denied {
             resource,
@@ -217,6 +218,7 @@ mod tests {
             sector: 1 << 40,
             sectors: 1,
         };
+
         let mut denied = 0;
         for step in 0..4000 {
             let now = at(step * 7);
@@ -230,6 +232,7 @@ mod tests {
             if random.one_in(50) {
                 handlers.on_console_line(now, Tenant::KERNEL, "status");
             }
+
             if random.one_in(3) {
                 cursor.copy_records(now, &handlers, &mut trail);
                 assert_eq!(
@@ -239,6 +242,7 @@ mod tests {
             }
             trail.step(now);
         }
+
         cursor.copy_records(at(100_000), &handlers, &mut trail);
         let entries = || trail.chain().iter().map(|sealed| sealed.entry);
         let times = entries().filter(|entry| entry.outcome == Outcome::Denied);
@@ -253,6 +257,7 @@ mod tests {
             (cursor.missed_count(), verify(trail.chain()).is_ok()),
             (0, true)
         );
+
         let before = trail.counts().operations_denied;
         let head = trail.head();
         cursor.copy_records(at(200_000), &handlers, &mut trail);

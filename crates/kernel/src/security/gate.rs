@@ -128,6 +128,7 @@ impl Security {
                 decision,
             });
         }
+
         let supplied = if request.is_in_role {
             grants.policy_limit(subject)
         } else {

@@ -151,6 +151,7 @@ fn apply(
     let old = core::mem::replace(&mut security.users, Rc::new(users));
     let users = &security.users;
     let policy = &mut security.policy;
+
     for removed in old.subjects().filter(|it| users.user(*it).is_none()) {
         grants.remove_user(now, removed);
     }
@@ -158,6 +159,7 @@ fn apply(
         let action = SuspectAction::RemovedKey(fingerprint(&[&key.0]));
         cx.evidence.push(now, Suspect::Node, action);
     }
+
     policy.set_users(users.subjects().collect());
     let replaced = PolicyResource::load(config).and_then(|new| {
         policy
@@ -165,6 +167,7 @@ fn apply(
             .map_err(|it| config.error::<PolicyResource>("", it))
     });
     errors.extend(replaced.err());
+
     let subjects = Subject::all()
         .filter(|it| !is_leased(*it))
         .chain(users.subjects());
@@ -180,6 +183,7 @@ fn apply(
             errors.push(config.error::<StandingCapabilities>(&subject.to_string(), error));
         }
     }
+
     security.sync_capability_masks(&mut cx.handlers);
     errors
 }

@@ -291,8 +291,10 @@ impl Subsystem for Security {
             ),
         ];
         emit(&[], visit, &measured);
+
         self.gate.visit(&[], visit);
         self.measured.tpm().counters.visit(&[], visit);
+
         let events = Kind::NAMES.iter().copied().zip(self.audit.counts().by_kind);
         let help = "Events in the audit trail.";
         emit_counters(("audit_events", help), "kind", events, visit);
@@ -317,6 +319,7 @@ impl Subsystem for Security {
         let full = FullCommandName { command, action };
         let full_name: Text<POLICY_NAME_MAX> = Text::format(format_args!("{full}"));
         let name = command_name(&full_name);
+
         // Permissions may have changed since the last command.
         self.sync_capability_masks(&mut cx.handlers);
         let gate_request = GateRequest {
@@ -330,9 +333,11 @@ impl Subsystem for Security {
                 .user(request.subject)
                 .is_some_and(|it| it.may_run(cx, request)),
         };
+
         if self.would_record(&gate_request) && !self.admit_to_trail(cx.now(), request.subject) {
             return Err(share_is_busy("audit trail"));
         }
+
         let result = self.authorize_command(cx.now(), cx.handlers.grants_mut(), &gate_request);
         result.map_err(|denial| {
             let deed = SuspectAction::DeniedCommand(fingerprint(&[full_name.as_bytes()]));

@@ -115,6 +115,7 @@ fn sort_into_slots<'a>(
             bare.push(word);
             continue;
         };
+
         let value = match (declared[index].kind, attached) {
             (ArgumentKind::Flag, None) => declared[index].option,
             (ArgumentKind::Flag, Some(_)) => {
@@ -126,6 +127,7 @@ fn sort_into_slots<'a>(
             return Err(usage.error(format_args!("{name} is given twice")));
         }
     }
+
     let mut bare = bare.into_iter().chain(words);
     for (slot, argument) in slots.iter_mut().zip(declared) {
         if argument.is_positional() {
@@ -152,6 +154,7 @@ fn respell_options<'a>(action: &Action, words: &[&'a str]) -> Vec<Cow<'a, str>> 
     } else {
         Vec::new()
     };
+
     let mut words = words.iter().copied().peekable();
     let mut out = Vec::new();
     while let Some(word) = words.next_if(|it| *it != "--") {

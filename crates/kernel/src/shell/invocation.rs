@@ -39,6 +39,7 @@ pub fn resolve<'a>(words: &[&'a str]) -> Result<ResolvedCommand<'a>, Failure> {
     let (best, others) = candidates
         .split_first()
         .ok_or_else(|| unknown_name(words))?;
+
     let attempt = |&Candidate {
                        command,
                        action,
@@ -55,10 +56,12 @@ pub fn resolve<'a>(words: &[&'a str]) -> Result<ResolvedCommand<'a>, Failure> {
             arguments,
         })
     };
+
     attempt(best).or_else(|mut failure: Failure| {
         let Some(other) = others.iter().find_map(|it| attempt(it).ok()) else {
             return Err(failure);
         };
+
         // A forgotten argument must not turn `lb remove NAME SERVER` into `lb delete NAME`.
         let ResolvedCommand {
             command, action, ..

@@ -35,6 +35,7 @@ pub(crate) async fn read_file(
     if geometry.label() != "RAYOS" {
         return Ok(None);
     }
+
     let mut walk = DirectoryWalk::new(geometry.root_cluster());
     let found = run(cx, volume, &geometry, |fat| {
         while let Some(entry) = walk.next_entry(fat)? {
@@ -47,6 +48,7 @@ pub(crate) async fn read_file(
     let Some((first, size)) = found.await?.filter(|it| it.1 as usize <= bytes_max) else {
         return Ok(None);
     };
+
     let mut reader = FatReader::new(first, size);
     let mut bytes = Vec::new();
     bytes

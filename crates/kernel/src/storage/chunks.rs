@@ -243,6 +243,7 @@ impl Chunks {
             ChunkOperation::Discard(blocks) => (VolumeOperation::Discard, blocks, Vec::new()),
             ChunkOperation::Flush => (VolumeOperation::Flush, 0..0, Vec::new()),
         };
+
         let transfer = VolumeTransfer::new(volume, operation, &blocks);
         let reply = self.client.submit_with(PRIORITY, cx, transfer, |buffer| {
             let (data, padding) = buffer.split_at_mut(bytes.len());

@@ -76,6 +76,7 @@ impl RawDiskRunner {
                 Self::BUSY_MESSAGE
             });
         };
+
         let slot = &mut self.slots[index];
         slot.running = Some((facts.name, reply));
         request.tag.number = index as u64;
@@ -86,6 +87,7 @@ impl RawDiskRunner {
             buffer.bytes_mut().fill(0);
             buffer.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
         }
+
         let sector = request.sector;
         let submitted =
             if request.data.is_none() || (1..=REQUEST_SECTORS).contains(&request.sectors) {
@@ -97,6 +99,7 @@ impl RawDiskRunner {
             let result = Err(error);
             self.on_done(IoCompletion { request, result });
         }
+
         let used = self.slots.iter().filter(|slot| !is_free(slot)).count();
         self.high_water = self.high_water.max(used);
         Ok(())

@@ -120,10 +120,12 @@ impl Storage {
                 IoOwner::Volume => self.volumes.on_done(done),
             }
         }
+
         self.layouts.step(now, &mut self.queues);
         if let Some((disk, cipher)) = self.layouts.take_cipher_change() {
             invariant!(some self.queues.queue_mut(disk), "the disk was read").set_cipher(cipher);
         }
+
         if let Some((disk, policy)) = self.benchmark.take_scheduler_change() {
             // Fails only if the disk is gone, and then it needs no scheduler.
             self.queues.set_policy(now, disk, policy);
@@ -131,11 +133,13 @@ impl Storage {
         let layouts = &self.layouts;
         self.benchmark
             .step(now, &mut self.queues, &|disk| layouts.state(disk));
+
         self.step_pool(now, memory);
         if let Some(logs) = self.system_disk.open_or_closing_logs() {
             let memory = &mut self.buffers.with_fallback(memory);
             logs.step_mirror(now, &mut self.queues, memory);
         }
+
         self.update_system_disk(now, memory);
         self.files.step(now, &mut self.queues);
         // If the system disk was closed meanwhile, open the next one in the same tick.

@@ -84,6 +84,7 @@ impl Subsystem for Storage {
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.queues.visit_measurements(visit);
+
         let pool = self.volumes.view();
         let health = [
             (
@@ -98,6 +99,7 @@ impl Subsystem for Storage {
             ),
         ];
         emit(&[], visit, &health);
+
         self.files.visit_measurements(visit);
         if let Some((used, size)) = self.pool_space() {
             let measured = [
@@ -110,12 +112,14 @@ impl Subsystem for Storage {
             ];
             emit(&[], visit, &measured);
         }
+
         for owner in VolumeOwner::ALL {
             self.volumes.visit_volumes(owner, &mut |volume| {
                 let labels = [("volume", volume.name.as_str()), ("owner", owner.name())];
                 volume.counters.visit(&labels, visit);
             });
         }
+
         for (log, name) in super::commands::logs::all_logs(self) {
             let view = log.view();
             let disk = Text::<8>::format(format_args!("disk{}", view.region.disk));

@@ -148,6 +148,7 @@ impl SystemDisk {
                 Err(error) => drop(failed.get_or_insert(error)),
             }
         }
+
         if let Some(error) = failed {
             retry.record_attempt(now);
             retry.is_due(now);
@@ -299,6 +300,7 @@ impl SubsystemLogs {
             mirror: Box::new(LogMirror::new(logical, areas, &disks.members)),
             is_installed: disks.origin.is_installed,
         };
+
         for area in areas {
             let mut setup = log_setup(&logical, area);
             setup.new_identity =

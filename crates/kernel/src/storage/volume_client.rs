@@ -193,6 +193,7 @@ impl VolumeClient {
         if let Some(buffer) = data.as_mut().filter(|_| operation.is_change()) {
             fill(&mut buffer.bytes_mut()[..blocks as usize * BLOCK_BYTES]);
         }
+
         let (sender, receiver) = channel();
         let number = self.next_number;
         self.next_number = number + 1;
@@ -202,6 +203,7 @@ impl VolumeClient {
             reply: sender,
         };
         self.pending.insert(number, pending);
+
         let request = VolumeRequest {
             volume: transfer.volume,
             caller: self.caller,

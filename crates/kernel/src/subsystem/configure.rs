@@ -203,6 +203,7 @@ impl ConfigState {
         if bytes <= self.current().size_bytes() {
             return Ok(());
         }
+
         let saved_bytes = (self.disk == ConfigDisk::Loaded).then(|| next.encode().len());
         if has_quota {
             let sizes = next.current().bytes_by_owner();
@@ -222,6 +223,7 @@ impl ConfigState {
                 on_disk.check()?;
             }
         }
+
         if bytes > CONFIG_BYTES_MAX {
             Err(format_args!(
                 "the configuration would exceed {}; remove something first",

@@ -149,10 +149,12 @@ impl KernelContext {
         });
         let online_cores = cx.cpu().cores.iter().filter(|it| it.is_online).count();
         cx.jobs.worker_cores = online_cores.saturating_sub(1);
+
         for entry in registry {
             let subsystem = (entry.new)(&mut cx);
             cx.slots.push(Some(subsystem));
         }
+
         let seed = cx.random_bytes();
         cx.spans.reseed(u64::from_le_bytes(seed));
         cx

@@ -96,12 +96,14 @@ impl KernelContext {
             self.jobs.refused += 1;
             return Err("too many jobs are waiting for a core; try again");
         }
+
         let (sender, receiver): (Sender<T>, _) = channel();
         let deliver = move |result: JobResult| {
             if let Ok(result) = result.downcast() {
                 sender.send(*result);
             }
         };
+
         self.jobs.count += 1;
         let job = PendingJob {
             number,

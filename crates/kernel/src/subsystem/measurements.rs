@@ -119,6 +119,7 @@ fn visit_machine(cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         ),
     ];
     emit(&[], visit, &own);
+
     for core in &cx.cpu().cores {
         let index = Text::<4>::format(format_args!("{}", core.index));
         let measured = [

@@ -214,6 +214,7 @@ impl Task {
             Some(_) => *self.deadline.insert(now + self.timeout),
             None => *self.deadline.get_or_insert(now + self.timeout),
         };
+
         if self.wake_flag.0.swap(false, Relaxed) || polls_until.is_some() {
             cx.user_commands.current.clone_from(&self.slot);
             self.swap(cx, report);
@@ -225,6 +226,7 @@ impl Task {
                 return Some(result);
             }
         }
+
         let timeout = self.timeout;
         let failure = || Failure::new(format_args!("timed out after {timeout}; try again"));
         (now >= deadline).then(|| Err(failure()))

@@ -80,6 +80,7 @@ async fn save(cx: &mut TaskContext, volume: DiskRegion) -> Result<bool, Failure>
     if sectors.is_empty() {
         return Ok(false);
     }
+
     let extents = sectors.chunk_by(|one, next| one + 1 == *next);
     let runs = Vec::from_iter(extents.flat_map(|it| it.chunks(SECTORS_MAX as usize)));
     // A damaged boot sector can shift all clusters, which the table does not show.
@@ -89,6 +90,7 @@ async fn save(cx: &mut TaskContext, volume: DiskRegion) -> Result<bool, Failure>
             return Err("it holds something other than text".into());
         }
     }
+
     let mut text = Vec::new();
     for line in cx.with(|kernel, _| lines(kernel)) {
         text.extend(
@@ -100,6 +102,7 @@ async fn save(cx: &mut TaskContext, volume: DiskRegion) -> Result<bool, Failure>
     }
     // Carriage returns keep `cat` and `tail` useful.
     text.resize(sectors.len() * SECTOR_BYTES, b'\r');
+
     let mut rest = &text[..];
     for run in runs {
         let bytes;

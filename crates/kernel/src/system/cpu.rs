@@ -37,6 +37,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
         .count("clock_hz", cpu.clock_hz)
         .text("clock_source", cpu.clock_source)
         .text("timer", cpu.timer);
+
     let mut table = report.table(
         "cores",
         columns![core apic_id online busy_ns idle_ns load_ratio interrupts switches ready],
@@ -55,6 +56,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
             core.interrupts, core.switches, core.ready
         });
     }
+
     let mut table = report.table("features", columns![feature offered enabled]);
     for feature in &cpu.features {
         table.row(cells! { feature.name, feature.is_offered, feature.is_enabled });

@@ -51,6 +51,7 @@ fn save(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
 pub(super) fn lines(cx: &KernelContext) -> Vec<String> {
     let boot = cx.boot_view();
     let view = cx.devices();
+
     let mut working = Vec::new();
     let mut missing = Vec::new();
     let mut unused = Vec::new();
@@ -71,6 +72,7 @@ pub(super) fn lines(cx: &KernelContext) -> Vec<String> {
             it.errors,
         ));
     }
+
     for it in &view.units {
         let id = it
             .id
@@ -89,12 +91,14 @@ pub(super) fn lines(cx: &KernelContext) -> Vec<String> {
         };
         list.push(row(&name, &[&it.model, it.label, &it.reason], it.errors));
     }
+
     missing.extend(
         boot.missing
             .iter()
             .filter(|it| !view.provides_feature(it.0))
             .map(|(what, reason)| row(what, &[reason], 0)),
     );
+
     let mut lines = summary(cx);
     for (title, rows) in [
         ("not working", missing),

@@ -117,6 +117,7 @@ fn numa(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let nodes: SortedSet<_> = of_ranges
         .chain(view.nodes.iter().flatten().copied())
         .collect();
+
     let memory = cx.memory();
     // A NUMA node's address range may include holes without memory.
     let usable_in = |within: Range<u64>| {
@@ -128,6 +129,7 @@ fn numa(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         });
         parts.sum::<u64>()
     };
+
     let mut table = report.table("nodes", columns![node cores usable_bytes unused_bytes]);
     for node in nodes {
         let cores = (0..view.nodes.len()).filter(|core| view.nodes[*core] == Some(node));
@@ -137,6 +139,7 @@ fn numa(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         let unused: u64 = unused.filter(|it| it.0.1 == node).map(|it| it.1).sum();
         table.row(cells! { u64::from(node), &*cores.join(" "), usable, unused });
     }
+
     report
         .fields("pages of workloads")
         .count("local", view.local_pages)
@@ -163,6 +166,7 @@ fn bench(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
     {
         return Err(NO_MEMORY.into());
     }
+
     let job = kernel.start_job(
         JobOptions::long_running(Duration::from_secs(1)),
         move || {
@@ -175,6 +179,7 @@ fn bench(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
             (trace.peak_bytes, costs)
         },
     )?;
+
     Ok(CommandOutcome::wait(BENCH_TIMEOUT, async |mut cx| {
         let (peak_bytes, costs) = job.await?;
         cx.with_report(|report| {

@@ -55,6 +55,7 @@ fn switch(
     if !is_forced {
         check_majority(kernel)?;
     }
+
     match (call.text(DRAIN), schedule::movable_replicas(kernel).count()) {
         (None, 1..) if !is_forced => Err(
             "this node runs scheduled containers; add --drain to migrate or replace them first, or --force".into(),

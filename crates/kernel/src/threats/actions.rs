@@ -186,11 +186,13 @@ impl ThreatMonitor {
         if matches!(response, ThreatResponse::Log | ThreatResponse::Alert) {
             return Ok(());
         }
+
         let before = self.find_action(response, suspect);
         if before.is_none() && self.actions.len() == THREAT_ACTIONS_MAX {
             self.actions_refused += 1;
             return Err("too many responses are in force; undo one");
         }
+
         let halved = |index: usize| (self.actions[index].rate / 2).max(THROTTLE_MIN);
         let rate = before.map_or(THROTTLE_INITIAL, halved);
         let duration = match (response, suspect) {
@@ -215,6 +217,7 @@ impl ThreatMonitor {
                 None
             }
         };
+
         before.map(|index| self.actions.remove(index));
         self.actions.push(ThreatAction {
             number: self.next_number(),

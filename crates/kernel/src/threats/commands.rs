@@ -54,6 +54,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             cx.get::<Network>().firewall().guard.dropped,
         )
         .value("slowest_response_ns", threats.slowest);
+
     let mut table = report.table("categories", columns![category detected indicators]);
     for (category, signs) in THREAT_CATEGORIES {
         let detected = signs.iter().map(|it| threats.by_sign[*it as usize]);
@@ -64,6 +65,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             .join(" ");
         table.row(cells! { category, detected.sum::<u64>(), names.as_str() });
     }
+
     let mut table = report.table("active responses", columns![number response target ends]);
     for action in &threats.actions {
         let response = match (action.response, &action.suspect) {

@@ -177,6 +177,7 @@ impl ThreatMonitor {
             SuspectAction::MemoryTrap => (Sign::MemoryTraps, ThreatAttempt::Times(1)),
             SuspectAction::MiningProtocol => (Sign::MiningProtocol, ThreatAttempt::Times(1)),
         };
+
         self.count(cx, at, sign, suspect, attempt);
         let node_wide = match sign {
             Sign::Guessing => Sign::Spraying,
@@ -255,6 +256,7 @@ impl ThreatMonitor {
             self.counters.unreported += 1;
             return;
         }
+
         let mut request = ThreatRequest {
             at,
             by: Subject::KERNEL,
@@ -268,6 +270,7 @@ impl ThreatMonitor {
             request.response = ThreatResponse::Alert;
             self.counters.suppressed += u64::from(self.mode == ThreatMode::Respond);
         }
+
         self.counters.detected += 1;
         self.by_sign[sign as usize] += 1;
         self.record(cx, request, withheld);
@@ -287,16 +290,19 @@ impl ThreatMonitor {
         let number = self.next_number();
         let response = request.response;
         request.audit(cx, number);
+
         let latency = cx.now().since(request.at);
         self.counters.alerts += u64::from(response != ThreatResponse::Log);
         self.counters.actions += u64::from(response.affects_suspect());
         self.slowest = self.slowest.max(request.finding.map(|_| latency));
+
         let level = match response {
             ThreatResponse::Log => Level::Info,
             _ => Level::Warn,
         };
         let text = format_args!("{}: {request}; see threat events", request.suspect);
         cx.write_log(level, "threat", text);
+
         if self.events.len() == THREAT_EVENTS_MAX {
             self.events.pop_front();
         }

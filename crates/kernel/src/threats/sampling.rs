@@ -134,6 +134,7 @@ impl ThreatMonitor {
             found: Vec::new(),
         };
         round.network(cx.get(), &mut self.handshakes);
+
         for it in cx.get::<Containers>().table.behaviours() {
             let totals = [
                 (Sign::Computing, it.cpu_time.as_millis() / 10),
@@ -143,6 +144,7 @@ impl ThreatMonitor {
             let suspect = Suspect::Container(it.name.clone());
             round.workload(&suspect, it.program, it.is_running, &totals);
         }
+
         for it in cx.get::<Guests>().behaviour() {
             let totals = [
                 (Sign::Exits, it.exits),
@@ -151,14 +153,17 @@ impl ThreatMonitor {
             let suspect = Suspect::Machine(it.name.clone());
             round.workload(&suspect, it.program, it.is_running, &totals);
         }
+
         let Round {
             done, mut found, ..
         } = round;
         self.watches.truncate(done);
+
         let is_broken = cx.get::<Security>().audit.verification().is_broken();
         if !core::mem::replace(&mut self.is_audit_broken, is_broken) && is_broken {
             found.push((Sign::AuditBroken, Suspect::Node, 1));
         }
+
         for (sign, suspect, amount) in found {
             let times = ThreatAttempt::Times(amount.try_into().unwrap_or(u16::MAX));
             match sign.detection_method() {

@@ -48,11 +48,13 @@ fn status(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
             cx.print_line(format_args!("{NO_AREA}"));
             return Ok(());
         };
+
         let BootState {
             trial, good, new, ..
         } = area.read_boot_state(&mut cx).await?;
         let good = good.package;
         let new = new.package;
+
         cx.with_report(|report| {
             let mut table = report.table("kernels", columns![name state digest]);
             let code = |it: &UpdatePackage| format!("{}", Hex(&it.code[..8]));
@@ -164,11 +166,13 @@ fn update_cluster(call: &Call, _: &mut KernelContext, _: &mut Report) -> Command
         let last = rolling::read(&mut cx).await?;
         cx.with(|kernel, _| check_members(kernel, is_forced))?;
         sealing::check_unattended_boot(&mut cx)?;
+
         let mut slots = stage_file(&mut cx, &path).await?;
         let package = slots.state.new.package;
         if cx.with(|kernel, _| rolling::is_installed(&package.id(), kernel)) {
             slots.discard(&mut cx).await?;
         }
+
         let update = ClusterUpdate {
             id: package.id(),
             name: package.name().into(),
@@ -180,6 +184,7 @@ fn update_cluster(call: &Call, _: &mut KernelContext, _: &mut Report) -> Command
             return Err(IN_PROGRESS.into());
         }
         drop(slots);
+
         await_copies(&mut cx).await?;
         let name = update.name;
         cx.print_line(format_args!(

@@ -124,11 +124,13 @@ fn has_identity(cx: &KernelContext) -> bool {
 async fn run_trial(cx: &mut TaskContext, area: UpdateArea) -> Result<(), Failure> {
     let (mut state, running) = bundle::select(cx, area).await;
     cx.with(|kernel, _| kernel.get_mut::<Updates>().running_id = running.map(|it| it.id()));
+
     // The loader has not tried it, perhaps because a stick boots first. Another reboot would not help.
     if state.trial == TrialState::Pending && state.needs_cluster {
         state.trial = TrialState::Failed;
         area.write_boot_state(cx, &state).await?;
     }
+
     let name = state.new.package.name();
     if state.trial == TrialState::Failed {
         cx.with(|kernel, _| kernel.get_mut::<Updates>().counters.rolled_back = 1);
@@ -138,6 +140,7 @@ async fn run_trial(cx: &mut TaskContext, area: UpdateArea) -> Result<(), Failure
             format_args!("{name} was not confirmed, and was rolled back"),
         );
     }
+
     // This also covers a power cut right after an update was confirmed.
     if !matches!(state.trial, TrialState::Pending | TrialState::Started) {
         return settings::run_trial(cx, area).await;
@@ -145,6 +148,7 @@ async fn run_trial(cx: &mut TaskContext, area: UpdateArea) -> Result<(), Failure
     if state.trial != TrialState::Started || running.is_none() {
         return Ok(());
     }
+
     cx.with(|kernel, _| kernel.get_mut::<Updates>().kernel = RunningKernel::OnTrial);
     let passed = if state.needs_cluster {
         await_cluster(cx).await

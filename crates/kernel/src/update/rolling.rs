@@ -160,12 +160,14 @@ async fn run_round(cx: &mut TaskContext) -> Result<(), Failure> {
     let Some(update) = read(cx).await?.filter(|it| !it.is_finished) else {
         return Ok(());
     };
+
     let node = cx.with(|kernel, _| own_node(kernel));
     let is_member = cx.with(|kernel, _| members(kernel).contains(&node));
     let running = cx.with(|kernel, _| kernel.get::<Updates>().kernel);
     if !is_member || running == RunningKernel::Checking {
         return Ok(());
     }
+
     let is_on_trial = running == RunningKernel::OnTrial;
     let slot = match &slots {
         Ok(_) if cx.with(|kernel, _| is_installed(&update.id, kernel)) => SlotState::Confirmed,
@@ -175,6 +177,7 @@ async fn run_round(cx: &mut TaskContext) -> Result<(), Failure> {
         Err(_) => SlotState::Absent,
     };
     let step = cx.with(|kernel, _| update.next_step(&view(&update, slot, kernel)));
+
     // An error of the store only ends the round. Any other counts against the update.
     let result = match (step, slots) {
         (UpdateStep::Wait(obstacle), _) => {
@@ -203,6 +206,7 @@ async fn run_round(cx: &mut TaskContext) -> Result<(), Failure> {
         (UpdateStep::Confirm, Ok(mut slots)) => slots.confirm(cx).await,
         (UpdateStep::Discard, Ok(mut slots)) => slots.discard(cx).await,
     };
+
     cx.with(|kernel, _| kernel.get_mut::<Updates>().rolling.synced_at = kernel.now());
     match result {
         Ok(()) => Ok(()),

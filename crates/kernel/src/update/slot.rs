@@ -155,6 +155,7 @@ impl SlotWriter<'_> {
             // The slot of a pending update is about to be overwritten.
             self.slots.discard(cx).await?;
         }
+
         let Some(package) = &self.package else {
             return Ok(());
         };
@@ -162,6 +163,7 @@ impl SlotWriter<'_> {
         if self.written + self.buffer.len() as u64 > bytes.min(self.slots.area.slot_bytes()) {
             return Err("the update is longer than its header says, or too large for the slots of this node's disk".into());
         }
+
         while let count @ 1.. = RAW_REQUEST_BYTES.min((bytes - self.written) as usize)
             && self.buffer.len() >= count
         {

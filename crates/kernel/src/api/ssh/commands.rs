@@ -43,6 +43,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .text("state", state)
         .count("port", PORT.into())
         .value("keys", keys);
+
     if let Some(server) = ssh.server() {
         let persistence = if ssh.is_restored {
             "on the disk"
@@ -61,6 +62,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
                 .text("cluster_host_key", &shared.key.to_openssh());
         }
     }
+
     report.fields("clients").counters(&ssh.counters);
     Ok(())
 }

@@ -214,6 +214,7 @@ impl Ssh {
             return;
         };
         server.shared = shared_host_key(server.shared.take(), cx);
+
         let mut notices = Vec::new();
         let mut step = server::SshStepContext {
             now: cx.now(),
@@ -226,18 +227,21 @@ impl Ssh {
             counters: &mut self.counters,
             notices: &mut notices,
         };
+
         self.jobs.retain(|(number, receiver)| {
             let outcome = receiver
                 .try_recv()
                 .map(|it| server.on_outcome(*number, it.ok(), &mut step));
             outcome.is_none()
         });
+
         cx.with(|network: &mut Network, cx| {
             network.with_open_streams(step.now, &self.ports, |streams| {
                 let mut random = || fits_heap(cx, SESSION_BYTES).then(|| cx.random_bytes());
                 server.step(streams, &mut random, &mut step);
             });
         });
+
         while self.jobs.len() < SSH_JOBS_MAX
             && cx.jobs.has_capacity()
             && let Some((number, work)) = server.take_crypto_work()
@@ -247,6 +251,7 @@ impl Ssh {
                 Err(_) => server.on_outcome(number, None, &mut step),
             }
         }
+
         notices
             .into_iter()
             .for_each(|notice| self.on_notice(notice, cx));
@@ -300,6 +305,7 @@ impl Ssh {
                 return self.start(pipe, caller, program, has_terminal, cx);
             }
         };
+
         cx.get_mut::<Security>().audit.append(now, event);
     }
 
@@ -314,6 +320,7 @@ impl Ssh {
         let State::Listening(server) = &mut self.state else {
             return;
         };
+
         // Sessions started in this tick have not allocated their memory yet.
         let bytes = SESSION_BYTES * (1 + cx.logins.len());
         // A transfer may still be cleaning up after its session has ended.
@@ -331,12 +338,14 @@ impl Ssh {
                 "too many sessions, or too little memory; try again later",
             );
         }
+
         if matches!(&program, Program::Command(line) if line.starts_with("scp ")) {
             return server::refuse_session(
                 &pipe,
                 "scp must use SFTP; omit -O, or add -s before OpenSSH 9",
             );
         }
+
         self.counters.sessions += 1;
         let script = match program {
             Program::Sftp => return self.transfers.start(pipe, caller.subject, cx),

@@ -109,12 +109,14 @@ impl SshServer {
                 return count > 0;
             };
             cx.counters.connections += 1;
+
             let (Some(peer), Some(random)) = (streams.remote(stream), random()) else {
                 cx.counters.refused += 1;
                 streams.abort(stream);
                 streams.release(stream);
                 continue;
             };
+
             let unauthenticated_max = if cx.has_spare_memory {
                 SSH_UNAUTHENTICATED_MAX
             } else {
@@ -123,6 +125,7 @@ impl SshServer {
             while self.unauthenticated_count() >= unauthenticated_max {
                 self.displace(streams, cx);
             }
+
             streams.set_no_delay(stream);
             let host = match (&self.shared, streams.local(stream)) {
                 (Some(shared), Some(local)) if shared.addresses.contains(&local.address) => {
@@ -259,6 +262,7 @@ impl SshServer {
         if self.clients.iter().map(count).sum::<usize>() < capacity {
             return true;
         }
+
         let holders = self
             .clients
             .iter()
@@ -278,6 +282,7 @@ impl SshServer {
         else {
             return false;
         };
+
         self.clients[index].channels.clear();
         self.clients[index].close_reason = Some(SshCloseReason::Evicted);
         true
@@ -454,6 +459,7 @@ impl SshClient {
             }
             _ => {}
         }
+
         let is_valid = self.key.is_none_or(|key| match self.caller.subject {
             Subject::Ssh => cx.boot_keys.contains(&key),
             Subject::User(_) => cx.authenticator.is_valid(&self.caller),
@@ -463,6 +469,7 @@ impl SshClient {
         if !cx.has_keys || !is_valid {
             return Err(SshCloseReason::KeyRemoved);
         }
+
         if cx.now >= self.own_deadline() {
             if self.key.is_none() || self.is_pinged {
                 return Err(SshCloseReason::TimedOut);
@@ -589,6 +596,7 @@ impl SshClient {
         if let (None, Some(key)) = (self.key, self.first_refused) {
             cx.notices.push(SshNotice::LoginAbandoned(self.peer, key));
         }
+
         let counters = &mut *cx.counters;
         match reason {
             SshCloseReason::PeerClosed | SshCloseReason::Failed(SshError::Disconnected) => {}
@@ -624,6 +632,7 @@ impl SshClient {
             // its sessions have ended.
             SshCloseReason::PowerOff => {}
         }
+
         self.write(streams);
         streams.finish(self.stream);
         streams.release(self.stream);
@@ -671,9 +680,11 @@ impl SessionChannel {
         if pipe.verdict.is_some() {
             pipe.input = Default::default();
         }
+
         let consumed = self.unconsumed.saturating_sub(pipe.input.len());
         self.unconsumed -= consumed;
         connection.on_consumed(self.channel, consumed);
+
         let mut sent = 0;
         for (stream, queue) in [
             (ChannelStream::Errors, &mut pipe.errors),
@@ -684,6 +695,7 @@ impl SessionChannel {
             sent += count;
         }
         pipe.counts.sent_bytes += sent as u64;
+
         let has_progressed = consumed + sent > 0;
         if has_progressed || !pipe.is_holding {
             self.last_progress = cx.now;
@@ -691,6 +703,7 @@ impl SessionChannel {
         if sent > 0 {
             pipe.notify();
         }
+
         let verdict = match pipe.verdict {
             Some(verdict) if pipe.output.is_empty() && pipe.errors.is_empty() => verdict,
             None if cx.is_powering_off => Verdict::Failed,

@@ -218,6 +218,7 @@ impl Watcher {
         if streams.state(stream) != StreamState::Open {
             return StepOutcome::Closed;
         }
+
         match self.authorization {
             Authorization::Pending => return StepOutcome::Idle,
             Authorization::Granted => {}
@@ -226,6 +227,7 @@ impl Watcher {
                 return StepOutcome::Closed;
             }
         }
+
         // `sent` excludes the response head, which is acknowledged first.
         let acked = self.sent.saturating_sub(streams.unacknowledged(stream));
         if acked > self.acked || acked == self.sent {
@@ -235,6 +237,7 @@ impl Watcher {
         if now.since(self.last_progress) >= STALL_TIMEOUT {
             return StepOutcome::TooSlow;
         }
+
         for _ in 0..EVENTS_PER_STEP {
             let has_space = streams.write_space(stream) >= EVENT_BYTES;
             if !has_space || !self.send_next(stream, streams, history) {

@@ -166,6 +166,7 @@ impl Subsystem for Web {
         for (path, bytes) in cx.get_mut::<Containers>().served.drain(..) {
             self.api.on_file_read(&path, bytes);
         }
+
         for worker in &mut self.api.workers {
             worker.generate_document();
             worker.relay_download(now);
@@ -175,11 +176,13 @@ impl Subsystem for Web {
                 worker.on_public_file(file.as_deref());
             }
         }
+
         self.server.clock = cx.clock;
         self.server.virtual_hosts.names = cx.get::<Mesh>().gateway.registry.virtual_hosts.clone();
         let authenticator = Authenticator::new(cx);
         self.api.live.deny_revoked(&authenticator);
         self.api.credentials.authenticator = authenticator;
+
         cx.with(|history: &mut MetricHistory, cx| {
             cx.with(|network: &mut Network, cx| {
                 if is_listening && let Err(reason) = self.open(network) {
@@ -189,6 +192,7 @@ impl Subsystem for Web {
                 if self.api.local_name.as_deref() != local_name {
                     self.api.local_name = local_name.map(Into::into);
                 }
+
                 let ports = (&mut cx.machine as _, &mut *cx.handlers);
                 network.with_sockets(now, ports, &self.ports, |streams, _| {
                     self.api.on_time(now);
@@ -198,6 +202,7 @@ impl Subsystem for Web {
                 });
             });
         });
+
         for handover in self.server.virtual_hosts.handovers.drain(..) {
             Mesh::take_over(cx, handover);
         }

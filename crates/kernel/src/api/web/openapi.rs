@@ -122,6 +122,7 @@ fn parameters(arguments: &[Argument], path: &mut String) -> Vec<String> {
             optional.push(argument);
         }
     }
+
     // OpenAPI has no optional path parameters.
     let array = array_schema(&optional);
     parameters.extend(array.map(|it| parameter(ARGUMENT_PARAMETER, "query", false, &it)));

@@ -80,6 +80,7 @@ mod tests {
         ] {
             assert!(is_own(own), "{own}");
         }
+
         for foreign in [
             "",
             "example.com",
@@ -89,6 +90,7 @@ mod tests {
         ] {
             assert!(!is_own(foreign), "{foreign}");
         }
+
         let names = [
             ("a:80", "a"),
             ("a.b.:80", "a.b"),

@@ -42,12 +42,14 @@ pub(super) fn find<'a>(
     if let Some(asset) = page::find(path) {
         return ApiRoute::Asset(asset);
     }
+
     // If a page has several formats, use the first that the client accepts.
     let formats = || pages.iter().filter(|page| page.path == path);
     let mut named = formats().filter(|page| is_accepted(page.content_type, accept));
     if let Some(page) = named.next().or_else(|| formats().next()) {
         return ApiRoute::Page(page);
     }
+
     if let Some(name) = path.strip_prefix(IMAGES) {
         return ApiRoute::Image(name);
     }
@@ -60,6 +62,7 @@ pub(super) fn find<'a>(
     if let Some(path) = path.strip_prefix(REGISTRY) {
         return ApiRoute::Registry(path);
     }
+
     match path.strip_prefix(COMMANDS_PATH) {
         Some("" | "/") => ApiRoute::Command("help/all"),
         Some(rest) => match rest.strip_prefix('/') {

@@ -46,12 +46,14 @@ fn serve(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     if !may_be_virtual_host(&host, cx) {
         return Err("the host must be a domain name that is not the dashboard's".into());
     }
+
     let registry = &cx.get::<Mesh>().gateway.registry;
     let is_registered = registry.service_named(&service).is_some();
     let is_certified = host.ends_with(".mesh") || registry.https_hosts.covers(&host);
     let words = ["--host", host.as_str(), "--to", service.as_str()];
     let options = OptionMap::from_words(&words, &[ROUTE_OPTIONS], &mut MeshRoute::default())?;
     let name = settings::Name::truncated(&host.replace('.', "-"));
+
     configure(call, cx, move |config, _| {
         if let Some(MeshRouteResource(old)) = config.get::<MeshRouteResource>(&name) {
             let mut route = MeshRoute::default();
@@ -60,6 +62,7 @@ fn serve(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
                 return Err(format!("route {name} is for another host; see mesh routes").into());
             }
         }
+
         config.put(&name, &MeshRouteResource(options.clone()));
         let mut answer = format!("added route {name} for https://{host}/");
         match add_to_mesh(config, &service, port)? {
@@ -72,6 +75,7 @@ fn serve(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
             None if is_registered && port.is_none() => {}
             None => return Err("no such service in the cluster; see schedule status".into()),
         }
+
         let order = ensure_certificate(
             config,
             &host,

@@ -22,6 +22,7 @@ pub(crate) fn read_cloud_settings(machine: &mut dyn Machine) -> Result<Vec<Strin
     while !machine.are_devices_started() {
         poll(machine);
     }
+
     let until = machine.now() + TIMEOUT;
     let mut buffer = machine.take_buffer(SECTOR_BYTES);
     for index in 0..DISKS_MAX {
@@ -42,6 +43,7 @@ pub(crate) fn read_cloud_settings(machine: &mut dyn Machine) -> Result<Vec<Strin
                 return None;
             }
             disk.kick();
+
             while machine.now() < until {
                 poll(machine);
                 if let Some(done) = machine.disk(index)?.completed() {
@@ -57,6 +59,7 @@ pub(crate) fn read_cloud_settings(machine: &mut dyn Machine) -> Result<Vec<Strin
             return to_settings(&files?);
         }
     }
+
     match buffer {
         Some(_) => Err("no disk has the label cidata; attach it as a disk, not as a CD-ROM"),
         None => Err("a disk does not answer"),

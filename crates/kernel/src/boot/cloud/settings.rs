@@ -23,18 +23,21 @@ pub fn to_settings([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, 
     if !user.trim().is_empty() && !user.starts_with("#cloud-config") {
         return Err("user-data does not begin with #cloud-config; the disk is ignored");
     }
+
     let meta =
         rayos_yaml::parse(meta).or(Err("meta-data is not valid YAML; the disk is ignored"))?;
     let network = rayos_yaml::parse(network)
         .or(Err("network-config is not valid YAML; the disk is ignored"))?;
     let user =
         rayos_yaml::parse(user).or(Err("user-data is not valid YAML; the disk is ignored"))?;
+
     let meta = yaml_scalars(&meta);
     let user = yaml_scalars(&user);
     let name = find(&user, "hostname").or(find(&meta, "local-hostname"));
     let mut settings: Vec<_> = name.map(|it| ("name", it.into())).into_iter().collect();
     settings.extend(network_settings(&yaml_scalars(&network)));
     settings.extend(ssh_keys(&user).map(|key| ("ssh-key", key.into())));
+
     for (path, value) in &user {
         let Some(key) = path.strip_prefix("rayos/") else {
             continue;
@@ -49,6 +52,7 @@ pub fn to_settings([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, 
             (None, _) => settings.push((key, (*value).into())),
         }
     }
+
     // Drop values that contain whitespace, because a secret would be only partly redacted. The resulting empty value is
     // reported as a problem.
     let format_setting = |(key, value): (&str, String)| {
@@ -111,6 +115,7 @@ fn network_settings(all: &YamlScalars<'_>) -> Vec<(&'static str, String)> {
         return Vec::new();
     };
     let mut settings = Vec::from([("ip", address)]);
+
     let routes = members(&interface, "routes");
     let defaults = routes
         .iter()
@@ -122,6 +127,7 @@ fn network_settings(all: &YamlScalars<'_>) -> Vec<(&'static str, String)> {
         .chain(defaults.filter_map(|it| find(it, "via")))
         .find(|it| !it.contains(':'));
     settings.extend(gateway.map(|it| ("gateway", it.into())));
+
     let mut servers = subtree(&interface, "nameservers/addresses");
     servers.extend(subtree(&interface, "dns_nameservers"));
     servers.extend(

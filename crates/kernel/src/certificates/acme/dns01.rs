@@ -201,6 +201,7 @@ pub(super) async fn publish(
             }
         }
     }
+
     task.sleep(Duration::from_secs(provider.wait_secs)).await;
     Ok(())
 }
@@ -275,6 +276,7 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
             "--wait is a time of at most 1h, such as 30s"
         )));
     };
+
     let change = ConfigChange::by_caller(call, cx);
     Ok(CommandOutcome::wait(
         CONFIGURE_TIMEOUT,
@@ -286,6 +288,7 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
                 wait_secs: wait.as_millis().div_ceil(1000),
             };
             DnsClient::new(&provider)?;
+
             let mut edit = |config: &mut Configuration, _: &KernelContext| {
                 config.put(&name, &provider);
                 Ok(format!(

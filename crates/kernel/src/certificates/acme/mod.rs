@@ -159,6 +159,7 @@ impl AcmeRenewal {
                     .extend(self.domains.keys().map(|it| (it.clone(), why.text.clone())));
             }
         };
+
         let is_leader = cx.get::<Database>().is_leader();
         self.order.take_if(|_| !is_leader);
         self.last_failure.take_if(|(name, it)| {
@@ -166,6 +167,7 @@ impl AcmeRenewal {
         });
         self.maybe_finish_order(cx, now);
         self.step_cleanup(cx, is_leader);
+
         self.errors.clear();
         let Some(secret) = secret else { return };
         for (name, (domain, issued)) in &self.domains {
@@ -176,6 +178,7 @@ impl AcmeRenewal {
             {
                 continue;
             }
+
             let failure = self.failure(cx, name, digest);
             let describe = |it: &OrderFailure| {
                 (
@@ -184,6 +187,7 @@ impl AcmeRenewal {
                 )
             };
             self.errors.extend(failure.as_ref().map(describe));
+
             if is_leader
                 && self.order.is_none()
                 && self.cleanup.is_none()
@@ -283,6 +287,7 @@ async fn order(
         AcmeOrder::new(provider, secret, names, challenge_type)
     })
     .await?;
+
     let mut request = AcmeRequest {
         url: domain.directory.clone(),
         ..AcmeRequest::default()
@@ -299,6 +304,7 @@ async fn order(
             } => break (pem, expires_unix_secs),
         }
     };
+
     let now = task.with(|cx, _| unix_secs(cx)).ok_or(NO_CLOCK)?;
     let lifetime = expires_unix_secs
         .checked_sub(now)
@@ -309,6 +315,7 @@ async fn order(
         digest: domain.digest(name, &secret),
         renew_unix_secs: now + lifetime / 3 * 2,
     };
+
     let mut edit = |config: &mut Configuration, _: &KernelContext| {
         config.put(name, &issued);
         Ok(String::new())
@@ -353,6 +360,7 @@ async fn fetch(
 ) -> Result<AcmeResponse, Failure> {
     task.wait_until(|cx| cx.get::<Network>().stack().is_ready_for(url.address()))
         .await;
+
     let fetch = task.request(|cx, reply| {
         let mut fetch = Fetch::new(cx.now(), url)
             .with_headers(headers)
@@ -363,6 +371,7 @@ async fn fetch(
         cx.get_mut::<NetClients>().fetch(fetch, reply)
     });
     let fetch = fetch.await?;
+
     let summary = fetch
         .result()
         .transpose()
@@ -372,6 +381,7 @@ async fn fetch(
         .response_head()
         .filter(|_| is_whole)
         .ok_or("the server's response is too long")?;
+
     Ok(AcmeResponse {
         status: head.status,
         nonce: head.replay_nonce.map(String::from),

@@ -125,6 +125,7 @@ pub(crate) async fn export(
     mut write: impl AsyncFnMut(Vec<u8>) -> Result<(), Failure>,
 ) -> Result<bool, Failure> {
     let epochs = shard_epochs(cx).await?;
+
     let mut export = KeyExport::default();
     let mut snapshot = cx.start_request(|it, done| it.get_mut::<Database>().begin_backup(done))?;
     snapshot.recv().await.map_err(|_| NO_SNAPSHOT)?;
@@ -138,6 +139,7 @@ pub(crate) async fn export(
         write(export.take_output()).await?;
     }
     drop(snapshot);
+
     for &(shard, number) in epochs.iter().skip(1) {
         let all = SlotTransfer {
             number,
@@ -160,6 +162,7 @@ pub(crate) async fn export(
             cursor = next;
         }
     }
+
     if shard_epochs(cx).await? != epochs {
         return Err(MOVING.into());
     }
@@ -240,6 +243,7 @@ fn restore(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
                 "the store holds {keys}; add {force} to replace them on all nodes"
             )));
         }
+
         let mut upload = StoreUpload::new(&mut cx);
         let space = cx.with(|kernel, _| kernel.get::<Database>().space());
         let (used, quota) = space.unwrap_or_default();
@@ -253,6 +257,7 @@ fn restore(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
         };
         files::stream_chunks(&mut cx, &path, async |cx, it| send(cx, Some(it)).await).await?;
         send(&mut cx, None).await?;
+
         let keys = upload.finish(&mut cx).await?;
         cx.print_line(format_args!("restored {}", key_count(keys)));
         for (what, count) in [

@@ -62,11 +62,13 @@ impl Capacity {
         let inline = (inline_area / 8 * 3).min(share / 4);
         let guaranteed = (inline_area / 4).min(share / 8);
         let log_min = (inline_area / 8).min(share / 8);
+
         let others_bytes = OTHERS_BYTES + share / 8;
         let memory = free.saturating_sub(others_bytes);
         // Shards may double the log, and the write-ahead log should stay less than half full.
         let log_on_disk = inline_area / 8 + (area - inline_area) / 4;
         let log_max = log_on_disk.min(memory / 8).max(log_min);
+
         let mut capacity = Self {
             raft: RaftConfig {
                 log_bytes_min: log_min as usize,
@@ -81,6 +83,7 @@ impl Capacity {
             planned_bytes: 0,
             update_at: Instant::ZERO,
         };
+
         let wanted = configured.unwrap_or(DATA_PER_LOG * log_max);
         let bytes_max = capacity.data_bytes_in(memory).max(guaranteed).min(wanted);
         capacity.bytes_max = bytes_max.min(STORE_DATA_BYTES_MAX as u64);

@@ -51,6 +51,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             return Ok(());
         }
     };
+
     let replica = &running.replica;
     let view = replica.raft.status();
     let mut fields = report.fields("raft");
@@ -67,6 +68,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         ),
         None => fields.text("leader", "none"),
     };
+
     fields
         .text("role", view.role.name())
         .value("term", view.term)
@@ -81,6 +83,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     if let Some(load) = cx.get::<Database>().load() {
         fields.value("state", Value::Format(format_args!("{load}")));
     }
+
     let mut fields = report.fields("snapshot");
     if let Some(snapshot) = view.snapshot {
         fields.value("last_index", snapshot.at.index);
@@ -97,6 +100,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     }
     fields.value("data_bytes", replica.state.data_bytes());
     fields.value("data_limit_bytes", running.bootstrap.quota());
+
     let counters = view.counters;
     report
         .fields("refused messages")
@@ -115,6 +119,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     let Ok(running) = cx.get::<Database>().running() else {
         return Ok(());
     };
+
     let raft = &running.replica.raft;
     let leader = raft.leader_node();
     let (at, peers) = running.peer_progress(cx.now());
@@ -129,6 +134,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
                 peer.and_then(|peer| peer.last_ack).map(|last_seen| at.since(last_seen))
             });
         };
+
         match peer.map(|peer| peer.state) {
             _ if leader == Some(node) => row("leads".into()),
             Some(_) if peer.is_some_and(|peer| !is_responsive(peer, at)) => {
@@ -144,6 +150,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
             }
         }
     }
+
     if peers.is_empty() && raft.membership().member_configs().len() > 1 {
         let reason = "no leader has told yet what the members have";
         report.text("").line(reason);

@@ -131,6 +131,7 @@ impl Replica {
         if index != self.checks.newest {
             return;
         }
+
         // A check changes no state, so one of another version can be left out.
         let Ok((_, cursor)) = postcard::from_bytes::<(u8, DigestCursor)>(entry) else {
             return;
@@ -141,6 +142,7 @@ impl Replica {
             return;
         };
         clients.work += slice.work;
+
         let mut dedup = Vec::new();
         self.dedup.emit(&mut dedup);
         let me = self.raft.local_member();
@@ -149,12 +151,14 @@ impl Replica {
             index,
             digest: crc32c::extend(slice.digest, &dedup),
         };
+
         let checks = &mut self.checks;
         // Only now is it certain that no further report will decide the previous check.
         if checks.undecided.as_ref().is_some_and(|it| it.has_dissent) {
             checks.is_disputed = true;
             checks.mismatches += 1;
         }
+
         checks.undecided = Some(UndecidedCheck {
             own,
             next: slice.next,
@@ -173,6 +177,7 @@ impl Replica {
         let Some(check) = &mut checks.undecided else {
             return;
         };
+
         let own = check.own;
         let digest_of = |member: Member| {
             let report = checks.reports.get(&member.node)?;
@@ -184,11 +189,13 @@ impl Replica {
         if digests().any(|digest| digest != own.digest) {
             check.has_dissent = true;
         }
+
         let has_majority =
             |digest: &u32| members.has_majority(|member| digest_of(member) == Some(*digest));
         let Some(agreed) = digests().find(has_majority) else {
             return;
         };
+
         let pause = if check.next.is_some() {
             SLICE_PAUSE
         } else {

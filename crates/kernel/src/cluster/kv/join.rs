@@ -188,9 +188,11 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let token = call.text(1).and_then(JoinToken::parse);
     let token =
         token.ok_or("invalid join token; get one with cluster add on a member of the cluster")?;
+
     Ok(CommandOutcome::wait(JOIN_TIMEOUT, async move |mut cx| {
         cx.wait_until(|kernel| !kernel.get::<Storage>().is_preparing())
             .await;
+
         let outcome = cx.request(|kernel, reply| {
             // A blank machine may have booted with a cluster key that has been replaced since.
             if kernel.get::<Cluster>().node_id().is_some()
@@ -208,11 +210,13 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
             JoinOutcome::Admitted(key) => key,
             outcome => return Err(reason(outcome, address)),
         };
+
         cx.with(|kernel, _| {
             let has_key = kernel.get::<Cluster>().node_id().is_some();
             kernel.get_mut::<Database>().credential =
                 Some(ClusterCredential::new(key, address, has_key));
         });
+
         cx.wait_until(|kernel| kernel.get::<Database>().has_joined())
             .await;
         if !cx.with(|kernel, _| kernel.get::<Database>().has_joined()) {

@@ -82,6 +82,7 @@ impl Database {
         let members = self.member_identities()?;
         let transport = cluster.transport()?;
         let before = keyring.clone();
+
         if let Some(key) = cluster.durable_public_key(cx) {
             keyring.register(
                 transport.node(),
@@ -89,6 +90,7 @@ impl Database {
                 Some(key),
             );
         }
+
         let hosts = &cx.boot_view().config.hosts;
         if hosts.is_empty() {
             keyring.api_hosts.remove(&transport.node());
@@ -96,6 +98,7 @@ impl Database {
             let names = hosts.iter().map(|it| String::from(it.as_str()));
             keyring.api_hosts.insert(transport.node(), names.collect());
         }
+
         if self.is_leader() {
             keyring.set_members(&members);
             let old = *transport.cluster_key();
@@ -105,6 +108,7 @@ impl Database {
             } else {
                 None
             };
+
             let is_removal = rotation == Some(RotationReason::Removal);
             if is_removal || keyring.host_key_seed.is_none() {
                 keyring.host_key_seed = Some(sha256(&[b"ssh host key", seed]));
@@ -119,6 +123,7 @@ impl Database {
                 );
             }
         }
+
         if keyring == before {
             return None;
         }
@@ -132,15 +137,18 @@ impl Database {
             return;
         }
         self.keys.check_at = now + CHECK_PERIOD;
+
         let transport = cx.get_mut::<Cluster>().transport_mut();
         let was_removed = transport.is_some_and(|it| it.take_removal_notice());
         if was_removed && let Ok(running) = self.running_mut() {
             running.replica.raft.on_revoked(now);
         }
+
         let keyring = cx.get::<Cluster>().keyring();
         self.keys.obstacle = keyring
             .pending_rotation
             .and_then(|_| self.rotation_obstacle(keyring));
+
         if self.keys.task.as_ref().is_some_and(|task| task.is_ready()) {
             self.keys.task = None;
         }
@@ -148,11 +156,13 @@ impl Database {
         if self.keys.task.is_some() || !self.has_leader() || !cx.config.is_shared {
             return;
         }
+
         let mut draft = cx.config.current().clone();
         self.update_keyring(&mut draft, cx, keyring.clone(), &Key::default());
         if draft == *cx.config.current() {
             return;
         }
+
         // Followers take turns, because only one of several concurrent changes is committed.
         let members = if self.is_leader() {
             SortedMap::new()
@@ -163,6 +173,7 @@ impl Database {
             .unregistered(&members)
             .take_while(|it| *it < self.info.number)
             .count();
+
         let seed = cx.random_bytes();
         self.keys.task = Some(cx.start_task(CONFIGURE_TIMEOUT, async move |mut task| {
             task.sleep(Duration::from_nanos(CHECK_PERIOD.as_nanos() * turn as u64))
@@ -211,6 +222,7 @@ fn rotate_key(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRes
         .transport()
         .ok_or(ClusterSendError::NoCluster)?;
     cx.get::<Database>().check_running()?;
+
     let change = ConfigChange::by_caller(call, cx);
     Ok(CommandOutcome::wait(
         CONFIGURE_TIMEOUT,
@@ -233,6 +245,7 @@ fn rotate_key(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRes
                 Ok(String::new())
             };
             change.commit(&mut task, &mut request).await?;
+
             let is_done = |cx: &KernelContext| cx.get::<Cluster>().keyring().rotations > rotations;
             task.wait_until(is_done).await;
             if !task.with(|cx, _| is_done(cx)) {
@@ -267,6 +280,7 @@ fn keys(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             cells! { node, state, session.map_or("none", |it| it.name()), fingerprint.as_deref() },
         );
     }
+
     let mut fields = report.fields("cluster key");
     fields.count("rotations", keyring.rotations);
     if keyring.pending_rotation.is_some() {

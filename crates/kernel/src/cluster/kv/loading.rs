@@ -104,6 +104,7 @@ impl RunningStore {
         {
             self.first_load = None;
         }
+
         let mut progress = self.first_load.map(|it| LoadProgress {
             loaded_bytes: match first.loading_file_bytes() {
                 Some(_) => first.loaded_snapshot_bytes().unwrap_or(0),
@@ -112,6 +113,7 @@ impl RunningStore {
             total_bytes: it.total_bytes,
             refuses_commands: now.since(it.since) >= TIMEOUT,
         });
+
         // The requests for another shard go to its leader.
         let others = self.sharding.shards.iter().flat_map(|it| it.replicas());
         for (_, replica) in others.filter(|(_, it)| it.is_leader()) {

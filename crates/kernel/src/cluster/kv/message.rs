@@ -116,6 +116,7 @@ impl<'a> KvMessage<'a> {
             12 => Self::Probe(reader.u32()?, parse_report(&mut reader)?),
             _ => return Err(DecodeError::Malformed),
         };
+
         reader.expect_end()?;
         Ok(message)
     }
@@ -171,6 +172,7 @@ mod tests {
             is_empty: true,
             quota: 1 << 20,
         };
+
         let mut bytes = Vec::new();
         for message in [
             KvMessage::Write(b"entry"),
@@ -197,6 +199,7 @@ mod tests {
             message.emit(&mut bytes);
             assert_eq!(KvMessage::parse(&bytes), Ok(message));
         }
+
         bytes[0] = VERSION + 1;
         assert_eq!(KvMessage::parse(&bytes), Err(DecodeError::NewerVersion(2)));
         assert_eq!(KvMessage::parse(&[1, 99]), Err(DecodeError::Malformed));

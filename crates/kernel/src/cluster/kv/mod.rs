@@ -314,6 +314,7 @@ impl Database {
         if leader.is_none() || peers.is_empty() {
             return Ok(());
         }
+
         if let Some(shard) = running
             .sharding
             .shards
@@ -324,6 +325,7 @@ impl Database {
                 "shard {shard} would lose its majority; add --force to do it anyway"
             )));
         }
+
         let is_live = |member: Member| {
             let mut others = peers.iter().filter(|peer| peer.member == member);
             member != me
@@ -335,6 +337,7 @@ impl Database {
         if all == 1 || raft.membership().has_majority(is_live) {
             return Ok(());
         }
+
         let left = raft.membership().voters().filter(|it| is_live(*it)).count();
         Err(Failure::new(format_args!(
             "the store would stop on all nodes: {left} of {all} voters would be left; add --force to do it anyway"

@@ -60,6 +60,7 @@ pub(super) fn parse(now: Instant, bytes: &[u8]) -> Result<Vec<RaftPeerStatus>, D
         if peers.len() == RAFT_MEMBERS_MAX {
             return Err(DecodeError::Malformed);
         }
+
         let member = reader.get()?;
         let kind = reader.u8()?;
         let done = reader.u32()?;
@@ -73,6 +74,7 @@ pub(super) fn parse(now: Instant, bytes: &[u8]) -> Result<Vec<RaftPeerStatus>, D
         };
         let round_trip = span()?;
         let ago = span()?;
+
         peers.push(RaftPeerStatus {
             member,
             state: match kind {

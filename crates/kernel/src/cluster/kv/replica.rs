@@ -163,6 +163,7 @@ impl Replica {
         }
         self.slice_began = now;
         self.resume_at = OnceCell::new();
+
         if self.state.is_paused() {
             if self.holds_too_much() {
                 return None;
@@ -177,6 +178,7 @@ impl Replica {
             self.state.count_prefixes(clients);
             return Some(ApplyOutcome::Nothing);
         }
+
         if self.raft.unapplied_snapshot().is_some()
             && matches!(self.error, Some(ApplyError::Corrupt(_)))
         {
@@ -189,6 +191,7 @@ impl Replica {
         if !is_loaded || self.holds_too_much() {
             return None;
         }
+
         self.probe(now, clients);
         let committed = self.raft.next_committed()?;
         let index = self.raft.applied_index();
@@ -219,6 +222,7 @@ impl Replica {
                 self.finish_loading().map(|()| ApplyOutcome::Nothing)
             }
         };
+
         self.replay_work += clients.work - work;
         match outcome {
             Ok(outcome) => Some(outcome),
@@ -342,6 +346,7 @@ impl Replica {
     ) -> Result<ApplyOutcome, ApplyError> {
         let (proposal, entry) = ProposalId::parse_prefix(data)?;
         let is_new = self.dedup.insert(&proposal);
+
         if entry::is_shard_operation(entry) {
             let is_leader = self.is_leader();
             let response = if is_new {
@@ -358,6 +363,7 @@ impl Replica {
             }
             return Ok(ApplyOutcome::Nothing);
         }
+
         if !is_new {
             return Ok(ApplyOutcome::Nothing);
         }

@@ -115,6 +115,7 @@ fn place_shards_here(cx: &mut KernelContext) -> Result<Option<ShardDirectory>, F
     let Some(mut directory) = directory.cloned() else {
         return Ok(None);
     };
+
     let mut lost = Vec::new();
     for (shard, placement) in directory.shards.iter_mut().skip(1) {
         let mut replica = ShardReplica {
@@ -132,6 +133,7 @@ fn place_shards_here(cx: &mut KernelContext) -> Result<Option<ShardDirectory>, F
         placement.replicas = [replica].into();
         placement.leader = replica.node;
     }
+
     // The goal stays, so the planner begins the transfer anew.
     directory.transfer = None;
     for shard in lost {
@@ -163,6 +165,7 @@ async fn assign_blocks(
         let (epoch, blocks) = claim.ok_or("the store has stopped")?;
         claims.push((epoch, shard, blocks));
     }
+
     claims.sort_indirect_by_key(|&(epoch, ..)| epoch);
     let mut owners = directory.owners.clone();
     for (epoch, shard, blocks) in claims {
@@ -174,6 +177,7 @@ async fn assign_blocks(
             publish(task, &mut directory).await?;
         }
     }
+
     for shard in shards {
         let foreign = SlotTransfer {
             number: directory.version,
@@ -191,6 +195,7 @@ async fn assign_blocks(
         call(task, shard, ShardOperation::Adopt(own)).await?;
         directory.shards.entry(shard).or_default().epoch = own.number;
     }
+
     directory.owners = owners;
     publish(task, &mut directory).await
 }

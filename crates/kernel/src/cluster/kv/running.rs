@@ -119,6 +119,7 @@ impl RunningStore {
             identity: prng.next_u64(),
         };
         let raft = Raft::new(recovered.take_first_shard(), start, info.now, log.durable())?;
+
         let setup = ShardsConfig {
             me: raft.local_member(),
             seed: boot.identity,
@@ -129,6 +130,7 @@ impl RunningStore {
             node_timeout: Duration::from_secs(60),
             crash_guard: info.crash_guard,
         };
+
         Ok(Self {
             replica: Replica::new(raft, info.crash_guard),
             capacity,
@@ -176,6 +178,7 @@ impl RunningStore {
         self.expire_keys(info);
         self.report_reads(info.now);
         self.forward_admin_requests(info.now, cluster);
+
         let slice_end = cx.clients.work_slice_end();
         for _ in 0..ROUNDS {
             let node = info.session_context(&self.replica.state);
@@ -190,11 +193,13 @@ impl RunningStore {
                 spans: cx.spans,
             };
             cx.server.step(streams, &mut serving);
+
             self.system.poll(info.now, info.number, &mut self.reads);
             self.submit_to_leader(info, cluster, cx.spans, true);
             self.replica.raft.step(info.now, log.durable());
             self.apply(info, cx);
             self.serve_reads(info, cx);
+
             let tick = ShardTick {
                 now: info.now,
                 now_ms: info.now_ms,
@@ -202,10 +207,12 @@ impl RunningStore {
                 durable: log.durable(),
             };
             self.sharding.step(info, tick, &mut self.replica, cx);
+
             let raft = &self.replica.raft;
             let writes = &self.writes;
             let is_pending = |number| writes.is_waiting(number);
             self.write_spans.step(info.now, raft, is_pending, cx.spans);
+
             if !cx.server.has_pending_work() || cx.clients.work >= slice_end {
                 break;
             }
@@ -224,6 +231,7 @@ impl RunningStore {
         self.persist(info.now, log, credential);
         self.poll_clocks(info.now, cluster);
         self.sharding.send(cluster);
+
         let raft = &mut self.replica.raft;
         let mut bytes = Vec::new();
         while let Some((to, message)) = raft.next_message() {
@@ -231,6 +239,7 @@ impl RunningStore {
             // Raft resends lost messages.
             let _ = cluster.send(to.0, ClusterChannel::Raft, &bytes);
         }
+
         if self.bootstrap.step(info.now, raft) {
             let announcement = self.bootstrap.announcement(raft);
             let leader = if announcement.is_empty {
@@ -446,11 +455,13 @@ impl RunningStore {
             ),
         ];
         emit(&[], visit, &measured);
+
         // A node without a cluster must not report a missing leader.
         if !raft.is_log_empty() {
             let help = "Number of the leading node; 0 if there is none.";
             emit(&[], visit, &[("raft_leader", help, Gauge(leader))]);
         }
+
         let stopped = self.replicas().filter(|(_, it)| it.error.is_some());
         let help = "Replicas on this node that apply no more entries.";
         let stopped = Gauge(stopped.count() as u64);
@@ -458,11 +469,13 @@ impl RunningStore {
         let help = "Checks in which a replica on this node differed from its peers.";
         let mismatches = Counter(self.digest_mismatches);
         emit(&[], visit, &[("store_digest_mismatches", help, mismatches)]);
+
         if let Some(skew_ms) = self.clock.own_skew_ms() {
             let help = "Difference between this node's wall clock and the store's clock.";
             let skew = TimeGauge(Duration::from_millis(skew_ms.unsigned_abs()));
             emit(&[], visit, &[("store_clock_skew", help, skew)]);
         }
+
         raft.status().counters.visit(&[], visit);
         if let Some(shards) = &self.sharding.shards {
             shards.hub().counters.visit(&[], visit);
@@ -485,6 +498,7 @@ impl RunningStore {
             let wait = Duration::from_millis(at.saturating_sub(info.now_ms));
             self.next_expire_at.max(info.now + wait)
         });
+
         let has_leader = self.replica.raft.leader_node().is_some() && self.is_serving(info.now);
         let deadlines = [
             self.next_clock_poll(),
@@ -553,6 +567,7 @@ impl RunningStore {
         if !self.is_serving(info.now) {
             return;
         }
+
         let raft = &mut self.replica.raft;
         let prng = &mut self.prng;
         let is_local = raft.leader_node() == Some(raft.local_member().node);
@@ -564,6 +579,7 @@ impl RunningStore {
             let position = propose(raft, &mut entry, info, prng);
             position.is_none()
         });
+
         let Some(node) = raft.leader_node() else {
             return;
         };
@@ -571,6 +587,7 @@ impl RunningStore {
         let term = raft.term();
         let leader = LeaderTerm { node, term };
         let mut message = Vec::new();
+
         let clients = includes_clients.then_some(&mut self.writes);
         for writes in [&mut self.system.writes].into_iter().chain(clients) {
             while let Some(write) = writes.next(now, leader) {
@@ -597,12 +614,14 @@ impl RunningStore {
                         .send(node.0, ClusterChannel::Store, &message)
                         .is_ok()
                 };
+
                 if !is_sent {
                     writes.requeue(number);
                     break;
                 }
             }
         }
+
         if includes_clients && let Some(number) = self.reads.next_due_round(now, leader) {
             if !is_local {
                 send(cluster, node.0, KvMessage::ReadIndex { number });
@@ -642,6 +661,7 @@ impl RunningStore {
                     Some(executed)
                 }
             };
+
             self.watches.on_executed(&mut replica.state);
             if let Some(executed) = executed
                 && let Some(request) = request
@@ -732,6 +752,7 @@ impl RunningStore {
             Some(_) => Some(BatchFailure::Stopped),
             None => self.first_load.map(|_| BatchFailure::Loading),
         };
+
         for client in self.reads.expire(now) {
             let failure = match not_serving {
                 Some(failure) => failure,
@@ -741,6 +762,7 @@ impl RunningStore {
             cx.server.fail(now, client, cx.spans, failure);
             self.system.fail(client, failure);
         }
+
         while let Some((client, mut failure)) = self
             .writes
             .expire(now)
@@ -784,10 +806,12 @@ impl RunningStore {
                 shards.is_planner_paused = cluster.may_be_rescuing();
             }
         }
+
         while let Some((from, message)) = cluster.next_message(ClusterChannel::Raft) {
             // Raft counts the messages that it cannot decode.
             let _ = raft.receive(now, NodeId(from), message);
         }
+
         self.submit_to_leader(info, cluster, spans, false);
         while let Some((from, message)) = cluster.next_message(ClusterChannel::Store) {
             let node = NodeId(from);
@@ -879,9 +903,11 @@ impl RunningStore {
                 Err(_) => self.decode_errors += 1,
             }
         }
+
         while let Some(entry) = cluster.traces().and_then(ClusterTraces::next_entry) {
             self.write_spans.on_announced(now, entry);
         }
+
         let raft = &self.replica.raft;
         let applied = raft.applied_index();
         self.follower_reads.retain(|node, (ticket, number)| {

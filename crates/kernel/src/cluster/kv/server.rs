@@ -127,9 +127,11 @@ impl RedisServer {
                 }
             }
         }
+
         while let Some(stream) = streams.next_event() {
             self.wake(id_of(stream));
         }
+
         while let Some(&(at, id)) = self.timers.first()
             && at <= now
         {
@@ -216,6 +218,7 @@ impl RedisServer {
     pub(super) fn step(&mut self, streams: &mut dyn Streams, serving: &mut ServeContext<'_>) {
         self.has_used_queues |= serving.queues.is_some();
         self.advance_script_gate(serving);
+
         let slice_end = serving.clients.work_slice_end();
         for _ in 0..self.ready.len() {
             let id = invariant!(some self.ready.pop_front(), "only this loop takes clients");
@@ -224,6 +227,7 @@ impl RedisServer {
             };
             connection.is_ready = false;
             let is_finished = connection.advance(id, streams, serving, slice_end);
+
             let deadline = connection.session.next_deadline();
             if connection.deadline != deadline {
                 if let Some(at) = connection.deadline {
@@ -234,11 +238,13 @@ impl RedisServer {
                 }
                 connection.deadline = deadline;
             }
+
             let source = connection.session.peer.map(|peer| client_prefix(peer.ip()));
             match source.zip(connection.session.auth_deadline()) {
                 Some(entry) => self.unauthenticated.insert(id, entry),
                 None => self.unauthenticated.remove(&id),
             };
+
             let closing = if is_finished {
                 Some(id)
             } else {
@@ -253,6 +259,7 @@ impl RedisServer {
                 let now = serving.node.now;
                 self.close(now, id, streams, serving.clients, serving.spans);
             }
+
             if !serving.clients.signals.is_empty() {
                 self.deliver_events(serving.clients);
             }
@@ -261,6 +268,7 @@ impl RedisServer {
                 break;
             }
         }
+
         // A client that has stopped waiting wakes the next.
         self.deliver_events(serving.clients);
     }
@@ -423,6 +431,7 @@ impl Connection {
                 None => Ok(()),
             };
         };
+
         let now = serving.node.now;
         let (command, count) = self.session.batch_summary();
         let gate = &mut serving.clients.script_gate;
@@ -430,6 +439,7 @@ impl Connection {
             // The gate wakes the client when it is its turn.
             return Ok(());
         }
+
         if let Some(mut request) = self
             .session
             .take_routed_batch(serving.node, serving.clients)
@@ -439,10 +449,12 @@ impl Connection {
             queues.sharding.get_or_start().submit(id, request);
             return Ok(());
         }
+
         let account = self.session.buffer_account();
         let Some(action) = self.session.take_action() else {
             return Ok(());
         };
+
         let open = serving.spans.begin_child_or_root(now, command, self.cause);
         serving.spans.set_attribute(&open, "commands", count as u64);
         match action {

@@ -84,6 +84,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let Some(hub) = shards(cx).map(Shards::hub) else {
         return report_unsplit(report);
     };
+
     let mut table = report.table(
         "shards",
         columns![shard slots nodes leader keys data_bytes load],
@@ -103,6 +104,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             )
         });
         let nodes = nodes.collect::<Vec<_>>().join(", ");
+
         let status = hub.shard_report(shard);
         table.row(cells! {
             shard, (blocks * SLOTS_PER_BLOCK) as u64, if shard == FIRST_SHARD { "all" } else { &nodes },
@@ -184,6 +186,7 @@ fn submit_admin(request: ShardAdminRequest) -> CommandResult {
                     .map(|it| it.sharding.submit_admin(request, reply))
             });
             outcome.await??;
+
             let is_setting = matches!(
                 request,
                 ShardAdminRequest::Balance(_) | ShardAdminRequest::Redirect(_)
@@ -195,6 +198,7 @@ fn submit_admin(request: ShardAdminRequest) -> CommandResult {
             while cx.with(|kernel, _| !is_done(kernel) && kernel.now() < until) {
                 cx.wait_until(is_done).await;
             }
+
             if !cx.with(|kernel, _| is_done(kernel)) {
                 return Err(
                     "the change continues in the background; see shard status and shard nodes"

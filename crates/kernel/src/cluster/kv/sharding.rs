@@ -63,9 +63,11 @@ impl Sharding {
         {
             return;
         }
+
         let now = info.now;
         self.get_or_start().address = info.address;
         self.get_or_start().step(tick, first, cx.clients);
+
         let node = info.session_context(&first.state);
         while let Some(outcome) = self.get_or_start().next_outcome() {
             match outcome {
@@ -89,6 +91,7 @@ impl Sharding {
                 }
             }
         }
+
         cx.server.deliver_events(cx.clients);
     }
 

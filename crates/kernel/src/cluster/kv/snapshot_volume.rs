@@ -158,6 +158,7 @@ impl SnapshotVolume {
             self.unmounts = storage.volumes.unmounts();
             files.on_unflushed_writes_lost();
         }
+
         let is_needed = self.is_wanted || files.has_open_files();
         if !is_needed {
             self.error = None;
@@ -166,16 +167,19 @@ impl SnapshotVolume {
             self.has_snapshot = false;
             self.is_lost = false;
         }
+
         let has_work = is_needed || files.has_requests() || self.change.is_some();
         let is_mounting = !storage.volumes.is_ready() && storage.is_preparing();
         let is_draining = self.in_flight.range(..self.first_tag).next().is_some();
         if self.is_stopped || !has_work || is_mounting || is_draining {
             return;
         }
+
         let volumes = &mut storage.volumes;
         let Some(volume) = self.open(cx.now(), is_needed, files, volumes) else {
             return;
         };
+
         while self.in_flight.len() < RAFT_FILE_WRITES_MAX
             && volumes.available_request_slots() > 0
             && files.has_requests()
@@ -192,6 +196,7 @@ impl SnapshotVolume {
                 self.free_buffers.push(buffer);
                 break;
             };
+
             file.emit(&mut buffer.bytes_mut()[..STORED_CHUNK_BYTES]);
             let request = request_for(&file, volume, self.next_tag, buffer);
             let submitted = SubmittedRequest { file, at: cx.now() };
@@ -203,6 +208,7 @@ impl SnapshotVolume {
                 self.on_done(VolumeCompletion { request, result });
             }
         }
+
         if let Err(error) = volume {
             while let Some(request) = files.next_request() {
                 self.has_submitted = true;
@@ -224,6 +230,7 @@ impl SnapshotVolume {
             self.change_failure = result.err().map(|error| (error, now + RETRY_DELAY));
             self.change = None;
         }
+
         let found = volumes.volume_named(VolumeOwner::Store, &self.name);
         if found != Err(VolumeError::NoVolume) {
             return Some(found);
@@ -233,6 +240,7 @@ impl SnapshotVolume {
             files.assume_empty();
             return None;
         }
+
         let change = VolumeChange::Create {
             name: self.name.clone(),
             kind: VolumeKind::Block,
@@ -250,6 +258,7 @@ impl SnapshotVolume {
                 Err(error) => self.change_failure = Some((error, now + RETRY_DELAY)),
             }
         }
+
         match (&self.change_failure, self.change) {
             (Some((error, _)), None) => Some(Err(error.clone())),
             _ => None,

@@ -119,6 +119,7 @@ impl Replica {
         if self.raft.is_loading_file() {
             self.load(now, RAFT_CHUNKS_IN_FLIGHT_MAX);
         }
+
         if now < self.raft.snapshot_retry_at() {
             // The backup may hold the space that the snapshot lacks, and compaction cannot wait.
             self.backup = None;
@@ -130,6 +131,7 @@ impl Replica {
         if self.writing.is_none() && is_due {
             self.begin_snapshot(now);
         }
+
         let lead = self.log_lead_percent();
         let is_urgent = lead > HURRY_PERCENT || self.holds_too_much();
         let is_paced = self.file_write().is_some() && self.backup.is_none() && lead == 0;
@@ -148,6 +150,7 @@ impl Replica {
         for _ in 0..chunks {
             self.write_chunk(now);
         }
+
         let is_log_full = log_used_percent >= LOG_FULL_PERCENT && self.awaits_file(now);
         self.raft
             .set_throttled(is_log_full || lead > THROTTLE_PERCENT);
@@ -258,6 +261,7 @@ impl Replica {
         if self.error.is_some() || self.state.is_paused() {
             return;
         }
+
         let is_stale =
             |it: &mut Box<SnapshotLoad>| !Rc::ptr_eq(it.reader.chunks.snapshot(), &snapshot);
         if let Some(stale) = self.loading.take_if(is_stale) {
@@ -269,6 +273,7 @@ impl Replica {
             let old = core::mem::take(&mut self.state);
             self.state.free_later(old);
         }
+
         let index = snapshot.at.index;
         let loading = self.loading.get_or_insert_with(|| {
             Box::new(SnapshotLoad {
@@ -279,6 +284,7 @@ impl Replica {
                 retry_at: Instant::ZERO,
             })
         });
+
         if !snapshot.is_inline() && self.state.cleared_bytes() > 0 {
             return self.state.free_cleared();
         }

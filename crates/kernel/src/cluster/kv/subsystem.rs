@@ -204,6 +204,7 @@ impl Database {
         } else if self.replayed_bytes.is_none() {
             self.replayed_bytes = Some(0);
         }
+
         let mut log = log.filter(|log| log.is_open());
         if let Some(log) = &mut log
             && is_number_known
@@ -227,6 +228,7 @@ impl Database {
             // Ignore the error, which the log records in its own state.
             let _ = log.checkpoint(log.view().next);
         }
+
         let (recovery, log) = match (&mut self.stage, log) {
             (Stage::Recovering(recovery), Some(log)) if is_number_known => {
                 (core::mem::take(recovery), log)
@@ -241,6 +243,7 @@ impl Database {
             self.stage = Stage::Orphaned;
             return;
         }
+
         let prng = Prng::new(self.prng.next_u64());
         let log_bytes = log.view().area_sectors * SECTOR_BYTES as u64;
         let info = &self.info;
@@ -250,6 +253,7 @@ impl Database {
             info.free_bytes,
             info.configured_bytes,
         );
+
         self.volume.set_owner(log.identity());
         self.stage = match RunningStore::new(info, recovery, capacity, log, prng) {
             Ok(running) => Stage::Running(Box::new(running)),
@@ -347,6 +351,7 @@ impl Database {
                     .peer_network()
                     .map(|own| (own.address, REDIS_PORT).into());
             }
+
             let ports = (&mut cx.machine as _, &mut *cx.handlers);
             network.with_sockets(now, ports, &self.ports, |streams, _| {
                 let (Stage::Running(running), Some(log)) = (&mut self.stage, log) else {
@@ -368,6 +373,7 @@ impl Database {
                     }
                     return;
                 };
+
                 let voters = running.replica.raft.membership().voters().count() as u32;
                 self.info.replicas = voters / 2;
                 let left = running
@@ -376,15 +382,18 @@ impl Database {
                     .as_ref()
                     .map_or(u64::MAX, |it| it.first_shard_quota());
                 self.info.quota = running.bootstrap.quota().min(left);
+
                 if self.is_leaving {
                     self.is_leaving = false;
                     // Fails harmlessly if no other node can lead.
                     let _ = running.replica.raft.transfer_leadership(now, None);
                 }
+
                 running.receive(&mut self.info, cluster, &mut cx.spans);
                 let denied = self.info.denial_for(&self.clients);
                 self.server
                     .poll_events(now, denied, streams, &mut self.clients);
+
                 let mut replies = ReplyContext {
                     server: &mut self.server,
                     clients: &mut self.clients,
@@ -407,18 +416,22 @@ impl Subsystem for Database {
         {
             running.on_pause(pause);
         }
+
         self.init_memory_budget(cx);
         self.follow_accounts(&cx.get::<Security>().accounts);
         self.info.wall_ms = clock.map(|time| time.as_nanos() / 1_000_000);
+
         cx.with(|storage: &mut Storage, cx| {
             self.volume.collect(&mut storage.volumes);
             let is_enrollable = is_enrollable(storage, cx);
             if !self.info.has_node_setting {
                 self.follow_enrollment(cx, is_enrollable);
             }
+
             let mut log = storage.step_log(&LOG, now, &mut |lsn, record| self.replay(lsn, record));
             let is_loaded = cx.config.disk == ConfigDisk::Loaded;
             self.update_stage(log.as_deref_mut(), is_enrollable, cx);
+
             cx.with(|cluster: &mut Cluster, cx| {
                 if let Some(credential) = &self.credential
                     && log.is_some()
@@ -433,11 +446,13 @@ impl Subsystem for Database {
                 self.check_tokens(cluster);
                 self.advance(cx, log, cluster);
             });
+
             if let Stage::Running(running) = &self.stage {
                 self.volume.submit(&running.sharding.files, storage, cx);
             }
             self.update_capacity(storage, cx);
         });
+
         self.log_stops(cx);
         self.observe_members(cx);
         self.update_health(cx);
@@ -481,11 +496,13 @@ impl Subsystem for Database {
             let text = format_args!("the store cannot use the pool for its snapshots: {error}");
             visit("storage status", text);
         }
+
         let replicas = self.running().into_iter().flat_map(RunningStore::replicas);
         for (shard, _) in replicas.filter(|(_, it)| it.checks.is_disputed) {
             let text = format_args!("the replicas of shard {shard} differ, and no majority agrees");
             visit("raft status", text);
         }
+
         let replicas = self.running().into_iter().flat_map(RunningStore::replicas);
         let refused = replicas.flat_map(|(_, it)| it.state.refused_prefixes(self.info.now_ms));
         for prefix in BTreeSet::from_iter(refused) {
@@ -493,6 +510,7 @@ impl Subsystem for Database {
             let text = format_args!("key prefix {prefix} has no share left of the store");
             visit("help kv", text);
         }
+
         if let Some(obstacle) = &self.keys.obstacle {
             visit(
                 "cluster keys",

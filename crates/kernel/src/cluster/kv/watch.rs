@@ -56,6 +56,7 @@ impl KeyWatches {
         if self.0.is_empty() {
             return;
         }
+
         // If matching a key against the pattern takes too much work, treat it as a match, so that no change is missed.
         let budget = WorkBudget::default();
         state.drain_changes(&mut |key, item| {
@@ -75,6 +76,7 @@ impl KeyWatches {
                 }
             }
         });
+
         self.0.retain_mut(|watch| {
             let is_done = watch.seen.len() >= watch.count;
             if is_done {

@@ -88,12 +88,14 @@ impl WriteSpans {
             self.refused += 1;
             return;
         }
+
         let kind = match from {
             Some(_) => SpanKind::Server,
             None => SpanKind::Internal,
         };
         let propose = spans.begin(now, "propose", kind, cause);
         spans.set_attribute(&propose, "index", at.index);
+
         let peers = raft.peers().map(|peer| peer.member.node);
         let replicate = peers.map(|node| {
             let replicate = spans.begin(now, "replicate", SpanKind::Client, propose.context());
@@ -106,6 +108,7 @@ impl WriteSpans {
             cluster.send_trace(node.0, &TraceMessage::Entry(entry));
             (node, replicate)
         });
+
         self.entries.push(EntrySpans {
             at,
             cause: propose.context(),
@@ -182,6 +185,7 @@ impl EntrySpans {
             self.abort(now, is_replaced, spans);
             return true;
         }
+
         if !self.is_appended && log.last.index >= index {
             self.is_appended = true;
             let mut begin = |name| spans.begin(now, name, self.kind, self.cause);
@@ -192,6 +196,7 @@ impl EntrySpans {
                 None
             };
         }
+
         for (span, reached) in [
             (&mut self.persist, log.stored),
             (&mut self.apply, log.applied),
@@ -204,6 +209,7 @@ impl EntrySpans {
                 spans.end(now, open);
             }
         }
+
         if !self.replicate.is_empty() {
             for peer in raft.peers().filter(|peer| peer.matched >= index) {
                 let is_done = |(node, _): &mut (NodeId, _)| *node == peer.member.node;
@@ -212,6 +218,7 @@ impl EntrySpans {
                 }
             }
         }
+
         let local = [self.persist, self.apply, self.propose];
         self.is_appended && local.iter().all(Option::is_none) && self.replicate.is_empty()
     }

@@ -123,12 +123,14 @@ impl WriteQueue {
             self.refused += 1;
             return Err(BatchFailure::Overloaded);
         }
+
         self.last_number += 1;
         self.bytes += entry.len();
         if let Some(account) = account {
             *self.account_bytes.entry(account).or_default() += entry.len();
         }
         self.high_water = self.high_water.max(self.bytes);
+
         let mut proposal: Arc<[u8]> =
             core::iter::repeat_n(0, PROPOSAL_ID_BYTES + entry.len()).collect();
         Arc::make_mut(&mut proposal)[PROPOSAL_ID_BYTES..].copy_from_slice(entry);
@@ -338,11 +340,13 @@ mod tests {
             let numbers = core::iter::from_fn(|| Some(writes.next(now, leader)?.number));
             numbers.collect::<std::vec::Vec<_>>()
         };
+
         assert_eq!(sent(&mut writes, at(1), leader(2, 1)), [1, 2]);
         assert!(sent(&mut writes, at(2), leader(2, 1)).is_empty());
         assert_eq!(sent(&mut writes, at(3), leader(3, 2)), [1, 2]);
         writes.requeue(2);
         assert_eq!(sent(&mut writes, at(4), leader(3, 2)), [2]);
+
         let proposal = ProposalId {
             origin: ORIGIN,
             number: 1,
@@ -350,16 +354,19 @@ mod tests {
         };
         assert_eq!(writes.complete(&proposal), Some(1));
         assert_eq!(writes.complete(&proposal), None);
+
         assert_eq!(writes.expire(at(1100)), None);
         assert_eq!(sent(&mut writes, at(1100), leader(3, 2)), [2]);
         assert_eq!(writes.expire(at(3000)), Some((2, BatchFailure::Unknown)));
         assert!(writes.is_empty());
+
         // An earlier leader may have appended the write, even if sending it to the next leader fails.
         writes.add(at(3000), 4, b"d", None).unwrap();
         assert_eq!(sent(&mut writes, at(3001), leader(3, 2)), [3]);
         assert_eq!(sent(&mut writes, at(3002), leader(1, 3)), [3]);
         writes.requeue(3);
         assert_eq!(writes.expire(at(6000)), Some((4, BatchFailure::Unknown)));
+
         writes.add(at(6000), 3, b"c", None).unwrap();
         assert_eq!(writes.expire(at(9000)), Some((3, BatchFailure::NoLeader)));
     }

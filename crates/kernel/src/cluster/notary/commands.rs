@@ -114,6 +114,7 @@ fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(),
         }
         return Ok(());
     }
+
     let view = running.consensus.bft.status();
     let mut fields = report.fields("ledger");
     fields
@@ -124,6 +125,7 @@ fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(),
         .value("quorum", view.sizes.quorum)
         .value("entries", view.entries)
         .value("head", format_args!("{}", Hex(&view.head)));
+
     let mut fields = report.fields("this node");
     fields.value("node", running.node()).text(
         "key",
@@ -144,6 +146,7 @@ fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(),
     fields
         .value("view", view.view)
         .value("waiting", view.requests);
+
     let members = running.members().list().iter();
     let present = members.filter(|it| running.consensus.is_alive(cx.now(), it.node));
     if let Some(error) = view.error {
@@ -156,6 +159,7 @@ fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(),
     if running.consensus.is_byzantine() {
         fields.text("byzantine", "yes; see bft inject");
     }
+
     report.fields("messages").counters(&view.counters);
     Ok(())
 }

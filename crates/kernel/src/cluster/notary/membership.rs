@@ -54,6 +54,7 @@ pub(super) fn hex_array<const BYTES: usize>(text: Option<&str>) -> Option<[u8; B
 fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = hex_array(call.text(0));
     let name = name.ok_or("a ledger's name has 32 digits; bft status on a member shows it")?;
+
     let seek = |kernel: &mut KernelContext, name| {
         let notary = kernel.get_mut::<Notary>();
         match &mut notary.stage {
@@ -65,11 +66,13 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         }
         Ok(())
     };
+
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         cx.wait_until(is_loaded).await;
         cx.with(|kernel, _| seek(kernel, Some(name)))?;
         cx.wait_until(|kernel| kernel.get::<Notary>().running().is_ok())
             .await;
+
         cx.with(|kernel, report| {
             match kernel.get::<Notary>().running() {
                 Ok(running) if running.is_member() => {

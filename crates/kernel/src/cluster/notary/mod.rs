@@ -253,9 +253,11 @@ impl RunningLedger {
             },
             keyring: Rc::new(Ed25519Keyring(Some(secret.key.clone()))),
         };
+
         let mut consensus = BftNode::new(recovery, start, cx.now())?;
         // Discard the entries decided before the restart, because no caller is waiting for them.
         while consensus.bft.next_decided().is_some() {}
+
         Ok(Self {
             consensus,
             own,

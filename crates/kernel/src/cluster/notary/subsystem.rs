@@ -110,6 +110,7 @@ impl Notary {
             }
             return;
         };
+
         let is_recovering = cx.get::<Security>().measured.is_recovering();
         let replayed = match &mut self.stage {
             Stage::Replaying(replayed) => replayed,
@@ -120,6 +121,7 @@ impl Notary {
             // Wait until it is known whether there is a TPM, because the key may be stored there.
             return;
         }
+
         let mut replayed = core::mem::take(&mut **replayed);
         if log.view().counters.losses_accepted > 0 && replayed.key.is_some() {
             // A vote may have been lost, so this node must not vote again with the same key.
@@ -130,6 +132,7 @@ impl Notary {
             // If the checkpoint fails, the log's status shows the error.
             let _ = log.checkpoint(log.view().next);
         }
+
         self.stage = match replayed.key {
             None | Some((_, NotaryRecord::KeyInTpm(_))) if is_recovering => {
                 Stage::AwaitingTpm(Box::new(replayed))
@@ -283,6 +286,7 @@ impl Notary {
         {
             self.on_tpm(response.ok(), log, cx);
         }
+
         match &mut self.stage {
             Stage::WritingKey(secret) if log.durable().covers(secret.record) => {
                 let secret = secret.clone();
@@ -350,6 +354,7 @@ impl Subsystem for Notary {
             running.consensus.bft.on_pause(pause);
         }
         self.is_woken = false;
+
         let guard = cx.machine.crash_guard();
         let step = || self.step_ledger(now, cx);
         if guard.run(CRASH_GUARD_ID, b"notary", step).is_none() {
@@ -362,6 +367,7 @@ impl Subsystem for Notary {
                 cx.write_log(Level::Error, "notary", format_args!("{CRASHED}"));
             }
         }
+
         self.register(cx);
         let members = match &self.stage {
             Stage::Running(running) => Some(running.members().list().len()),

@@ -145,6 +145,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
             .list()
             .values()
             .any(|it| it.has_replica_on(*number));
+
         let state = match disk {
             Some(disk) if !disk.is_writable => "read-only",
             _ if record.drain == DrainState::Removed => "removed",
@@ -154,6 +155,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
             _ if shards > 0 || has_volumes => "draining",
             _ => "drained",
         };
+
         table.row(cells! {
             *number, state, shards, disk.map(|it| it.used_bytes), disk.map(|it| it.free_bytes),
             heartbeat.map(|it| it.unscrubbed.count() + it.unscrubbed_volumes), heartbeat.map(|it| it.damaged.count())

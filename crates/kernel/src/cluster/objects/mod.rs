@@ -123,6 +123,7 @@ fn update_for(swap: CatalogSwap) -> TableUpdate {
     if swap.writes.is_empty() {
         return update;
     }
+
     // Exempt the map and the volumes from the client quota. Failed nodes can then be replaced even after S3 clients
     // have filled the catalog. Exempt leases too, because it takes one to move records out of the store.
     let is_exempt = |field: &str| {
@@ -133,6 +134,7 @@ fn update_for(swap: CatalogSwap) -> TableUpdate {
     if !swap.writes.iter().any(|it| is_exempt(&it.0)) {
         update = update.for_client();
     }
+
     for (field, value) in swap.expected {
         update = if value.is_empty() {
             update.require(&field, FieldCondition::Absent)
@@ -209,6 +211,7 @@ impl ObjectStore {
             running.stop(cx);
             self.scrubs.interrupt();
         }
+
         if self.running.is_none() {
             while cx
                 .get_mut::<Cluster>()
@@ -224,11 +227,13 @@ impl ObjectStore {
                     .resume(take(&mut self.suspended));
             }
         }
+
         if let Some(running) = &mut self.running {
             let now = cx.now();
             let volumes = &mut cx.get_mut::<Storage>().volumes;
             self.local.refresh(&running.engine.node, volumes, now);
             running.engine.node.state().is_leader = cx.get::<Database>().is_leader();
+
             // The memtable must fit into the clients' half of the reserve, or a full store would stop the merges.
             let share = cx.get::<Database>().reserve_bytes() as usize / 3;
             running.engine.node.state().memtable_bytes_max =
@@ -242,9 +247,11 @@ impl ObjectStore {
                 .catalog
                 .store_bytes
                 .set(Some(store_bytes));
+
             let distributed = &mut cx.get_mut::<Storage>().volumes.distributed;
             distributed.space = volume_space::list(&running.engine.node);
             distributed.unavailable = volume_space::unavailable(&running.engine.node);
+
             if self.scrubs.poll(cx, running.engine.node.is_scrubbing()) {
                 running.engine.node.start_scrub();
             }
@@ -346,11 +353,13 @@ impl Running {
         if cx.jobs.offload.has_progress() {
             node.tasks.notify();
         }
+
         let cluster = cx.get_mut::<Cluster>();
         while let Some((from, fragment)) = cluster.next_message(ClusterChannel::Diststore) {
             node.receive_fragment(now, from, fragment);
         }
         Cluster::with_links(cx, |_, links, streams| node.receive_links(links, streams));
+
         for (receiver, reply) in self
             .swaps
             .extract_if(.., |(receiver, _)| receiver.is_ready())
@@ -362,6 +371,7 @@ impl Running {
             });
             node.tasks.notify();
         }
+
         self.take_work(&mut cx.get_mut::<Storage>().volumes, local);
         self.serve_s3(cx);
         if self.engine.next_deadline() <= now {
@@ -369,10 +379,12 @@ impl Running {
             self.engine.step(now, catalog_of(cx), changes);
             self.serve_s3(cx);
         }
+
         for (swap, reply) in node.catalog.swaps.borrow_mut().drain(..) {
             let receiver = cx.get_mut::<Database>().update_table(update_for(swap));
             self.swaps.push((receiver, reply));
         }
+
         self.wants_tick = cx.with(|storage: &mut Storage, cx| {
             let has_progress = local.step(&node, &mut storage.volumes, &mut *cx.machine);
             if has_progress {
@@ -424,6 +436,7 @@ impl Running {
             local.on_done(done, volumes);
             node.tasks.notify();
         }
+
         let distributed = &mut volumes.distributed;
         for request in distributed.requests.drain(..) {
             let receiver = start_request(node, &request);
@@ -494,6 +507,7 @@ impl Running {
             });
             volumes.distributed.set_volumes(listed.collect());
         }
+
         for (mut request, receiver) in self
             .requests
             .extract_if(.., |(_, receiver)| receiver.is_ready())
@@ -505,6 +519,7 @@ impl Running {
             if let (Ok(read), Some(buffer)) = (&result, &mut request.data) {
                 buffer.bytes_mut()[..read.len()].copy_from_slice(read);
             }
+
             let result = result.map(drop).map_err(|it| match it {
                 ObjectStoreError::NoQuorum | ObjectStoreError::NoCatalog => {
                     VolumeError::Unreachable(it.text())
@@ -514,6 +529,7 @@ impl Running {
             });
             volumes.on_distributed_done(VolumeCompletion { request, result });
         }
+
         self.requests.len() < before
     }
 }
@@ -537,6 +553,7 @@ fn start_request(
         (VolumeCaller::Files, VolumeOperation::Write { is_synced: true }) => WriteKind::Log,
         _ => WriteKind::Data,
     };
+
     node.spawn(async move |node| {
         let volumes = node.volumes();
         match operation {

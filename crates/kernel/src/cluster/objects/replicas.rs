@@ -251,15 +251,18 @@ impl PoolReplicas {
             node.volumes().on_unflushed_writes_lost();
             return true;
         }
+
         let mut has_begun = false;
         while self.maybe_start_next(node, volumes, machine) {
             has_begun = true;
         }
+
         let before = self.listings.len() + self.changes.len();
         self.listings.retain_mut(|listing| {
             let response = listing.advance(volumes);
             response.map(|it| listing.reply.send_replace(it)).is_none()
         });
+
         let mut running_count = 0;
         self.changes.retain_mut(|change| {
             if running_count < CHANGES_MAX
@@ -271,6 +274,7 @@ impl PoolReplicas {
             running_count += 1;
             true
         });
+
         let has_ended = self.listings.len() + self.changes.len() < before;
         if has_ended {
             node.tasks.notify();
@@ -293,6 +297,7 @@ impl PoolReplicas {
         let Some(slot) = self.requesters.iter().position(Option::is_none) else {
             return false;
         };
+
         if self.buffers.is_empty() {
             self.buffers.extend(machine.take_buffer(STORED_BYTES));
         }
@@ -300,6 +305,7 @@ impl PoolReplicas {
             // Memory is short, so wait for the buffer of another request.
             return false;
         }
+
         self.is_turn_of_images = has_images && !(has_chunks && self.is_turn_of_images);
         let mut checksums = Box::default();
         let prepared = if self.is_turn_of_images {
@@ -318,6 +324,7 @@ impl PoolReplicas {
             node.tasks.notify();
             return true;
         };
+
         request.tag = slot as u64;
         self.requesters[slot] = Some(requester);
         if let Err((error, request)) = volumes.submit_with_checksums(request, checksums) {
@@ -362,6 +369,7 @@ impl PoolReplicas {
                 .map_err(|it| reply.send_replace(Err(fault_of(&it))))
                 .ok()
         };
+
         let (operation, blocks) = match io.operation.clone() {
             ImageOperation::Read(blocks) => (VolumeOperation::Read, blocks),
             ImageOperation::Write(blocks, _) => {
@@ -400,6 +408,7 @@ impl PoolReplicas {
                 return None;
             }
         };
+
         let mut request = request(find(io.image)?, operation, &blocks);
         let buffer = request.data.insert(self.buffers.pop()?);
         if let ImageOperation::Write(_, kind) = io.operation {

@@ -77,12 +77,14 @@ pub(crate) fn show(mut query: TimelineQuery) -> CommandOutcome {
         let request = TimelineRequest::Query(query.clone()).encode();
         let mut all =
             streams::ask_all::<Vec<u8>>(&mut task, StreamService::Timeline, &request).await;
+
         let mut page = TimelinePage::new(query);
         for (node, answer) in all.answers {
             if page.merge(&answer).is_none() {
                 all.unanswered.push(node);
             }
         }
+
         task.with(|cx, report| {
             page.report(report);
             streams::report_unanswered(report, &all.unanswered);

@@ -111,6 +111,7 @@ async fn serve(
             if !task.with(|cx, _| is_ready(cx)) {
                 return Err("the history is still being loaded".into());
             }
+
             let mut scan = task.with(|cx, _| {
                 cx.with(Timeline::store);
                 TimelineScan::new(query, cx.config.current().node(), &cx.get::<Chunks>().store)

@@ -390,6 +390,7 @@ mod tests {
         spans.set_attribute(&part, "index", 9);
         spans.add_event(now, &part, "sent again");
         spans.fail(now, part, format_args!("no"));
+
         let at = LogPosition { term: 2, index: 3 };
         let context = open.context();
         let ended = spans
@@ -399,6 +400,7 @@ mod tests {
         let live = spans
             .live_spans()
             .map(|span| NodeSpan::from_span(4, span, false));
+
         [
             TraceMessage::Write { number: 1, context },
             TraceMessage::Entry(TracedEntry {

@@ -88,6 +88,7 @@ impl SignalReader {
             level(self.spare_peak - spare, self.spare_peak),
         );
         self.read_processor(cx, &mut readings);
+
         let files = gauges.files_free.zip(gauges.files_total);
         readings.add(
             Signal::FileSpace,
@@ -105,6 +106,7 @@ impl SignalReader {
             "",
             gauges.audit_is_broken.map(|it| level(it, 1)),
         );
+
         let missed = gauges.missed_deadlines;
         readings.add(
             Signal::MissedDeadlines,
@@ -121,9 +123,11 @@ impl SignalReader {
             "",
             level(late.as_millis(), LATE_LIMIT.as_millis()),
         );
+
         read_disks(cx, &mut readings);
         read_network(cx, &mut readings);
         read_devices(cx, &mut readings);
+
         for it in cx.get::<Containers>().table.programs() {
             let used = it.memory_bytes;
             let limit = it.limit_bytes;
@@ -173,9 +177,11 @@ fn read_disks(cx: &KernelContext, readings: &mut Readings) {
             limit: LATENCY_LIMIT.as_micros(),
         };
         readings.add(Signal::DiskLatency, &name, latency);
+
         let failed = counts.retried + counts.errors;
         let completions = counts.done + failed;
         readings.add(Signal::DiskErrors, &name, failures(failed, completions));
+
         let used = queue.usage().used.unwrap_or(0);
         readings.add(
             Signal::DiskQueue,

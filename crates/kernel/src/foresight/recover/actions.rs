@@ -60,6 +60,7 @@ pub(super) fn check_preconditions(
     cx: &KernelContext,
 ) -> Result<(), &'static str> {
     check_supported(strategy, cx)?;
+
     let containers = cx.get::<Containers>();
     let program = program(cx, target);
     let is_computing = || containers.table.programs().any(|it| it.is_computing);

@@ -61,6 +61,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         )
         .value("degraded", containers.throttle.is_closed)
         .value("containers_shed", containers.table.shed_count());
+
     let mut table = report.table(
         "incidents",
         columns![signal subject state attempts strategies],
@@ -132,6 +133,7 @@ fn run(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
         )));
     }
     actions::check_preconditions(strategy, &target, kernel)?;
+
     let began = kernel.now();
     let subjects = actions::target_names(strategy, &target, kernel);
     let effect = if strategy == Degrade {
@@ -139,6 +141,7 @@ fn run(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
     } else {
         "verified"
     };
+
     kernel.with(|foresight: &mut Foresight, kernel| {
         if foresight.recovery.is_busy() {
             return Err("another strategy is running; see recover history");
@@ -149,6 +152,7 @@ fn run(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
         foresight.start_action(kernel, strategy, target);
         Ok(())
     })?;
+
     Ok(CommandOutcome::wait(
         actions::ACTION_TIMEOUT,
         async move |mut cx| {
@@ -157,6 +161,7 @@ fn run(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
                 let attempt = all.find(|it| it.at == began)?;
                 Some((attempt.took?, attempt.outcome.clone()))
             };
+
             loop {
                 cx.wait_until(|kernel| ended(kernel).is_some()).await;
                 match cx.with(|kernel, _| ended(kernel)) {

@@ -159,6 +159,7 @@ impl Recovery {
                 });
             }
         }
+
         for incident in &mut self.incidents {
             let watch = health.tracker(&incident.key);
             let level = watch.map_or(0, |it| it.trend.latest_level());
@@ -168,6 +169,7 @@ impl Recovery {
             if is_warning || incident.has_restricted && level > FIXED_ONE / 2 {
                 incident.seen_at = now;
             }
+
             let Some((at, before)) = incident.evaluation else {
                 continue;
             };
@@ -175,6 +177,7 @@ impl Recovery {
             if is_warning && now < at + timeout {
                 continue;
             }
+
             incident.evaluation = None;
             let is_match =
                 |it: &&mut RecoveryAttempt| it.at == at && it.outcome == AttemptOutcome::Done;
@@ -187,6 +190,7 @@ impl Recovery {
                 self.counters.cleared += u64::from(!is_warning);
             }
         }
+
         self.incidents.retain(|it| now < it.seen_at + QUIET_PERIOD);
     }
 
@@ -206,6 +210,7 @@ impl Recovery {
             possible.filter_map(|position| Some((position, select_target(all[position], watch)?)));
         let (last_resorts, usual): (Vec<_>, Vec<_>) =
             possible.partition(|(position, _)| all[*position].stops_node());
+
         // In an emergency, use a last resort rather than wait for another strategy to cool down.
         let usual = usual
             .into_iter()
@@ -214,6 +219,7 @@ impl Recovery {
         let is_ready =
             |(position, target): &(usize, Name)| self.has_cooled_down(now, all[*position], target);
         let choice = choices.find(is_ready);
+
         let incident = &mut self.incidents[index];
         let Some((position, target)) = choice else {
             let should_escalate = incident.attempts >= ATTEMPTS_MAX && !incident.is_escalated;
@@ -221,6 +227,7 @@ impl Recovery {
             self.counters.escalated += u64::from(should_escalate);
             return should_escalate.then(|| RecoveryDecision::Escalate(watch.key.clone()));
         };
+
         let strategy = all[position];
         incident.attempts += 1;
         incident.next = position + 1;
@@ -232,6 +239,7 @@ impl Recovery {
             incident.has_restricted = true;
             self.has_restricted = true;
         }
+
         self.begin(now, strategy, target.clone(), Some(watch.key.clone()));
         Some(RecoveryDecision::Act(strategy, target))
     }
@@ -354,6 +362,7 @@ impl Foresight {
                 .is_ok()
                 .then_some(target)
         });
+
         match decision {
             Some(RecoveryDecision::Act(strategy, target)) => {
                 self.start_action(cx, strategy, target)

@@ -19,6 +19,7 @@ fn decided(
     let mut recovery = Recovery::new(StrategySet::parse(enabled).unwrap());
     let mut health = Health::default();
     let mut seen = Vec::new();
+
     for second in (0..seconds).step_by(5) {
         let now = Instant::ZERO + Duration::from_secs(second);
         let measure = SignalReading::Level {
@@ -36,6 +37,7 @@ fn decided(
             )],
             &mut |_| {},
         );
+
         let name = match recovery.step(now, &health, &mut |_, _| Some(Text::new())) {
             Some(RecoveryDecision::Act(strategy, _)) => {
                 recovery.finish(now, Ok(()));
@@ -45,6 +47,7 @@ fn decided(
             Some(RecoveryDecision::LiftRestrictions) => "lift",
             None => continue,
         };
+
         seen.push((second, name.to_string()));
         if ["reboot", "shutdown"].contains(&name) {
             break;

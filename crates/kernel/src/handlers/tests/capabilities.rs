@@ -52,12 +52,14 @@ fn operations_are_allowed_only_while_granted() {
         (Operation::Input(InputKind::Touch), Input),
         (Operation::ConsoleWrite { bytes: 9 }, ConsoleWrite),
     ];
+
     for (operation, capability) in operations {
         let mut handlers = DeviceHandlers::new();
         let admit = |handlers: &mut DeviceHandlers, millis| {
             forbidden(handlers.admit(at_ms(millis), FIRST, operation).err())
         };
         assert_eq!(admit(&mut handlers, 0), Some(CapabilityDenial::NotHeld));
+
         let others = CapabilitySet::ALL.without(capability.into());
         let all_but = GrantRequest {
             capabilities: others,
@@ -65,15 +67,18 @@ fn operations_are_allowed_only_while_granted() {
         };
         grant(&mut handlers, at_ms(0), all_but);
         assert_eq!(admit(&mut handlers, 1), Some(CapabilityDenial::NotHeld));
+
         let number = grant(
             &mut handlers,
             at_ms(1),
             request(capability, Constraints::NONE),
         );
         assert_eq!(admit(&mut handlers, 2), None);
+
         let grants = handlers.grants_mut();
         assert_eq!(grants.revoke(at_ms(3), Subject::KERNEL, number), Ok(()));
         assert_eq!(admit(&mut handlers, 3), Some(CapabilityDenial::NotHeld));
+
         grant(
             &mut handlers,
             at_ms(1_000),
@@ -85,6 +90,7 @@ fn operations_are_allowed_only_while_granted() {
             admit(&mut handlers, 61_000),
             Some(CapabilityDenial::NotHeld)
         );
+
         let counts = handlers.counts(FIRST, operation.device_class());
         assert_eq!((counts.allowed, counts.denied), (2, 4));
         assert_eq!(

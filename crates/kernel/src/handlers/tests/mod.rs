@@ -242,11 +242,13 @@ fn random_operations_stay_within_limits_and_leak_nothing() {
             let tenant = Tenant::new(1 + prng.below(7) as usize).unwrap();
             let operation = any_operation(&mut prng);
             let now = at_ms(step);
+
             let before = handlers.counts(tenant, operation.device_class());
             let is_allowed = handlers.admit(now, tenant, operation).is_ok();
             let after = handlers.counts(tenant, operation.device_class());
             assert_eq!(after.allowed - before.allowed, u64::from(is_allowed));
             assert_eq!(after.denied - before.denied, u64::from(!is_allowed));
+
             if is_allowed {
                 held.push((tenant, operation));
             }
@@ -254,10 +256,12 @@ fn random_operations_stay_within_limits_and_leak_nothing() {
                 let (tenant, operation) = held.swap_remove(prng.below(held.len() as u64) as usize);
                 handlers.release(tenant, operation, None);
             }
+
             for view in handlers.quotas(tenant) {
                 assert!(view.used.unwrap_or(0) <= view.limit.unwrap_or(u64::MAX));
             }
         }
+
         for (tenant, operation) in held {
             handlers.release(tenant, operation, None);
         }

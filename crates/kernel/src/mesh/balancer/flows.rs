@@ -173,6 +173,7 @@ impl Flow {
         else {
             return false;
         };
+
         let mut has_answered = false;
         while let Some(sender) = receive(self.socket, payload, datagrams) {
             if sender == backend.address {
@@ -181,6 +182,7 @@ impl Flow {
                 backend.counters.broken += u64::from(!datagrams.send(socket, self.client, payload));
             }
         }
+
         let is_in_service = !backend.is_offline() && backend.health.is_healthy;
         if has_answered {
             if let Some(requested_at) = self.requested_at.take() {

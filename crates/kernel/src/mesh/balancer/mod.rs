@@ -123,10 +123,12 @@ impl Balancers {
             if balancer.settings.is_udp {
                 continue;
             }
+
             for _ in 0..ACCEPTS_PER_STEP {
                 let Some(client) = streams.accept(balancer.port) else {
                     break;
                 };
+
                 balancer.counters.connections += 1;
                 let peer = streams.remote(client);
                 let mut session = Session::new(now, balancer.id, client, peer);
@@ -145,6 +147,7 @@ impl Balancers {
                 self.sessions.insert(client, session);
             }
         }
+
         self.all.retain(|balancer| !balancer.is_deleted);
         let all = &mut self.all;
         self.sessions.step(now, streams, &mut |session, streams| {
@@ -261,6 +264,7 @@ impl Session {
             balancer.counters.refused += 1;
             return Some(self.abort(streams));
         };
+
         let address = group.backend_mut(backend)?.address;
         match streams.connect_with(address, &group.policy.tls_mode, balancer.settings.alpn) {
             Ok(server) => {
@@ -299,6 +303,7 @@ impl Session {
             balancer.group.backend_mut(backend)?.on_connection_closed();
             return Some(self.abort(streams));
         }
+
         let deadline = since + CONNECT_TIMEOUT;
         let problem = match streams.state(server) {
             StreamState::Connecting if now < deadline => return Some(SessionPoll::Wait(deadline)),
@@ -313,6 +318,7 @@ impl Session {
                 return None;
             }
         };
+
         streams.abort(server);
         streams.release(server);
         self.try_another(now, backend, problem, balancer);
@@ -352,6 +358,7 @@ impl Session {
         let Some(backend) = balancer.group.backend_mut(backend) else {
             return self.abort(streams);
         };
+
         let header = exchange
             .header
             .get(exchange.header_sent..)
@@ -363,6 +370,7 @@ impl Session {
                 return SessionPoll::Wait(now + CONNECT_TIMEOUT);
             }
         }
+
         let progress = exchange.pipe.step(now, self.client, server, streams);
         backend.counters.sent_bytes += progress.up as u64;
         backend.counters.received_bytes += progress.down as u64;
@@ -380,6 +388,7 @@ impl Session {
         if progress.up + progress.down > 0 {
             self.active_at = now;
         }
+
         let timeout = if exchange.pipe.has_server_finished() {
             balancer.settings.timeout.min(CLOSE_TIMEOUT)
         } else {

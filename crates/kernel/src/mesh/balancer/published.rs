@@ -91,11 +91,13 @@ impl Balancers {
         if self.published.directory_version == directory.version() && !is_retry_due {
             return;
         }
+
         self.published = PublishedPorts {
             directory_version: directory.version(),
             ..PublishedPorts::default()
         };
         let wanted = directory.entries().published.clone();
+
         for balancer in self.all.iter_mut().filter(|it| it.is_published) {
             let port = balancer.port;
             let is_wanted = wanted.get(&port).is_some_and(|it| {
@@ -107,6 +109,7 @@ impl Balancers {
                 cx.get_mut::<Network>().close_service(&mut self.ports, port);
             }
         }
+
         for (port, published) in wanted {
             let new = plan(port, &published);
             let index = self.all.iter().position(|it| it.listens_as(&new));
@@ -123,6 +126,7 @@ impl Balancers {
                 }
             }
         }
+
         self.disable_barred_backends(cx.get::<Network>().directory.entries());
         self.sessions.wake_all();
     }

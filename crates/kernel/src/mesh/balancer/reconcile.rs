@@ -98,6 +98,7 @@ impl Balancers {
                 None => network.close_service(&mut self.ports, balancer.port),
             });
         }
+
         for plan in plans {
             let name = plan.name.clone();
             let index = self.all.iter().position(|it| it.listens_as(&plan));
@@ -106,6 +107,7 @@ impl Balancers {
                 errors.push(config.error::<BalancerResource>(&name, failure));
             }
         }
+
         self.high_water = self.high_water.max(self.list().count());
         self.disable_barred_backends(cx.get::<Network>().directory.entries());
         // The sessions of deleted balancers and disabled servers close themselves.
@@ -122,6 +124,7 @@ impl Balancers {
         let port = plan.port;
         let settings = plan.settings.clone();
         let seed = u64::from_le_bytes(cx.random_bytes());
+
         let network = cx.get_mut::<Network>();
         let socket = settings
             .is_udp
@@ -137,6 +140,7 @@ impl Balancers {
             };
             opened.map_err(|why| Failure::new(format_args!("port {port}: {why}")))?;
         }
+
         self.last_id += 1;
         self.all.push(Balancer {
             id: self.last_id,

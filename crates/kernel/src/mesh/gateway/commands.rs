@@ -235,6 +235,7 @@ fn divert(
     let name = name(call)?;
     let target = call.text(TARGET).unwrap_or_default().to_string();
     let percent = call.number(PERCENT).unwrap_or(0) as u8;
+
     configure(call, cx, move |config, cx| {
         let to = target.clone();
         let new = (percent > 0).then_some(MeshDiversion { to, percent });
@@ -245,6 +246,7 @@ fn divert(
             old.ok_or(NOT_FOUND)?;
             return Ok(format!("removed the {kind} of {name}"));
         }
+
         // Only the registry knows the scheduler's services, too.
         let registry = &cx.get::<Mesh>().gateway.registry;
         match [name.as_str(), &target]

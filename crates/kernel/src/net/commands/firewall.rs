@@ -61,6 +61,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("denied", counts.denied)
         .count("rejected", counts.rejected)
         .count("rejects_suppressed", counts.rejects_suppressed);
+
     report
         .fields("fast path")
         .value("fast_path_hit_ratio", Value::Ratio { of, to })
@@ -69,6 +70,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("table_entries", verdicts as u64)
         .count("deny_list_hits", paths.deny_list)
         .count("deny_list_hosts", denied_hosts as u64);
+
     report_flows(firewall, report);
     let mut offers = report.table("open ports", columns![tenant protocol port]);
     for offer in firewall.listening_ports() {

@@ -27,6 +27,7 @@ pub fn report(view: &PingView, report: &mut Report) {
         .value("duplicates", view.duplicates)
         .value("unreachable", view.unreachable)
         .value("not_sent", view.unsent);
+
     if view.received == 0 {
         let sent = view.sent;
         let target = view.target;

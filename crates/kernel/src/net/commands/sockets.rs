@@ -30,6 +30,7 @@ fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     let network = cx.get::<Network>();
     let tcp = network.tcp();
     let is_selected = |view: &ConnectionView| filter.is_none_or(|filter| filter.matches(view));
+
     if filter.is_none() {
         let columns = columns![tenant address port queued received sent dropped];
         let mut table = report.table("udp", columns);
@@ -44,8 +45,10 @@ fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
         listeners(tcp, report);
         totals(tcp, report);
     }
+
     states(tcp, is_selected, report);
     peers(tcp, is_selected, report);
+
     let mut table = report.table("tcp connections", columns![tenant local remote state]);
     let views = tcp.connections().map(|(_, view)| view).filter(is_selected);
     for connection in views.take(CONNECTIONS_SHOWN) {
@@ -55,6 +58,7 @@ fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
             Value::Format(format_args!("{}", connection.remote)), connection.state.name()
         });
     }
+
     let all = tcp
         .connections()
         .filter(|(_, view)| is_selected(view))

@@ -162,11 +162,13 @@ pub(super) fn run(
         write_datagram_headers(frame.bytes_mut(), end(1, 1024 + flow), end(2, 9));
         nics.ready.push(frame);
     }
+
     let has_frames = nics.ready.len() == BATCH_FRAMES;
     if has_frames {
         let clock = cx.machine.clock_handle();
         let now = cx.now();
         let mut netio = bridge(cx);
+
         // Set the node's own pending frames aside, so that they do not enter the benchmark's data path.
         let own = core::mem::take(&mut network.stack.handoff.waiting);
         let mut path = DataPath {
@@ -178,6 +180,7 @@ pub(super) fn run(
         };
         let whole = time(&clock, || _ = path.receive_batch(0));
         network.stack.handoff.waiting = own;
+
         let [parse, look_up, queue] = time_steps(&clock, &mut netio, &mut nics.ready);
         let forwarded = nics.counters.sent_frames;
         report
@@ -192,6 +195,7 @@ pub(super) fn run(
             )
             .count("forwarded", forwarded);
     }
+
     for frame in nics.ready {
         pool.put(frame);
     }

@@ -46,6 +46,7 @@ impl Network {
         if switch.admin_state == NetworkState::Deactivating {
             return Err("it is being deleted");
         }
+
         let gateway = switch.gateway.as_mut().ok_or(NO_POOL)?;
         let interface = self
             .stack
@@ -53,6 +54,7 @@ impl Network {
             .get_mut(gateway.interface)
             .ok_or(NO_POOL)?;
         let leases = gateway.leases.as_mut().ok_or(NO_POOL)?;
+
         let address = leases.reserve(now, name);
         let address = address.ok_or("all its addresses are in use; see network leases")?;
         for (leased, lease) in leases.entries.iter_mut() {
@@ -63,9 +65,11 @@ impl Network {
                 lease.name.clear();
             }
         }
+
         interface.floating.retain(|it| *it != address);
         interface.floating.push(address.into());
         fabric.is_changed = true;
+
         let mut attachment = NetworkAttachment {
             network,
             address,

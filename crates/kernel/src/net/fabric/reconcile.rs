@@ -41,6 +41,7 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
             plan.spec.node = cx.config.number_on_disk();
         }
     }
+
     // A name is that of a card or of a network.
     let mut report = |name: &str, why: &'static str| {
         errors.push(if is_nic_name(name) {
@@ -49,6 +50,7 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
             config.error::<NetworkResource>(name, why)
         });
     };
+
     let reconcile = |path: &mut DataPath<'_>| {
         path.remove_obsolete(config, &plans);
         for (name, plan) in &plans {
@@ -64,6 +66,7 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
         }
         path.set_routes(&plans, &mut report);
     };
+
     if let Err(why) = cx.with(|network: &mut Network, cx| network.change_fabric(cx, reconcile)) {
         for name in plans.keys() {
             report(name, why);
@@ -159,11 +162,13 @@ impl DataPath<'_> {
                 "workloads use the network with other options; stop them first",
             );
         }
+
         switch.ageing = plan
             .spec
             .ageing_ms
             .map_or(DEFAULT_AGEING, Duration::from_millis);
         switch.limit.set_rate(plan.spec.limit);
+
         if let Some(tunnel) = &mut switch.tunnel {
             for peer in plan.resource.peers.iter() {
                 if tunnel.add_peer(*peer, None).is_none() {
@@ -172,6 +177,7 @@ impl DataPath<'_> {
                 }
             }
         }
+
         for (port, settings) in &plan.ports {
             if let Err(why) = self
                 .control_plane()

@@ -235,11 +235,13 @@ pub(super) fn put_port(
         ("--limit", format_rate(settings.limit)),
     ];
     let options = option_map(PORT_OPTIONS, &options)?;
+
     if !is_nic_name(port) {
         return NetworkResource::edit(config, network, |it| {
             _ = it.ports.insert(port.into(), options)
         });
     }
+
     if config
         .get::<UplinkResource>(port)
         .is_some_and(|it| it.network != network)
@@ -271,6 +273,7 @@ pub(super) fn plan_networks(config: &Configuration) -> (NetworkPlans<'_>, Vec<Re
             Err(error) => errors.push(error),
         }
     }
+
     for (card, uplink) in config.all::<UplinkResource>() {
         let added = match plans.get_mut(&*uplink.network) {
             Some(plan) if is_nic_name(card) => plan.add_port(card, &uplink.options),
@@ -281,6 +284,7 @@ pub(super) fn plan_networks(config: &Configuration) -> (NetworkPlans<'_>, Vec<Re
             errors.push(config.error::<UplinkResource>(card, failure));
         }
     }
+
     for (name, plan) in &plans {
         let error = plan.resource.routes.iter().find_map(|other| {
             let other_has_subnet = match plans.get(&**other) {
@@ -315,6 +319,7 @@ impl NetworkPlan {
             ports: SortedMap::new(),
             forwards: Vec::new(),
         };
+
         if !plan.spec.uplinks.is_empty() || ports.keys().any(|it| is_nic_name(it)) {
             return Err(error(
                 "a card belongs to one node; connect it in [node.NUMBER.uplink.CARD]".into(),
@@ -323,6 +328,7 @@ impl NetworkPlan {
         if let Some(problem) = plan.problem(name, others) {
             return Err(error(problem.into()));
         }
+
         let built_in = [
             ("gateway", plan.spec.subnet.is_some()),
             ("vxlan", plan.spec.vni.is_some()),
@@ -332,6 +338,7 @@ impl NetworkPlan {
                 plan.ports.insert(port.into(), PortSettings::default());
             }
         }
+
         for (port, options) in &ports {
             plan.add_port(port, options)
                 .map_err(|it| error(it).at("ports").at(port))?;
@@ -351,6 +358,7 @@ impl NetworkPlan {
             let mut subnets = others.values().filter_map(|it| it.spec.subnet);
             subnets.any(|other| overlap(&other, &own))
         };
+
         let problem = if !is_valid_label(name) || name.len() > NAME_BYTES_MAX {
             "invalid name; use at most 15 letters, digits and -"
         } else if name == "lo" || is_nic_name(name) {
@@ -422,6 +430,7 @@ impl NetworkPlan {
             (Ok(port @ 1..EPHEMERAL_PORT_FIRST), "udp") => (UDP, port),
             _ => return Err("invalid port; expected one such as 8080/tcp or 53/udp"),
         };
+
         let all = || {
             others
                 .values()
@@ -439,6 +448,7 @@ impl NetworkPlan {
         if all().count() == PORT_FORWARDS_MAX {
             return Err("too many port forwards; remove one");
         }
+
         self.forwards.push(PortForward { protocol, port, to });
         Ok(())
     }

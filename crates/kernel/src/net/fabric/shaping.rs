@@ -63,6 +63,7 @@ fn parse(config: &Configuration) -> Result<(PortTuning, usize), ResourceError> {
     if !netio.poll.iter().all(|it| is_nic_name(it)) {
         return Err(error(NO_NIC.into()).at("poll"));
     }
+
     let mut queues = SortedMap::new();
     for port in SortedSet::from_iter(netio.shape.keys().chain(netio.class.keys())) {
         if !is_nic_name(port) && !port.contains('/') {
@@ -73,6 +74,7 @@ fn parse(config: &Configuration) -> Result<(PortTuning, usize), ResourceError> {
         if queues.len() == SHAPED_PORTS_MAX {
             return Err(error("too many shaped ports; see config export".into()));
         }
+
         let own = queues.entry(port.clone()).or_insert_with(PortQueues::new);
         if let Some(options) = netio.shape.get(port) {
             (own.shaper, own.discipline) =
@@ -86,6 +88,7 @@ fn parse(config: &Configuration) -> Result<(PortTuning, usize), ResourceError> {
             options.parse_into(&[SHARE_OPTIONS], share).map_err(error)?;
         }
     }
+
     let polled = netio.poll;
     Ok((PortTuning { queues, polled }, netio.dedicate.into()))
 }

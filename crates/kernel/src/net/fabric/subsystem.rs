@@ -58,10 +58,12 @@ impl Network {
         let (Some(network), Some(netio)) = (network, &mut self.netio) else {
             return self.stack.vm_nics.attach(&self.links, to, mac);
         };
+
         let fabric = &mut netio.fabric;
         if fabric.switches[network].admin_state == NetworkState::Deactivating {
             return Err("that network is being deleted");
         }
+
         let index = match fabric.port_named(network, name) {
             Some(index) => {
                 let port = &fabric.ports[index];
@@ -73,10 +75,12 @@ impl Network {
             }
             None => fabric.add_port(network, PortKind::Workload, name)?,
         };
+
         let port = &mut fabric.ports[index];
         port.mac = Some(Mac::from_bytes(mac));
         port.is_up = true;
         fabric.is_changed = true;
+
         let added = self.stack.vm_nics.add(NIC_COUNT + network, mac);
         if added.is_err() {
             fabric.detach_workload(mac);

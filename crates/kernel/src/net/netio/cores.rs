@@ -198,6 +198,7 @@ impl DataPath<'_> {
         if !has_missed {
             return;
         }
+
         self.netio.sync_cores();
         let mut decided = Vec::new();
         let mut done = Vec::new();
@@ -208,6 +209,7 @@ impl DataPath<'_> {
                 None => done.push(packet),
             }
         }
+
         self.netio.sync_cores();
         let now = self.now;
         let epoch = self.netio.fabric.flows.epoch();
@@ -225,12 +227,14 @@ impl DataPath<'_> {
                     core.missed.push((packet, FastPathMiss::Unsupported))
                 }
             }
+
             // Also retry frames that missed the cache in the meantime, to preserve frame order.
             let later = core
                 .missed
                 .extract_if(.., |(_, miss)| *miss == FastPathMiss::NoVerdict);
             retry.extend(later.map(|(packet, _)| packet));
             core.retry = retry;
+
             for packet in done {
                 core.release_packet(packet);
             }
@@ -255,11 +259,13 @@ impl DataPath<'_> {
         if is_cache_miss && let Ok(()) = headers.read(origin, &packet.frame) {
             verdict = Some(self.look_up(&headers, packet));
         }
+
         if let Some(verdict) = verdict
             && config.egress_nic(&verdict).is_some()
         {
             return Some((headers.key, verdict));
         }
+
         self.netio.cores[core].handed_over += 1;
         let mut copy = self.copy(packet)?;
         copy.frame.checksums = packet.frame.checksums;
@@ -420,6 +426,7 @@ impl FastPath {
             let exit = config.egress[nic].filter(|it| it.accepts(packet, growth));
             exit.ok_or(FastPathMiss::Unsupported)
         };
+
         match config.ingress[from] {
             IngressMode::SlowPath => return Err(FastPathMiss::Unsupported),
             IngressMode::Direct(nic) => {
@@ -428,11 +435,13 @@ impl FastPath {
             }
             IngressMode::ByVerdict => {}
         }
+
         let mut headers = FrameHeaders::default();
         let parsed = headers.read(PortPeer::at(from), &packet.frame);
         if parsed.is_err() || headers.bypasses_cache {
             return Err(FastPathMiss::Unsupported);
         }
+
         let tag = self.flows.find(&headers.key);
         let verdict = *self
             .flows
@@ -442,14 +451,17 @@ impl FastPath {
             .egress_nic(&verdict)
             .ok_or(FastPathMiss::Unsupported)?;
         let exit = exit_for(nic, packet, TAG_BYTES.into())?;
+
         if verdict
             .hop
             .is_some_and(|it| it.drop_reason(&headers, packet).is_some())
         {
             return Err(FastPathMiss::Unsupported);
         }
+
         self.flows.on_packet(now, tag, packet.frame.len());
         packet.metadata.flow = tag;
+
         if let Some(class) = verdict.mark {
             let ip = &mut packet.frame.bytes_mut()[headers.ip..];
             rewrite::set_dscp(ip, headers.key.ether_type, class.dscp());

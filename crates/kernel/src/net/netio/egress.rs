@@ -95,6 +95,7 @@ impl DataPath<'_> {
                 return self.drop_packet(index, packet, FabricDrop::TooLarge);
             }
         }
+
         match packet.frame.pending {
             Offload::Segments { segment_bytes, .. } => {
                 let is_too_long = bytes > port.capabilities.segments_bytes_max
@@ -113,6 +114,7 @@ impl DataPath<'_> {
             }
             _ => {}
         }
+
         let must_wait = port.is_shaped || port.queues.count > 0;
         if must_wait || index < NIC_COUNT && (self.is_busy(index) || !self.may_lend(packet.owner)) {
             self.enqueue(index, packet)
@@ -141,14 +143,17 @@ impl DataPath<'_> {
         if key.protocol != TCP {
             return None;
         }
+
         let [source, destination] = key.addresses()?;
         let bytes = &original.frame.bytes()[..end];
         let (head, payload) = bytes.split_at_checked(tcp_payload_start(bytes, tcp))?;
         let size = usize::from(segment_bytes.max(SEGMENT_BYTES_MIN));
+
         for (number, chunk) in payload.chunks(size).enumerate() {
             let Some(mut segment) = self.packet_from_parts(head, chunk) else {
                 break;
             };
+
             let bytes = segment.frame.bytes_mut();
             let length = bytes.len() - ip;
             if key.ether_type == IPV4 {
@@ -159,6 +164,7 @@ impl DataPath<'_> {
             } else {
                 rewrite::put_be16(bytes, ip + 4, (length - IPV6_HEADER_BYTES) as u16);
             }
+
             segmentation::adjust_header(
                 &mut bytes[tcp..],
                 number * size,
@@ -191,6 +197,7 @@ impl DataPath<'_> {
         if !self.may_lend(owner) {
             self.reclaim_buffers();
         }
+
         let may_lend = self.may_lend(owner);
         if !may_lend || self.netio.store.used() == PACKET_BUFFERS_MAX {
             let ports = self
@@ -210,6 +217,7 @@ impl DataPath<'_> {
                 None => return self.drop_packet(index, packet, FabricDrop::QueueFull),
             }
         }
+
         match self.netio.fabric.ports[index]
             .queues
             .push(&mut self.netio.store, packet)
@@ -341,6 +349,7 @@ impl DataPath<'_> {
         let nic = &mut netio.nics[index];
         let now = (netio.clock)();
         let mut port = self.rx.tx.nics.port(index);
+
         for FabricPacket {
             frame,
             owner,
@@ -363,12 +372,14 @@ impl DataPath<'_> {
                 Some(port) => port.transmit_borrowed(frame, owner),
                 None => Err(frame),
             };
+
             if let Err(frame) = sent {
                 nic.in_flight -= 1;
                 netio.drops[FabricDrop::QueueFull as usize] += 1;
                 netio.returned.push((owner, frame));
             }
         }
+
         if nic.in_flight == 0 {
             nic.busy_since = None;
         }

@@ -126,6 +126,7 @@ impl DataPath<'_> {
         if origin.peer != NODE_PEER || from >= NIC_COUNT {
             port.received += 1;
         }
+
         let is_direct = port.is_direct;
         let partner = port.partner;
         let monitored = if port.is_monitored {
@@ -136,6 +137,7 @@ impl DataPath<'_> {
         if let Some(network) = monitored {
             self.mirror(network, &packet);
         }
+
         if is_direct {
             let partner = match partner {
                 Some(partner) if origin.peer != NODE_PEER => partner,
@@ -146,6 +148,7 @@ impl DataPath<'_> {
             }
             return self.send(partner, packet);
         }
+
         let mut headers = FrameHeaders::default();
         if let Err(reason) = headers.read(origin, &packet.frame) {
             return match self.netio.fabric.ports[from].network {
@@ -153,6 +156,7 @@ impl DataPath<'_> {
                 _ => self.drop_packet(from, packet, reason),
             };
         }
+
         let verdict = self.look_up(&headers, &mut packet);
         self.apply_verdict(&verdict, &headers, packet);
     }
@@ -255,6 +259,7 @@ impl DataPath<'_> {
         {
             rewrite::remove_tag(&mut packet.frame, headers);
         }
+
         match verdict.action {
             FlowAction::Port(to) => self.emit(to, verdict.vlan, packet),
             FlowAction::Flood(from) => self.flood(from.into(), verdict.vlan, packet),
@@ -337,11 +342,13 @@ impl DataPath<'_> {
             self.netio.firewall_version = version;
             self.netio.fabric.flows.invalidate();
         }
+
         if !self.netio.fabric.is_changed {
             return;
         }
         self.netio.fabric.is_changed = false;
         self.netio.fabric.flows.invalidate();
+
         for index in 0..NIC_COUNT {
             self.refresh_nic(index);
         }
@@ -351,6 +358,7 @@ impl DataPath<'_> {
         for index in 0..self.netio.fabric.ports.len() {
             self.reconfigure_port(index);
         }
+
         let netio = &mut *self.netio;
         let handoff = &mut self.rx.tx.stack.handoff;
         handoff.is_switched = core::array::from_fn(|it| {

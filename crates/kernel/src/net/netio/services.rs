@@ -24,6 +24,7 @@ impl DataPath<'_> {
         let port = &self.netio.fabric.ports[key.origin.index()];
         let network = port.network.ok_or(FabricDrop::Blocked)?;
         let switch = &mut self.netio.fabric.switches[network];
+
         if let Some(tree) = &mut switch.tree
             && key.to == BRIDGE_GROUP_MAC
         {
@@ -32,6 +33,7 @@ impl DataPath<'_> {
             self.step_tree(network);
             return Ok(());
         }
+
         let gateway = switch.gateway.as_mut().ok_or(FabricDrop::NoRoute)?;
         let own = SocketAddrV4::new(gateway.address, key.ports[1]);
         let request = headers.datagram(&packet.frame);
@@ -51,6 +53,7 @@ impl DataPath<'_> {
                 Some((client, query.build_answer(address)))
             }
         };
+
         if let Some((to, payload)) = response
             && let Some(mut reply) = self.packet_from_parts(&[0; DATAGRAM_HEADERS_BYTES], &payload)
         {
@@ -72,6 +75,7 @@ impl DataPath<'_> {
             let Some(tree) = &mut switch.tree else {
                 return;
             };
+
             let outgoing = tree.step(self.now);
             let stale = core::mem::take(&mut tree.stale);
             if stale.contains(&true) {
@@ -80,6 +84,7 @@ impl DataPath<'_> {
                     .remove_if(|at, _| stale[uplink_of(at.index())]);
                 self.netio.fabric.flows.invalidate();
             }
+
             let Some((uplink, message)) = outgoing else {
                 return;
             };
@@ -87,6 +92,7 @@ impl DataPath<'_> {
                 Some(tunnel) if uplink == NIC_COUNT => tunnel.port,
                 _ => uplink,
             };
+
             // Each port needs its own source address, or neighbours would see MAC flapping.
             let frame = message.emit(Mac(message.path.bridge ^ uplink as u64));
             if let Some(mut packet) = self.new_packet(frame.len()) {

@@ -246,6 +246,7 @@ impl TlsLink {
             if !self.is_tcp_closed && self.batches.awaits_plaintext() {
                 return Ok(true);
             }
+
             if self.batches.is_opening() {
                 self.with_batches(RecordBatches::finish_opening)?;
                 // Another core can open the next batch while the service reads this one.
@@ -264,6 +265,7 @@ impl TlsLink {
                 return Err("the connection ended inside a TLS record");
             }
         }
+
         self.is_tcp_closed = tcp.status(self.id).is_none_or(|it| it.end.is_some());
         Ok(true)
     }

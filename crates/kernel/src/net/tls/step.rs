@@ -75,6 +75,7 @@ impl Tls {
             has_batch_capacity: self.offload.has_capacity(),
             ..Tick::default()
         };
+
         if !self.awaiting_jobs.is_empty() && self.offload.has_progress() {
             for id in self.awaiting_jobs.drain(..) {
                 self.links.wake(id);
@@ -85,6 +86,7 @@ impl Tls {
         while let Some((id, _)) = tcp.next_event(TLS_OWNER) {
             self.links.wake(id);
         }
+
         for _ in 0..LINKS_PER_STEP {
             if self.tick.decrypted >= TLS_BYTES_PER_TICK {
                 break;
@@ -96,6 +98,7 @@ impl Tls {
             self.flush_or_fail(id, served, tcp);
             self.notify_owner(id, tcp);
         }
+
         let allowed = self.allowed_bytes();
         if self.links.bytes() > allowed {
             self.evict(allowed, tcp);
@@ -368,6 +371,7 @@ impl Tls {
         let (Some(link), Some(status)) = (self.links.get_mut(id), tcp.status(id)) else {
             return Ok(());
         };
+
         let is_new = matches!(link.stage, LinkStage::Handshake(None));
         let mut has_work = self.handshakes.waiting.contains(&link.queue_key());
         if !has_work {
@@ -381,12 +385,14 @@ impl Tls {
                 }
             }
         }
+
         // Fail if the peer has closed. This also avoids computing a signature for a client that left after its
         // ClientHello.
         if link.is_drained(tcp) && (is_new || !has_work) {
             let reason = status.end.and_then(TcpCloseReason::error_message);
             return Err(reason.unwrap_or("connection closed during the TLS handshake"));
         }
+
         let is_client = matches!(link.role, Role::Client(..) | Role::NodeClient);
         if has_work || (is_new && is_client && status.state == TcpState::Established) {
             self.handshakes.waiting.insert(link.queue_key());
@@ -425,6 +431,7 @@ impl Tls {
             return Err(lost);
         };
         let mut buffers = core::mem::take(&mut link.buffers);
+
         let is_for_web_server =
             matches!(link.role, Role::Server(_)) && link.service.port == HTTP_PORT;
         if is_for_web_server
@@ -434,6 +441,7 @@ impl Tls {
             link.role = Role::Server(Alpn::Http);
             link.service.port = VIRTUAL_HOSTS_BACKLOG;
         }
+
         let role = link.role.clone();
         let peer = SocketAddr::new(link.peer.address, link.peer.port);
         let receiver = cx.start_job(JobOptions::normal(HANDSHAKE_CPU_TIME), move || {

@@ -65,6 +65,7 @@ impl<'a> TlsStreams<'a> {
         if tls.staged_for != Some(id) {
             tls.encrypt_staged(tcp);
         }
+
         let can_offload = tls.can_offload();
         let Some(link) = tls.links.get_mut(id) else {
             return 0;
@@ -73,6 +74,7 @@ impl<'a> TlsStreams<'a> {
         if tcp_space == 0 && link.batches.is_sealing() {
             return 0;
         }
+
         let is_batch = can_offload && link.supports_batches();
         // Take slightly more than TCP can accept, because TCP signals writability only after a short write. A batch
         // takes at least a full record, because the space that one ACK frees is too small for a job.
@@ -86,10 +88,12 @@ impl<'a> TlsStreams<'a> {
         if count == 0 {
             return 0;
         }
+
         link.spend_budget(count, &mut tls.tick);
         if link.tick_budget(&tls.tick) < SMALL_SHARE_BYTES {
             tls.links.wake(id);
         }
+
         let is_whole_record = tls.staged.is_empty() && count == space;
         if is_whole_record && !is_batch {
             tls.encrypt(id, &bytes[..count], tcp);

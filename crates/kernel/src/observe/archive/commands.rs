@@ -49,6 +49,7 @@ fn history(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
         unknown,
     } = parse_request(call, cx)?;
     let skip = call.number(SKIP).unwrap_or(0) as usize;
+
     let mut nodes = streams::member_nodes(cx);
     if let Some(node) = call.number(NODE) {
         nodes.retain(|it| u64::from(*it) == node);
@@ -56,6 +57,7 @@ fn history(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
             return Err(format!("the cluster has no node {node}").into());
         }
     }
+
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let _turn = wait_for_turn(&mut cx).await;
         let mut asked = Vec::new();
@@ -64,6 +66,7 @@ fn history(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
                 cx.with(|kernel, _| streams::open(kernel, node, StreamService::Metrics, &query));
             asked.push((node, stream));
         }
+
         let mut answers = Vec::new();
         let mut unanswered = Vec::new();
         for (node, stream) in asked {
@@ -72,6 +75,7 @@ fn history(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
                 Err(_) => unanswered.push(node),
             }
         }
+
         let chart = Chart::merge(&query, &answers);
         if chart.series.is_empty() {
             if let Some(error) = unknown.filter(|_| unanswered.is_empty()) {
@@ -81,6 +85,7 @@ fn history(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
         } else if let Some(note) = note {
             cx.print_line(format_args!("{note}"));
         }
+
         cx.with(|kernel, report| {
             streams::report_unanswered(report, &unanswered);
             if !kernel.get::<Chunks>().store.is_persistent() {
@@ -99,6 +104,7 @@ fn parse_request(call: &Call, cx: &KernelContext) -> Result<HistoryRequest, Fail
     let range = TimeRange::parse(call.text(SINCE), call.text(UNTIL), now_ns)?;
     let mut query = MetricQuery::new(range, now_ns);
     let scope = Scope::of(cx, call.subject);
+
     let options = [
         (SERVICE, SubjectKind::Service),
         (VOLUME, SubjectKind::Volume),
@@ -113,6 +119,7 @@ fn parse_request(call: &Call, cx: &KernelContext) -> Result<HistoryRequest, Fail
             "use only one of --service, --volume and --route"
         )));
     }
+
     let owners = &cx.get::<MetricArchiver>().owners;
     let mut note = None;
     let mut unknown = None;
@@ -131,12 +138,14 @@ fn parse_request(call: &Call, cx: &KernelContext) -> Result<HistoryRequest, Fail
             // While nothing names a volume, it has no project.
             query.select_projects(vec![owner.into(), NO_PROJECT_GROUP.into()]);
         }
+
         if found.is_none() {
             unknown = Some(unknown_name(kind.name(), name));
         } else if recorded != name {
             note = Some(format!("showing the whole {kind} {recorded}"));
         }
     }
+
     let project = call.text(PROJECT);
     if let Some(project) = project {
         scope.check_project(Some(project))?;
@@ -145,6 +154,7 @@ fn parse_request(call: &Call, cx: &KernelContext) -> Result<HistoryRequest, Fail
             unknown = Some(unknown_name("project", project));
         }
     }
+
     if let Some(metric) = call.text(SERIES).and_then(Metric::parse) {
         let kind = metric.kind();
         let is_about_nodes = subject.is_none() && project.is_none();
@@ -155,6 +165,7 @@ fn parse_request(call: &Call, cx: &KernelContext) -> Result<HistoryRequest, Fail
         }
         query.select_metric(metric);
     }
+
     Ok(HistoryRequest {
         query,
         note,

@@ -70,10 +70,12 @@ impl Owners {
             generation,
             ..Self::default()
         };
+
         let config = cx.config.current();
         for (key, volume) in config.all::<VolumeResource>() {
             self.add_volume(key, volume);
         }
+
         for view in inventory::containers(cx) {
             self.add_service(config, &view.service, &view.settings);
             self.services
@@ -87,9 +89,11 @@ impl Owners {
                 self.docker.insert(view.service.clone(), compose_service);
             }
         }
+
         for job in inventory::jobs(cx) {
             self.add_service(config, job.service().as_str(), job);
         }
+
         // The inventory has no machines.
         for name in config.of_kind(ServiceResource::KIND).into_keys() {
             if !self.services.projects.contains_key(name)
@@ -195,6 +199,7 @@ fn record_volumes(cx: &KernelContext, owners: &Owners, archive: &mut MetricArchi
             Counter(counters.written_bytes),
         );
     };
+
     volumes.visit_volumes(VolumeOwner::Users, &mut |it| {
         record(
             it.name.as_str(),
@@ -203,6 +208,7 @@ fn record_volumes(cx: &KernelContext, owners: &Owners, archive: &mut MetricArchi
             it.counters,
         );
     });
+
     // All nodes know a distributed volume, so only its writer records it.
     let distributed = volumes.distributed.volumes.iter().flatten();
     for volume in distributed.filter(|it| it.is_attached) {

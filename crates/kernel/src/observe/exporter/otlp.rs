@@ -54,6 +54,7 @@ fn write_span(out: &mut Writer<'_>, clock: &WallClock, span: &Span) -> Result<()
         out.uint(6, kind)?;
         out.fixed64(7, nanos(span.start))?;
         out.fixed64(8, nanos(span.end))?;
+
         for (key, value) in &span.attributes {
             attribute(out, 9, key, value)?;
         }
@@ -69,6 +70,7 @@ fn write_span(out: &mut Writer<'_>, clock: &WallClock, span: &Span) -> Result<()
                 out.bytes(2, &other.bytes())
             })?;
         }
+
         match &span.error {
             None => Ok(()),
             Some(error) => out.message(15, |out| {

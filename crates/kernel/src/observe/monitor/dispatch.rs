@@ -46,13 +46,16 @@ impl Monitor {
                 .any(|(it, _)| it.rule.name.as_str() == "leader-lost"),
             is_loading_store: cx.get::<Database>().load().is_some(),
         };
+
         let dispatcher = &mut self.dispatcher;
         dispatcher.begin_round(now, roster, active_alerts(&self.watcher, cx));
         let needs_exchange = dispatcher.needs_exchange();
+
         if let Some(changes) = dispatcher.poll(now, TIMELINE, Severity::Info) {
             changes.iter().for_each(|change| record(cx, change));
             dispatcher.on_result(now, TIMELINE, &Ok(()));
         }
+
         for receiver in &self.receivers {
             let name = &receiver.name;
             let changes = if receiver.kind == ReceiverKind::Heartbeat {
@@ -67,6 +70,7 @@ impl Monitor {
                 self.deliveries.insert(name.clone(), delivery);
             }
         }
+
         if needs_exchange {
             self.start_exchange(cx);
         }

@@ -109,6 +109,7 @@ pub(super) fn send_test(call: &Call, cx: &mut KernelContext, _: &mut Report) -> 
     if attempts.is_empty() {
         return Err(NO_RECEIVER.into());
     }
+
     Ok(CommandOutcome::wait(
         DELIVERY_TIMEOUT,
         async move |mut task| {
@@ -124,12 +125,14 @@ pub(super) fn send_test(call: &Call, cx: &mut KernelContext, _: &mut Report) -> 
                         .dispatcher
                         .on_test_result(now, name, &result);
                 });
+
                 has_failed |= result.is_err();
                 lines.push(match result {
                     Ok(()) => format!("{name}: sent"),
                     Err(error) => format!("{name}: {}", receiver.explain(&error)),
                 });
             }
+
             if has_failed {
                 return Err(
                     task.fail_with_details("a receiver did not get the test".into(), &lines)

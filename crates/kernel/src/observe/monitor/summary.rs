@@ -86,6 +86,7 @@ pub(super) fn active_alerts(evaluator: &AlertEvaluator, cx: &KernelContext) -> V
             AlertPhase::Pending { since } => since,
             AlertPhase::Firing(firing) => firing.since,
         };
+
         let firing = series.firing();
         let is_local = !CLUSTER_WIDE.contains(&rule.measurement.as_str());
         let is_silenced = watch.silent_until.is_some_and(|until| now < until);
@@ -93,6 +94,7 @@ pub(super) fn active_alerts(evaluator: &AlertEvaluator, cx: &KernelContext) -> V
         let is_planned = rule.measurement.as_str() == "cluster_node_is_down"
             && rebooting.is_some_and(|node| series.labels.as_str() == format!("node={node}"))
             && now.since(since) < REBOOT_GRACE;
+
         let AlertSummary { text, see } = AlertSummary::new(rule, series);
         alerts.push(ActiveAlert {
             key: AlertKey {

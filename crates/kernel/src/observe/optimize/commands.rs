@@ -101,6 +101,7 @@ fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         CapabilityEventKind::CheckFail,
     ]
     .map(|kind| grants.event_count(kind));
+
     let paths = [
         ("firewall", without_search, checks),
         (
@@ -113,6 +114,7 @@ fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     for (name, of, to) in paths {
         table.row(cells! { name, to, of, Value::Ratio { of, to } });
     }
+
     report
         .fields("control loop")
         .count("rounds", cx.tick.ticks)

@@ -112,6 +112,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             .text("trigger", keeps);
         return Ok(());
     };
+
     let stats = profiler.stats();
     let mean = stats.cost.as_nanos().checked_div(stats.samples);
     let state = if profiles.running.is_some() {
@@ -128,6 +129,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .value("max_ns", (stats.samples > 0).then_some(stats.longest))
         .count("profiles_bytes", profiles.bytes())
         .count("profiles_max_bytes", profiles.bytes_max);
+
     let mut table = report.table(
         "profiles",
         columns![number trigger started_ns duration_ns rate_per_s samples busy_ratio],
@@ -283,6 +285,7 @@ pub(super) const fn ratio(of: u32, to: u32) -> Value<'static> {
 fn tree(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (profile, names) = requested_profile(call, cx, 0)?;
     show_profile(&profile, report);
+
     let tree = &profile.tree;
     let totals = tree.totals();
     let mut table = report.table("calls", columns![total_ratio self_ratio samples function]);
@@ -297,6 +300,7 @@ fn tree(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
                 format_args!("{:indent$}{name}", "")
             });
         }
+
         let first = stack.len();
         let samples_min = tree.samples.div_ceil(SHARE_SHOWN);
         let called = tree
@@ -304,6 +308,7 @@ fn tree(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
             .filter(|called| totals[*called] >= samples_min);
         stack.extend(called.map(|called| (called, indent, false)));
         stack[first..].sort_indirect_by_key(|(called, ..)| totals[*called]);
+
         let are_several = stack.len() > first + 1;
         for (_, indent, has_siblings_too) in &mut stack[first..] {
             *indent += if are_several || has_siblings { 2 } else { 0 };
@@ -412,6 +417,7 @@ pub(super) fn threads_and_jobs(
             thread.name.as_str(), thread.waited, thread.longest_wait, thread.run_time
         });
     }
+
     let mut sites: Vec<_> = cx.jobs.sites.iter().collect();
     sites.sort_indirect_by_key(|site| Reverse(site.waits.sum()));
     let columns = columns![submitted_from jobs waited_ns p99_ns max_ns];
@@ -431,6 +437,7 @@ pub(super) fn threads_and_jobs(
 pub(super) fn memory(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let profiler = profiler(cx)?;
     let names = Symbolizer(profiler.symbols().ok());
+
     let mut tree = CallTree::default();
     let mut allocating = SortedMap::new();
     profiler.visit_heap(&mut |bytes, frames| {
@@ -443,6 +450,7 @@ pub(super) fn memory(_: &Call, cx: &KernelContext, report: &mut Report) -> Resul
         let site = frames.find(|function| !allocates(*function));
         tree.add_weighted(site.into_iter(), (bytes / KIB) as u32);
     });
+
     let view = cx.memory();
     let known = u64::from(tree.samples) * KIB;
     report
@@ -450,6 +458,7 @@ pub(super) fn memory(_: &Call, cx: &KernelContext, report: &mut Report) -> Resul
         .count("heap_used_bytes", view.heap_used_bytes)
         .count("sampled_bytes", known)
         .count("profiles_bytes", cx.get::<Profiles>().bytes());
+
     let mut spots = tree.hotspots();
     spots.sort_indirect_by_key(|spot| Reverse(spot.self_samples));
     let mut table = report.table(

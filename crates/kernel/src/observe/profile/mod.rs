@@ -127,10 +127,12 @@ impl Profiles {
         let Some(profiler) = cx.machine.profiler() else {
             return;
         };
+
         self.end(cx);
         profiler.stop();
         // Discard stale samples.
         while profiler.take(&mut [0; SAMPLE_FRAMES_MAX]).is_some() {}
+
         let now = cx.now();
         self.count += 1;
         self.running = Some(Recording {

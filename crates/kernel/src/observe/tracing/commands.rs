@@ -292,6 +292,7 @@ pub(super) fn draw_timeline(trace: TraceId, gathered: &CollectedTrace, report: &
         .iter()
         .map(|it| it.span.node)
         .collect::<SortedSet<_>>();
+
     let mut fields = report.fields("trace");
     fields
         .text("trace", &trace.text())
@@ -301,6 +302,7 @@ pub(super) fn draw_timeline(trace: TraceId, gathered: &CollectedTrace, report: &
     for node in &gathered.silent {
         fields.value("no_answer_from_node", *node);
     }
+
     let columns = columns![span node start_ns duration_ns timeline];
     let mut table = report.table("spans", columns);
     for it in &aligned {
@@ -310,6 +312,7 @@ pub(super) fn draw_timeline(trace: TraceId, gathered: &CollectedTrace, report: &
             format_args!("{name}"), node(it.span), it.start, it.duration(), format_args!("{bar}")
         });
     }
+
     for it in &aligned {
         if let Some(error) = it.span.error.as_deref() {
             let mut table = report.continue_table("errors", columns![span node error]);

@@ -68,9 +68,11 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             "device_records_missed",
             security.device_audit.missed_count(),
         );
+
     report_persisted(cx, report);
     report_verification(trail, report);
     report_anchors(trail, report);
+
     let counts = trail.counts();
     let levels = Level::NAMES.iter().zip(counts.by_level);
     report_counts(report, "levels", &["level", "count"], levels);

@@ -68,6 +68,7 @@ impl PersistentLog {
             self.complete_query();
             return;
         };
+
         // After a disk failure, the log is replayed from scratch.
         if logs.get(&LogArea::AUDIT).has_failed() {
             self.trail.detach();
@@ -75,9 +76,11 @@ impl PersistentLog {
         if logs.get(&LogArea::MESSAGES).has_failed() {
             self.messages.detach();
         }
+
         self.trail.step(now, logs.get_mut(&LogArea::AUDIT), trail);
         self.messages
             .step(logs.get_mut(&LogArea::MESSAGES), messages);
+
         if let Some(query) = &mut self.query {
             query.cancel_if_abandoned();
             let boot = self.trail.boot_number().unwrap_or(0);
@@ -454,6 +457,7 @@ impl AuditTrailWriter {
         let Some(mut current) = self.current else {
             return false;
         };
+
         let boot = current.boot;
         let link = current.at;
         let base = trail.chain().base();
@@ -473,6 +477,7 @@ impl AuditTrailWriter {
             }
             return true;
         }
+
         let Some(sealed) = trail.chain().iter_from(current.at.entries).next() else {
             return false;
         };

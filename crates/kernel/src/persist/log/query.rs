@@ -102,6 +102,7 @@ impl LogQuery {
         if self.end.is_some() {
             return;
         }
+
         let log = logs.get_mut(self.area());
         if !self.is_reading {
             match self.begin(log, range) {
@@ -112,6 +113,7 @@ impl LogQuery {
             }
             return;
         }
+
         let end = log.poll_read(&mut |lsn, record| self.on_record(lsn, record));
         match end {
             None => {}

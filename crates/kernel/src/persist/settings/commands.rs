@@ -250,6 +250,7 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
     let number = call.number(0);
     let replacement =
         Replacement::parse(call, &call.arguments[usize::from(number.is_some())..], cx)?;
+
     Ok(CommandOutcome::wait(
         CONFIGURE_TIMEOUT,
         async move |mut task| {
@@ -273,6 +274,7 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
                                 - 1,
                         )
                     };
+
                     let target = number
                         .or_else(previous)
                         .ok_or("the history has no change to undo")?;
@@ -283,6 +285,7 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
                     }
                     draft.remove::<Unconfirmed>("");
                 }
+
                 let mut answer = replacement.finish(cx, draft)?;
                 if missing > 0 {
                     answer += &format!(

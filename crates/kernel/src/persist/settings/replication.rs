@@ -45,6 +45,7 @@ impl Replication {
             cx.config.replica.revision() > 0 || cx.get::<Database>().is_member() == Some(true);
         cx.config.is_shared = cx.node_number().is_some() && is_member;
         self.read_table(cx, false);
+
         for flight in core::mem::take(&mut self.in_flight) {
             match flight.result.try_recv() {
                 None => self.in_flight.push(flight),
@@ -66,6 +67,7 @@ impl Replication {
                 )),
             }
         }
+
         self.publish(cx);
         for request in core::mem::take(&mut cx.config.requests) {
             if let Some((_, revision)) = &request.revision
@@ -96,6 +98,7 @@ impl Replication {
         {
             return;
         }
+
         let fields = fields.into_iter().flat_map(|it| it.iter());
         let table = cx
             .config
@@ -106,6 +109,7 @@ impl Replication {
         if self.is_table_behind {
             return;
         }
+
         // If the table is still older, the store has lost data, or this node has joined another cluster.
         if is_older && (table.revision() == 0 || !cx.config.is_shared) {
             let info = ConfigChange::by_kernel("recovery")
@@ -153,6 +157,7 @@ impl Replication {
             if *base != cx.config.replica.revision() {
                 return request.reply.send(Ok(false));
             }
+
             let pending = cx.config.replica.pending();
             is_pending = pending.iter().any(|it| it.info.id == revision.info.id);
             let proposal =
@@ -170,6 +175,7 @@ impl Replication {
                 };
             }
         }
+
         let result = cx.get_mut::<Database>().update_table(update);
         self.in_flight.push(InFlight {
             request,

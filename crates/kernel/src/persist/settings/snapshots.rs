@@ -125,9 +125,11 @@ impl SnapshotLog {
             }
             return false;
         }
+
         if saved == self.saved {
             return true;
         }
+
         let last = bytes.len().saturating_sub(1) / PART_BYTES;
         let flags = |index| {
             let mut flags = 0;
@@ -143,6 +145,7 @@ impl SnapshotLog {
         self.unwritten = parts
             .map(|(index, part)| [&flags(index), part].concat())
             .collect();
+
         self.saved = saved;
         self.counters.saves += 1;
         self.step(cx)

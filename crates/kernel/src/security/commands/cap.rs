@@ -90,6 +90,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         .count("grants", (rights().count() - delegations) as u64)
         .count("delegations", delegations as u64)
         .count("changes_refused", grants.refused_count());
+
     let columns = columns![subject standing temporary policy];
     let mut table = report.table("subjects", columns);
     for &subject in grants.subjects() {
@@ -104,6 +105,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             &*set_text(policy, Policy::MASKED)
         });
     }
+
     let columns =
         columns![number from to capabilities constraints running expires_in_ns by version];
     let mut table = report.table("rights", columns);
@@ -253,10 +255,12 @@ fn audit(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
         .fields("events")
         .count("kept", retained as u64)
         .count("dropped", grants.events_dropped());
+
     let mut table = report.table("totals since boot", columns![event count]);
     for kind in CapabilityEventKind::ALL {
         table.row(cells! { kind.name(), grants.event_count(kind) });
     }
+
     let columns = columns![at_ns event subject capabilities right by count];
     let mut table = report.table("latest events", columns);
     for event in grants.events().skip(retained.saturating_sub(wanted)) {
@@ -268,6 +272,7 @@ fn audit(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
             event.count
         });
     }
+
     let mut table = report.table("fast checks passed", columns![subject capability count]);
     for &subject in grants.subjects() {
         for capability in Capability::ALL {

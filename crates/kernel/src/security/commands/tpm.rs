@@ -69,6 +69,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .value("firmware_version", tpm.identity.firmware_version)
         .counters(&tpm.counters)
         .value("max_ns", tpm.counters.latency.longest());
+
     report
         .fields("event log")
         .count("events", log.len() as u64)
@@ -76,6 +77,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .text("firmware_log", measured.firmware_log_status())
         .count("bytes", log.as_bytes().len() as u64)
         .count("refused", log.refused_count());
+
     let mut table = report.table("phases", columns![phase state at_ns]);
     for (phase, ended) in measured.phase_end_times() {
         let state = match ended {

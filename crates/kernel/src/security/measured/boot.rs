@@ -255,6 +255,7 @@ impl MeasuredBoot {
         } else {
             self.log.reset(&[HashAlgorithm::Sha256]);
         }
+
         let firmware_log = core::mem::take(&mut self.inputs.firmware_log);
         let mut is_adopted = false;
         // Without the TPM's PCRs the firmware's log cannot be verified, so it is not used.
@@ -264,11 +265,13 @@ impl MeasuredBoot {
                 Err(error) => self.firmware_problem = Some(error.reason()),
             }
         }
+
         // If a PCR was extended without a log event, replaying the log can never reproduce its value.
         if is_tpm && self.initial_pcrs != Some(self.log.expected_pcrs().first_pcrs()) {
             self.unattested_reason = Some(UNLOGGED_EVENTS);
             self.warning = Some(Text::truncated(UNLOGGED_EVENTS));
         }
+
         self.root = root;
         if !is_adopted {
             self.measure_required(now, Measurement::for_loader(self.path));
@@ -423,6 +426,7 @@ impl MeasuredBoot {
         {
             self.on_tpm_lost(now, error);
         }
+
         let extending = self.waiting.front().and_then(|(job, _)| *job);
         let id = Some(id);
         if extending == id {

@@ -55,6 +55,7 @@ fn retain(config: &mut Configuration, keep: &mut dyn FnMut(Credential) -> bool) 
             removed_s3_keys.push(name);
         }
     }
+
     for (name, old) in before.all::<User>() {
         let mut user = old.clone();
         user.s3_keys
@@ -85,6 +86,7 @@ fn retain(config: &mut Configuration, keep: &mut dyn FnMut(Credential) -> bool) 
                 format!("store password of {name}"),
             ))
         });
+
         if user != old {
             config.put(name, &user);
         }
@@ -146,10 +148,12 @@ fn keep_successors(current: &Configuration, wanted: &Configuration, draft: &mut 
             draft.put(name, &successor);
         }
     }
+
     for (name, old) in wanted.all::<User>() {
         let (Some(now), Some(kept)) = (current.get::<User>(name), draft.get::<User>(name)) else {
             continue;
         };
+
         let mut user = kept.clone();
         if user.tokens.is_empty() && !old.tokens.is_empty() {
             user.tokens = now.tokens;
@@ -168,6 +172,7 @@ fn keep_successors(current: &Configuration, wanted: &Configuration, draft: &mut 
                 user.s3_keys.push(key);
             }
         }
+
         if user != kept {
             draft.put(name, &user);
         }

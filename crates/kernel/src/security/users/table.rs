@@ -95,6 +95,7 @@ impl UserTable {
             )
             .into());
         }
+
         let mut verifiers = Vec::new();
         for line in &user.ssh_keys {
             verifiers.push((Verifier::SshKey(SshKey::parse(line)?.fingerprint), None));
@@ -105,6 +106,7 @@ impl UserTable {
         for (hash, expires) in &user.certificates {
             verifiers.push((Verifier::Certificate(*hash), parse_expiry(expires)?));
         }
+
         let is_unchanged = old.user(subject).is_some_and(|it| {
             it.role == user.role
                 && it.limits() == user.limits()
@@ -129,6 +131,7 @@ impl UserTable {
                 caller,
             });
         }
+
         self.users.insert(subject, user);
         Ok(())
     }

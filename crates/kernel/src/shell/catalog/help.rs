@@ -167,6 +167,7 @@ fn explain(topic: &[&str], report: &mut Report) -> Result<(), Failure> {
     };
     let found = by_prefix.filter(|it| !it.1.is_empty()).or_else(by_alias);
     let (command, selected) = found.ok_or_else(|| unknown_name(topic))?;
+
     let is_whole = selected.len() >= command.actions.len();
     let mut lines = report.text("");
     match selected[..] {
@@ -183,6 +184,7 @@ fn explain(topic: &[&str], report: &mut Report) -> Result<(), Failure> {
             )),
         _ => lines.line(format_args!("{}: {}", command.name, command.summary)),
     };
+
     let mut placeholders = selected
         .iter()
         .flat_map(|it| it.1.arguments)
@@ -192,6 +194,7 @@ fn explain(topic: &[&str], report: &mut Report) -> Result<(), Failure> {
     if !command.details.is_empty() && (is_whole || explains_arguments) {
         lines.line(command.details);
     }
+
     for example in command.examples {
         if is_whole
             || selected
@@ -203,12 +206,14 @@ fn explain(topic: &[&str], report: &mut Report) -> Result<(), Failure> {
                 .line(format_args!("  {example}"));
         }
     }
+
     if selected.len() > 1 {
         list_subcommands(command, &selected, !is_whole, report);
     }
     if let [(_, action)] = selected[..] {
         list_options(action, report);
     }
+
     if let Some(group) = Group::parse(command.name).filter(|_| is_whole) {
         let others = commands().filter(|it| it.group == group && it.name != command.name);
         let names = Vec::from_iter(others.map(|it| it.name)).join(", ");

@@ -72,12 +72,14 @@ pub(crate) fn unknown_name(words: &[&str]) -> Failure {
         verdict: Verdict::Unknown,
         text,
     };
+
     let words = expand_noun(words);
     let (noun, rest) = words.split_first().unwrap_or((&"", &[]));
     let Some(command) = find_command(noun) else {
         let hint = closest_command(noun).map_or("see help".into(), did_you_mean);
         return unknown(format!("unknown command \"{}\"; {hint}", excerpt(noun)));
     };
+
     let depth = (!rest.is_empty() && !next_words(command, &rest[..1]).is_empty()).into();
     let known = next_words(command, &rest[..depth]);
     let name = words[..=depth].join(" ");
@@ -87,6 +89,7 @@ pub(crate) fn unknown_name(words: &[&str]) -> Failure {
             expected(&known)
         ));
     };
+
     let typed = format!("{name} {word}");
     let equivalent = EQUIVALENTS.iter().find(|it| it.0 == typed).map(|it| it.1);
     let hint = match equivalent.or_else(|| closest_match(word, known.iter().copied())) {

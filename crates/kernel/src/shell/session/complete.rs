@@ -65,6 +65,7 @@ impl<'a> SessionCompleter<'a> {
             }
             None => {}
         }
+
         let named = action.arguments.iter().filter(|it| !it.option.is_empty());
         let takes_value = |word: &str| {
             named
@@ -92,6 +93,7 @@ impl<'a> SessionCompleter<'a> {
             }
             next
         });
+
         match argument.map(|argument| argument.kind) {
             Some(ArgumentKind::Keyword(words)) => words.iter().for_each(|word| out.offer(word)),
             Some(ArgumentKind::Command) => offer_commands(out),

@@ -142,11 +142,13 @@ impl ShellSession {
         self.files.names.clear();
         self.files.is_known = true;
         self.next_key = Some(b'\t');
+
         let line = alloc::format!("ls '{}'", self.files.directory);
         // Completion never inserts a name that contains a quote.
         if line.len() > LINE_MAX || self.files.directory.contains('\'') {
             return;
         }
+
         let invocation = CommandInvocation {
             line: &line,
             command: 0,
@@ -168,6 +170,7 @@ impl ShellSession {
         let Some(edit) = &mut self.edit else {
             return;
         };
+
         let path = edit.editor.path();
         let text = edit.editor.contents();
         let command = catalog::find("edit");
@@ -181,6 +184,7 @@ impl ShellSession {
                 is_scoped: false,
             })
         });
+
         match (permit, FileRequest::new(path, FileAction::Put { text })) {
             (Some(Ok(permit)), Ok(request)) => {
                 let execution = CommandExecution {

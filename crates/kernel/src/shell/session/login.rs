@@ -72,6 +72,7 @@ impl ShellSession {
             | State::Attached { .. } => false,
             _ => return,
         };
+
         // This runs in every tick, so the usual case does not read the clock.
         let has_login = cx.get::<Security>().users.has_console_login;
         let is_current = match self.caller.credential {
@@ -81,16 +82,19 @@ impl ShellSession {
         if is_current {
             return;
         }
+
         self.maybe_log_out();
         if let Some(login) = &mut self.login {
             login.typed = has_login.then(String::new);
         }
+
         // The next user must not see this one's history, screen or file names.
         self.frontend = ShellFrontend::new(self.mode);
         self.files.invalidate();
         self.internal_request = None;
         self.edit = None;
         self.next_key = None;
+
         if self.frontend.is_terminal() {
             self.output.set_overpainting(false);
             self.output.clear();

@@ -344,6 +344,7 @@ impl ShellSession {
     /// Takes one step; returns whether there may be more to do now.
     fn maybe_step(&mut self, now: Instant, cx: &mut ContextOwner) -> bool {
         self.follow_login(cx);
+
         // Handle the most common state first, without moving it out of `self`.
         if let State::Editing = self.state {
             if self.is_locked() {
@@ -353,6 +354,7 @@ impl ShellSession {
             self.maybe_show_hint(cx);
             return self.take_input(now, cx);
         }
+
         match core::mem::replace(&mut self.state, State::Editing) {
             State::Editing => {}
             State::Disconnected => {
@@ -495,6 +497,7 @@ impl ShellSession {
         if let Some(size) = self.frontend.size() {
             terminal.set_size(size.columns, size.rows);
         }
+
         let waiting = self.input.front_slice();
         let keys = waiting
             .split(|key| *key == DETACH_KEY)
@@ -506,6 +509,7 @@ impl ShellSession {
         } else {
             terminal.exchange(cx, keys, self.output.space())
         };
+
         let Some(mut exchanged) = exchanged else {
             // The key that has ended the program is not part of the next line.
             let interrupt = keys.iter().rposition(|key| *key == CTRL_C);
@@ -517,6 +521,7 @@ impl ShellSession {
             self.end_line(progress.verdict);
             return true;
         };
+
         if !self.frontend.is_terminal() {
             // Control bytes are reserved for the framed protocol.
             exchanged
@@ -566,6 +571,7 @@ impl ShellSession {
         task.set_caller(self.caller.subject);
         let result = task.advance(cx, &mut self.report);
         cx.spans.set_current_context(None);
+
         let permit = execution.permit.take();
         let Some(result) = result else {
             if let Some(text) = task.take_progress(cx.now()) {
@@ -574,6 +580,7 @@ impl ShellSession {
             self.state = State::Awaiting { execution, task };
             return false;
         };
+
         if let Err(failure) = result {
             cx.on_request_failed(self.caller.subject, &failure);
             // A task that fails on its first poll counts as never started.
@@ -587,6 +594,7 @@ impl ShellSession {
             execution.on_failure = failure.verdict;
         }
         execution.end_span(cx, self.report.error());
+
         let has_succeeded = self.report.error().is_none() && self.internal_request.is_none();
         if let (&TaskPurpose::Power(action), true) = (&task.purpose, has_succeeded) {
             execution.deferred = Some(Box::new(move |cx| cx.request_power_action(action)));

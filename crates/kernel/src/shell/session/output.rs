@@ -152,6 +152,7 @@ impl ShellSession {
             Some(_) => execution.on_failure,
             None => Verdict::Succeeded,
         });
+
         if let Some(period) = execution.watch {
             self.output.set_overpainting(false);
             self.output.push(ERASE_BELOW);
@@ -161,6 +162,7 @@ impl ShellSession {
             };
             return;
         }
+
         if let Some(deferred) = execution.deferred {
             self.end_response(verdict);
             self.state = State::Draining {
@@ -169,6 +171,7 @@ impl ShellSession {
             };
             return;
         }
+
         self.is_paging = execution.paging.unwrap_or(self.is_paging);
         if execution.is_clearing && self.frontend.is_terminal() {
             self.output.push(CLEAR_SCREEN);

@@ -111,6 +111,7 @@ impl CommandInvocation<'_> {
             }
             Err(_) => return None,
         };
+
         let command = line.commands().nth(self.command)?;
         report.begin(command.source);
         let mut span = None;
@@ -121,10 +122,12 @@ impl CommandInvocation<'_> {
                 CommandExecution::failed(failure.verdict, &failure.text, report)
             }
         };
+
         // If the command started a task, the filters are applied later, once the report is complete.
         if execution.task.is_none() && report.error().is_none() {
             filter::apply(command.filters, report);
         }
+
         cx.spans.set_current_context(None);
         execution.span = span;
         if execution.task.is_none() {
@@ -146,11 +149,13 @@ impl CommandInvocation<'_> {
             let text = format_args!("permission denied: the session has ended; log in again");
             return Err(Failure::with_verdict(Verdict::Forbidden, text));
         }
+
         let resolved = invocation::resolve(command.words)?;
         let arguments = resolved.arguments();
         let call = resolved.call(&arguments, self.caller.subject);
         let named = call.command;
         let action = call.action;
+
         let now = cx.now();
         let open = cx
             .spans
@@ -160,6 +165,7 @@ impl CommandInvocation<'_> {
         }
         cx.spans.set_current_context(Some(open.context()));
         *span = Some(open);
+
         if action.access.is_mutating() && !self.caller.may_change {
             let name = FullCommandName {
                 command: named,
@@ -176,6 +182,7 @@ impl CommandInvocation<'_> {
                 "watch repeats only commands that show something",
             ));
         }
+
         let permit = cx.authorize(&CommandRequest {
             subject: self.caller.subject,
             command: named,
@@ -187,6 +194,7 @@ impl CommandInvocation<'_> {
         let slot = self
             .admit(action.run, cx)
             .inspect_err(|failure| notify_failure(cx, &permit, failure))?;
+
         cx.refresh_snapshot();
         let mut execution = CommandExecution::default();
         let outcome = match action.run {
@@ -213,6 +221,7 @@ impl CommandInvocation<'_> {
                 .and_then(|outcome| self.check(outcome))
                 .inspect_err(|failure| notify_failure(cx, &permit, failure))?,
         };
+
         let is_change = action.run.is_mutating();
         match outcome {
             CommandOutcome::Done => {}

@@ -151,11 +151,13 @@ impl DiskBenchmark {
         if !TASKS.iter().any(|task| config.selects(task)) {
             return Err(Self::BAD_DEPTH_MESSAGE);
         }
+
         let inside = facts.sectors.saturating_sub(2 * EDGE_SECTORS);
         let span_sectors = inside.min(SPAN_SECTORS_MAX);
         if span_sectors < EDGE_SECTORS || facts.transfer_bytes_max < LARGE_REQUEST_BYTES {
             return Err(Self::TOO_SMALL_MESSAGE);
         }
+
         while !self.buffers.is_full() {
             let buffer = memory
                 .take_buffer(LARGE_REQUEST_BYTES)
@@ -163,6 +165,7 @@ impl DiskBenchmark {
             // Cannot fail: the list is not full.
             let _ = self.buffers.push(buffer);
         }
+
         self.run = Some(DiskBenchRun::boxed(
             reply,
             config,
@@ -338,6 +341,7 @@ impl DiskBenchRun {
         if self.load.in_flight > 0 || !self.is_time_up(now) {
             return;
         }
+
         let results = TaskResult {
             scheduler: self
                 .comparison
@@ -352,6 +356,7 @@ impl DiskBenchRun {
         // Cannot fail: there is one entry per task.
         let _ = self.results.push(results);
         self.load = Load::new();
+
         if self
             .comparison
             .as_mut()
@@ -385,6 +390,7 @@ impl DiskBenchRun {
         let Some(number) = free else {
             return Err(Some(buffer));
         };
+
         let blocks = self.span_sectors / task.sectors();
         let sector = if task.is_random {
             load.prng.below(blocks) * task.sectors()
@@ -393,6 +399,7 @@ impl DiskBenchRun {
         };
         load.next_sector = (sector + task.sectors()) % (blocks * task.sectors());
         let sector = EDGE_SECTORS + sector;
+
         let mut request = self.request(number, task.operation, sector, task.sectors());
         request.data = Some(buffer);
         io.submit(now, request).map_err(|(error, request)| {
@@ -446,6 +453,7 @@ impl DiskBenchRun {
             report.fail(format_args!("{}: {error}", self.name));
             return;
         }
+
         let written = match self.config.permission {
             Some(_) => "yes",
             None => "no",
@@ -455,6 +463,7 @@ impl DiskBenchRun {
             .text("disk", self.name)
             .count("span_bytes", self.span_sectors * SECTOR_BYTES as u64)
             .text("written", written);
+
         let columns = columns![scheduler load depth requests_per_s bytes_per_s p50_us p99_us];
         // Only a comparison has the scheduler column.
         let from = usize::from(self.comparison.is_none());

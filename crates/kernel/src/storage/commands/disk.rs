@@ -214,10 +214,12 @@ fn submit(call: &Call, kernel: &KernelContext, operation: DiskOperation) -> Comm
     if text.len() > SECTOR_BYTES {
         return Err(text_too_long(text.len(), SECTOR_BYTES));
     }
+
     let permit = match operation {
         Read | Flush => None,
         Write | WriteZeroes | Discard => Some(permission(call, kernel)?),
     };
+
     let disk = disk_argument(call, kernel)?;
     let DiskInfo {
         name,
@@ -235,6 +237,7 @@ fn submit(call: &Call, kernel: &KernelContext, operation: DiskOperation) -> Comm
             "{name} erases only whole blocks; SECTOR and COUNT must be multiples of {block_sectors}"
         )));
     }
+
     let request = IoRequest::for_kernel(IoOwner::Raw(permit), disk, operation, first, count);
     let text = String::from(text);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
@@ -245,6 +248,7 @@ fn submit(call: &Call, kernel: &KernelContext, operation: DiskOperation) -> Comm
                 return Ok(());
             }
         };
+
         let span = match count {
             0 | 1 => format!("sector {first}"),
             _ => format!("sectors {first} to {}", first + count - 1),

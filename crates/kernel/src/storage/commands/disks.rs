@@ -168,6 +168,7 @@ fn run_layout(call: &Call, request: FormatRequest) -> CommandResult {
             } else {
                 None
             };
+
             let keys = encryption.clone().map(|(keys, _)| keys);
             let outcome = cx.request(|kernel, reply| {
                 let storage = kernel.get_mut::<Storage>();
@@ -176,6 +177,7 @@ fn run_layout(call: &Call, request: FormatRequest) -> CommandResult {
                     .start_format(reply, request, keys, &storage.queues)
             });
             let outcome = outcome.await?;
+
             cx.with(|kernel, report| {
                 let devices = kernel.devices();
                 let unit = devices

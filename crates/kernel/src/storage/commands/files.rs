@@ -296,6 +296,7 @@ pub(crate) async fn access_file(
     for _ in 0..ATTEMPTS {
         task.wait_until(|cx| is_storage_ready(cx) && cx.get::<Storage>().files.has_free_slot())
             .await;
+
         let is_read = matches!(action, FileAction::List | FileAction::Send);
         let (mut ready, mut operation) = task.with(|cx, _| {
             let bytes_max = cx.spare_heap_bytes();
@@ -313,6 +314,7 @@ pub(crate) async fn access_file(
             };
             operation.map(|it| (it.subscribe(files), it))
         })?;
+
         loop {
             ready.recv().await?;
             return match task.with(|cx, _| operation.step(&mut cx.get_mut::<Storage>().files)) {
@@ -378,6 +380,7 @@ pub(crate) async fn write_chunks<Chunk: AsRef<[u8]>>(
     cx.wait_until(is_storage_ready).await;
     let (notifier, mut notifications) = channel();
     let id = cx.with(|kernel, _| files(kernel).start(owner, request, Some(notifier)))?;
+
     let mut chunk = produce(cx).await?;
     let mut taken = 0;
     loop {
@@ -390,6 +393,7 @@ pub(crate) async fn write_chunks<Chunk: AsRef<[u8]>>(
             chunk = produce(cx).await?;
             taken = 0;
         }
+
         let outcome = cx.with(|kernel, _| {
             let files = files(kernel);
             if chunk.as_ref().is_empty() {

@@ -29,6 +29,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
         log disk state first next durable used_bytes size_bytes batches flushes dropped
         repaired evicted reopened note
     ];
+
     let storage = cx.get::<Storage>();
     if storage.system_disk.logs().is_none() && storage.pool.logs().next().is_none() {
         match storage.system_disk.error() {
@@ -39,6 +40,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
         };
         return Ok(());
     }
+
     let mut table = report.table("logs", columns);
     for (log, name) in all_logs(storage) {
         let view = log.view();
@@ -108,6 +110,7 @@ fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
         .text(1)
         .map(super::disks::parse_confirmation_code)
         .transpose()?;
+
     let storage = cx.get::<Storage>();
     let wanted = call.text(0).unwrap_or_default();
     if all_logs(storage).next().is_none() {
@@ -116,12 +119,14 @@ fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
     let Some((_, name)) = all_logs(storage).find(|(_, name)| *name == wanted) else {
         return Err(format_args!("no log \"{wanted}\"; see storage logs").into());
     };
+
     let mut code = None;
     for (log, damage) in damaged(storage, name) {
         let numbers = [log.identity(), damage.lsn.0, damage.through.0];
         let add = |code, number: &u64| extend(code, &number.to_le_bytes());
         code = Some(numbers.iter().fold(code.unwrap_or(0), add));
     }
+
     match (code, given) {
         (Some(code), None) => {
             show_loss(storage, name, code, report);
@@ -143,6 +148,7 @@ fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
                 ));
                 return Ok(CommandOutcome::Done);
             }
+
             match name {
                 VOLUMES => storage.pool.accept_loss()?,
                 _ => storage.system_disk.accept_loss(name)?,

@@ -75,6 +75,7 @@ pub(crate) fn report_mounted_pool(volumes: &Volumes, report: &mut Report) {
         .count("refcount_underflows", view.underflows)
         .count("answers_ignored", view.stray_completions);
     members(volumes, report);
+
     let walks = [view.running, view.scrubbed];
     let mut table = report.table("scrub", columns![name state checked total repaired lost]);
     for progress in walks.iter().flatten() {
@@ -90,6 +91,7 @@ pub(crate) fn report_mounted_pool(volumes: &Volumes, report: &mut Report) {
         };
         table.row(cells! { what, state, progress.checked, of, progress.repaired, progress.lost });
     }
+
     let mut table = report.table("lost", columns![owner location]);
     volumes.visit_lost_blocks(&mut |found| {
         let location = format_args!("{}", found.damage);
@@ -122,6 +124,7 @@ fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
         report.fail(format_args!("{problem}"));
         return Ok(());
     }
+
     let volumes = &storage.volumes;
     let columns = columns![
         name owner type state size_bytes referenced_bytes exclusive_bytes tenant newest_snapshot
@@ -137,6 +140,7 @@ fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
             none_or(volume.limits.bytes_per_s)
         });
     });
+
     for volume in volumes.distributed.volumes.iter().flatten() {
         let state = if volume.is_attached {
             "available"
@@ -149,6 +153,7 @@ fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
             volume.used_bytes, None::<u64>, "none", "", "none", "none"
         });
     }
+
     let columns = columns![
         name owner reads read_bytes writes written_bytes flushes discards throttled failed
         damaged repaired

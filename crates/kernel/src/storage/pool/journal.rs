@@ -59,6 +59,7 @@ impl Journal for DiskPool {
         if self.joined().any(|(.., joined)| joined.is_behind) {
             return Err(JournalError::Full);
         }
+
         let next = self.next;
         let mut lost = [false; DISKS_MAX];
         let mut appended = 0;
@@ -82,6 +83,7 @@ impl Journal for DiskPool {
                 Err(JournalError::Failed) => lost[disk] = true,
             }
         }
+
         self.drop_copies(lost);
         if appended == 0 {
             self.joined()
@@ -91,6 +93,7 @@ impl Journal for DiskPool {
                 _ => JournalError::Full,
             });
         }
+
         if behind > 0 {
             self.pending_record.clear();
             // This does not allocate, because the buffer was preallocated for the longest record.

@@ -24,6 +24,7 @@ impl DiskPool {
             let layout = self.member_layouts().find(|(index, _)| *index == member);
             let layout = layout.map(|(_, layout)| *layout);
             let layout = layout.filter(|it| it.log.sectors >= row.origin.log_sectors);
+
             // The lists have room for all disks.
             match (layout, volumes.member_state(member)) {
                 // Until a mount has read the headers, it calls even stale members healthy.
@@ -38,6 +39,7 @@ impl DiskPool {
             }
             members.has_unrecorded_stale |= !is_durably_stale;
         }
+
         if members.healthy.is_empty() {
             return None;
         }

@@ -286,6 +286,7 @@ impl DiskPool {
             | MountDecision::AllStale
             | MountDecision::SplitBrain => return,
         };
+
         let Some(JournalCopy {
             log: Some(log),
             state: JournalCopyState::Open(replay),
@@ -301,10 +302,12 @@ impl DiskPool {
         let Some(mut table) = replay.table.take_if(|_| log.is_open()) else {
             return;
         };
+
         table.mark_stale(stale);
         self.next = log.next_lsn().0;
         self.lost = 0;
         self.allow_degraded = false;
+
         let mut locations = MemberLocations::default();
         for (member, disk) in members.iter().enumerate() {
             if let Some(disk) = disk
@@ -316,6 +319,7 @@ impl DiskPool {
                 copy.join(member, (*disk == source).then_some(0));
             }
         }
+
         volumes.swap_table(&mut table);
         // Errors are reported through `Volumes::view`.
         let _ = volumes.mount(now, &locations, new_id, memory);
@@ -500,6 +504,7 @@ pub(crate) fn decide_mount(entries: &JournalSummaries, allow_degraded: bool) -> 
     let Some(first) = entries.iter().flatten().next() else {
         return MountDecision::NoPool;
     };
+
     let id = first.pool.id;
     let is_of_pool = |disk: usize| {
         let entry = entries[disk].as_ref().filter(|it| it.pool.id == id)?;
@@ -508,6 +513,7 @@ pub(crate) fn decide_mount(entries: &JournalSummaries, allow_degraded: bool) -> 
         (!entries[..disk].iter().flatten().any(is_copy)).then_some(entry)
     };
     let ours = || (0..DISKS_MAX).filter_map(|disk| Some((disk, is_of_pool(disk)?)));
+
     let marks_stale = |by: &JournalSummary, other: &JournalSummary| {
         let member = by.pool.disks.iter().position(|it| *it == other.journal);
         // A disk counts as stale if the journal `by` does not list it as a member.
@@ -523,6 +529,7 @@ pub(crate) fn decide_mount(entries: &JournalSummaries, allow_degraded: bool) -> 
             _ => MountDecision::SplitBrain,
         };
     };
+
     let mut stale = current().fold(0, |bits, (_, entry)| bits | entry.pool.stale);
     let find_member = |member: usize| {
         let journal = newest.pool.disks[member];
@@ -535,6 +542,7 @@ pub(crate) fn decide_mount(entries: &JournalSummaries, allow_degraded: bool) -> 
     let missing = (0..usize::from(newest.pool.members))
         .filter(is_missing)
         .count();
+
     // Lost records may have marked a member as stale, so the disks may differ. The mount's checkpoint records these
     // marks before it clears the count.
     if ours().any(|(_, entry)| entry.lost_records > 0) {
@@ -544,6 +552,7 @@ pub(crate) fn decide_mount(entries: &JournalSummaries, allow_degraded: bool) -> 
             stale |= 1 << member;
         }
     }
+
     if missing > 0 && !allow_degraded {
         MountDecision::MissingDisks {
             missing: missing as u32,

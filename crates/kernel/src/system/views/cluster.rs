@@ -67,6 +67,7 @@ fn add_totals(cx: &KernelContext, rows: &ClusterRows, report: &mut Report) {
             .filter(|it| it.state == state)
             .count()
     };
+
     let mut fields = report.fields("totals");
     fields
         .value("nodes", member_nodes(cx).len())
@@ -75,6 +76,7 @@ fn add_totals(cx: &KernelContext, rows: &ClusterRows, report: &mut Report) {
         .value("services_running", services_in(ServiceState::Running))
         .value("services_stopped", services_in(ServiceState::Stopped))
         .value("services_completed", services_in(ServiceState::Completed));
+
     for (kind, total_key, running_key) in [
         (WorkloadKind::Container, "containers", "containers_running"),
         (WorkloadKind::Vm, "vms", "vms_running"),
@@ -94,6 +96,7 @@ fn add_totals(cx: &KernelContext, rows: &ClusterRows, report: &mut Report) {
         }
         fields.count(total_key, total).count(running_key, running);
     }
+
     for (key, column) in [
         ("pool_size_bytes", "size_bytes"),
         ("pool_used_bytes", "used_bytes"),

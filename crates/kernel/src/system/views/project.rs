@@ -161,6 +161,7 @@ impl ProjectView {
         let complete = backups.iter().find(|backup| {
             backup.projects.contains(&self.name) && volumes.iter().all(|it| it.is_in(backup))
         });
+
         let mut fields = report.fields("project");
         fields
             .text("name", &self.name)
@@ -172,9 +173,11 @@ impl ProjectView {
                 .value("backup_node", backup.node);
         }
         pools.report_gaps(report);
+
         self.add_services(&cluster, report);
         report_jobs(cx, &self.name, report);
         self.add_addresses(cx, &cluster, report);
+
         let columns = columns![volume storage_name node size_bytes used_bytes last_backup];
         let mut table = report.table("volumes", columns);
         for volume in &volumes {
@@ -203,10 +206,12 @@ impl ProjectView {
             let state = scheduled.map_or(first.status.state.name(), |it| it.state.name());
             let ready = scheduled.map_or(running.count(), |it| it.ready);
             let replicas = containers.iter().filter(|it| it.is_enabled).count();
+
             let nodes = containers
                 .iter()
                 .filter_map(|it| Some(it.node?.to_string()));
             let nodes = Vec::from_iter(nodes).join(",");
+
             let statuses = containers.iter().map(|it| &it.status);
             let restarts: u64 = statuses.clone().map(|it| u64::from(it.restarts)).sum();
             let last = statuses
@@ -216,6 +221,7 @@ impl ProjectView {
             let exit_code = exit_code.map_or(Value::Text(""), |it| Value::Signed(it.into()));
             let exited = last.and_then(|it| it.finished_unix_ns);
             let exited = exited.map_or(String::new(), |it| WallTime::from_nanos(it).to_string());
+
             table.row(cells! {
                 first.service.as_str(), state, ready, replicas, nodes.as_str(), restarts, exit_code,
                 exited.as_str(), first.settings.image.as_str()
@@ -232,6 +238,7 @@ impl ProjectView {
             let mut add = |protocol: &str, address: String| {
                 table.row(cells! { view.service.as_str(), protocol, address.as_str() });
             };
+
             let in_mesh = settings.compose_service(&view.labels);
             for route in routes_to(
                 cx.config.current(),
@@ -248,6 +255,7 @@ impl ProjectView {
                     );
                 }
             }
+
             for &host in &hosts {
                 for &port in &settings.ports {
                     add("tcp", SocketAddr::new(host, port).to_string());

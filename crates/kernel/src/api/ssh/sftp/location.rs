@@ -82,6 +82,7 @@ impl SftpLocation {
             (VOLUMES, _) => volumes::find(cx, rest).await?,
             _ => return Err(FatError::NotFound.into()),
         };
+
         let (name, action) = location.command_for(access)?;
         let rows = commands::COMMANDS
             .iter()
@@ -93,6 +94,7 @@ impl SftpLocation {
         let (command, action) = actions
             .find(|(_, it)| it.name == action)
             .ok_or("no such command")?;
+
         let access = CommandRequest {
             subject,
             command,

@@ -136,6 +136,7 @@ impl FileLock {
             };
             has_room && open.iter().all(|it| it.path != path)
         };
+
         while !is_free() {
             cx.wait_until(|_| is_free() || pipe.borrow().is_disconnected)
                 .await;
@@ -143,6 +144,7 @@ impl FileLock {
                 return Err("the client has left".into());
             }
         }
+
         open.borrow_mut().push(OpenPath {
             path: path.into(),
             subject,
@@ -395,6 +397,7 @@ impl SftpSession {
         if self.file.is_some() || self.project_file.is_some() {
             return Err("a session can have only one file open".into());
         }
+
         let location = SftpLocation::resolve(
             cx,
             self.subject,
@@ -406,11 +409,13 @@ impl SftpSession {
             },
         )
         .await?;
+
         if let SftpLocation::Project(file) = location {
             let file = OpenProjectFile::open(cx, file, mode).await?;
             self.project_file = Some((self.next_handle(), file));
             return Ok(Response::Handle(self.last_handle));
         }
+
         let lock =
             FileLock::acquire(cx, &self.open, &location::absolute_path(path), &self.pipe).await?;
         let file = if mode.writes {

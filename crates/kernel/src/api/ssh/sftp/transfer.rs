@@ -55,6 +55,7 @@ impl SftpDownload {
         if offset >= self.size {
             return Ok(None);
         }
+
         let end = self.size.min(offset + READ_BYTES_MAX.min(bytes.into()));
         let is_backward = offset < self.fetched - self.read_ahead.len() as u64;
         match self.location {
@@ -70,6 +71,7 @@ impl SftpDownload {
             }
             _ => {}
         }
+
         loop {
             let wanted = self.fetched.saturating_sub(offset) as usize;
             self.read_ahead
@@ -79,6 +81,7 @@ impl SftpDownload {
                     self.read_ahead.drain(..(end - offset) as usize).collect(),
                 ));
             }
+
             let chunk = self.fetch(cx).await?.ok_or(FileError::Changed)?;
             self.fetched += chunk.len() as u64;
             self.read_ahead.extend(chunk);
@@ -147,10 +150,12 @@ impl SftpUpload {
             Err(failure) if mode.creates && failure.status() == Status::NotFound => 0,
             Err(failure) => return Err(failure),
         };
+
         let retained = if mode.truncates { 0 } else { old };
         if mode.appends && retained > 0 {
             return Err(unsupported(ONLY_WHOLE));
         }
+
         let mut operation = None;
         if let SftpLocation::File(path) = &location {
             // Report a missing directory at open time.
@@ -159,6 +164,7 @@ impl SftpUpload {
                 .write(cx, &[])
                 .await?;
         }
+
         Ok(Self {
             location,
             operation,
@@ -222,6 +228,7 @@ impl SftpUpload {
         let offset = self.received - self.pending.len() as u64;
         let count = self.pending.len().min(BLOCK_BYTES);
         let mut block: Vec<u8> = self.pending.drain(..count).collect();
+
         match &self.location {
             SftpLocation::Key(volume, key) => {
                 let action = KeyOperation::Put {
@@ -241,6 +248,7 @@ impl SftpUpload {
                     };
                     block.extend(volumes::submit(cx, read).await?.block.iter().skip(count));
                 }
+
                 let bytes = block.into();
                 let is_synced = is_last;
                 volumes::submit(

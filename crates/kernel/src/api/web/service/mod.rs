@@ -416,6 +416,7 @@ impl Api {
         if request.port == METRICS_PORT && !matches!(path, "/metrics" | "/metrics/targets") {
             return Err(reject(StatusCode::NOT_FOUND, ONLY_METRICS));
         }
+
         let route = route::find(path, request.head.accept, &self.pages);
         let method = request.head.method;
         let response = match &route {
@@ -471,6 +472,7 @@ impl Api {
         let Framing::Length(length) = request.head.framing else {
             return Err(reject(StatusCode::LENGTH_REQUIRED, NO_FILE));
         };
+
         let with_name =
             |command: &str| format!("containers/{command}/{}", name.replace('/', "%2F"));
         let (path, bytes_max, too_long) = match upload {
@@ -490,20 +492,24 @@ impl Api {
                 INPUT_TOO_LONG,
             ),
         };
+
         // An archive goes to the pool while it arrives, so the node's memory does not limit it.
         let is_archive = is_archive(request);
         if length > bytes_max && !is_archive {
             return Err(reject(StatusCode::CONTENT_TOO_LARGE, too_long));
         }
+
         let free = self.free_worker(caller.subject);
         let Some(index) = free.filter(|_| self.may_upload(caller.subject)) else {
             return Err(HttpAction::Wait);
         };
+
         if is_archive {
             let line = line::build(&path, None, &[])?;
             self.workers[index].start_piped_upload(length, IMAGE_TIMEOUT);
             return Ok(self.start_command(now, &line, caller, JSON_CONTENT_TYPE));
         }
+
         let line = line::build(&path, self.query(&path, request), &[])?;
         // Do not buffer an unauthorised upload. The command still runs, so that the gate denies and records the
         // attempt.
@@ -676,6 +682,7 @@ fn head(end: WorkerOutcome, content_type: &'static str, would_token_help: bool) 
             StatusCode::UNAVAILABLE
         }
     };
+
     JobResponseHead {
         status,
         content_type,

@@ -105,6 +105,7 @@ impl Api {
                 ..HttpResponse::error(StatusCode::BAD_REQUEST, "expected a WebSocket handshake")
             }));
         };
+
         let offered = offered_authorization(&head.websocket);
         head.authorization = head.authorization.or(offered.as_deref());
         let request = HttpRequest {
@@ -112,11 +113,13 @@ impl Api {
             ..*request
         };
         let caller = self.check_credentials(now, &request, ApiAccess::Write)?;
+
         let Some(index) = self.free_terminal(caller.subject) else {
             self.terminals.refused += 1;
             let message = "all terminals are in use; send commands to /api/v1/";
             return Err(reject(StatusCode::UNAVAILABLE, message));
         };
+
         self.terminals.slots[index] = Some(Box::new(Terminal {
             caller,
             stream: None,
@@ -218,6 +221,7 @@ impl Terminal {
             self.line = None;
             self.worker = Some(worker);
         }
+
         let Some(worker) = self.worker else {
             return Ok(false);
         };
@@ -228,6 +232,7 @@ impl Terminal {
         if response.head.is_none() {
             return Ok(false);
         }
+
         let opcode = if self.is_responding {
             websocket::CONTINUATION
         } else {
@@ -236,6 +241,7 @@ impl Terminal {
         emit(&mut self.out, opcode, response.is_complete, response.bytes);
         self.is_responding = !response.is_complete;
         api.consume(worker, response.bytes.len());
+
         if !self.is_responding {
             self.worker = None;
             api.release(now, worker);

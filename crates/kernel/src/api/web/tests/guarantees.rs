@@ -87,6 +87,7 @@ fn each_way_to_fail_has_its_status() {
         ("GET /page.css", 200),
         ("HEAD /favicon.ico", 200),
     ];
+
     for (request_line, expected) in cases {
         let response = rig.send(request_line);
         assert_eq!(

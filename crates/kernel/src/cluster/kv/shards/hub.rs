@@ -175,6 +175,7 @@ impl ShardHub {
             let Some(call) = self.calls.get_mut(&(shard, number)) else {
                 continue;
             };
+
             let is_gone = self.directory.is_deleted(shard);
             if is_gone || self.now >= call.deadline {
                 let failure = match call.kind {
@@ -198,6 +199,7 @@ impl ShardHub {
                     low_water,
                 }
                 .emit(&mut proposal.0);
+
                 match call.kind {
                     CallKind::Operation { is_read, ref entry } => {
                         proposal.0.extend_from_slice(entry);
@@ -314,6 +316,7 @@ impl SharedShardHub {
             if entry.len() <= PART_BYTES {
                 return self.call_once(shard, is_read, entry).await;
             }
+
             let name = self.random();
             let mut offset = 0;
             loop {
@@ -389,6 +392,7 @@ impl SharedShardHub {
             Err(BatchFailure::Busy) => return Ok(ShardResponse::Moved),
             result => result?,
         };
+
         // The leader may have answered a repeated read twice, with different data.
         let may_differ = is_read && self.now() >= since + RESEND_PERIOD;
         if bytes.len() < total && !may_differ && self.hub_mut().try_reserve(total) {
@@ -402,6 +406,7 @@ impl SharedShardHub {
             }
             self.hub_mut().reserved_bytes -= total;
         }
+
         match postcard::from_bytes(&bytes) {
             Err(_) if is_read => Ok(ShardResponse::Busy),
             Ok(ShardResponse::Duplicate) | Err(_) => Err(BatchFailure::Unknown),

@@ -163,6 +163,7 @@ impl Shards {
             oldest = oldest.min((group.retention.needed_from, Some(group.replica_id)));
         }
         let (needed_from, oldest_replica) = oldest;
+
         // A long record fits only into an empty batch, so the replicas take turns at writing first.
         let start = self.write_cursor % self.groups.len();
         let count = self.groups.len();
@@ -179,6 +180,7 @@ impl Shards {
                     && !is_copying
                     && retention.written.is_none();
                 replica.advance_snapshot(now, needs_space, log.used_percent);
+
                 if !is_copying
                     && (is_oldest
                         || oldest_replica.is_none()
@@ -190,6 +192,7 @@ impl Shards {
                         Some(lsn)
                     });
                 }
+
                 if needs_space
                     && !replica.is_writing_snapshot()
                     && !replica.awaits_file(now)
@@ -198,6 +201,7 @@ impl Shards {
                     retention.image = replica.raft.to_records().into();
                     self.handle.hub_mut().counters.images += 1;
                 }
+
                 let left = retention.image.len();
                 retention.write_image(replica_id, log);
                 if retention.image.len() < left {
@@ -205,6 +209,7 @@ impl Shards {
                 }
             }
         }
+
         if has_written {
             self.write_cursor += 1;
         }

@@ -45,6 +45,7 @@ impl Shards {
             hub.directory = Rc::new(directory.clone());
             hub.changed = tick.now;
         }
+
         if self
             .hub()
             .registration
@@ -53,6 +54,7 @@ impl Shards {
             return;
         }
         self.directory_version = directory.version;
+
         let me = self.config.me;
         let own = |shard: &ShardId| {
             let mut replicas = directory.shards.get(shard)?.replicas.iter();
@@ -68,6 +70,7 @@ impl Shards {
                 .keys()
                 .any(|it| own(it) == Some(*replica_id))
         });
+
         let mut recovered = self.recovered.take().unwrap_or_default();
         for (shard, placement) in &directory.shards {
             if let Some(replica_id) = own(shard)
@@ -83,6 +86,7 @@ impl Shards {
                 }
             }
         }
+
         let share = self.config.settings.log_bytes_max / (self.groups.len() - 1).max(1);
         for replica in self
             .groups
@@ -128,6 +132,7 @@ impl Shards {
         let now = tick.now;
         self.maintenance_at = align_to_heartbeat(now + Duration::from_millis(1));
         self.outbox.expire(now);
+
         let mut hub = self.handle.hub_mut();
         hub.counters.dropped = self.outbox.dropped;
         hub.recheck_calls();
@@ -137,11 +142,13 @@ impl Shards {
             .filter(|it| it.role != MemberRole::Absent)
             .map(|it| it.member)
             .collect();
+
         if !first.is_leader() || self.is_planner_paused {
             hub.planner_since = None;
         } else if hub.planner_since.is_none() {
             hub.planner_since = Some(now);
         }
+
         for (shard, group) in &mut self.groups {
             group.bytes = group.replica.as_deref().unwrap_or(first).state.data_bytes();
             if let Some(replica) = group.replica.as_mut().filter(|it| it.is_leader()) {
@@ -161,10 +168,12 @@ impl Shards {
             }
         }
         drop(hub);
+
         if must_report || now >= self.reported + REPORT_PERIOD {
             self.report(now, first);
         }
         self.clean_up(tick, first);
+
         if !self.tasks.contains(self.control_task) && first.state.directory().is_some() {
             let handle = self.handle.clone();
             self.control_task = self.spawn(async move {
@@ -193,6 +202,7 @@ impl Shards {
             let new = group.last_count.map_or(0, |before| count - before);
             group.rate = (group.rate + new) * 1000 / (1000 + millis);
             group.last_count = replica.is_leader().then_some(count);
+
             if replica.error.is_some() {
                 stopped.push(shard);
             }
@@ -214,6 +224,7 @@ impl Shards {
                 });
             }
         }
+
         let mut hub = self.handle.hub_mut();
         let report = NodeReport {
             address: self.address,
@@ -228,6 +239,7 @@ impl Shards {
             led,
             stopped,
         };
+
         // A removed node may still lead shards, and has to find out that its directory is stale.
         let known = hub.reports.keys().copied();
         let reporting = known.filter(|node| hub.node_report(*node).is_some());
@@ -251,6 +263,7 @@ impl Shards {
             let Some(transactions) = replica.state.transactions() else {
                 continue;
             };
+
             let mut is_due = |id| {
                 let since = before.get(&(shard, id)).copied().unwrap_or(now);
                 let is_due = now >= since + COORDINATOR_TIMEOUT;
@@ -258,6 +271,7 @@ impl Shards {
                     .insert((shard, id), if is_due { now } else { since });
                 is_due
             };
+
             for (id, (primary, _)) in &transactions.prepared {
                 if is_due(*id) {
                     let task = self.handle.clone().resolve_prepared(shard, *id, *primary);
@@ -273,6 +287,7 @@ impl Shards {
                     self.tasks.spawn(Box::pin(task));
                 }
             }
+
             if shard == FIRST_SHARD {
                 continue;
             }
@@ -300,6 +315,8 @@ impl ShardHub {
     fn reconcile(&self, shard: ShardId, raft: &mut Raft, is_isolated: bool) {
         let directory = &self.directory;
         let members = raft.membership().member_configs();
+
+        // Another node has a newer directory, so a step by this one might undo a later change.
         if self
             .reports
             .values()
@@ -310,6 +327,7 @@ impl ShardHub {
             }
             return;
         }
+
         let knows_all = members
             .iter()
             .all(|it| it.member.identity <= directory.last_replica_id.into());
@@ -319,6 +337,7 @@ impl ShardHub {
         let Some(placement) = directory.shards.get(&shard) else {
             return;
         };
+
         let wanted = || placement.staying_replicas().map(member_of);
         let added = wanted()
             .find(|it| !raft.membership().contains(*it))
@@ -330,6 +349,7 @@ impl ShardHub {
             .iter()
             .find(|it| wanted().all(|other| other != it.member))
             .map(|it| MembershipChange::Remove(it.member.node));
+
         let is_ready = raft.peers().any(|peer| {
             let is_responsive = peer
                 .last_ack
@@ -338,6 +358,7 @@ impl ShardHub {
                 && is_responsive
                 && peer.matched + 64 >= raft.applied_index()
         });
+
         if let Some(change) = added.or(promoted).or(removed) {
             let _ = raft.change_membership(&[change]);
         } else if is_ready

@@ -150,6 +150,7 @@ impl ShardOutbox {
         if bytes.len() <= PART_BYTES {
             return self.send_part(to, bytes.len(), bytes);
         }
+
         while self
             .long_responses
             .iter()
@@ -163,6 +164,7 @@ impl ShardOutbox {
             self.long_responses.pop_front();
             self.dropped += 1;
         }
+
         // If a read is repeated, keep the first response, so that parts of two responses are never mixed.
         if self.index_of(&proposal, proposal.number).is_none() {
             self.long_responses.push_back(LongResponse {

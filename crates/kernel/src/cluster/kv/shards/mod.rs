@@ -369,6 +369,7 @@ impl Shards {
         self.handle.hub_mut().now = now;
         self.tasks.handle().set_now(now);
         self.follow_directory(tick, first);
+
         let mut has_won = false;
         let apply_from = core::mem::take(&mut self.apply_from);
         let slice_end = clients.work_slice_end();
@@ -386,6 +387,7 @@ impl Shards {
                 }
                 replica.step_down_if_stopped(now);
             }
+
             let replica = group.replica.as_deref().unwrap_or(first);
             if let Some(leader) = replica.raft.leader_node() {
                 let is_new = self
@@ -397,9 +399,11 @@ impl Shards {
                 }
             }
         }
+
         if now >= self.maintenance_at || has_won {
             self.maintain(tick, first, has_won);
         }
+
         let slice_end = clients.work_slice_end();
         for round in 0..ROUNDS {
             self.deliver_loopback(now);
@@ -436,11 +440,13 @@ impl Shards {
         if clients.work < slice_end {
             self.read_from = FIRST_SHARD;
         }
+
         for (shard, group) in &mut self.groups {
             let replica = group.replica.as_deref_mut().unwrap_or(first);
             if group.calls.is_idle() && replica.responses.is_empty() {
                 continue;
             }
+
             used -= group.bytes;
             group.bytes = replica.state.data_bytes();
             let quota = self.config.quota.saturating_sub(used).min(group.quota);
@@ -450,6 +456,7 @@ impl Shards {
                 seed: self.prng.next_u64(),
                 quota,
             };
+
             let may_read = *shard >= read_from && clients.work < slice_end;
             group.calls.step(
                 tick.now,
@@ -633,6 +640,7 @@ impl ShardCallQueue {
             self.reads = VecDeque::new();
             self.bytes = 0;
         }
+
         let raft = &mut replica.raft;
         while raft.uncommitted_bytes() < LOG_BYTES_MIN as u64 / 4
             && let Some(entry) = self.writes.front_mut()
@@ -646,6 +654,7 @@ impl ShardCallQueue {
             self.bytes -= entry.len();
             self.writes.pop_front();
         }
+
         let mut shared = None;
         self.has_backlog = false;
         self.reads.retain_mut(|(ticket, entry)| {
@@ -659,6 +668,7 @@ impl ShardCallQueue {
             if state == ReadState::Waiting || self.has_backlog || replica.state.is_paused() {
                 return true;
             }
+
             if state == ReadState::Ready
                 && let Ok((proposal, entry)) = ProposalId::parse_prefix(entry)
                 && let Ok(response) = ShardOperation::parse(entry)

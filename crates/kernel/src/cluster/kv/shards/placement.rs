@@ -131,6 +131,7 @@ impl ShardHub {
             }
             Ok(shard)
         };
+
         match request {
             ShardAdminRequest::Resize(..=1) => next.goal.fill(FIRST_SHARD),
             ShardAdminRequest::Resize(count) => {
@@ -256,6 +257,7 @@ impl ShardHub {
         let voters = &self.shard_report(shard)?.voters;
         let since = self.planner_since?;
         let count = placement.staying_replicas().count();
+
         let is_silent = |replica: &&ShardReplica| {
             let last_seen = self
                 .reports
@@ -272,6 +274,7 @@ impl ShardHub {
         } else {
             None
         };
+
         if spare.is_some() || lost.is_some() && count > 1 {
             let mut next = ShardDirectory::clone(&self.directory);
             if let Some(member) = spare {
@@ -282,6 +285,7 @@ impl ShardHub {
             }
             return Some(next);
         }
+
         let has_moved = voters.len() == count
             && placement
                 .staying_replicas()
@@ -302,17 +306,20 @@ impl ShardHub {
         if directory.transfer.is_some() || directory.owners == directory.goal {
             return None;
         }
+
         let route = |block: usize| (directory.owners[block], directory.goal[block]);
         let mut routes: Vec<_> = (0..BLOCK_COUNT)
             .map(route)
             .filter(|(from, to)| from != to)
             .collect();
         routes.dedup();
+
         routes.into_iter().find_map(|(from, to)| {
             self.shard_report(to)?;
             let block_bytes = self.shard_report(from)?.bytes
                 / blocks_of(&directory.owners, from).len() as u64
                 + 1;
+
             let has = |shard, node| {
                 shard == FIRST_SHARD
                     || directory
@@ -327,6 +334,7 @@ impl ShardHub {
                 .filter_map(|node| Some(self.node_report(node)?.free_bytes))
                 .min()
                 .unwrap_or(u64::MAX);
+
             let bytes = TRANSFER_BYTES
                 .min(self.config.quota / 8)
                 .max(block_bytes)
@@ -335,6 +343,7 @@ impl ShardHub {
             if count == 0 {
                 return None;
             }
+
             let blocks = (0..BLOCK_COUNT)
                 .filter(|it| route(*it) == (from, to))
                 .take(count as usize)
@@ -361,12 +370,14 @@ impl ShardHub {
         {
             return None;
         }
+
         let rates = directory
             .goal_shards()
             .into_iter()
             .map(|it| Some((self.shard_report(it)?.rate, it)));
         let mut rates: Vec<_> = rates.collect::<Option<_>>()?;
         rates.sort_indirect();
+
         let busy = rates.iter().rev().take_while(|(rate, _)| *rate > limit);
         let mut requests: Vec<_> = busy
             .map(|(_, shard)| ShardAdminRequest::Split(*shard))
@@ -381,6 +392,7 @@ impl ShardHub {
                 into: one.min(other),
             });
         }
+
         let held = |node: &u8| self.load(directory, &|it| it.has_replica_on(*node));
         let led = |node: &u8| self.load(directory, &|it| it.leader == *node);
         // Move only if the improvement exceeds normal load fluctuation.
@@ -397,11 +409,13 @@ impl ShardHub {
                 to,
             })
         }));
+
         for request in requests {
             if let Ok(next) = self.directory_after(request) {
                 return Some(next);
             }
         }
+
         directory.shards.iter().find_map(|(&shard, placement)| {
             let to = placement
                 .staying_replicas()
@@ -496,6 +510,7 @@ impl SharedShardHub {
         .await?;
         self.complete_step(from, ShardOperation::Freeze(transfer))
             .await?;
+
         let mut cursor = Some((0, 0));
         while let Some(at) = cursor {
             let Ok(ShardResponse::Exported(chunk, next)) = self
@@ -508,10 +523,12 @@ impl SharedShardHub {
                 .await?;
             cursor = next;
         }
+
         self.complete_step(to, ShardOperation::Adopt(transfer))
             .await?;
         self.complete_step(from, ShardOperation::Release(transfer))
             .await?;
+
         let mut next = ShardDirectory::clone(&self.directory());
         if next.transfer != Some(transfer) {
             return None;

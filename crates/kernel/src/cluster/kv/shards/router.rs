@@ -103,12 +103,14 @@ impl SharedShardHub {
                 _ => Err(BatchFailure::Unknown),
             };
         };
+
         if directory.redirects
             && request.is_remote
             && let Some(moved) = self.hub_mut().redirect(shard, first)
         {
             return Ok(Some(moved));
         }
+
         let is_long = !is_read && entry.commands.into_iter().nth(CHANGES_MIN).is_some();
         let shard_changes = || {
             let neighbours = shards().zip(shards().skip(1));
@@ -121,6 +123,7 @@ impl SharedShardHub {
         {
             return replies.map(Some).ok_or(BatchFailure::Unknown);
         }
+
         let mut builder = EntryBuilder::new(entry.protocol, entry.database);
         let same = entry
             .commands
@@ -129,6 +132,7 @@ impl SharedShardHub {
         for args in [first].into_iter().chain(same) {
             builder.push(args, usize::MAX);
         }
+
         let work = ShardWork::from_entry(builder.as_bytes());
         let bytes_max = request.reply_bytes_max;
         let call = if is_read {

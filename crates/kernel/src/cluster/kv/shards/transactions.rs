@@ -168,6 +168,7 @@ impl ShardHub {
             }
             return None;
         }
+
         table.last_number += 1;
         let summary = TransactionSummary {
             number: table.last_number,
@@ -366,6 +367,7 @@ impl SharedShardHub {
                 Ok(plan) => plan,
                 Err(rejection) => return Ok(CommitOutcome::Refused(rejection)),
             };
+
             let mut attempt = Attempt {
                 handle: self,
                 number,
@@ -449,6 +451,7 @@ impl SharedShardHub {
         };
         let key = args.at(3);
         let ok = |()| reply(entry.protocol, |reply| reply.ok());
+
         let result = match (&*args.at(1).to_ascii_lowercase(), args.len()) {
             (b"begin", 2) => self.open(client, user, entry, b"serializable"),
             (b"begin", 3) => self.open(client, user, entry, args.at(2)),
@@ -506,6 +509,7 @@ impl SharedShardHub {
             .hub_mut()
             .pending(handle, 0)
             .map(|(isolation, buffer)| (isolation, buffer.database))?;
+
         if let Some(value) = self
             .view()
             .buffered_write(handle.number, isolation, database, key)
@@ -514,6 +518,7 @@ impl SharedShardHub {
                 reply.bulk_or_null(value.as_deref())
             }));
         }
+
         let read = self.read_versioned(
             protocol,
             database,
@@ -521,6 +526,7 @@ impl SharedShardHub {
             isolation == Isolation::ReadUncommitted,
         );
         let (value, version) = read.await.map_err(to_redis_error)?;
+
         if isolation == Isolation::Serializable {
             let mut hub = self.hub_mut();
             let (_, buffer) = hub.pending(handle, KEY_OVERHEAD_BYTES + key.len())?;
@@ -571,6 +577,7 @@ impl Attempt<'_> {
         let Some((&primary, others)) = shards.split_last() else {
             return Ok(ShardResponse::Committed);
         };
+
         let number = self.number;
         let set_stage = |stage| {
             if let Some(open) = handle.hub_mut().transactions.open.get_mut(&number) {
@@ -579,12 +586,14 @@ impl Attempt<'_> {
             }
         };
         set_stage(TransactionStage::Preparing);
+
         if others.is_empty() {
             let response = handle
                 .call(primary, &ShardOperation::Run(self.plan.work_for(primary)))
                 .await?;
             return Ok(self.record_response(primary, response));
         }
+
         let Some(id) = handle.hub_mut().next_attempt() else {
             return Ok(ShardResponse::Busy);
         };
@@ -592,12 +601,14 @@ impl Attempt<'_> {
         if decision == Err(BatchFailure::Unknown) {
             return decision;
         }
+
         let is_committed = decision == Ok(ShardResponse::Committed);
         set_stage(if is_committed {
             TransactionStage::Committed
         } else {
             TransactionStage::RollingBack
         });
+
         let recipients = if is_committed { others } else { &self.locked };
         let responses = handle
             .call_all(recipients, &|_| ShardOperation::Finish { id, is_committed })
@@ -661,6 +672,7 @@ impl Attempt<'_> {
             work: self.plan.work_for(shard),
             wants_items,
         };
+
         let mut responses = Vec::new();
         if self.is_first {
             responses = handle.call_all(shards, &operation).await;
@@ -677,6 +689,7 @@ impl Attempt<'_> {
                     .await,
             );
         }
+
         let mut all = Vec::new();
         let mut now_ms = 0;
         let mut result = Ok(None);
@@ -692,6 +705,7 @@ impl Attempt<'_> {
                 rejection => result = rejection.map(Some),
             }
         }
+
         if wants_items && result == Ok(None) {
             let seed = handle.random();
             let quota = handle.view().config.quota;

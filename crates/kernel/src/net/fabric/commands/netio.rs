@@ -125,6 +125,7 @@ fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     let Some(netio) = netio(cx) else {
         return Ok(());
     };
+
     let core_flows: Vec<_> = netio.cores.iter().map(|it| it.flows()).collect();
     let caches = [&netio.fabric.flows.entries]
         .into_iter()
@@ -134,6 +135,7 @@ fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         .flat_map(|(pair, all)| all.iter().map(move |it| (pair, it)))
         .collect();
     flows.sort_indirect_by_key(|(_, it)| core::cmp::Reverse(it.bytes));
+
     for (pair, it) in flows {
         let key = &it.key;
         let (from, to) = match key.addresses() {
@@ -148,6 +150,7 @@ fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         } else {
             netio.fabric.full_name(key.origin.index())
         };
+
         table.row(cells! {
             &*port, pair, protocol_name(key.protocol).unwrap_or("other"), &*from, &*to,
             QUEUE_MARKS[usize::from(it.verdict.queue)].name, &*verdict_of(&netio.fabric, it), it.packets, it.bytes,

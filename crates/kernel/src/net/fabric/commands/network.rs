@@ -76,10 +76,12 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let mut spec = NetworkSpec::default();
     options::parse_options(call.rest(), &[PLAN_OPTIONS], &mut spec)?;
     let needs_subnet = spec.has_nat && spec.subnet.is_none();
+
     configure(call, cx, move |config, cx| {
         if config.contains::<NetworkResource>(&name) {
             return Err("a network with that name already exists".into());
         }
+
         if needs_subnet {
             spec.subnet = choose_subnet(config, cx, spec.vni);
         }
@@ -91,6 +93,7 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             }
             put_port(config, &name, card, &PortSettings::default())?;
         }
+
         if let Some(subnet) = spec.subnet
             && let Some(first) = ipv4(subnet.address)
         {

@@ -138,12 +138,14 @@ pub(super) fn trees(_: &Call, cx: &KernelContext, report: &mut Report) -> Result
             Some((fabric, network, &*it.name, it.tree.as_ref()?))
         })
     };
+
     let mut table = report.table("trees", columns![network bridge root cost changes]);
     for (_, _, name, tree) in trees() {
         let [bridge, root] =
             [tree.path.bridge, tree.path.root].map(|it| format!("{:04x}.{}", it >> 48, Mac(it)));
         table.row(cells![name, &*bridge, &*root, tree.path.cost, tree.changes]);
     }
+
     let mut table = report.table("ports", columns![network port role state neighbour]);
     for (fabric, network, name, tree) in trees() {
         for (index, port) in fabric.members(network).filter(|(_, it)| it.is_uplink()) {

@@ -50,6 +50,7 @@ fn add_system(cx: &KernelContext, report: &mut Report) {
     let ticks = tick.ticks;
     let overruns = tick.overrun_count();
     let path = cx.boot_view().path;
+
     let cpu = cx.cpu();
     let online = cpu.cores.iter().filter(|core| core.is_online).count();
     let present = cpu.cores_present;
@@ -57,6 +58,7 @@ fn add_system(cx: &KernelContext, report: &mut Report) {
     let total = memory.total_bytes;
     let free = memory.free_bytes;
     let threads = cx.threads().threads.len();
+
     let entropy = Vec::from_iter(cx.rng.sources().iter().map(|source| source.name()));
     let measured = cx.get::<Security>().measured.state_name();
     let address = address(cx.get::<Network>().stack());
@@ -67,6 +69,7 @@ fn add_system(cx: &KernelContext, report: &mut Report) {
         }
         None => Text::format(format_args!("none in use")),
     };
+
     report
         .fields("system")
         .text("version", VERSION)

@@ -72,6 +72,7 @@ fn add_summary(
     ] {
         fields.text(key, &truncate(&text, VALUE_WIDTH));
     }
+
     let Some(first) = problems.first() else {
         fields.text(
             "next",
@@ -83,6 +84,7 @@ fn add_summary(
         );
         return;
     };
+
     // Wrapping at spaces can spread two lines' worth of text over three.
     let text = truncate(&first.text, 2 * VALUE_WIDTH);
     fields.text(if worst.is_some() { "problem" } else { "note" }, &text);

@@ -107,6 +107,7 @@ impl Problems {
             };
             self.add(severity, format!("{name} {fault}"), "storage status");
         }
+
         if storage.has_lost_system_disk() {
             let text = "the system disk is gone, with this node's data";
             self.add(Critical, text, "disk list");
@@ -214,6 +215,7 @@ impl Problems {
             );
             self.add(Critical, text, next);
         }
+
         for node in cluster.nodes.iter().filter(|it| !it.is_up) {
             let number = node.number;
             let mut text = format!("node {number} is down");
@@ -229,6 +231,7 @@ impl Problems {
             }
             self.add(Warning, text, next);
         }
+
         for node in cluster.nodes.iter().filter(|it| it.is_up && it.is_drained) {
             let number = node.number;
             self.add(
@@ -237,6 +240,7 @@ impl Problems {
                 &format!("cluster undrain {number}"),
             );
         }
+
         if cx.get::<Cluster>().admission_code().is_some() {
             let text = "this node is blank; admit it on another node, or run cluster create";
             self.add(Info, text, "cluster code");
@@ -247,6 +251,7 @@ impl Problems {
                 "cluster peers",
             );
         }
+
         let config = &cx.boot_view().config.cluster;
         if config.node.is_none() || database.is_member() != Some(false) {
             return;
@@ -313,6 +318,7 @@ impl Problems {
             let text = format!("service {name} is {state}: {ready} of {wanted} replicas ready");
             self.add(severity, text, &format!("schedule show {name}"));
         }
+
         // A failed replica has been reported with its service.
         for it in cluster
             .workloads
@@ -350,6 +356,7 @@ impl Problems {
                 next,
             );
         }
+
         for (what, reason) in boot.faults() {
             self.add(Warning, format!("{what}: {reason}"), next);
         }
@@ -360,9 +367,11 @@ impl Problems {
                 next,
             );
         }
+
         visit_device_faults(cx, &mut |what, reason| {
             self.add(Warning, format!("{what}: {reason}"), "device list");
         });
+
         for it in cx.get::<Observer>().rejections.iter() {
             if !it.usage.is_ring && cx.now().since(it.last_at) < REJECTION_AGE_MAX {
                 let name = LimitName(it.usage.name);

@@ -58,10 +58,12 @@ impl Display for SyslogMessage<'_> {
             }
             None => f.write_char('-')?,
         }
+
         // The sequence ID wraps after 2^31 - 1.
         let host = self.host;
         let sequence = self.sequence % 0x7fff_ffff + 1;
         write!(f, " {host} rayos - {id} [meta sequenceId=\"{sequence}\"] ")?;
+
         let mut text = OneLine(f);
         match self.content {
             SyslogContent::Record(record) => {

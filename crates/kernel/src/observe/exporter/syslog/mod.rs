@@ -167,6 +167,7 @@ impl Syslog {
             Host::Address(address) => return Some(*address),
             Host::Name(name) => name,
         };
+
         let now = cx.now();
         if let Some(receiver) = self.lookup.take_if(|receiver| receiver.is_ready()) {
             self.look_up_at = now + BACKOFF_MAX;
@@ -181,6 +182,7 @@ impl Syslog {
                 _ => {}
             }
         }
+
         if self.lookup.is_none() && now >= self.look_up_at {
             let (sender, receiver) = channel();
             match cx
@@ -210,6 +212,7 @@ impl Syslog {
         let Some(target) = &self.target else {
             return;
         };
+
         let address = cx.get::<Network>().stack().first_address();
         let host = match address {
             Some((address, _)) => Text::<40>::format(format_args!("{address}")),
@@ -227,6 +230,7 @@ impl Syslog {
             let pushed = self.lines.push(format!("{message}"));
             invariant!(pushed.is_ok(), "more messages were taken than fit");
         };
+
         let (record, entry) = &mut self.next;
         // Copy the records first, because the log is locked during the visit.
         let mut records = Vec::<Record, { LINES_PER_TICK / 2 }>::new();
@@ -241,6 +245,7 @@ impl Syslog {
                 put(it.at, SyslogContent::Record(it));
             }
         }
+
         let chain = cx.get::<Security>().audit.chain();
         for sealed in chain.iter_from(*entry).take(LINES_PER_TICK / 2) {
             let it = &sealed.entry;
