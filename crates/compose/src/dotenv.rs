@@ -63,6 +63,7 @@ fn split_value(text: &str, is_raw: bool) -> Option<(String, &str)> {
         let (line, rest) = split_line(text);
         return Some((line.replace('$', "$$"), rest));
     }
+
     let text = text.trim_start_matches([' ', '\t']);
     let mut characters = text.chars();
     let Some(quote @ ('"' | '\'')) = characters.next() else {
@@ -70,6 +71,7 @@ fn split_value(text: &str, is_raw: bool) -> Option<(String, &str)> {
         let value = line.split(" #").next()?;
         return Some((value.trim_end().into(), rest));
     };
+
     let mut value = String::new();
     loop {
         match characters.next()? {
@@ -86,6 +88,7 @@ fn split_value(text: &str, is_raw: bool) -> Option<(String, &str)> {
             other => value.push(other),
         }
     }
+
     if quote == '\'' {
         value = value.replace('$', "$$");
     }

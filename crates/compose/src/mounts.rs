@@ -61,6 +61,7 @@ impl Reader<'_> {
             }
             Some((name, rest)) => (MountSource::Volume(name.into()), rest),
         };
+
         let (target, options) = rest.split_once(':').unwrap_or((rest, ""));
         let mut options = options.split(',');
         let is_read_only = options.clone().any(|it| it == "ro");
@@ -70,6 +71,7 @@ impl Reader<'_> {
         {
             other.insert(format!("volumes.{option}"), self.at(node.line, Vec::new()));
         }
+
         Some(Mount {
             source,
             target: join_path("", target),
@@ -109,6 +111,7 @@ impl Reader<'_> {
                 _ => self.keep("volumes.", entry, other),
             }
         }
+
         let kind = self.required(node, "type")?;
         let source = match (&*self.text(kind)?, source) {
             ("volume", Some(name)) => MountSource::Volume(name.value),
@@ -123,6 +126,7 @@ impl Reader<'_> {
                 return None;
             }
         };
+
         let target = self.required(node, "target")?;
         let target = join_path("", &self.text(target)?);
         Some(Mount {

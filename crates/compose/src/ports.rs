@@ -62,6 +62,7 @@ fn parse(text: &str) -> Option<impl Iterator<Item = Port>> {
         "udp" => true,
         _ => return None,
     };
+
     let mut parts = text.rsplitn(3, ':');
     let targets = parse_range(parts.next()?)?;
     let mut published = match parts.next() {
@@ -72,6 +73,7 @@ fn parse(text: &str) -> Option<impl Iterator<Item = Port>> {
         None | Some("") => None,
         Some(address) => Some(address.trim_matches(['[', ']']).parse().ok()?),
     };
+
     let is_pairwise = targets.len() > 1;
     if is_pairwise
         && published
@@ -80,6 +82,7 @@ fn parse(text: &str) -> Option<impl Iterator<Item = Port>> {
     {
         return None;
     }
+
     Some(targets.map(move |target| {
         let published = match &mut published {
             Some(range) if is_pairwise => range.next().map(|it| it..=it),

@@ -70,6 +70,7 @@ pub fn duration(mut text: &str) -> Parsed<Duration> {
 /// Splits a command into words. Unlike in a shell, a backslash in double quotes escapes any character.
 pub fn words(text: &str) -> Parsed<Vec<String>> {
     const INVALID: &str = "the command ends inside quotes or after a backslash";
+
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
@@ -79,6 +80,7 @@ pub fn words(text: &str) -> Parsed<Vec<String>> {
             words.extend(word.take());
             continue;
         }
+
         let word = word.get_or_insert_default();
         match (quote, character) {
             (None | Some('"'), '\\') => match characters.next().ok_or(INVALID)? {
@@ -95,6 +97,7 @@ pub fn words(text: &str) -> Parsed<Vec<String>> {
             _ => word.push(character),
         }
     }
+
     if quote.is_some() {
         return Err(INVALID);
     }

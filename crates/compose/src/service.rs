@@ -90,12 +90,14 @@ impl Reader<'_> {
             );
             return None;
         }
+
         let mut name = extends;
         if is_mapping(extends) {
             self.allow_keys(extends, &["service", "file"]);
             name = self.required(extends, "service")?;
         }
         let name = self.text(name)?;
+
         let mut root = root.clone();
         let mut document = self.document.clone();
         if let Some(file) = extends.get("file") {
@@ -103,11 +105,13 @@ impl Reader<'_> {
             root = self.extended_file(line, &path)?;
             document = Some(self.at(line, path));
         }
+
         let base = root.get("services").and_then(|it| it.get(&name));
         let base = self.check(
             line,
             base.ok_or(format_args!("extends names the unknown service {name}")),
         )?;
+
         let outer = core::mem::replace(&mut self.document, document);
         self.read_layer(&root, base, depth, draft);
         self.document = outer;

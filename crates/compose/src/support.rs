@@ -172,6 +172,7 @@ pub fn check_support(project: &mut Project, errors: &mut ComposeErrors) {
                 "push the image to a registry, and name it in image",
             );
         }
+
         let is_isolated = service.is_internal(&project.networks);
         // Docker does not publish such a port, so the author may rely on it being closed.
         if is_isolated && let Some(port) = service.ports.first() {
@@ -182,11 +183,13 @@ pub fn check_support(project: &mut Project, errors: &mut ComposeErrors) {
                 "use expose, or join another network",
             );
         }
+
         check_network(service, errors);
         check_mounts(service, errors);
         check_process(service, errors);
         check_other_keys(&mut service.other, errors);
     }
+
     let sections = [
         &project.volumes,
         &project.networks,

@@ -130,9 +130,11 @@ fn is_found(pattern: &str, text: &[u8]) -> bool {
             b'\\' => symbols.next(),
             _ => Some(symbol),
         };
+
         let quantifier = symbols.next_if(|next| b"*+?".contains(next));
         let is_optional = matches!(quantifier, Some(b'*' | b'?'));
         let is_repeated = matches!(quantifier, Some(b'*' | b'+'));
+
         let starts = ends.clone();
         if !is_optional {
             ends.fill(false);
@@ -144,5 +146,6 @@ fn is_found(pattern: &str, text: &[u8]) -> bool {
             }
         }
     }
+
     ends.contains(&true)
 }

@@ -61,6 +61,7 @@ impl MountRequests {
             working_directory: text(field(body, "Labels"), WORKING_DIRECTORY_LABEL)?.into(),
             ..Self::default()
         };
+
         for bind in texts(host, "Binds")? {
             all.mounts.push(all.parse_bind(&bind)?);
         }
@@ -70,6 +71,7 @@ impl MountRequests {
         for (path, options) in pairs(host, "Tmpfs")? {
             all.tmpfs.push((absolute_path(&path)?, options));
         }
+
         for entry in texts(host, "VolumesFrom")? {
             let (container, mode) = entry.split_once(':').unwrap_or((&entry, "rw"));
             if !matches!(mode, "ro" | "rw") {
@@ -80,9 +82,11 @@ impl MountRequests {
                 is_read_only: mode == "ro",
             });
         }
+
         for (path, _) in field(body, "Volumes").as_object().into_iter().flatten() {
             all.declared_paths.push(absolute_path(path)?);
         }
+
         if all.targets().count() + all.volumes_from.len() + all.declared_paths.len() > MOUNTS_MAX {
             return Err(ApiError::bad_request(format!(
                 "too many mounts (at most {MOUNTS_MAX})"
@@ -172,6 +176,7 @@ impl MountRequests {
         )?;
         request.mount.is_read_only = flag(object, "ReadOnly")?;
         request.propagation = text(field(object, "BindOptions"), "Propagation")?.into();
+
         let volume = field(object, "VolumeOptions");
         let driver = field(volume, "DriverConfig");
         check_driver(text(driver, "Name")?, &pairs(driver, "Options")?)?;
@@ -185,6 +190,7 @@ impl MountRequests {
                 "a path without a colon",
             ));
         }
+
         if let MountSource::Tmpfs { size, mode } = &mut request.mount.source {
             let options = field(object, "TmpfsOptions");
             *size = u64::try_from(number(options, "SizeBytes")?)
@@ -227,6 +233,7 @@ impl MountRequests {
             subpath: String::new(),
             is_nocopy: false,
         };
+
         Ok(MountRequest {
             mount,
             source: source.into(),

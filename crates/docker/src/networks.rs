@@ -73,6 +73,7 @@ impl NetworkRequest {
             )));
         }
         check_driver(body)?;
+
         let mut details = Map::new();
         let mut warnings = Vec::new();
         for flag in ["Attachable", "EnableIPv6"] {
@@ -83,6 +84,7 @@ impl NetworkRequest {
         if details.contains_key("EnableIPv6") {
             warnings.push("containers reach each other only by IPv4".into());
         }
+
         let options = json::pairs(body, "Options")?;
         for (key, _) in &options {
             match key.strip_prefix(DRIVER_PREFIX) {
@@ -95,6 +97,7 @@ impl NetworkRequest {
         if !options.is_empty() {
             details.insert("Options".into(), Value::from_iter(options));
         }
+
         let mut pools = Vec::new();
         for pool in json::list(json::field(body, "IPAM"), "Config")? {
             pools.push(parse_pool(pool)?);
@@ -105,6 +108,7 @@ impl NetworkRequest {
             );
             details.insert("IPAM".into(), ipam_json(pools));
         }
+
         Ok(Self {
             name: name.into(),
             is_internal: json::flag(body, "Internal")?,

@@ -108,6 +108,7 @@ impl PortsRequest {
         if entries.len() > PORTS_MAX {
             return Err(too_many_ports());
         }
+
         if entries.is_empty() {
             add(
                 &mut self.bindings,
@@ -117,17 +118,20 @@ impl PortsRequest {
                 },
             )?;
         }
+
         let mut spelling = Vec::new();
         for entry in entries {
             let address = json::text(entry, "HostIp")?;
             let range = json::text(entry, "HostPort")?;
             let host_ports = parse_range(range)?;
             spelling.push(binding_json(address, range));
+
             if address.parse::<IpAddr>().is_ok_and(|it| it.is_loopback()) {
                 add(&mut self.loopback, port)?;
                 add(&mut self.exposed, port)?;
                 continue;
             }
+
             let is_public = address.is_empty()
                 || address
                     .parse::<IpAddr>()
@@ -140,6 +144,7 @@ impl PortsRequest {
             }
             add(&mut self.bindings, PortBinding { port, host_ports })?;
         }
+
         self.spelling.insert(port.to_string(), spelling.into());
         Ok(())
     }

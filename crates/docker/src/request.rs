@@ -72,6 +72,7 @@ impl Request {
             }
             Err(error) => return Err(ApiError::bad_request(format!("invalid request: {error}"))),
         };
+
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let (version, path) = ApiVersion::split_off(path).unwrap_or((ApiVersion::CURRENT, path));
         let mut headers = Vec::new();
@@ -79,6 +80,7 @@ impl Request {
             let value = String::from_utf8_lossy(header.value.trim_ascii());
             headers.push((header.name.into(), value.into_owned()));
         }
+
         let request = Self {
             method: method.into(),
             version,

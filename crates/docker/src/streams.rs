@@ -104,6 +104,7 @@ impl DetachKeys {
         } else {
             text
         };
+
         let code = |key: &str| match key.as_bytes() {
             [code] => Some(*code),
             b"DEL" => Some(0x7f),
@@ -117,6 +118,7 @@ impl DetachKeys {
             ] => Some(*code & 0x1f),
             _ => None,
         };
+
         let sequence: Option<Vec<u8>> = text.split(',').map(code).collect();
         match sequence {
             Some(sequence) if sequence.len() <= DETACH_KEYS_MAX => Ok(Self {
@@ -243,6 +245,7 @@ pub fn stats_json(
         "blkio_stats": {},
         "networks": {},
     });
+
     let Some(UsageSample { usage, .. }) = sample else {
         return stats;
     };
@@ -252,6 +255,7 @@ pub fn stats_json(
         "limit": usage.memory_limit_bytes,
         "stats": { "inactive_file": usage.inactive_file_bytes },
     });
+
     if let Some(bytes) = usage.network {
         stats["networks"]["eth0"] = json!({ "rx_bytes": bytes.read, "tx_bytes": bytes.written });
     }

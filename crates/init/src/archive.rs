@@ -60,6 +60,7 @@ fn run(stream: &NodeStream, spec: &ArchiveSpec) -> Result<ArchiveEvent> {
     }
     let missing_files = rootfs::enter_files(spec)?;
     let mounts = MountTable::new(spec);
+
     // Only the image's files have relative paths.
     let top = Path::new("/");
     match &spec.operation {
@@ -75,6 +76,7 @@ fn run(stream: &NodeStream, spec: &ArchiveSpec) -> Result<ArchiveEvent> {
             if is_read {
                 mounts.check_read(&path)?;
             }
+
             let Some(metadata) = look_up(&path)? else {
                 return Ok(ArchiveEvent::NotFound);
             };
@@ -91,6 +93,7 @@ fn run(stream: &NodeStream, spec: &ArchiveSpec) -> Result<ArchiveEvent> {
                 mounts.check_read(&directory)?;
                 return Ok(ArchiveEvent::NotFound);
             }
+
             let watches = watch_writable_disks(spec)?;
             let has_changed_root = extract(&stream.0, destination, &missing_files, &mounts)?;
             watches.iter().try_for_each(WriteWatch::sync)?;
@@ -162,6 +165,7 @@ fn send_changes(stream: &NodeStream, directory: &Path, original: Option<&Path>) 
         differs = true;
         stream.send(&ArchiveEvent::Change(kind, path.to_string_lossy().into()))
     };
+
     for entry in list(directory)? {
         let name = entry?.file_name();
         let path = directory.join(&name);
@@ -169,6 +173,7 @@ fn send_changes(stream: &NodeStream, directory: &Path, original: Option<&Path>) 
         let old_path = original.map(|it| it.join(&name));
         let old = old_path.as_deref().map(look_up).transpose()?.flatten();
         let old_directory = old_path.filter(|_| old.as_ref().is_some_and(Metadata::is_dir));
+
         let has_changed_child =
             new.is_dir() && send_changes(stream, &path, old_directory.as_deref())?;
         match old {
@@ -180,6 +185,7 @@ fn send_changes(stream: &NodeStream, directory: &Path, original: Option<&Path>) 
             Some(_) => {}
         }
     }
+
     for entry in original.map(list).transpose()?.into_iter().flatten() {
         let path = directory.join(entry?.file_name());
         if look_up(&path)?.is_none() {
@@ -236,6 +242,7 @@ impl<'a> TreeWriter<'a> {
         header.set_mode(metadata.mode() & 0o7777);
         header.set_device_major(major(metadata.rdev()))?;
         header.set_device_minor(minor(metadata.rdev()))?;
+
         let inode = (metadata.dev(), metadata.ino());
         let mut target = Vec::new();
         if metadata.is_symlink() {
@@ -245,15 +252,18 @@ impl<'a> TreeWriter<'a> {
             header.set_entry_type(EntryType::Link);
             header.set_size(0);
         }
+
         header.as_old_mut().name = self.name_field(EntryType::GNULongName, name)?;
         header.as_old_mut().linkname = self.name_field(EntryType::GNULongLink, &target)?;
         header.set_cksum();
         if !header.entry_type().is_file() {
             return self.builder.append(&header, io::empty());
         }
+
         if metadata.nlink() > 1 && self.linked_files.len() < LINKED_FILES_MAX {
             self.linked_files.insert(inode, name.into());
         }
+
         // By now it may be a FIFO, or have another size.
         let file = File::options()
             .read(true)

@@ -90,6 +90,7 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     let namespace = network::join(&spec.network)?;
     let cgroup =
         Cgroup::create(spec.id, &spec.resources).context("cannot create the control group")?;
+
     let setup = Arc::new(ContainerSetup { spec, cgroup });
     let process = ContainerProcess::start(&setup, stream, create_namespaces)?;
     let container = Arc::new(StartedContainer {
@@ -101,10 +102,12 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
         is_killed: AtomicBool::new(false),
     });
     lock(&CONTAINERS).insert(setup.spec.id, container.clone());
+
     // Linux ends all other processes of the namespace with the first one.
     let code = process.wait(stream, &container);
     lock(&CONTAINERS).remove(&setup.spec.id);
     drop(namespace);
+
     // There is no further report.
     if setup.cgroup.has_oom_kill() {
         stream.send(&Event::OutOfMemory)?;
@@ -233,12 +236,14 @@ impl Invocation {
             environment,
             working_directory,
         } = self;
+
         let directory = working_directory
             .as_ref()
             .unwrap_or(&spec.working_directory);
         change_directory(&Path::new("/").join(directory))
             .context("cannot enter the working directory")?;
         sys::set_seccomp_filter(&seccomp::filter()).context("seccomp")?;
+
         let (program, arguments) = arguments
             .split_first()
             .context("no command to run; give one after --")?;
@@ -258,6 +263,7 @@ impl Invocation {
             .stdin(stdin?)
             .stdout(stdout?)
             .stderr(stderr?);
+
         sys::confine(&mut command, user, &spec.options, cgroup, *is_first);
         command
             .spawn()
@@ -296,6 +302,7 @@ impl ContainerProcess {
         let cgroup = setup.cgroup.procs_file()?;
         let (process_sender, process) = mpsc::channel();
         let (status_sender, status) = mpsc::channel();
+
         let create = move || -> Result<(Child, Self)> {
             let invocation = enter(&setup.spec, &stream)?;
             let mut child = invocation.spawn(&setup.spec, cgroup.into())?;
@@ -316,6 +323,7 @@ impl ContainerProcess {
                 },
             ))
         };
+
         spawn(move || {
             // The receivers wait for these messages.
             match create() {
@@ -356,6 +364,7 @@ impl ContainerProcess {
     fn serve(&mut self, stream: &NodeStream, container: &StartedContainer) -> Result<()> {
         let streams = &mut self.invocation.streams;
         stream.send(&Event::Spawned(self.pid.as_raw_nonzero().get() as u32))?;
+
         loop {
             let mut fds = vec![
                 PollFd::new(&self.pidfd, PollFlags::IN),
@@ -366,8 +375,10 @@ impl ContainerProcess {
                 fds.extend(streams.output_poll_fds());
             }
             retry_on_intr(|| poll(&mut fds, None)).context("poll")?;
+
             let has_exited = !fds[0].revents().is_empty();
             let has_command = !fds[1].revents().is_empty();
+
             // Commands come first, so that `HoldOutput` does not wait for a round of output behind each `Input`.
             if has_command {
                 let command = stream.receive().context("the node closed the stream")?;
@@ -379,6 +390,8 @@ impl ContainerProcess {
             }
             streams.forward_input(stream)?;
         }
+
+        // Output may still be buffered when the process has exited.
         for _ in 0..READS_AFTER_EXIT_MAX {
             let mut fds = Vec::from_iter(streams.output_poll_fds());
             let ready_count =

@@ -32,6 +32,7 @@ pub fn extract(
         .as_deref()
         .map(|it| user::look_up(it, &[]))
         .transpose()?;
+
     let device_of = |path: &Path| path.symlink_metadata().map(|it| it.dev()).ok();
     let root_device = device_of(Path::new("/"));
     let mut has_changed_root = false;
@@ -43,17 +44,20 @@ pub fn extract(
         if path == directory {
             return Ok(());
         }
+
         let kind = kind_of(entry);
         mounts.check_write(&path, kind.is_dir())?;
         for file in missing_files.extract_if(.., |it| path.starts_with(&it.target)) {
             file.create(kind.is_dir() || path != file.target)
                 .with_context(|| format!("cannot create the source of {path:?}"))?;
         }
+
         add(&directory, &path, entry, spec).with_context(|| format!("cannot write {path:?}"))?;
         has_changed_root |= device_of(&path) == root_device;
         if let Some(owner) = &owner {
             lchown(&path, Some(owner.uid), Some(owner.gid)).context("lchown")?;
         }
+
         let time = entry.header().mtime().unwrap_or(0) as i64;
         set_time(&path, time).context("utimensat")?;
         if kind.is_dir() && directory_times.len() < DIRECTORY_TIMES_MAX {
@@ -61,6 +65,8 @@ pub fn extract(
         }
         Ok(())
     })?;
+
+    // Adding an entry changes the time of its directory, so these times are set again.
     for (path, time) in directory_times {
         // A later entry may have removed the directory.
         let _ = set_time(&path, time);

@@ -34,6 +34,7 @@ pub fn serve(stream: &NodeStream, slot: usize) -> Result<()> {
     let root = VolumeRoot(File::open(volume.path()).context("cannot open the volume")?);
     let writes = volume.disk.watch_writes()?;
     stream.send(&Event::Started)?;
+
     let mut partial_files = BTreeSet::new();
     while let Ok(PathRequest { path, operation }) = stream.receive() {
         let is_creation = matches!(operation, PathOperation::Create { .. });
@@ -44,11 +45,13 @@ pub fn serve(stream: &NodeStream, slot: usize) -> Result<()> {
             // The file is closed between requests, so Linux may have evicted its inode, and with it a write error.
             result = result.and_then(|response| writes.sync().map(|()| response));
         }
+
         if result.is_ok() && is_creation && path.ends_with(PARTIAL_SUFFIX) {
             partial_files.insert(path);
         } else if result.is_ok() && is_rename {
             partial_files.remove(&path);
         }
+
         if stream
             .send(&result.map_err(|error| path_error(&error)))
             .is_err()
@@ -56,6 +59,7 @@ pub fn serve(stream: &NodeStream, slot: usize) -> Result<()> {
             break;
         }
     }
+
     for path in partial_files {
         // A container may have deleted it.
         let _ = root.execute(

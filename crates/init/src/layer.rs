@@ -122,17 +122,20 @@ impl Changeset<'_> {
             Some(hidden) => return Ok(self.hide(&parent.join(OsStr::from_bytes(hidden)))?),
             None => self.make_parent(parent)?,
         }
+
         for ancestor in path.ancestors() {
             if !self.paths.insert(self.paths.hasher().hash_one(ancestor)) {
                 break;
             }
         }
+
         let kind = kind_of(entry);
         if !(kind.is_dir() && is_directory(path)) {
             ensure!(path != parent, "the root must be a directory");
             remove(path)?;
             create(Path::new("/"), path, kind, entry)?;
         }
+
         let time = entry.header().mtime().unwrap_or(0) as i64;
         match kind {
             EntryType::Link => return Ok(()),
@@ -187,6 +190,7 @@ pub fn create(
         let number = makedev(major.unwrap_or(0), minor.unwrap_or(0));
         anyhow::Ok(mknodat(CWD, path, kind, Mode::empty(), number)?)
     };
+
     match kind {
         EntryType::Directory => fs::create_dir(path)?,
         EntryType::Symlink => symlink(target()?, path)?,

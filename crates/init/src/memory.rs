@@ -59,6 +59,7 @@ pub fn limit_caches(stream: &NodeStream) -> Result<()> {
     let open = |group| cgroup::open(group, "memory.events.local", OFlags::RDONLY);
     let events = [open(INIT)?, open(CONTAINERS)?];
     let mut allowance: CacheAllowance = stream.receive()?;
+
     loop {
         for file in &events {
             // Reading makes `poll` wait for the next event.
@@ -67,6 +68,7 @@ pub fn limit_caches(stream: &NodeStream) -> Result<()> {
         }
         let reclaimable_bytes = apply(allowance)?;
         stream.send(&Event::Reclaimable(reclaimable_bytes))?;
+
         thread::sleep(if allowance.cache_bytes == 0 {
             PAUSE_UNDER_PRESSURE
         } else {
@@ -79,6 +81,7 @@ pub fn limit_caches(stream: &NodeStream) -> Result<()> {
         ];
         retry_on_intr(|| poll(&mut fds, Some(&IDLE_INTERVAL)))
             .context("cannot poll the cgroups")?;
+
         while poll(&mut fds[..1], Some(&Timespec::default())) == Ok(1) {
             let was_oom_victim = allowance.is_oom_victim;
             allowance = stream.receive()?;

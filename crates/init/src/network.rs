@@ -110,6 +110,7 @@ impl Namespace {
         let outer = Netlink::open()?;
         let card_index = outer.start_card(spec)?;
         sys::unshare(UnshareFlags::NEWNET).context("cannot create a network namespace")?;
+
         // The loopback interface exists already, and keeps ::1.
         sysctl("net/ipv6/conf/default/disable_ipv6", 1)?;
         sysctl("net/ipv4/ip_unprivileged_port_start", 0)?;
@@ -118,6 +119,7 @@ impl Namespace {
         sysctl("net/ipv4/conf/all/drop_unicast_in_l2_multicast", 1)?;
         // For the answers from Docker's name server.
         sysctl("net/ipv4/conf/all/route_localnet", 1)?;
+
         let open = |name: &str| {
             let path = format!("/proc/thread-self/{name}");
             File::open(&path).with_context(|| format!("cannot open {path}"))
@@ -126,6 +128,7 @@ impl Namespace {
         outer
             .add_ipvlan(card_index, &file)
             .context("cannot add an ipvlan link")?;
+
         let netlink = Netlink::open()?;
         let namespace = Self {
             file,
@@ -146,6 +149,7 @@ impl Namespace {
                 .request(libc::RTM_SETLINK, &[&up])
                 .context("cannot bring a link up")?;
         }
+
         let index = self.link_index.to_le_bytes();
         let address: [&[u8]; _] = [
             &[INET, spec.prefix_length, 0, 0],
@@ -156,6 +160,7 @@ impl Namespace {
         netlink
             .request(libc::RTM_NEWADDR, &address)
             .context("cannot add the address")?;
+
         let neighbour: [&[u8]; _] = [
             &[INET, 0, 0, 0],
             &index,
@@ -166,6 +171,7 @@ impl Namespace {
         netlink
             .request(libc::RTM_NEWNEIGH, &neighbour)
             .context("cannot add the gateway")?;
+
         for (table, destination, prefix_length) in [
             (libc::RT_TABLE_MAIN, [0; 4], 0),
             (libc::RT_TABLE_LOCAL, DOCKER_NAME_SERVER, 32),

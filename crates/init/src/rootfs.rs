@@ -363,12 +363,14 @@ fn copy_up(original: Option<&Path>, disk: &Disk, source: &OwnedFd) -> Result<()>
     let source = File::from(source);
     let inode = source.metadata()?.ino();
     let complete = disk.mount_point.join(format!(".rayos-copy-{inode}"));
+
     if !complete.try_exists()? {
         // Two entries are `.` and `..`.
         let is_empty = Dir::read_from(&source)?.nth(2).is_none();
         let Some(original) = original.filter(|_| is_empty) else {
             return Ok(());
         };
+
         let partial = disk.mount_point.join(".rayos-partial");
         remove(&partial)?;
         let writes = disk.watch_writes()?;
@@ -380,9 +382,11 @@ fn copy_up(original: Option<&Path>, disk: &Disk, source: &OwnedFd) -> Result<()>
         writes.sync()?;
         fs::rename(&partial, &complete).context("rename")?;
     }
+
     let metadata = complete.metadata()?;
     fchown(&source, Some(metadata.uid()), Some(metadata.gid())).context("fchown")?;
     source.set_permissions(metadata.permissions())?;
+
     // The directory itself must stay, because a neighbour may have it mounted.
     for entry in fs::read_dir(&complete)? {
         let name = entry?.file_name();
@@ -397,6 +401,7 @@ fn copy_up(original: Option<&Path>, disk: &Disk, source: &OwnedFd) -> Result<()>
             result => result.context("renameat2")?,
         }
     }
+
     remove(&complete)?;
     source.sync_all().context("fsync")
 }
@@ -472,6 +477,7 @@ fn mount_system(shm_bytes: u64) -> Result<()> {
     for path in ["/dev", "/proc"] {
         ensure!(!Path::new(path).is_symlink(), "{path} is a symbolic link");
     }
+
     let shm_options = CString::new(format!("size={shm_bytes}"))?;
     for (kind, path, options) in [
         ("tmpfs", "/dev", c"mode=755"),
@@ -481,6 +487,7 @@ fn mount_system(shm_bytes: u64) -> Result<()> {
         make_directory(Path::new(path))?;
         mount(kind, path, kind, MountFlags::NOSUID, options)?;
     }
+
     make_directory(Path::new("/sys"))?;
     mount(
         "sysfs",
@@ -489,6 +496,7 @@ fn mount_system(shm_bytes: u64) -> Result<()> {
         MountFlags::NOSUID | MountFlags::RDONLY,
         None,
     )?;
+
     for (name, major, minor) in DEVICES {
         let path = format!("/dev/{name}");
         let number = makedev(major, minor);
@@ -496,11 +504,13 @@ fn mount_system(shm_bytes: u64) -> Result<()> {
         chmod(&path, 0o666.into())?;
         mount_bind(&path, &path).with_context(|| format!("cannot bind {path}"))?;
     }
+
     // Those devices are now mounts of their own. Any that the container creates, such as a disk, cannot be opened.
     for path in ["/dev", "/dev/shm"] {
         let flags = MountFlags::BIND | MountFlags::NOSUID | MountFlags::NODEV;
         mount_remount(path, flags, "").with_context(|| format!("cannot remount {path}"))?;
     }
+
     for (name, target) in DEVICE_LINKS {
         symlink(target, format!("/dev/{name}"))?;
     }

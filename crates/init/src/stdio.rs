@@ -55,9 +55,11 @@ impl StandardStreams {
             let (errors, stderr) = pipe()?;
             ([stdin, stdout, stderr], vec![output, errors])
         };
+
         for own in outputs.iter().chain(&input) {
             ioctl_fionbio(own, true).context("FIONBIO")?;
         }
+
         let streams = Self {
             is_terminal: io.terminal.is_some(),
             inner,

@@ -42,6 +42,7 @@ fn vsock(call: AddressCall, cid: u32) -> io::Result<OwnedFd> {
         svm_cid: cid,
         svm_zero: [0; 4],
     };
+
     // The default of 2 s is too short for a machine that is paused or has a small share of a core.
     const CONNECT_TIMEOUT: c_int = 6;
     let fd = socket.as_raw_fd();
@@ -231,6 +232,7 @@ pub fn confine(
     let groups = Vec::from_iter(user.groups.iter().copied().map(Gid::from_raw));
     let capabilities = CapabilitySet::from_bits_retain(options.capabilities());
     let options = options.clone();
+
     let prepare = move || {
         if mounts_proc {
             mount(c"proc", c"/proc", c"proc", MountFlags::empty(), None)?;
@@ -239,6 +241,7 @@ pub fn confine(
                 mount_remount(path, MountFlags::BIND | MountFlags::RDONLY, c"")?;
             }
         }
+
         rustix::io::write(&cgroup, b"0")?;
         // Runtimes such as Java's read their limits there; /proc/meminfo shows the whole node.
         unshare(UnshareFlags::NEWCGROUP)?;
@@ -251,12 +254,14 @@ pub fn confine(
                 None,
             )?;
         }
+
         close_files()?;
         rustix::process::setsid()?;
         if rustix::termios::isatty(stdin()) {
             rustix::process::ioctl_tiocsctty(stdin())?;
             rustix::fs::fchown(stdin(), Some(uid), None)?;
         }
+
         options.ulimits.iter().try_for_each(set_ulimit)?;
         if options.forbids_new_privileges {
             thread::set_no_new_privs(true)?;
@@ -264,10 +269,12 @@ pub fn confine(
         for (_, capability) in capabilities.complement().iter_names() {
             thread::remove_capability_from_bounding_set(capability)?;
         }
+
         thread::set_thread_groups(&groups)?;
         thread::set_thread_gid(gid)?;
         Ok(thread::set_thread_uid(uid)?)
     };
+
     // SAFETY: the closure only makes system calls; it neither allocates nor locks.
     unsafe { command.pre_exec(prepare) };
 }

@@ -80,6 +80,7 @@ impl Migrator {
         let own = state.plan.replicas_on(node).filter(|it| !it.is_leaving());
         let mut own: Vec<_> = own.filter_map(|it| Some((it, it.migration?))).collect();
         own.sort_indirect_by_key(|(_, it)| it.number);
+
         self.known.retain(|number, outcome| {
             let planned = own.iter().find(|(_, it)| it.number == *number);
             if outcome.is_none() {
@@ -94,6 +95,7 @@ impl Migrator {
             }
             planned.is_some() || outcome.is_none()
         });
+
         if !has_lease {
             return;
         }
@@ -115,6 +117,7 @@ impl Migrator {
                 }
                 None => continue,
             };
+
             let outcome = match begun {
                 Ok(false) => continue,
                 Ok(true) => None,

@@ -127,6 +127,7 @@ impl<'a> PlacementRequest<'a> {
         let placed = state.plan.replicas.iter().filter(|it| !ignored(it));
         let counts = |it: &Rollout| it.is_stable() || !self.omits_new_members;
         let group = ColocationGroup::among(&state.plan, self.needs, counts);
+
         // Its own replica stops first, because such a service is exclusive.
         let colocated = placed
             .clone()
@@ -134,6 +135,7 @@ impl<'a> PlacementRequest<'a> {
         let group_nodes = Vec::from_iter(colocated.clone().flat_map(Replica::nodes));
         let staying = colocated.filter(|it| !it.is_leaving());
         let is_first = staying.flat_map(Replica::nodes).next().is_none();
+
         let nodes = state.reports.iter().map(|(node, report)| {
             let mut capacity = report.capacity;
             capacity.cpu_percent = capacity
@@ -164,6 +166,7 @@ impl<'a> PlacementRequest<'a> {
             }
         });
         let mut nodes: Vec<_> = nodes.collect();
+
         let reserve = |node: &mut CandidateNode, needs: &Requirements, revision: u32| {
             let mut taken = needs.resources;
             let is_apart =
@@ -173,6 +176,7 @@ impl<'a> PlacementRequest<'a> {
             }
             node.used = node.used.saturating_add(taken);
         };
+
         let expected_bytes = mean_memory_bytes(state);
         for replica in placed {
             for number in replica.nodes() {
@@ -194,6 +198,7 @@ impl<'a> PlacementRequest<'a> {
                 }
             }
         }
+
         let rollouts = &state.plan.rollouts;
         let is_new = !rollouts.get(self.service).is_some_and(Rollout::is_stable);
         for (name, rollout) in rollouts {
@@ -214,6 +219,7 @@ impl<'a> PlacementRequest<'a> {
                 }
             }
         }
+
         for node in &mut nodes {
             node.rejection = self.rejection(state, node);
         }
@@ -263,6 +269,7 @@ impl<'a> PlacementRequest<'a> {
             let free = of(capacity).saturating_sub(of(used));
             (of(&self.needs.resources) > free).then_some(free)
         };
+
         let reason = if state.gone.contains(&node) {
             Gone
         } else if state.desired.drained.contains(&node) {
@@ -307,6 +314,7 @@ impl<'a> PlacementRequest<'a> {
         let memory = share(MEMORY, MEMORY(&node.load));
         let all =
             cpu + memory + share(NETWORK, NETWORK(&node.load)) + share(GPUS, 0) + share(DISK, 0);
+
         let by_group = match self.needs.placement {
             Placement::Spread | Placement::AntiAffinity => node.members,
             // Pack `Partition` replicas too: spreading one service would leave no nodes for the group's other services.
@@ -319,12 +327,14 @@ impl<'a> PlacementRequest<'a> {
             PlacementStrategy::BinPack if node.used == Resources::NONE => i64::MAX,
             PlacementStrategy::BinPack => 2 * (cpu - memory).abs() - all,
         };
+
         // Most containers reserve little, so with a larger bonus the node that pulls the images would get them all.
         let image_bonus = if node.has_unpacked_image {
             WHOLE / 64
         } else {
             0
         };
+
         NodeRank {
             by_group,
             is_saturated: node.is_saturated,
@@ -431,6 +441,7 @@ mod tests {
             resources: resources(bytes, 1),
             ..Requirements::default()
         };
+
         let revision_of = |service: &str| u32::from(service == "db");
         let mut state = ScheduleState::default();
         state.desired.linux_revisions.insert(revision_of("db"));
@@ -452,6 +463,7 @@ mod tests {
                 });
             }
         }
+
         let rejections = |service| {
             [1, 2, 3].map(|node| {
                 PlacementRequest {
@@ -464,6 +476,7 @@ mod tests {
                 .unwrap()
             })
         };
+
         let free = |free_bytes| IneligibleReason::Memory { free_bytes };
         assert_eq!(
             rejections("db"),

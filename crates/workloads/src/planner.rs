@@ -32,6 +32,7 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
         state: state.clone(),
         nominated: SortedMap::new(),
     };
+
     retained::follow_reports(&mut planner.state);
     planner.record_completions();
     planner.forget_stopped();
@@ -42,6 +43,7 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
     for id in stray_replicas(&planner.state) {
         planner.stop(id);
     }
+
     let mut services: Vec<_> = state.desired.services.keys().collect();
     // Within a priority, place large services first, so that small ones can fill the gaps.
     services.sort_indirect_by_key(|name| {
@@ -55,6 +57,7 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
         planner.shrink(name, wanted);
         planner.grow(name, wanted, &template);
     }
+
     let mut plan = planner.state.plan;
     if plan == state.plan {
         return None;
@@ -189,6 +192,7 @@ fn advance_rollout(
         };
         return;
     }
+
     let revision = desired.revision;
     let staying = state.plan.staying_replicas(service);
     // A retained service is never rolled back.
@@ -199,6 +203,7 @@ fn advance_rollout(
     if rollout.stable.is_some() && staying.clone().any(|it| state.is_completed(it)) {
         rollout.previous = rollout.stable.take();
     }
+
     let updated = staying.clone().filter(|it| it.revision == revision);
     let crash = match rollout.rejected.take() {
         Some(rejected) if rejected.revision == revision => Some(rejected.crash),
@@ -212,6 +217,7 @@ fn advance_rollout(
         rollout.target = fallback.clone();
         return;
     }
+
     rollout.target = desired.clone();
     let ready = updated.filter(|it| state.is_ready(it)).count();
     if ready > 0 && ready == staying.count() {
@@ -232,6 +238,7 @@ fn stray_replicas(state: &ScheduleState) -> Vec<ReplicaId> {
         let group = ColocationGroup::of(&state.plan, &last.needs);
         let mut members = Vec::from_iter(rest.extract_if(.., |it| group.contains(&it.needs)));
         members.push(last);
+
         let mut requests = Vec::new();
         for (name, Rollout { target, .. }) in &state.plan.rollouts {
             // A job that is due must not restart the services whose volumes it mounts.
@@ -249,6 +256,7 @@ fn stray_replicas(state: &ScheduleState) -> Vec<ReplicaId> {
         if !is_growing && !is_split {
             continue;
         }
+
         let fitting = nodes_for_group(state, &group, PlacementRequest::for_replica(last));
         // A replica that would not start again keeps its group where it is.
         let anchors = members.iter().filter(|it| state.plan.runs_once(it));
@@ -318,6 +326,7 @@ impl Planner {
             gone,
             ..
         } = &mut self.state;
+
         plan.replicas.retain_mut(|replica| {
             if let ReplicaPhase::Leaving(since) = replica.phase {
                 return replica.nodes().any(|node| {
@@ -476,6 +485,7 @@ impl Planner {
         if wanted == 1 && !request.needs.is_exclusive {
             return false;
         }
+
         let own = state.plan.replicas_of(request.service);
         // A colocation group leaves its node as a whole.
         let is_moving = |old: &Replica| {
@@ -494,6 +504,7 @@ impl Planner {
         let Some(old) = blocking else {
             return false;
         };
+
         // A job that fails must not leave the service without a replica.
         let must_wait = !is_moving(old) && awaited_job(state, request.service).is_some();
         let are_up = own
@@ -518,6 +529,7 @@ impl Planner {
         let Some((node, victims)) = choices.min_by_key(|(_, victims)| victims.len()) else {
             return;
         };
+
         self.nominated.insert(node, request.needs.priority);
         // Victims that are migrating are reconsidered afterwards.
         for victim in victims.iter().filter(|it| it.migration.is_none()) {
@@ -586,6 +598,7 @@ impl Planner {
                     migration.request_id,
                     resolution.clone(),
                 );
+
                 let replica = &mut self.state.plan.replicas[index];
                 match resolution {
                     MigrationResult::Migrated { .. } => {

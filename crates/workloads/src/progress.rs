@@ -67,12 +67,14 @@ fn own_progress(state: &ScheduleState, name: &str) -> RolloutProgress {
     {
         return RolloutProgress::Done;
     }
+
     let revision = service.template.revision;
     if let Some(rejected) = &rollout.rejected
         && rejected.revision == revision
     {
         return RolloutProgress::Failed(rejected.crash.reason.clone());
     }
+
     let staying = state.plan.staying_replicas(name);
     let is_updated =
         |it: &&Replica| it.revision == revision && !state.desired.moves.contains_key(&it.id);
@@ -93,6 +95,7 @@ fn own_progress(state: &ScheduleState, name: &str) -> RolloutProgress {
             None => RolloutProgress::Underway,
         };
     }
+
     if updated.count() < service.replicas {
         if rollout.target.revision == revision
             && let Some(job) = awaited_job(state, name)

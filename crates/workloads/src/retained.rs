@@ -202,6 +202,7 @@ pub(crate) fn follow_requests(state: &mut ScheduleState) {
         if !state.plan.retained.contains_key(&name) {
             place_new(state, &name);
         }
+
         let plan = &mut state.plan;
         let Some(service) = state.desired.services.get_mut(&name) else {
             continue;
@@ -210,6 +211,7 @@ pub(crate) fn follow_requests(state: &mut ScheduleState) {
         let Some(retained) = plan.retained.get_mut(&name) else {
             continue;
         };
+
         let mut is_placed = false;
         for replica in plan.replicas.iter_mut().filter(|it| it.service == name) {
             if replica.id == retained.id {
@@ -228,6 +230,7 @@ pub(crate) fn follow_requests(state: &mut ScheduleState) {
                 replica.phase = ReplicaPhase::Leaving(plan.number + 1);
             }
         }
+
         retained.on_request(request, is_enabled, is_placed);
         retained.fails_over_since = if !request.has_restart_policy || state.reports.len() == 1 {
             None

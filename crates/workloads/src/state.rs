@@ -835,6 +835,7 @@ impl ScheduleReader {
             Some(hash.into_iter().flat_map(|it| it.iter()))
         });
         let mut has_changed = desired.is_some() || plans.is_some();
+
         if let Some(fields) = desired {
             let mut desired = DesiredState::default();
             for (_, value) in fields {
@@ -842,6 +843,7 @@ impl ScheduleReader {
             }
             self.table = desired;
         }
+
         if let Some(fields) = plans {
             let mut plans = Vec::new();
             for (field, value) in fields {
@@ -855,6 +857,7 @@ impl ScheduleReader {
             };
             self.superseded = plans.first().map(|(number, _)| *number);
         }
+
         let reports = reports
             .into_iter()
             .flatten()
@@ -864,6 +867,7 @@ impl ScheduleReader {
             has_changed |= state.reports.get(&node) != Some(&report);
             state.reports.insert(node, report);
         }
+
         self.versions = hashes.map(|(version, _)| version);
         let gone = leases.expired_nodes();
         has_changed |= gone != state.gone;

@@ -380,12 +380,14 @@ mod tests {
             0 => Err("not yet".into()),
             _ => Ok(()),
         };
+
         for _ in 0..10_000 {
             let index = prng.below(NODES as u64) as usize;
             let slot = &mut slots[index];
             if prng.one_in(150) {
                 *slot = after_boot(*slot);
             }
+
             let view = UpdateView {
                 node: index as NodeNumber,
                 members: (0..NODES as NodeNumber).collect(),
@@ -404,6 +406,7 @@ mod tests {
                 readiness: check(prng),
             };
             has_passed[index] |= *slot == SlotState::OnTrial && view.data.is_ok();
+
             match update.next_step(&view) {
                 UpdateStep::Wait(_) => {}
                 UpdateStep::Write(next) => {
@@ -433,6 +436,7 @@ mod tests {
                 break;
             }
         }
+
         assert!(update.is_finished && update.turn.is_none(), "{update:?}");
         for slot in slots {
             match slot {

@@ -84,6 +84,7 @@ fn short_and_long_syntaxes_mean_the_same() {
         let text = format!("services: {{a: {{image: a, {keys}}}, b: {{image: b}}}}");
         format!("{:?}", services(&text, &[]))
     };
+
     for (short, long) in [
         (
             "ports: ['[::1]:1-2:3/udp']",

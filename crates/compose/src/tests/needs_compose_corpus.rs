@@ -25,6 +25,7 @@ fn projects_equal_what_docker_compose_prints() {
     let directories =
         BTreeSet::from_iter(entries.map(|it| it.unwrap().path().canonicalize().unwrap()));
     assert!(!directories.is_empty());
+
     let mut differences = Vec::new();
     for directory in &directories {
         let name = directory.file_name().unwrap().to_str().unwrap();
@@ -32,6 +33,7 @@ fn projects_equal_what_docker_compose_prints() {
         let (mut project, mut errors) = load_with(&text, &name.to_lowercase(), |path| {
             fs::read(directory.join(path)).ok()
         });
+
         match (docker_config(directory), errors.is_empty()) {
             (Ok(expected), true) => {
                 let ours = flatten(&project_json(&project, directory), false);
@@ -44,12 +46,14 @@ fn projects_equal_what_docker_compose_prints() {
                 differences.push(format!("{name}: {errors:?}, Docker: {:?}", result.err()))
             }
         }
+
         project.services.iter_mut().for_each(|it| it.build = None);
         check_support(&mut project, &mut errors);
         let messages = errors.messages();
         let reasons = messages.iter().filter_map(|it| it.split([':', ';']).nth(1));
         println!("{name}: {:?}", BTreeSet::from_iter(reasons.map(str::trim)));
     }
+
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
@@ -163,6 +167,7 @@ fn span(duration: Option<Duration>) -> Option<String> {
 fn project_json(project: &Project, directory: &Path) -> Value {
     let project_name = one(&project.name).unwrap();
     let mut json = json!({ "name": project_name });
+
     let mut declare = |section: &str, all: &ByName<Declaration>, key: &str| {
         let implicit = Declaration::default();
         let declared = all.get(key).map_or(&implicit, |it| &it.value);
@@ -174,6 +179,7 @@ fn project_json(project: &Project, directory: &Path) -> Value {
         });
         json[section][key] = with_other(fields, &declared.other);
     };
+
     let mut services = BTreeMap::new();
     for service in &project.services {
         services.insert(&service.name, service_json(service, directory));
@@ -192,6 +198,7 @@ fn project_json(project: &Project, directory: &Path) -> Value {
             declare("configs", &project.configs, &mount.value.source);
         }
     }
+
     json["services"] = json!(services);
     json
 }
@@ -202,6 +209,7 @@ fn service_json(service: &Service, directory: &Path) -> Value {
         .extra_hosts
         .iter()
         .flat_map(|(name, addresses)| addresses.value.iter().map(move |it| format!("{name}={it}")));
+
     let json = json!({
         "image": one(&service.image),
         "profiles": list(&service.profiles, String::clone),

@@ -122,12 +122,15 @@ impl ContainerConfig {
             }
             Rule::Descriptive(kind) | Rule::Refused(kind, _) => kind.zero(),
         };
+
+        // The client's spelling is kept only if it cannot be derived from the options.
         let mut spelled = derived.clone();
         overlay(&mut spelled, given);
         let is_list_of_one = given.is_string() && derived.is_array();
         if spelled == derived || is_list_of_one {
             return Ok(());
         }
+
         let has_right_type = derived.is_null() || discriminant(given) == discriminant(&derived);
         if !has_right_type {
             return Err(ApiError::bad_request(format!("{name} has the wrong type")));

@@ -176,6 +176,7 @@ fn health_value(check: &Value) -> Result<Option<String>, ApiError> {
             ));
         }
     };
+
     for (name, key) in HEALTH_SPANS {
         let nanos = json::number(check, name)?;
         let millis = nanos / NANOS_PER_MILLI;
@@ -187,6 +188,7 @@ fn health_value(check: &Value) -> Result<Option<String>, ApiError> {
             )));
         }
     }
+
     let retries = json::number(check, "Retries")?;
     if retries != 0 {
         text += &format!(",failures={retries}");

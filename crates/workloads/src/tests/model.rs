@@ -150,10 +150,12 @@ impl Model {
         for source in 0..self.nodes.len() {
             self.hand_over(source, is_late);
         }
+
         let arrived = self.sent.extract_if(.., |(from, _)| {
             !(self.nodes[*from].is_cut || is_late && self.prng.one_in(2))
         });
         self.log.extend(arrived.map(|(_, write)| write));
+
         for (index, node) in self
             .nodes
             .iter_mut()
@@ -165,12 +167,14 @@ impl Model {
             if !(node.is_cut || is_late && self.prng.one_in(3)) {
                 node.read(now, &self.log, self.bug);
             }
+
             let number = node.number;
             let mut migrator = std::mem::take(&mut node.migrator);
             let state = std::mem::take(&mut node.state);
             migrator.step(number, &state, node.leases.is_held(now), node);
             node.migrator = migrator;
             node.state = state;
+
             node.follow(now, number, &mut self.prng, self.bug);
             let writes = [
                 node.report(now, number, self.prng.next_u64(), self.bug),
@@ -198,6 +202,7 @@ impl Model {
         if open(to)? != (id, migration) || !self.prng.one_in(2) {
             return None;
         }
+
         let mut succeeds = || !(may_fail && self.prng.one_in(5));
         if succeeds()
             && let Some((replica, status)) = from.running.remove(&id)
@@ -217,6 +222,7 @@ impl Model {
                 to.transfer.as_mut()?.outcome = Some(MigrationOutcome::Arrived { broken: 0 });
             }
         }
+
         [from, to]
             .into_iter()
             .for_each(|it| it.cancel("the stream broke".into()));
@@ -313,6 +319,7 @@ impl Node {
                 }
                 continue;
             }
+
             let action = match self.leases.action_for(now, replica) {
                 ReplicaAction::Stop
                     if bug == Some(Bug::RunsWithoutLease) && !replica.is_leaving() =>
@@ -356,9 +363,11 @@ impl Node {
         {
             return None;
         }
+
         self.awaited = Some(beat);
         self.reported = Some(now);
         self.leases.on_heartbeat_sent(now, beat);
+
         let report = NodeReport {
             plan: self.state.plan.number,
             capacity: match bug {

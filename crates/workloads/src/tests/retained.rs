@@ -46,6 +46,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), &'static str> {
     create(&mut model, "db", true, &[]);
     settle(&mut model);
     start(&mut model, "db");
+
     for _ in 0..400 {
         let node = &mut model.nodes[prng.below(3) as usize];
         match prng.below(60) {
@@ -63,17 +64,20 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), &'static str> {
             }
             _ => {}
         }
+
         model.step(true);
         if model.running("db").count() > 1 {
             return Err("it runs on two nodes");
         }
     }
+
     for node in &mut model.nodes {
         node.is_off = false;
         node.is_cut = false;
         node.leads = true;
     }
     settle(&mut model);
+
     let mut requests = Vec::from_iter(model.nodes.iter().flat_map(|it| &it.requests_run));
     requests.sort();
     if requests.windows(2).any(|it| it[0] == it[1]) {

@@ -38,6 +38,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
         .nodes
         .iter_mut()
         .for_each(|it| it.drift = prng.below(10));
+
     for name in ["a", "b", "c", "d"] {
         let mut new = service(
             [name, "shared"][prng.below(2) as usize],
@@ -51,6 +52,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
         needs.is_exclusive = prng.one_in(2);
         model.update_desired(|desired| desired.services.extend([(name.into(), new)]));
     }
+
     for _ in 0..40 * STEPS_PER_S {
         if prng.one_in(4) {
             disturb(&mut model, prng);
@@ -58,6 +60,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
         model.step(true);
         check_safety(&model)?;
     }
+
     // Bring back every node except the last.
     let last = model.nodes.len() - 1;
     for (index, node) in model.nodes.iter_mut().enumerate() {
@@ -75,6 +78,7 @@ fn disturb(model: &mut Model, prng: &mut Prng) {
     let number = index as NodeNumber + 1;
     let name = ["a", "b", "c", "d"][prng.below(4) as usize];
     let mut changed = model.desired.services[name].clone();
+
     match prng.below(17) {
         0 => node.crash(),
         1 => node.is_cut = true,
@@ -187,6 +191,7 @@ fn check_desired_state(model: &Model) -> Result<(), String> {
                 can_share_node(model, staying.map(|it| &it.0.service).chain([name]))
             })
         };
+
         let count = model.running(name).count();
         let is_failing = model.running(name).any(|it| it.1 != ReplicaStatus::Ready);
         let is_outdated = |(replica, _): &(Replica, ReplicaStatus)| {
@@ -194,6 +199,7 @@ fn check_desired_state(model: &Model) -> Result<(), String> {
                 || (service.template.image != "bad"
                     && replica.revision != service.template.revision)
         };
+
         let problem = if state
             .plan
             .replicas_of(name)
@@ -332,6 +338,7 @@ fn measured_use_counts_where_nothing_is_reserved() {
         .desired
         .services
         .insert("web".into(), service("web", 1, 10));
+
     for (strategy, node) in [
         (PlacementStrategy::Balanced, 3),
         (PlacementStrategy::FirstFit, 2),
