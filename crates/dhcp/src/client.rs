@@ -77,6 +77,7 @@ impl DhcpClient {
     pub fn step(&mut self, now: Instant, input: DhcpInput<'_>, out: &mut DhcpOutputs) {
         // Expire the lease first, so that no input acts on an expired address.
         self.maybe_expire(now, out);
+
         match input {
             DhcpInput::Timer => self.on_timer(now, out),
             DhcpInput::Datagram { bytes, sender } => self.on_datagram(now, bytes, sender, out),

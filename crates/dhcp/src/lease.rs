@@ -45,6 +45,7 @@ impl Lease {
         if !is_host_address(address) {
             return Err(DhcpError::Address);
         }
+
         let prefix = prefix_of(
             message
                 .parameters
@@ -57,6 +58,7 @@ impl Lease {
         if prefix <= 30 && (host == 0 || host == hosts) {
             return Err(DhcpError::Address);
         }
+
         let mut lease = Self {
             address,
             prefix,

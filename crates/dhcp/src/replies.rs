@@ -33,6 +33,7 @@ impl DhcpClient {
             sender,
             now,
         };
+
         let inform = self
             .inform
             .filter(|inform| inform.exchange.transaction == message.transaction);
@@ -45,6 +46,7 @@ impl DhcpClient {
             (false, true) => return self.errors.increment(DhcpError::Transaction),
             (true, true) => self.messages.count(message.kind),
         }
+
         if inform.is_some() {
             return self.on_inform_reply(&reply, out);
         }

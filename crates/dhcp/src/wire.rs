@@ -121,15 +121,18 @@ impl DhcpMessage {
         let server_name = reader.bytes(64)?;
         let file = reader.bytes(128)?;
         let cookie = reader.bytes(4)?;
+
         let is_ethernet = (hardware_type, hardware_length) == (1, 6);
         if !is_ethernet || !matches!(operation, 1 | 2) || cookie != MAGIC_COOKIE {
             return Err(DhcpError::NotDhcp);
         }
+
         let options = Options::new_checked(reader.rest(), file, server_name, errors)?;
         let kind = options.array::<1>(code::MESSAGE_TYPE, errors);
         let kind = kind.and_then(|[number]| DhcpMessageType::from_number(number));
         let kind = kind.filter(|kind| kind.is_from_server() == (operation == 2));
         let kind = kind.ok_or(DhcpError::MessageType)?;
+
         let mut message = Self::new(kind, transaction, hardware_address);
         message.seconds = seconds;
         message.is_broadcast = flags & 0x8000 != 0;

@@ -135,17 +135,20 @@ impl Exchange {
                 DnsError::TimedOut
             });
         }
+
         let server = cx.servers[self.tries % count];
         self.server = Some(server);
         self.tries += 1;
         cx.counters.retries += u64::from(self.tries > 1);
         // Each attempt uses a random id and a random port, so an attacker must guess both to forge a reply.
         self.id = cx.prng.next_u64() as u16;
+
         if *cx.tls_mode != TlsMode::None {
             cx.counters.queries_sent += 1;
             self.open_stream(cx);
             return Ok(());
         }
+
         let socket = cx.datagrams.open().ok_or(DnsError::Full)?;
         let query = message::build_query(self.id, &self.name, self.kind);
         let to = endpoint(server);
@@ -216,6 +219,7 @@ impl Exchange {
             cx.streams.write(id, &query);
             self.transport = Transport::Stream { id, is_sent: true };
         }
+
         let free = self.message.capacity() - self.message.len();
         let mut taken = 0;
         // Read in a loop, because TLS yields one record at a time.
@@ -227,6 +231,7 @@ impl Exchange {
             cx.streams.consume(id, count);
             taken += count;
         }
+
         match self.whole_message() {
             Some(Ok(DnsReply::Truncated) | Err(DnsReplyError::Malformed)) => {
                 Some(DnsReply::Refused)

@@ -184,22 +184,26 @@ pub fn parse(
     if flags & IS_REPLY == 0 || flags & OPCODE != 0 {
         return Err(DnsReplyError::WrongQuestion);
     }
+
     let is_refused = !matches!(flags & 0xf, NO_ERROR | NO_SUCH_NAME);
     if questions == 0 && is_refused {
         // Some servers omit the question from an error reply.
         return Ok(DnsReply::Refused);
     }
+
     let name = read_name(&mut reader, bytes)?;
     let question = (name, reader.u16()?, reader.u16()?);
     if questions != 1 || question != (queried.clone(), kind.number(), CLASS_IN) {
         return Err(DnsReplyError::WrongQuestion);
     }
+
     if flags & TRUNCATED != 0 {
         return Ok(DnsReply::Truncated);
     }
     if is_refused {
         return Ok(DnsReply::Refused);
     }
+
     let section = Section {
         start: bytes.len() - reader.0.len(),
         count: answers,
@@ -208,6 +212,8 @@ pub fn parse(
     if !matches!(found, DnsReply::NoAddress { .. }) {
         return Ok(found);
     }
+
+    // The authority section says how long a negative answer may be cached (RFC 2308).
     let ttl_secs = section.negative_ttl(bytes, authorities)?;
     Ok(match flags & 0xf {
         NO_SUCH_NAME => DnsReply::NoSuchName { ttl_secs },
@@ -250,6 +256,7 @@ impl Section {
                     ttl_secs = ttl_secs.min(record.ttl_secs);
                 }
             }
+
             if !addresses.is_empty() {
                 return Ok(DnsReply::Addresses {
                     name,
@@ -258,6 +265,7 @@ impl Section {
                     ttl_secs,
                 });
             }
+
             match alias {
                 Some(target) => name = target,
                 None if name == *queried => return Ok(DnsReply::NoAddress { ttl_secs: None }),
@@ -266,6 +274,7 @@ impl Section {
                 }
             }
         }
+
         // The CNAME chain loops or is too long.
         Err(DnsReplyError::Malformed)
     }

@@ -139,6 +139,7 @@ impl TsigKey {
             BAD_TIME => return Err("the server rejected the time; check both clocks"),
             _ => return Err("the server rejected the TSIG key"),
         }
+
         // The MAC covers that of the request, so an old reply fails whatever its time. For the same reason, the
         // comparison need not take constant time: a forger has only one try for each MAC.
         let mut signed = Vec::<u8>::new();
@@ -149,6 +150,7 @@ impl TsigKey {
         if self.mac(signed, tsig.timers) != tsig.mac {
             return Err("the reply has a wrong signature");
         }
+
         match reply.flags & 0xf {
             // Servers silently ignore a record that is added beside a CNAME (RFC 2136, 3.4.2.2).
             _ if reply.has_alias => Err("the name is a CNAME; delegate it with an NS record"),
@@ -199,6 +201,7 @@ impl<'a> UpdateReply<'a> {
             has_alias: false,
             tsig: None,
         };
+
         let questions = reader.u16()?;
         let answers = u32::from(reader.u16()?);
         let authorities = u32::from(reader.u16()?);
@@ -207,6 +210,7 @@ impl<'a> UpdateReply<'a> {
             read_name(&mut reader, bytes)?;
             let _type_and_class = reader.u32()?;
         }
+
         for _ in 0..answers + authorities {
             let record = read_record(&mut reader, bytes)?;
             match record.record_type {
@@ -215,6 +219,8 @@ impl<'a> UpdateReply<'a> {
                 _ => {}
             }
         }
+
+        // Only the last record of a message may be its TSIG record.
         for index in 0..additional {
             let offset = bytes.len() - reader.0.len();
             let record = read_record(&mut reader, bytes)?;
@@ -272,10 +278,12 @@ impl UpdateExchange {
         let Some(id) = self.stream else {
             return Some(Err("cannot connect to the server"));
         };
+
         if !self.unsent.is_empty() && streams.state(id) == StreamState::Open {
             let written = streams.write(id, &self.unsent);
             self.unsent.drain(..written);
         }
+
         while let count @ 1.. = streams.readable(id).len() {
             if self.received.len() + count > LENGTH_BYTES + DNS_MESSAGE_MAX {
                 return Some(Err("the reply is too long"));
@@ -283,11 +291,13 @@ impl UpdateExchange {
             self.received.extend(streams.readable(id));
             streams.consume(id, count);
         }
+
         if let Some((length, rest)) = self.received.split_first_chunk::<LENGTH_BYTES>()
             && let Some(reply) = rest.get(..usize::from(u16::from_be_bytes(*length)))
         {
             return Some(Ok(reply.to_vec()));
         }
+
         let has_ended = matches!(streams.state(id), StreamState::Ended | StreamState::Closed);
         if has_ended || now >= self.deadline {
             return Some(Err(streams

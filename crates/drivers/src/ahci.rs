@@ -341,6 +341,7 @@ impl Port<'_> {
         let mut active = 0_u32;
         let mut is_queued = false;
         let mut suspects = 0_u32;
+
         loop {
             if self.take_completions(disk, &mut active, is_queued)? {
                 // An error aborts all queued commands. Retry them one by one, so that only the bad one fails.
@@ -352,9 +353,11 @@ impl Port<'_> {
                 }
                 set_bits(core::mem::take(&mut active)).for_each(|slot| disk.requeue(slot));
             }
+
             if active == 0 && self.host.is_powering_off.get() {
                 return Ok(());
             }
+
             let now = self.host.now.get();
             let before = active;
             disk.check_timeouts(now)?;
@@ -369,12 +372,15 @@ impl Port<'_> {
                 let encoded = self.encode(command, is_queued, &mut segments);
                 self.prepare(tables, command.slot, &encoded, &segments);
             }
+
+            // A queued command must be marked as active before it is issued.
             if active != before {
                 if is_queued {
                     self.write(QUEUED, active & !before);
                 }
                 self.write(ISSUED, active & !before);
             }
+
             self.host.next_poll().await;
         }
     }
@@ -460,10 +466,12 @@ impl Port<'_> {
             u32::from_le_bytes([block[3], block[4], block[5], features[1]]),
         );
         tables.write_u32(at + 12, it.count.into());
+
         for (index, (address, bytes)) in segments.iter().enumerate() {
             tables.write_u64(at + 128 + 16 * index, *address);
             tables.write_u32(at + 140 + 16 * index, bytes - 1);
         }
+
         self.page.write_u64(
             32 * slot,
             (segments.len() as u64) << 16 | u64::from(it.is_write) << 6 | 5,

@@ -198,8 +198,10 @@ async fn run(host: &Host) -> Result {
     let is_advanced = chip.is_advanced();
     host.is_model_only
         .set(!matches!(chip, Chip::I82574 | Chip::I82576));
+
     reset(host, chip).await?;
     host.enable_dma().await;
+
     let ring = |registers, entries: usize| -> Result<_> {
         let memory = host.allocate(entries * DESCRIPTOR_BYTES)?;
         host.write_address(registers, memory.device_address());
@@ -215,6 +217,7 @@ async fn run(host: &Host) -> Result {
         context: None,
         continued_at: None,
     };
+
     let specific = if is_advanced {
         &IGB_QUEUES[..]
     } else {
@@ -235,6 +238,7 @@ async fn run(host: &Host) -> Result {
     for (register, value) in specific.iter().chain(&common) {
         host.write(*register, *value);
     }
+
     // A queue ignores its tail register until it is enabled.
     let is_on = || !is_advanced || host.read(IGB_QUEUES[1].0) & QUEUE_ON != 0;
     host.wait_for("receive queue", 100, is_on).await?;
@@ -245,8 +249,10 @@ async fn run(host: &Host) -> Result {
         Chip::I225 => host.write(PHY, PHY_NEGOTIATE),
         _ => host.write(PHY, PHY_NEGOTIATE | PHY_ADDRESS_1),
     }
+
     let (low, high) = read_address(host).await?;
     host.register_card(Box::new(descriptors), low, high)?;
+
     while !host.is_powering_off.get() {
         host.write(CAUSES, u32::MAX);
         host.is_link_up.set(host.read(STATUS) & LINK_UP != 0);
@@ -355,6 +361,7 @@ impl NicRings for Descriptors {
         } else {
             (DATA, SEGMENT)
         };
+
         let mut options = 0;
         let mut payload = bytes as u32;
         if let Some(tcp) = tcp {
@@ -369,11 +376,13 @@ impl NicRings for Descriptors {
             // Insert the TCP and IPv4 checksums.
             options = 1 << 9 | u32::from(is_segmented && !tcp.is_ipv6) << 8;
         }
+
         options |= if self.chip.is_advanced() {
             payload << 14
         } else {
             0
         };
+
         for start in (0..bytes).step_by(FRAGMENT_BYTES) {
             let size = match bytes - start {
                 left @ ..=FRAGMENT_BYTES => left as u32 | LAST,

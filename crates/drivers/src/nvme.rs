@@ -184,6 +184,7 @@ async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<
     let host = admin.host;
     let page = host.allocate(PAGE_BYTES)?;
     let text = |range: core::ops::Range<usize>| sanitize_string(range.map(|at| page.read_u8(at)));
+
     admin.execute(IDENTIFY, 0, page.device_address(), 1).await?;
     let model = text(24..64);
     let count = page.read_u32(516);
@@ -199,6 +200,7 @@ async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<
         needs_whole_pages: true,
         ..DiskGeometry::default()
     };
+
     // List the namespaces only if there are several. A version 1.0 controller has a single namespace and does not
     // support listing.
     let mut ids = Vec::from([1]);
@@ -210,6 +212,7 @@ async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<
     if let Some(pair) = ids.windows(2).find(|pair| pair[0] >= pair[1]) {
         return invalid("namespace out of order", pair[1]);
     }
+
     let mut namespaces = Vec::new();
     for &id in &ids {
         admin
@@ -217,6 +220,7 @@ async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<
             .await?;
         let unit = host.start_unit(&[id]);
         unit.set_description("NVMe namespace", model.clone());
+
         let format = page.read_u32(128 + 4 * usize::from(page.read_u8(26) & 15));
         let metadata_bytes = format as u16;
         let shift = (format >> 16) as u8;
@@ -227,6 +231,7 @@ async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<
             );
             continue;
         }
+
         let geometry = DiskGeometry {
             blocks: page.read_u64(0),
             block_bytes: 1 << shift,
@@ -364,6 +369,7 @@ impl Namespace {
                 };
             }
         };
+
         let pages =
             |&(start, bytes): &(u64, u32)| (start..start + u64::from(bytes)).step_by(PAGE_BYTES);
         let mut pages = segments.iter().flat_map(pages);
@@ -372,6 +378,7 @@ impl Namespace {
             self.prp_lists.write_u64(at + 8 * index, page);
             data[1] = if index == 0 { page } else { list };
         }
+
         Submission {
             opcode,
             data,

@@ -145,8 +145,10 @@ async fn run(host: &Host) -> Result {
     let registers = &host.bars[0];
     let chip = Chip::of(host);
     host.is_model_only.set(chip != Chip::Rtl8139);
+
     reset(host, chip).await?;
     host.enable_dma().await;
+
     registers.write_u8(CONFIG_LOCK, UNLOCKED);
     configure(host, chip);
     let ring = |register, entries: usize| -> Result<_> {
@@ -163,12 +165,14 @@ async fn run(host: &Host) -> Result {
         chip,
     };
     registers.write_u8(CONFIG_LOCK, 0);
+
     start(host, chip).await;
     host.register_card(
         Box::new(descriptors),
         host.read(ADDRESS),
         host.read(ADDRESS + 4),
     )?;
+
     while !host.is_powering_off.get() {
         match chip {
             Chip::Rtl8125 => host.write(CAUSES_8125, u32::MAX),
@@ -188,15 +192,18 @@ async fn reset(host: &Host, chip: Chip) -> Result {
             .wait_for("MCU", 10, || registers.read_u8(MCU) & bits == bits)
             .await;
     };
+
     if chip >= Chip::Rtl8168G {
         host.modify(MISC, 0, RXDV_GATE);
         host.sleep(2).await;
         wait_for_mcu(FIFOS_EMPTY).await;
     }
+
     halt(host);
     registers.write_u8(COMMAND, RESET);
     let is_reset = || registers.read_u8(COMMAND) & RESET == 0;
     host.wait_for("reset", 1000, is_reset).await?;
+
     if chip >= Chip::Rtl8168G {
         // Take the FIFO from the chip's microcontroller, which owns it while no driver runs, and rebuild its list.
         clear_bits(host, (MCU, OUT_OF_BAND));
@@ -248,6 +255,7 @@ async fn start(host: &Host, chip: Chip) {
         host.modify(MISC, RXDV_GATE, 0);
         host.sleep(2).await;
     }
+
     // The previous system may have powered the PHY down.
     match chip {
         _ if is_link_up(host, chip) => {}
@@ -255,11 +263,13 @@ async fn start(host: &Host, chip: Chip) {
         Chip::Rtl8169 => host.write(PHY, WRITE | PHY_NEGOTIATE),
         _ => host.write(PHY_OCP, WRITE | OCP_PHY_CONTROL << 15 | PHY_NEGOTIATE),
     }
+
     registers.write_u8(COMMAND, SEND_AND_RECEIVE);
     for register in MULTICAST_FILTER {
         host.write(register, u32::MAX);
     }
     host.write(SEND_SETTINGS.0, SEND_SETTINGS.1);
+
     let receive = match chip {
         // Start DMA only when a frame is whole.
         Chip::Rtl8139 | Chip::Rtl8169 => 7 << 13,
@@ -268,6 +278,7 @@ async fn start(host: &Host, chip: Chip) {
         Chip::Rtl8125 => 8 << 27,
     };
     host.write(RECEIVE_SETTINGS, RECEIVE_ALL | receive);
+
     match chip {
         Chip::Rtl8139 => registers.write_u16(MASK, ENABLED_CAUSES),
         Chip::Rtl8125 => host.write(MASK_8125, (ENABLED_CAUSES | FRAME_SENT).into()),

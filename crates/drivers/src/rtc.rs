@@ -51,6 +51,7 @@ fn measure_rate(ticks: &dyn Fn() -> u64, register: &dyn Fn(u8) -> u8) -> Option<
         (0..UPDATE_READS_MAX).find(|_| register(STATUS_A) & UPDATING == 0)?;
         Some(register(SECONDS))
     };
+
     let mut seen_at = ticks();
     let mut seen = second()?;
     // Returns when the next second began, and by how much that reading may be late.
@@ -68,6 +69,7 @@ fn measure_rate(ticks: &dyn Fn() -> u64, register: &dyn Fn(u8) -> u8) -> Option<
         }
         None
     };
+
     let mut start = next_second()?;
     let mut best = (u64::MAX, 0);
     for _ in 0..ATTEMPTS_MAX {
@@ -233,6 +235,7 @@ mod tests {
                 _ => 26,
             }
         });
+
         assert_eq!(std::format!("{}", time.unwrap()), "2026-12-18T17:00:00Z");
     }
 }

@@ -94,6 +94,7 @@ pub(crate) async fn identify(
         ScsiStatus::Good => Ok(()),
         other => invalid(name, other as u8),
     };
+
     let mut data = [0; 192];
     expect_good(
         "inquiry status",
@@ -111,6 +112,7 @@ pub(crate) async fn identify(
     if data[0] != 0 {
         return idle("no driver");
     }
+
     for _ in 0..READY_TRIES {
         match execute(cdb6(0, 0, 0), &mut []).await? {
             ScsiStatus::Good | ScsiStatus::Unsupported => break,
@@ -119,6 +121,7 @@ pub(crate) async fn identify(
             ScsiStatus::Failed => host.sleep(100).await,
         }
     }
+
     let number = |bytes: &[u8]| {
         bytes
             .iter()
@@ -130,6 +133,8 @@ pub(crate) async fn identify(
     )?;
     let mut last = number(&data[..4]);
     let mut block_bytes = number(&data[4..8]);
+
+    // This value means that the disk is too large for READ CAPACITY (10), so use READ CAPACITY (16).
     if last == u64::from(u32::MAX) {
         let mut long = cdb6(0x9e, 0, 0);
         long[1] = 0x10;
@@ -138,6 +143,7 @@ pub(crate) async fn identify(
         last = number(&data[..8]);
         block_bytes = number(&data[8..12]);
     }
+
     // Request all mode pages with a length of 192 bytes. Windows does the same, so every USB stick tolerates this
     // request.
     let has_modes = execute(cdb6(0x1a, 0x3f, 192), &mut data).await? == ScsiStatus::Good;

@@ -67,14 +67,17 @@ async fn run(host: &Host) -> Result {
         control.write_u32(COMMAND, command);
         control.read_u32(COMMAND)
     };
+
     for register in REVISIONS {
         if control.read_u32(register) & 1 == 0 {
             return Err(Error::Lacks("revision 1"));
         }
         control.write_u32(register, 1);
     }
+
     halt(host);
     host.enable_dma().await;
+
     let shared = host.allocate(PAGE_BYTES)?;
     let descriptors = init_shared(host, &shared)?;
     control.write_u32(SHARED, shared.device_address() as u32);
@@ -82,12 +85,14 @@ async fn run(host: &Host) -> Result {
     if let status @ 1.. = execute(ACTIVATE) {
         return invalid("activation status", status);
     }
+
     host.write(MASK, 0);
     host.register_card(
         Box::new(descriptors),
         control.read_u32(ADDRESS),
         control.read_u32(ADDRESS + 8),
     )?;
+
     while !host.is_powering_off.get() {
         let events = shared.read_u32(EVENTS_AT);
         if events & QUEUE_ERRORS != 0 {
@@ -120,6 +125,7 @@ fn init_shared(host: &Host, shared: &SharedMemory) -> Result<Descriptors> {
     shared.write_u64(40, shared.device_address() + QUEUES_AT as u64);
     // Fill `vfTable` with ones to accept all VLANs.
     shared.write_bytes(136, &[0xff; 512]);
+
     let ring = |queue: usize, index: usize, entries: usize, entry_bytes: usize| -> Result<_> {
         let memory = host.allocate(entries * entry_bytes)?;
         let at = QUEUES_AT + queue * QUEUE_BYTES;
@@ -130,6 +136,7 @@ fn init_shared(host: &Host, shared: &SharedMemory) -> Result<Descriptors> {
     // The data ring, which holds copies of packet headers, must also exist.
     ring(0, 1, SEND_ENTRIES, 128)?;
     ring(1, 1, SPARE_ENTRIES, DESCRIPTOR_BYTES)?;
+
     Ok(Descriptors {
         send: ring(0, 0, SEND_ENTRIES, DESCRIPTOR_BYTES)?,
         sent: ring(0, 2, SEND_ENTRIES, DESCRIPTOR_BYTES)?,

@@ -144,12 +144,14 @@ impl FlowCache {
         } else {
             now + VERDICT_TTL
         };
+
         if let Some(flow) = self.entries.get_mut(usize::from(tag.slot)) {
             flow.verdict = verdict;
             flow.epoch = self.epoch;
             flow.expires_at = expires_at;
             return;
         }
+
         let Some(slot) = self.allocate_slot(now) else {
             return;
         };
@@ -157,6 +159,7 @@ impl FlowCache {
         let bucket = &mut self.buckets[tag.hash as usize % BUCKETS];
         let next = *bucket;
         *bucket = tag.slot;
+
         let flow = CachedFlow {
             key: *key,
             hash: tag.hash,
@@ -274,6 +277,7 @@ impl ControlPlane<'_> {
         let is_member = self.fabric.ports[origin.index()].network.is_some();
         verdict.is_shared =
             is_member && key.to.is_multicast() && key.vlan == 0 && key.to != BRIDGE_GROUP_MAC;
+
         if origin.peer == NODE_PEER {
             let mut switched = *verdict;
             let action = self.decide_in_switch(headers, packet, &mut switched);
@@ -285,6 +289,7 @@ impl ControlPlane<'_> {
             verdict.is_uncacheable = switched.is_uncacheable;
             return Ok(FlowAction::Wire(origin.port));
         }
+
         let addressed = if key.vlan == 0 {
             self.interface_with_mac(origin.index(), key.to)
         } else {
@@ -314,6 +319,7 @@ impl ControlPlane<'_> {
         let from = headers.key.origin.index();
         let port = &self.fabric.ports[from];
         let network = port.network.ok_or(FabricDrop::Blocked)?;
+
         // A switch without STP forwards BPDUs, so that other bridges detect loops.
         let is_bpdu = key.to == BRIDGE_GROUP_MAC && port.is_uplink();
         if is_bpdu && self.fabric.switches[network].tree.is_some() {
@@ -323,10 +329,12 @@ impl ControlPlane<'_> {
         if is_link_local && !is_bpdu {
             return Err(FabricDrop::Local);
         }
+
         verdict.vlan = port.settings.vlan_of(key.vlan).ok_or(FabricDrop::Vlan)?;
         verdict.mark = port.settings.class;
         verdict.queue = verdict.mark.map_or(verdict.queue, TrafficClass::queue);
         self.admit(network, key, verdict.vlan)?;
+
         if key.origin.peer != NODE_PEER {
             if let Some(action) = self.decide_at_gateway(network, headers, packet, verdict)? {
                 return Ok(action);
@@ -338,6 +346,7 @@ impl ControlPlane<'_> {
                 packet,
             )?;
         }
+
         self.switch(network, from, key.to, verdict)
     }
 
@@ -388,6 +397,7 @@ impl ControlPlane<'_> {
         else {
             return Ok(None);
         };
+
         let is_addressed = fabric.ports[gateway.port].mac == Some(key.to);
         let mut target = None;
         match key.udp_port() {
@@ -410,6 +420,7 @@ impl ControlPlane<'_> {
             }
             _ => {}
         }
+
         let interface = gateway.interface;
         let own = FlowAction::Port(PortPeer::at(gateway.port));
         let routed = self.route(interface, headers, packet, target, verdict)?;

@@ -119,6 +119,7 @@ impl LeasePool {
         {
             return Err(FabricDrop::Malformed);
         }
+
         let option = |kind| {
             packet
                 .options()
@@ -126,12 +127,14 @@ impl LeasePool {
                 .map(|it| it.data)
         };
         let address_in = |kind| array_at::<4>(option(kind)?, 0).map(Ipv4Addr::from);
+
         let current = Some(packet.client_ip()).filter(|it| !it.is_unspecified());
         let requested = address_in(REQUESTED_ADDRESS).or(current);
         let known = self.lease_of(from).map(|(address, _)| address);
         let address = known
             .or_else(|| self.free_address(requested, workload.is_some()))
             .ok_or(FabricDrop::LeasesFull)?;
+
         let offer = ServerLease {
             mac: from,
             name: String::new(),
@@ -167,6 +170,7 @@ impl LeasePool {
             }
             _ => return Ok(None),
         };
+
         let to = match current {
             Some(current) if kind == ACK => current,
             _ => Ipv4Addr::BROADCAST,

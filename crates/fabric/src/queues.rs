@@ -189,6 +189,7 @@ impl PortQueues {
         if self.count == 0 {
             return None;
         }
+
         let Some(index) = self.choose(now, store) else {
             let at = (0..PORT_QUEUES).filter_map(|it| self.ready_at(it)).min();
             return Some(Dequeued::Wait(at.unwrap_or(self.shaper.ready_at(0))));
@@ -197,6 +198,7 @@ impl PortQueues {
             self.virtual_time = self.virtual_time.max(self.finish_time(store, index));
             self.queues[index].start = self.virtual_time;
         }
+
         let packet = self.take(store, index)?;
         let queue = &mut self.queues[index];
         let bytes = packet.frame.len();
@@ -207,6 +209,7 @@ impl PortQueues {
                 return Some(Dequeued::Drop(packet));
             }
         }
+
         if matches!(
             self.discipline,
             QueueDiscipline::Drr | QueueDiscipline::FqCodel
@@ -450,6 +453,7 @@ impl Codel {
         if now < above_since + INTERVAL {
             return false;
         }
+
         let next_drop = if self.is_dropping { self.drop_at } else { None };
         let from = match next_drop {
             Some(at) if now < at => return false,
@@ -469,6 +473,8 @@ impl Codel {
                 now
             }
         };
+
+        // CoDel's control law: the time between drops is the interval divided by the square root of the count.
         let pause = (INTERVAL.as_nanos().pow(2) / self.count).isqrt();
         self.drop_at = Some(from + Duration::from_nanos(pause));
         true

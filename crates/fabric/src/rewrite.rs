@@ -67,6 +67,7 @@ pub(super) fn translate(ip: &mut [u8], tuple: &NatTuple, is_partial: bool) {
         change += put_be16(ip, at + 2, bits as u16);
     }
     adjust(ip, IP_CHECKSUM, change);
+
     let start = ip.first().map_or(0, |it| usize::from(it & 0xf) * 4);
     let rest = ip.get_mut(start..).unwrap_or_default();
     let at = match (tuple.protocol, rest.first()) {
@@ -78,6 +79,7 @@ pub(super) fn translate(ip: &mut [u8], tuple: &NatTuple, is_partial: bool) {
         }
         _ => return,
     };
+
     let mut ports = put_be16(rest, 0, tuple.from.port());
     ports += put_be16(rest, 2, tuple.to.port());
     let old = be16_at(rest, at).unwrap_or(0);

@@ -124,6 +124,7 @@ impl ControlPlane<'_> {
                 .connections
                 .on_reply(self.now, ingress, headers.flags),
         };
+
         let egress = match known {
             Some(egress) => egress,
             None => match self.open(ingress, headers, packet, target) {
@@ -150,6 +151,7 @@ impl ControlPlane<'_> {
         let mut tuple = ingress.tuple;
         let outside = self.interface_of(EXTERNAL_NIC);
         let fabric = &*self.fabric;
+
         let owner = self
             .stack
             .interfaces
@@ -168,6 +170,7 @@ impl ControlPlane<'_> {
             None if owner.is_some() => return Ok(None),
             None => {}
         }
+
         let gateway = fabric.gateway_at(interface).map(|(_, it)| it);
         let is_routed =
             |path: &TxPath| forward.is_some() || fabric.has_route(interface, path.interface);
@@ -184,10 +187,13 @@ impl ControlPlane<'_> {
             };
         };
         let is_masqueraded = is_masqueraded(&path);
+
+        // Check the reverse path: a reply must leave by the interface on which the packet arrived.
         let reverse_path = self.path_to(*tuple.from.ip(), None);
         if reverse_path.is_none_or(|it| it.interface != interface) {
             return Err(FabricDrop::SpoofedSource);
         }
+
         let firewall_tuple = firewall_tuple_of(&headers.key, interface).map(|firewall_tuple| {
             match fabric.gateway_at(path.interface) {
                 Some(_) => firewall_tuple,
@@ -199,11 +205,13 @@ impl ControlPlane<'_> {
             }
         });
         self.check_firewall(firewall_tuple, packet)?;
+
         if is_masqueraded {
             tuple
                 .from
                 .set_ip(ipv4(path.source).ok_or(FabricDrop::NoRoute)?);
         }
+
         let egress = InterfaceTuple::new(path.interface as u8, tuple);
         let tracked = match (tuple.protocol, headers.flags, headers.key.is_fragment) {
             (TCP | UDP, _, false) | (ICMP, ECHO_REQUEST, false) => {
@@ -219,6 +227,7 @@ impl ControlPlane<'_> {
             }
             _ => Err(FabricDrop::Untranslatable),
         };
+
         // Untranslated packets pass even if they cannot be tracked.
         if tuple == ingress.tuple {
             return Ok(Some(egress));
@@ -241,6 +250,7 @@ impl ControlPlane<'_> {
         else {
             return Err(FabricDrop::NoRoute);
         };
+
         let to = stack
             .neighbours
             .cached_mac(self.now, path.interface, next)
@@ -250,6 +260,7 @@ impl ControlPlane<'_> {
         } else {
             None
         };
+
         verdict.hop = Some(NextHop {
             from: Mac::from_bytes(interface.mac.0),
             to: to.unwrap_or_default(),
@@ -259,6 +270,7 @@ impl ControlPlane<'_> {
             network: gateway.map(|(network, _)| network as u8),
         });
         verdict.is_uncacheable |= to.is_none();
+
         match (to, gateway, interface.port()) {
             (None, ..) => Ok(FlowAction::Resolve),
             (_, _, Some(nic)) => Ok(FlowAction::Wire(nic as u8)),
@@ -321,6 +333,7 @@ impl<I: Copy + Ord> RoutedConnection<I> {
             self.is_closed = [false; 2];
         }
         self.has_seen_reply |= is_reply;
+
         if is_tcp && flags & FIN != 0 {
             let [by_initiator, by_responder] = &mut self.is_closed;
             if is_reply {
@@ -329,6 +342,7 @@ impl<I: Copy + Ord> RoutedConnection<I> {
                 *by_initiator = true;
             }
         }
+
         if is_tcp {
             let is_last_ack = self.is_closed == [true; 2] && flags & FIN == 0;
             self.is_finished = is_last_ack || flags & RST != 0;
@@ -337,6 +351,7 @@ impl<I: Copy + Ord> RoutedConnection<I> {
             self.unanswered_queries = self.unanswered_queries.saturating_add_signed(change);
             self.is_finished = self.unanswered_queries == 0;
         }
+
         let timeout_s = match self.is_closed {
             [true, true] => 5,
             _ if is_tcp && flags & RST != 0 => 5,
@@ -410,10 +425,12 @@ impl<I: Copy + Ord> Conntrack<I> {
             known.on_packet(now, false, flags);
             return Ok(known.egress.tuple);
         }
+
         self.close(ingress);
         if !self.has_room(owner, 0) {
             return Err(FabricDrop::ConnectionsFull);
         }
+
         let is_free = |egress: InterfaceTuple<I>| !self.replies.contains_key(&egress.reversed());
         let mut has_port = false;
         if let Some(prng) = random {
@@ -431,6 +448,7 @@ impl<I: Copy + Ord> Conntrack<I> {
         if !has_port {
             return Err(FabricDrop::ConnectionsFull);
         }
+
         let mut new = RoutedConnection {
             egress,
             owner,
@@ -443,6 +461,7 @@ impl<I: Copy + Ord> Conntrack<I> {
             acknowledged: Default::default(),
         };
         new.on_packet(now, false, flags);
+
         self.entries.insert(ingress, new);
         self.replies.insert(egress.reversed(), ingress);
         self.owned[usize::from(owner)] += 1;
@@ -468,15 +487,18 @@ impl<I: Copy + Ord> Conntrack<I> {
             from: SocketAddrV4::new(ipv4(quoted.destination)?, port),
             to: SocketAddrV4::new(ipv4(quoted.source)?, quoted.source_port),
         };
+
         let egress = self.peek(InterfaceTuple::new(ingress.interface, reply))?;
         let translated = egress.tuple;
         let mut outer = ingress.tuple;
         if reply.to.ip() != outer.to.ip() || checksum(message) != 0 {
             return None;
         }
+
         rewrite::translate(&mut message[UDP_BYTES..], &translated.reversed(), false);
         rewrite::put_be16(message, 2, 0);
         rewrite::put_be16(message, 2, checksum(message));
+
         outer.to.set_ip(*translated.to.ip());
         if translated.from.ip() != reply.from.ip() {
             outer.from.set_ip(*translated.from.ip());

@@ -208,6 +208,7 @@ impl ControlPlane<'_> {
                 "an overlay needs a /16 or larger, since each node leases from a /24 of its own",
             );
         }
+
         let first = ipv4(subnet.address).ok_or("the subnet must be IPv4")?;
         let address = Ipv4Addr::from_bits(first.to_bits() + 1);
         // The MAC address is the same on every node, so that a workload keeps its gateway when it migrates.
@@ -216,6 +217,7 @@ impl ControlPlane<'_> {
             .fabric
             .add_port(network, PortKind::Gateway, "gateway")?;
         self.fabric.ports[port].mac = Some(mac);
+
         let switch = &mut self.fabric.switches[network];
         let stack = &mut *self.stack;
         let mut own = Interface::new(
@@ -229,6 +231,7 @@ impl ControlPlane<'_> {
         own.port_mtu = switch.mtu();
         own.ipv4.push(prefix).map_err(|_| TABLE_FULL)?;
         let interface = stack.add_interface(own).map_err(|_| TABLE_FULL)?;
+
         let block = block.unwrap_or(0);
         let mtu = switch.mtu();
         let leases = (!spec.is_dhcp_disabled)
@@ -241,6 +244,7 @@ impl ControlPlane<'_> {
             has_nat: spec.has_nat,
             leases,
         });
+
         stack
             .routes
             .add(interface, prefix, None, RouteSource::Address)

@@ -235,6 +235,7 @@ impl SpanningTree {
         let received = received
             .filter(|(_, it)| it.path.bridge != before.bridge && it.path.root < before.bridge);
         let best = received.min_by_key(|(_, it)| it.path);
+
         if let Some((_, Bpdu { path, times, .. })) = best {
             self.path.root = path.root;
             self.path.cost = path.cost.saturating_add(LINK_COST);
@@ -247,6 +248,7 @@ impl SpanningTree {
             self.path.cost = 0;
             self.times = OWN_TIMES;
         }
+
         for index in 0..UPLINK_COUNT {
             let designated_vector = self.designated_vector(index);
             let port = &mut self.ports[index];
@@ -260,6 +262,7 @@ impl SpanningTree {
                 }
                 _ => (PortRole::Designated, PortState::Discarding),
             };
+
             if role == PortRole::Designated {
                 port.received = None;
                 port.has_new_info |= self.path != before || port.role != role;
@@ -368,11 +371,13 @@ impl SpanningTree {
         let port = &mut self.ports[index];
         port.sent_at = now;
         port.has_new_info = false;
+
         let is_changing = now < port.change_until && port.role != PortRole::Alternate;
         let mut flags = core::mem::take(&mut port.pending_flags);
         if is_changing {
             flags |= FLAG_TOPOLOGY_CHANGE;
         }
+
         let is_designated = port.role == PortRole::Designated;
         let proposal = if is_designated { FLAG_PROPOSAL } else { 0 };
         let state = match port.state {
@@ -380,6 +385,7 @@ impl SpanningTree {
             PortState::Learning => proposal | FLAG_LEARNING,
             PortState::Forwarding => FLAG_LEARNING | FLAG_FORWARDING,
         };
+
         let (kind, flags) = match port.is_rapid {
             Some(false) if is_designated => (BpduKind::Classic, flags),
             Some(false) if is_changing => (BpduKind::Tcn, 0),
@@ -465,6 +471,7 @@ impl Bpdu {
             [2..=u8::MAX, 2] => (BpduKind::Rapid, u8::MAX),
             _ => return None,
         };
+
         let [age, _, max_age, _, hello, _, forward_delay, _] = array_at(body, 25)?;
         let path = PriorityVector {
             root: u64::from_be_bytes(array_at(body, 3)?),
@@ -478,6 +485,7 @@ impl Bpdu {
             hello: hello.clamp(1, 10),
             forward_delay: forward_delay.clamp(2, 30),
         };
+
         (age < times.max_age).then_some(Self {
             kind,
             flags: body[2] & mask,

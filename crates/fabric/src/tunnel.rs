@@ -208,6 +208,7 @@ impl Fabric {
             }
             _ => return Err(FabricDrop::Malformed),
         };
+
         let mut tunnels = self.switches.iter_mut().filter_map(|it| it.tunnel.as_mut());
         let tunnel = tunnels
             .find(|it| (it.vni, it.udp_port()) == (vni, tuple.to.port()))
@@ -217,9 +218,11 @@ impl Fabric {
             .iter_mut()
             .find(|(_, it)| it.address == *tuple.from.ip())
             .ok_or(FabricDrop::UnknownPeer)?;
+
         frame.truncate(headers.end);
         frame.trim_front((headers.transport + UDP_BYTES + VXLAN_BYTES) as u8);
         frame.checksums = ChecksumStatus::Unchecked;
+
         if tunnel.is_encrypted {
             let cipher = peer.cipher.as_mut().ok_or(FabricDrop::Forged)?;
             cipher.open(frame.bytes_mut()).ok_or(FabricDrop::Forged)?;
@@ -247,6 +250,7 @@ impl ControlPlane<'_> {
         let FabricPacket {
             frame, metadata, ..
         } = packet;
+
         let peer = self.fabric.switches[network]
             .tunnel
             .as_ref()
@@ -256,15 +260,18 @@ impl ControlPlane<'_> {
             .path_to(address, None)
             .filter(|it| self.fabric.gateway_at(it.interface).is_none());
         let path = path.ok_or(FabricDrop::NoRoute)?;
+
         let tunnel = self.fabric.switches[network].tunnel.as_mut();
         let tunnel = tunnel.ok_or(FabricDrop::NoRoute)?;
         if frame.len() + tunnel.overhead_bytes() > ETHERNET_BYTES + path.mtu {
             return Err(FabricDrop::TooLarge);
         }
+
         frame
             .grow(OUTER_HEADER_BYTES as u8, tunnel.seal_bytes())
             .ok_or(FabricDrop::TooLarge)?;
         let bytes = frame.bytes_mut();
+
         // Varying the source port spreads flows over paths. Encrypted tunnels use a fixed port instead, to hide their
         // flows and avoid reordering.
         let mut source = SocketAddrV4::new(
@@ -281,6 +288,7 @@ impl ControlPlane<'_> {
                 .seal(metadata.queue, &mut bytes[OUTER_HEADER_BYTES..]);
             source.set_port(ENCRYPTED_PORT);
         }
+
         let vxlan = u64::from(HAS_VNI) << 56 | u64::from(tunnel.vni) << 8;
         bytes[DATAGRAM_HEADERS_BYTES..OUTER_HEADER_BYTES].copy_from_slice(&vxlan.to_be_bytes());
         write_datagram_headers(bytes, source, SocketAddrV4::new(address, tunnel.udp_port()));

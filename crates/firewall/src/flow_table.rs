@@ -519,6 +519,7 @@ mod tests {
         // Flows and their owners in LRU order.
         let mut list: Vec<(u16, u64)> = Vec::new();
         let mut prng = Prng::new(2);
+
         for _ in 0..100_000 {
             let flow = prng.below(u64::from(FLOWS)) as u16;
             match list.iter().position(|(own, _)| *own == flow) {
@@ -539,6 +540,7 @@ mod tests {
                     list.push((flow, number));
                 }
             }
+
             let count = |number| list.iter().filter(|(_, own)| *own == number).count();
             let max = (2..12).map(count).max().unwrap();
             let heaviest = shares.eviction_candidate();
@@ -547,6 +549,7 @@ mod tests {
             assert_eq!(number.map(count).unwrap_or_default(), max);
             let oldest = |number| list.iter().find(|(_, own)| *own == number);
             assert_eq!(heaviest, number.and_then(oldest).map(|(flow, _)| *flow));
+
             let oldest = oldest(1).map(|(flow, _)| *flow);
             let count = count(1);
             assert_eq!(shares.of_tenant(Tenant::new(3).unwrap()), (oldest, count));

@@ -202,6 +202,7 @@ impl Firewall {
         if self.is_related(now, facts) {
             return by_default(VerdictReason::Related);
         }
+
         if let Some((origin, grant)) = self.grant_reply(facts, &key) {
             // A SYN-ACK starts no flow, as the handshake may never complete.
             if facts.tcp_flags & SYN == 0 {
@@ -209,22 +210,26 @@ impl Firewall {
             }
             return grant.decision(origin);
         }
+
         let index = match self.policy.exemption(facts) {
             Some(applies) => self.rules.decide_among(&tuple, applies),
             None => self.rules.decide(&tuple),
         };
         let decision = self.decision_for(facts, index);
+
         if decision.reason == VerdictReason::Echo && self.echo.take(now, 1).is_err() {
             return by_default(VerdictReason::EchoLimit);
         }
         if self.guard.should_drop(now, facts, decision.reason) {
             return by_default(VerdictReason::Threat);
         }
+
         if decision.verdict != Verdict::Allow {
             return self
                 .resume_tracking(now, facts, &key, is_connected)
                 .unwrap_or(decision);
         }
+
         // Loopback replies pass without a flow.
         if decision.reason != VerdictReason::Loopback && starts_flow(facts) {
             let grant = match decision.reason {

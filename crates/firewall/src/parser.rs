@@ -317,11 +317,13 @@ impl RuleParser {
         if self.seen == 0 {
             return Err(RuleParseError::Missing(MissingRulePart::Clause));
         }
+
         let rule = self.rule;
         let allows_ports = matches!(rule.protocol, None | Some(protocol::TCP | protocol::UDP));
         if rule.has_ports() && !allows_ports {
             return Err(RuleParseError::ProtocolHasNoPorts);
         }
+
         let family = |side: &EndpointMatch| side.prefix.map(|prefix| prefix.address.is_ipv6());
         let source = family(&rule.source);
         let destination = family(&rule.destination);
@@ -330,6 +332,7 @@ impl RuleParser {
             Some(protocol::ICMPV6) => Some(true),
             _ => None,
         };
+
         let differ =
             |one: Option<bool>, other: Option<bool>| one.zip(other).is_some_and(|it| it.0 != it.1);
         if differ(source, destination) {
@@ -338,6 +341,7 @@ impl RuleParser {
         if differ(source.or(destination), protocol_family) {
             return Err(RuleParseError::WrongIcmpFamily);
         }
+
         Ok(NewRule {
             rule,
             number: self.number,
@@ -352,6 +356,7 @@ impl RuleParser {
         };
         let port = |side: &EndpointMatch| side.ports.map_or(0, |ports| ports.first);
         let missing = |missing| move || RuleParseError::Missing(missing);
+
         let protocol = rule
             .protocol
             .ok_or_else(missing(MissingRulePart::ProtocolName))?;

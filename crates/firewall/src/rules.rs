@@ -218,6 +218,7 @@ impl Rules {
     fn rebuild(&mut self, changed: usize) {
         self.version += 1;
         self.verdicts.clear();
+
         let blocks = self.entries.chunks(BLOCK_RULES);
         self.searches.resize_with(blocks.len(), RuleIndex::new);
         for (search, block) in self
@@ -228,6 +229,7 @@ impl Rules {
         {
             search.rebuild(block.iter().map(|entry| &entry.rule));
         }
+
         if changed >= BLOCK_RULES {
             return;
         }

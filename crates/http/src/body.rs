@@ -214,6 +214,7 @@ impl ChunkedDecoder {
             self.is_after_cr = true;
             return Ok(());
         }
+
         self.is_after_cr = false;
         self.state = match (self.state, byte) {
             (

@@ -115,6 +115,7 @@ fn parse_later_version(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
         Some(end) => bytes.split_at(end + 1),
         None => (bytes, &[][..]),
     };
+
     let line = core::str::from_utf8(line).map_err(|_| BAD_LINE)?;
     let mut parts = line.trim_ascii_end().split(' ');
     let (Some(method), Some(target), Some(version), None) =
@@ -125,11 +126,13 @@ fn parse_later_version(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
     if target.bytes().any(|byte| byte.is_ascii_control()) {
         return Err(BAD_LINE);
     }
+
     match version.strip_prefix("HTTP/").map(str::as_bytes) {
         Some([b'1', b'.', b'2'..=b'9']) => {}
         Some([b'0'..=b'9', b'.', b'0'..=b'9']) => return Err(OTHER_VERSION),
         _ => return Err(BAD_LINE),
     }
+
     let mut header_slots = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
     match httparse::parse_headers(fields, &mut header_slots) {
         Ok(httparse::Status::Complete((length, headers))) if length == fields.len() => {

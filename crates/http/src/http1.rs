@@ -144,6 +144,7 @@ pub(crate) fn framing(
             }
         }
     }
+
     let body = match (is_chunked, length) {
         (true, Some(_)) => return Err(TWO_LENGTHS),
         (true, None) if !is_version_1_1 => return Err(malformed("HTTP/1.0 has no chunks")),

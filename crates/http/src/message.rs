@@ -454,11 +454,13 @@ impl MessageWriter {
             WriterStage::Head => self.end_head(),
             _ => {}
         }
+
         loop {
             self.framed.drain(..output.push_partial(&self.framed));
             if !self.framed.is_empty() {
                 return FlushOutcome::Blocked;
             }
+
             let is_chunked = self.stage == WriterStage::Chunked;
             if let Some(chunk) = self.chunks.pop_front() {
                 self.buffered_bytes -= chunk.len();
@@ -469,11 +471,13 @@ impl MessageWriter {
                 };
                 continue;
             }
+
             if self.stage == WriterStage::Done || self.length == Some(self.written_bytes) {
                 let keeps_alive =
                     matches!(&self.kind, MessageKind::Response { http, .. } if http.keeps_alive());
                 return FlushOutcome::Complete { keeps_alive };
             }
+
             match &self.end {
                 None => return FlushOutcome::Drained,
                 Some(BodyEnd::Aborted) => return FlushOutcome::Truncated,
@@ -578,11 +582,13 @@ mod tests {
         let cut = FlushOutcome::Truncated;
         let old = "GET / HTTP/1.0\r\nConnection: keep-alive";
         let chunked = "Transfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n";
+
         let check = |line: &str, status, length, is_streamed, expected: &str, outcome| {
             let mut queue = Queue::<u8, 256>::new();
             queue.push_partial(format!("{line}\r\nHost: a\r\n\r\n").as_bytes());
             let request = HeadReader::default().read_request(&mut queue);
             let http = request.unwrap().unwrap().http;
+
             let mut writer = MessageWriter::new(length);
             let _ = writer.write(b"hi");
             writer.start_response(status, &Fields::default(), "", http);
@@ -590,10 +596,12 @@ mod tests {
                 writer.flush(&mut queue);
             }
             let _ = writer.finish(Fields::default());
+
             assert_eq!(writer.flush(&mut queue), outcome);
             let sent = str::from_utf8(queue.front_slice()).unwrap();
             assert_eq!(sent.split_once('\n').unwrap().1, expected);
         };
+
         check(get, 200, None, false, "Content-Length: 2\r\n\r\nhi", open);
         check(get, 200, None, true, chunked, open);
         check(get, 200, Some(1), false, "Content-Length: 1\r\n\r\n", cut);

@@ -205,12 +205,14 @@ impl Slots {
                 cx.streams.release(stream);
                 continue;
             };
+
             let local = cx.streams.local(stream);
             let is_hosts_only = local.is_some_and(|it| it.address == HOSTS_ONLY_ADDRESS);
             if is_hosts_only && cx.virtual_hosts.names.is_empty() {
                 cx.streams.release(stream);
                 continue;
             }
+
             // These requests take no slot, so a flood of them evicts nobody.
             let arrived = cx.streams.readable(stream);
             if is_hosts_only
@@ -219,6 +221,7 @@ impl Slots {
                 cx.virtual_hosts.hand_over(stream, &[]);
                 continue;
             }
+
             if self.spare.is_empty()
                 && let Some(index) = self.pick_victim(cx.now, ClientKey::of(remote.address))
             {
@@ -229,6 +232,7 @@ impl Slots {
                 Self::reject_busy(stream, cx);
                 continue;
             };
+
             let send_capacity = cx.streams.write_space(stream);
             connection.begin(cx.now, stream, send_capacity, remote.address, port);
             connection.is_encrypted = !cx.streams.has_tls_mode(stream, &TlsMode::None);

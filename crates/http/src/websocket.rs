@@ -79,6 +79,7 @@ impl WebSocketFrame {
         let [first, second, rest @ ..] = bytes else {
             return Ok(None);
         };
+
         let opcode = first & !FINAL;
         let is_final = first & FINAL != 0;
         let length = second & !MASKED;
@@ -87,6 +88,7 @@ impl WebSocketFrame {
             CLOSE | PING | PONG => is_final && length < 126,
             _ => false,
         };
+
         let (length, rest) = match (length, rest) {
             _ if !is_valid || second & MASKED == 0 => return Err(CloseCode::ProtocolError),
             (..126, _) => (usize::from(length), rest),
@@ -97,6 +99,7 @@ impl WebSocketFrame {
         if length > payload_max {
             return Err(CloseCode::TooBig);
         }
+
         Ok(rest.split_at_checked(4 + length).map(|(body, remainder)| {
             let (mask, masked) = body.split_at(4);
             let pairs = masked.iter().zip(mask.iter().cycle());

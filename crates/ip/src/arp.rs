@@ -62,6 +62,7 @@ impl Tx<'_> {
         let Ok(mut buffer) = self.allocate(interface, frame_bytes) else {
             return;
         };
+
         let repr = ArpRepr::EthernetIpv4 {
             operation,
             source_hardware_addr: own,
@@ -76,6 +77,7 @@ impl Tx<'_> {
         write_ethernet(frame, own, to, EthernetProtocol::Arp);
         let body = &mut frame[ETHERNET_HEADER_BYTES..];
         repr.emit(&mut ArpPacket::new_unchecked(body));
+
         self.stack.protocols.arp.sent += 1;
         // Ignore a failure: `submit` counts the drop, and ARP requests are retried.
         let _ = self.submit(interface, tenant, buffer, Offload::None);
@@ -99,6 +101,7 @@ impl Rx<'_> {
             protocols.errors += 1;
             return;
         };
+
         let has_client = self.step_dhcp(
             ingress.interface,
             rayos_dhcp::DhcpInput::ArpSeen {
@@ -107,6 +110,7 @@ impl Rx<'_> {
                 target_ip: target,
             },
         );
+
         let iface = &self.tx.stack.interfaces[ingress.interface];
         let is_conflict = !has_client
             && iface.has_address(IpAddr::V4(source))
@@ -119,6 +123,7 @@ impl Rx<'_> {
         // Accept any reply that we are waiting for, even from outside our subnets. When a DHCP client releases its
         // lease, the subnet is gone before the server's ARP reply arrives.
         let neighbours = &mut self.tx.stack.neighbours;
+
         let is_accepted =
             is_on_link || neighbours.is_resolving(ingress.interface, IpAddr::V4(source));
         if !is_from_us && is_accepted && is_valid_source(IpAddr::V4(source)) {
@@ -130,6 +135,7 @@ impl Rx<'_> {
                 may_add: operation == ArpOperation::Request && is_for_us,
             });
         }
+
         let conflict = AddressConflict {
             address: source,
             mac,
@@ -141,6 +147,7 @@ impl Rx<'_> {
                 tx.send_arp_announcement(ingress.interface, source);
             }
         }
+
         if operation == ArpOperation::Request && is_for_us && mac.is_unicast() {
             tx.send_arp(ingress.interface, mac, ArpOperation::Reply, target, source);
         }

@@ -83,6 +83,7 @@ impl Stack {
         if addresses.iter().any(is_taken) {
             return Err("it belongs to this node or to its router");
         }
+
         let mut nics = self
             .interfaces()
             .filter(|(_, it)| it.is_primary && it.port().is_some());
@@ -100,6 +101,7 @@ impl Stack {
             },
             None => None,
         };
+
         let (index, nic) = found.ok_or("this node is not on its network")?;
         if !nic.is_up {
             return Err("the link is down");

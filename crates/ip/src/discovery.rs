@@ -179,6 +179,7 @@ impl Rx<'_> {
         let Some(source_mac) = link_layer(packet, wanted) else {
             return false;
         };
+
         let iface = &mut self.tx.stack.interfaces[ingress.interface];
         if iface.slaac.is_tentative(target) {
             if source.is_unspecified() {
@@ -190,10 +191,13 @@ impl Rx<'_> {
         if !iface.has_address(IpAddr::V6(target)) {
             return true;
         }
+
+        // A solicitation without a source address is another host's duplicate address detection.
         if source.is_unspecified() {
             self.tx.advertise(ingress.interface, target, None);
             return source_mac.is_none();
         }
+
         if let Some(mac) = source_mac {
             self.on_claim(NeighbourClaim {
                 interface: ingress.interface,
@@ -203,6 +207,7 @@ impl Rx<'_> {
                 may_add: true,
             });
         }
+
         let to = (source, source_mac.unwrap_or(ingress.from));
         self.tx.advertise(ingress.interface, target, Some(to));
         true
@@ -223,6 +228,7 @@ impl Rx<'_> {
         let Some(target_mac) = link_layer(packet, NdiscOptionType::TargetLinkLayerAddr) else {
             return false;
         };
+
         let iface = &mut self.tx.stack.interfaces[ingress.interface];
         if is_solicited {
             iface.slaac.on_neighbour_advertisement(target);

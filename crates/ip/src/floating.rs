@@ -100,6 +100,7 @@ impl Rx<'_> {
         if !applies {
             return false;
         }
+
         let is_here = stack
             .interfaces
             .find_by_address(Tenant::KERNEL, to)
@@ -139,6 +140,7 @@ impl Tx<'_> {
         if !ingress.is_checksum_valid && !transport::verify_checksum(old, segment) {
             return None;
         }
+
         path.source = old.source;
         let content = IpParameters {
             protocol: protocol::TCP,
@@ -150,11 +152,13 @@ impl Tx<'_> {
         if header.header_len() + segment.len() > path.mtu {
             return None;
         }
+
         let start = ETHERNET_HEADER_BYTES + header.header_len();
         let mut buffer = self.allocate(path.interface, start + segment.len()).ok()?;
         let (head, payload) = buffer.bytes_mut().split_at_mut(start);
         header.emit(&mut head[ETHERNET_HEADER_BYTES..]);
         payload.copy_from_slice(segment);
+
         let offload = transport::fill_checksum(
             (path.source, path.destination),
             protocol::TCP,

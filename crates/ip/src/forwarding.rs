@@ -204,6 +204,7 @@ impl Tx<'_> {
             path.source = (*packet.tuple.from.ip()).into();
             return self.emit_fragments(&path, &IpParameters::new(protocol, whole.len()), whole);
         }
+
         let nic = self.nic_info(path.interface);
         let has_offload = nic.is_none_or(|it| it.has_checksum_offload);
         let mut send = |packet: RoutedPacket<'_>| {
@@ -224,6 +225,7 @@ impl Tx<'_> {
             }
             self.resolve_and_send(&path, buffer, offload)
         };
+
         match nic.filter(NicInfo::supports_tso) {
             Some(nic) if packet.frame_bytes() <= nic.tso_bytes_max => send(packet),
             _ => packet.send_segments(path.mtu, &mut send),

@@ -214,12 +214,14 @@ impl Ping {
         if self.view.is_done {
             return None;
         }
+
         let timeout = self.request.timeout;
         while let Some(oldest) = self.outstanding.first()
             && now.since(oldest.at) >= timeout
         {
             self.outstanding.remove(0);
         }
+
         if self.view.sent == self.request.count {
             let mut waiting = self.outstanding.iter();
             self.view.is_done = waiting.all(|request| request.is_answered);
@@ -228,6 +230,7 @@ impl Ping {
         if now < self.next_at {
             return None;
         }
+
         if self.outstanding.is_full() {
             // Treat the oldest request as lost.
             self.outstanding.remove(0);
@@ -242,6 +245,7 @@ impl Ping {
             pushed.is_ok(),
             "the request table is still full after eviction"
         );
+
         self.view.sent += 1;
         self.next_at = now + self.request.interval;
         Some(sequence)

@@ -185,6 +185,7 @@ impl Datagram {
         let Some(buffer) = &mut self.buffer else {
             return Ok(false);
         };
+
         let range = fragment.offset..fragment.offset + payload.len();
         let is_misaligned = fragment.has_more && !payload.len().is_multiple_of(8);
         let target = buffer.bytes_mut().get_mut(self.header_bytes..);
@@ -195,6 +196,7 @@ impl Datagram {
         {
             return Err(Invalid);
         }
+
         let mut ranges = self.ranges.iter();
         if let Some(known) = ranges.find(|known| known.start < range.end && range.start < known.end)
         {
@@ -202,6 +204,7 @@ impl Datagram {
             let is_copy = known.start <= range.start && range.end <= known.end && target == payload;
             return if is_copy { Ok(false) } else { Err(Invalid) };
         }
+
         if !fragment.has_more {
             let reached = self.ranges.last().map_or(0, |last| last.end);
             if self.total.is_some() || reached > range.end {
@@ -209,6 +212,7 @@ impl Datagram {
             }
             self.total = Some(range.end);
         }
+
         if fragment.offset == 0 {
             self.protocol = header.protocol;
             self.hop_limit = header.hop_limit;
@@ -216,6 +220,7 @@ impl Datagram {
         self.ecn |= header.ecn;
         target.copy_from_slice(payload);
         self.insert_range(range)?;
+
         let whole = 0..self.total.unwrap_or(usize::MAX);
         Ok(*self.ranges == [whole])
     }

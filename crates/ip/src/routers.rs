@@ -139,6 +139,7 @@ impl RouterList {
             router.on_advertisement(now, advertisement);
             return Ok(None);
         }
+
         let mut router = Router {
             address,
             reachability: Reachability::New,
@@ -152,6 +153,7 @@ impl RouterList {
         if router.is_useless() {
             return Ok(None);
         }
+
         let displaced = if self.known.is_full() {
             Some(self.displace().ok_or(Full)?)
         } else {

@@ -223,6 +223,7 @@ impl Rx<'_> {
             &mut protocols.ipv4
         };
         counters.received += 1;
+
         let header = match IpHeader::parse(packet) {
             Ok(header) => header,
             Err(error) => {
@@ -231,9 +232,11 @@ impl Rx<'_> {
                 return Disposition::Recycle;
             }
         };
+
         if self.maybe_divert(ingress, &header, packet) {
             return Disposition::Recycle;
         }
+
         let mut ingress = *ingress;
         let continued = self.continued_cluster_flow(&ingress, &header, packet);
         match self.check_addresses(&mut ingress, &header) {
@@ -245,6 +248,7 @@ impl Rx<'_> {
                 return Disposition::Recycle;
             }
         }
+
         if let Some(flow) = continued
             && self.maybe_forward_to_predecessor(&ingress, &header, packet, flow)
         {
@@ -277,6 +281,7 @@ impl Rx<'_> {
         let interface = self.tx.stack.interfaces.get(ingress.interface)?;
         let source = header.source;
         let destination = header.destination;
+
         // DHCP and duplicate address detection send without a source address.
         let is_unspecified = source.is_unspecified();
         let may_be_unspecified = match header.protocol {
@@ -298,6 +303,7 @@ impl Rx<'_> {
         if !is_source_valid || destination.is_loopback() {
             return Some(DropReason::Source);
         }
+
         if interface.is_in_group(destination) {
             ingress.is_multicast = true;
             return None;
@@ -305,6 +311,7 @@ impl Rx<'_> {
         if interface.has_address(destination) {
             return None;
         }
+
         // A DHCP offer comes to an address that we do not have yet.
         let is_for_client = header.protocol == protocol::UDP && destination.is_ipv4();
         if is_for_client && !ingress.is_multicast && !destination.is_multicast() {
@@ -333,6 +340,7 @@ impl Rx<'_> {
                 self.tx.recycle(buffer);
             }
         }
+
         let payload = packet.get(header.payload_start..header.end);
         let payload = payload.unwrap_or_default();
         let stack = &mut self.tx.stack;
@@ -340,6 +348,7 @@ impl Rx<'_> {
         let outcome = stack
             .reassembly
             .on_fragment(now, index, header, fragment, payload, memory);
+
         match outcome {
             FragmentOutcome::Incomplete => {}
             FragmentOutcome::NoMemory => self.drop_at(index, DropReason::FragmentFull),
@@ -386,16 +395,19 @@ impl Rx<'_> {
             self.drop_at(ingress.interface, DropReason::Malformed);
             return Disposition::Recycle;
         };
+
         let payload = payload.get(..parsed.bytes).unwrap_or_default();
         if !ingress.is_checksum_valid && !transport::verify_checksum(header, payload) {
             self.count_transport(header.protocol, true);
             self.drop_at(ingress.interface, DropReason::Checksum);
             return Disposition::Recycle;
         }
+
         if self.maybe_hook(ingress, header, packet) {
             return Disposition::Recycle;
         }
         self.count_transport(header.protocol, false);
+
         let addresses = (header.source, header.destination);
         let facts = parsed.packet_info(
             Direction::In,
@@ -405,6 +417,7 @@ impl Rx<'_> {
             header.protocol,
             header.end,
         );
+
         let (local, remote) = parsed.endpoints(header.destination, header.source);
         let flow = Flow::new(ingress.tenant, local, remote);
         let is_connected = || self.tcp.has_flow(flow);
@@ -419,6 +432,7 @@ impl Rx<'_> {
                 return Disposition::Recycle;
             }
         }
+
         let at = start + header.payload_start;
         self.dispatch(ingress, header, packet, &parsed, at)
     }
@@ -450,6 +464,7 @@ impl Rx<'_> {
         let payload = packet.get(header.payload_start..).unwrap_or_default();
         let payload = payload.get(..parsed.bytes).unwrap_or_default();
         let (local, remote) = parsed.endpoints(header.destination, header.source);
+
         match header.protocol {
             protocol::ICMP | protocol::ICMPV6 => self.on_icmp(ingress, header, payload),
             protocol::TCP if ingress.is_multicast => {
@@ -507,6 +522,7 @@ impl Rx<'_> {
                 return Disposition::Recycle;
             }
         }
+
         let is_ours = ingress.interface == LOOPBACK
             || ingress.is_multicast
             || self.tx.stack.interfaces[ingress.interface].has_address(local.address);
@@ -514,6 +530,7 @@ impl Rx<'_> {
             self.drop_at(ingress.interface, DropReason::NotForUs);
             return Disposition::Recycle;
         }
+
         match self.tx.stack.udp.find_bound(ingress.tenant, local) {
             Some(socket) => Disposition::Enqueue(UdpDelivery {
                 socket,
@@ -576,6 +593,7 @@ impl Rx<'_> {
                 .send_icmp_error(ingress, packet, IcmpError::Prohibited);
             return;
         }
+
         let payload = packet.get(header.payload_start..).unwrap_or_default();
         let Ok(segment) = TcpPacket::new_checked(payload) else {
             return;
@@ -589,6 +607,7 @@ impl Rx<'_> {
         else {
             return;
         };
+
         let content = IpParameters::new(protocol::TCP, TCP_HEADER_BYTES);
         let from = parsed.destination_port;
         let to = parsed.source_port;

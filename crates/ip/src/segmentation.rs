@@ -62,6 +62,7 @@ impl SegmentSink for Tx<'_> {
         let to = segment.flow.remote.address;
         let path = self.path(segment.flow.tenant, source, to, None);
         let mut path = path.ok_or(SendError::Unreachable)?;
+
         let total: usize = segment.payload.iter().map(|chunk| chunk.len()).sum();
         let facts = self.nic_info(path.interface);
         let whole = ip_header_bytes(&path) + segment.header.len() + total;
@@ -72,6 +73,7 @@ impl SegmentSink for Tx<'_> {
         {
             return self.send_tso(&path, segment, total).map(|()| 0);
         }
+
         // Packets on the loopback need no checksum.
         let offloads_checksum = facts.is_none_or(|it| it.has_checksum_offload);
         let segment_bytes = segment.segment_bytes.max(1);
@@ -84,6 +86,7 @@ impl SegmentSink for Tx<'_> {
         {
             path.hop = Hop::Direct(mac);
         }
+
         for start in (0..total.max(1)).step_by(segment_bytes) {
             let range = start..(start + segment_bytes).min(total);
             match self.send_segment(&path, segment, range, total, offloads_checksum) {
@@ -151,6 +154,7 @@ impl Tx<'_> {
         let (head, packet) = buffer.bytes_mut().split_at_mut(start);
         ip.emit(&mut head[ETHERNET_HEADER_BYTES..]);
         packet[..header_bytes].copy_from_slice(segment.header);
+
         let whole = IpParameters::new(protocol::TCP, header_bytes + total);
         if range.start == 0
             && let Err(error) = self.check_firewall(path, &whole, packet)
@@ -158,12 +162,14 @@ impl Tx<'_> {
             self.recycle(buffer);
             return Err(error);
         }
+
         let (header, payload) = packet.split_at_mut(header_bytes);
         adjust_header(header, range.start, range.end == total);
         copy_chunks(segment.payload, range.start, payload);
         let addresses = (path.source, path.destination);
         let offload =
             transport::fill_checksum(addresses, protocol::TCP, packet, start, offloads_checksum);
+
         self.count_sent(path, protocol::TCP);
         self.resolve_and_send(path, buffer, offload)
     }
@@ -179,6 +185,7 @@ impl Tx<'_> {
         let content = IpParameters::new(protocol::TCP, header_bytes + total);
         let ip: OutgoingIpHeader = self.header(path, &content);
         let start = ETHERNET_HEADER_BYTES + ip.header_len();
+
         // A payload of this size is in TCP's full-size chunks, never in a small buffer.
         let is_long = total >= TCP_CHUNK_BYTES;
         let hop = if is_long {
@@ -188,11 +195,14 @@ impl Tx<'_> {
         };
         let copied = if hop.is_some() { 0 } else { total };
         let mut buffer = self.allocate(path.interface, start + header_bytes + copied)?;
+
         let (head, packet) = buffer.bytes_mut().split_at_mut(start);
         ip.emit(&mut head[ETHERNET_HEADER_BYTES..]);
         let (header, payload) = packet.split_at_mut(header_bytes);
         header.copy_from_slice(segment.header);
         copy_chunks(segment.payload, 0, payload);
+
+        // The device completes the checksum of each segment from the sum of the pseudo header.
         let sum = InternetChecksum::pseudo_header(
             path.source,
             path.destination,
@@ -201,10 +211,12 @@ impl Tx<'_> {
         );
         header[usize::from(CHECKSUM_OFFSET)..][..2]
             .copy_from_slice(&sum.partial_sum().to_be_bytes());
+
         if let Err(error) = self.check_firewall(path, &content, packet) {
             self.recycle(buffer);
             return Err(error);
         }
+
         let (Ok(start), Ok(headers_bytes), Ok(segment_bytes)) = (
             u16::try_from(start),
             u16::try_from(start + header_bytes),
@@ -213,6 +225,7 @@ impl Tx<'_> {
             self.recycle(buffer);
             return Err(self.count_drop(path.interface, DropReason::TooLarge));
         };
+
         self.count_sent(path, protocol::TCP);
         let offload = Offload::Segments {
             start,
@@ -221,6 +234,7 @@ impl Tx<'_> {
             segment_bytes,
             is_ipv6: path.destination.is_ipv6(),
         };
+
         let Some(hop) = hop else {
             return self.resolve_and_send(path, buffer, offload);
         };
@@ -262,6 +276,7 @@ impl Tx<'_> {
         let tail_bytes: usize = tail.iter().map(|it| it.len()).sum();
         let bytes = headers.len() + tail_bytes;
         let remote_port = segment.flow.remote.port;
+
         let is_admitted = self
             .admission
             .admit_gathered(self.now, path.tenant, bytes, remote_port);
@@ -270,9 +285,11 @@ impl Tx<'_> {
             self.recycle_frame(port, headers);
             return Err(self.count_drop(path.interface, DropReason::Quota));
         };
+
         write_ethernet(headers.bytes_mut(), iface.mac, to, path.ether_type());
         iface.counters.sent_frames += 1;
         iface.counters.sent_bytes += bytes as u64;
+
         match nic.transmit_gathered(headers, tail) {
             Ok(()) => {
                 let scatter_gather = &mut self.stack.scatter_gather;

@@ -208,6 +208,7 @@ impl Slaac {
             self.has_changed = false;
             return Some(SlaacAction::Changed);
         }
+
         for own in self.addresses.iter_mut() {
             match own.state {
                 AddressState::Tentative(at) if at <= now => {
@@ -221,11 +222,13 @@ impl Slaac {
                 _ => {}
             }
         }
+
         if self.addresses.iter().any(SlaacAddress::is_usable)
             && let Some(router) = self.routers.next_to_solicit()
         {
             return Some(SlaacAction::ProbeRouter(router));
         }
+
         let solicitation = self.solicitation.as_mut()?;
         if solicitation.at > now {
             return None;

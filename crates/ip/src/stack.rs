@@ -96,6 +96,7 @@ impl Stack {
         let mut firewall = Firewall::new(prng.next_u64(), flows);
         firewall.set_loopback(LOOPBACK, true);
         let long_frames = REASSEMBLIES_MAX + LONG_FRAMES_FOR_SENDING;
+
         Self {
             interfaces: Interfaces::new(LOOPBACK_FRAME_BYTES - ETHERNET_HEADER_BYTES),
             neighbours: NeighbourCache::new(prng.next_u64()),

@@ -63,6 +63,7 @@ impl TransportHeader {
         let (head, quoted) = bytes.split_at_checked(ICMP_HEADER_BYTES)?;
         let kind = head[0];
         let identifier = word(head, 4)?;
+
         let (is_echo, is_error) = match number {
             protocol::ICMP => {
                 let kind = Icmpv4Message::from(kind);
@@ -81,6 +82,7 @@ impl TransportHeader {
                 (is_echo, kind.is_error())
             }
         };
+
         let identifier = if is_echo { identifier } else { 0 };
         Some(Self {
             source_port: identifier,
@@ -144,6 +146,7 @@ pub fn parse_quoted(bytes: &[u8]) -> Option<QuotedPacket> {
         }
         _ => return None,
     };
+
     let transport = bytes.get(start..)?;
     let (first, second) = match number {
         protocol::TCP | protocol::UDP => (word(transport, 0)?, word(transport, 2)?),
@@ -202,17 +205,20 @@ pub fn fill_checksum(
         return Offload::None;
     };
     field.fill(0);
+
     let can_offload = has_offload && matches!(number, protocol::TCP | protocol::UDP);
     let mut sum = match number {
         protocol::ICMP => InternetChecksum::new(),
         _ => InternetChecksum::pseudo_header(source, destination, number, bytes.len()),
     };
+
     if can_offload {
         let start = start as u16;
         let offset = at as u16;
         bytes[at..at + 2].copy_from_slice(&sum.partial_sum().to_be_bytes());
         return Offload::Checksum { start, offset };
     }
+
     sum.add(bytes);
     let value = match (number, sum.checksum()) {
         // In UDP, zero means that there is no checksum.

@@ -101,6 +101,7 @@ impl Stack {
                 mtu: interfaces.get(LOOPBACK)?.port_mtu,
             });
         }
+
         // A floating address may migrate, so local clients treat it as if it were on another node.
         let node = self.floating.routes.get(&destination).copied();
         if let Some(owner) = interfaces.find_by_address(tenant, destination) {
@@ -115,6 +116,7 @@ impl Stack {
                 mtu: interface.mtu().min(interfaces.get(LOOPBACK)?.port_mtu),
             });
         }
+
         let is_usable = |index: usize| {
             let interface = &interfaces[index];
             let is_chosen = on.is_none_or(|on| on == index);
@@ -127,6 +129,7 @@ impl Stack {
             Some(index) if is_usable(index) => (index, Hop::Neighbour(destination)),
             _ => self.next_hop(node.unwrap_or(destination), is_usable)?,
         };
+
         let interface = interfaces.get(index)?;
         let mtu = interface.mtu_to(destination);
         let path_mtu = self.path_mtus.get(now, destination);
@@ -409,6 +412,7 @@ impl Tx<'_> {
         let kind = path.ether_type();
         let own = self.stack.interfaces[path.interface].mac;
         write_ethernet(buffer.bytes_mut(), own, EthernetAddress([0; 6]), kind);
+
         let neighbour = match path.hop {
             Hop::Loopback => return self.submit(path.interface, path.tenant, buffer, offload),
             Hop::Direct(mac) => {
@@ -417,6 +421,7 @@ impl Tx<'_> {
             }
             Hop::Neighbour(neighbour) => neighbour,
         };
+
         match self
             .stack
             .neighbours
@@ -479,8 +484,10 @@ impl Tx<'_> {
             self.recycle(buffer);
             return Err(self.count_drop(interface, DropReason::Quota));
         }
+
         iface.counters.sent_frames += 1;
         iface.counters.sent_bytes += bytes as u64;
+
         let medium = iface.medium;
         if let Medium::Port(port @ ..NIC_COUNT) = medium
             && !self.stack.vm_nics.is_empty()
@@ -489,6 +496,7 @@ impl Tx<'_> {
             self.recycle(buffer);
             return Ok(());
         }
+
         match (buffer.into_frame(), medium) {
             (Ok((owner, frame)), Medium::Port(port))
                 if self.stack.handoff.intercepts(port, owner) =>

@@ -182,12 +182,14 @@ impl Rx<'_> {
         let Some(port) = vm_nics.find(|it| it.mac == from).map(|it| it.port) else {
             return true;
         };
+
         if port >= NIC_COUNT {
             return switch(self, port);
         }
         if self.tx.stack.vm_nics.deliver(port, bytes, offload) {
             return true;
         }
+
         let interfaces = &self.tx.stack.interfaces;
         let is_ours = interfaces.iter().any(|(_, iface)| iface.mac == to);
         if !is_ours && let Some(port) = self.tx.nics.port(port) {
@@ -196,6 +198,7 @@ impl Rx<'_> {
                 None => return to.is_multicast(),
             }
         }
+
         let frame = if is_ours || to.is_multicast() {
             self.tx.nics.port(port).and_then(|port| copy(port, bytes))
         } else {

@@ -153,6 +153,7 @@ impl Dispatcher {
         if name != TIMELINE {
             self.mark_owed(name, severity_min);
         }
+
         let changes = self.due_changes(name, severity_min);
         let group_wait = if name == TIMELINE {
             0
@@ -161,6 +162,7 @@ impl Dispatcher {
         };
         let wait = group_wait + self.position() * PEER_WAIT_ROUNDS;
         let claimant = self.first_claimant(name);
+
         let receiver = self.receivers.get_mut(name)?;
         let has_claimed = match receiver.phase {
             SendPhase::Waiting => false,
@@ -168,6 +170,7 @@ impl Dispatcher {
             SendPhase::Sending(_) => return None,
         };
         receiver.phase = SendPhase::Waiting;
+
         if changes.is_empty() {
             receiver.due_rounds = 0;
             if now >= receiver.retry_at + PROBLEM_LIFETIME {
@@ -175,11 +178,13 @@ impl Dispatcher {
             }
             return None;
         }
+
         receiver.due_rounds += 1;
         let must_yield = claimant.is_some_and(|node| !has_claimed || node < self.roster.node);
         if must_yield || receiver.due_rounds <= wait || now < receiver.retry_at {
             return None;
         }
+
         if !has_claimed && !self.roster.live.is_empty() {
             receiver.phase = SendPhase::Claimed;
             return None;
@@ -364,6 +369,7 @@ impl Dispatcher {
         let Some(log) = self.own.logs.get(name) else {
             return Vec::new();
         };
+
         let mut active = SortedSet::new();
         let mut firing = SortedMap::new();
         for node in self.nodes() {
@@ -379,6 +385,7 @@ impl Dispatcher {
                 }
             }
         }
+
         let mut changes = untold(log, firing);
         for (key, entry) in log.open() {
             if !active.contains(&key) && self.is_watched(key) {

@@ -182,6 +182,7 @@ impl Notification {
     fn alertmanager_json(&self, receiver: &str) -> Value {
         let status = |is_firing: bool| if is_firing { "firing" } else { "resolved" };
         let mut common = self.changes.first().map(labels).unwrap_or_default();
+
         let mut alerts = Vec::new();
         for change in &self.changes {
             let labels = labels(change);
@@ -202,6 +203,7 @@ impl Notification {
                 "fingerprint": Hex(&digest[..8]).to_string(),
             }));
         }
+
         json!({
             "version": "4",
             "groupKey": "{}:{}",

@@ -151,6 +151,7 @@ impl AlertReceiver {
         } else {
             Url::parse(&secrets.url)?
         };
+
         let has_credentials = !secrets.password.is_empty() || !secrets.token.is_empty();
         if has_credentials && !is_mail && !url.is_https {
             return Err("a password or token needs https");
@@ -161,6 +162,7 @@ impl AlertReceiver {
         if !secrets.token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("a token has no spaces and only ASCII characters");
         }
+
         Ok(Self {
             name: name.into(),
             kind,

@@ -238,6 +238,7 @@ impl SmtpClient {
             Some(id) => id,
             None => self.connect(streams)?,
         };
+
         let mut is_delivered = false;
         while !is_delivered && !streams.readable(id).is_empty() {
             let bytes = streams.readable(id);
@@ -250,6 +251,7 @@ impl SmtpClient {
                 None => {}
             }
         }
+
         match streams.state(id) {
             StreamState::Open if !self.session.output.is_empty() => {
                 let count = streams.write(id, &self.session.output);
@@ -263,6 +265,7 @@ impl SmtpClient {
             }
             _ => {}
         }
+
         if is_delivered && let Some(refusal) = self.session.refusals.pop() {
             return Err(refusal);
         }

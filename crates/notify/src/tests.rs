@@ -48,6 +48,7 @@ impl Cluster {
         for _ in 0..rounds {
             let now = self.now + Duration::from_secs(5);
             self.now = now;
+
             let mut states = Vec::new();
             for &number in &up {
                 let node = &mut self.nodes[usize::from(number)];
@@ -59,6 +60,7 @@ impl Cluster {
                     is_leaderless: node.is_leaderless,
                     is_loading_store: node.is_loading_store,
                 };
+
                 node.dispatcher
                     .begin_round(now, roster, node.alerts.clone());
                 if let Some(changes) = node.dispatcher.poll(now, NAME, Severity::Warning) {
@@ -74,6 +76,7 @@ impl Cluster {
                 }
                 states.push(node.dispatcher.state());
             }
+
             for node in self.nodes.iter_mut().filter(|it| !it.is_down) {
                 states
                     .iter()

@@ -301,6 +301,7 @@ impl NtpClient {
         else {
             return None;
         };
+
         let mut reply = Err(NtpError::Mismatched);
         for _ in 0..REPLIES_PER_STEP {
             let has_datagram = cx.datagrams.receive(socket, &mut |from, bytes| {
@@ -319,6 +320,7 @@ impl NtpClient {
         if reply == Err(NtpError::Mismatched) && cx.now < since + REPLY_TIMEOUT {
             return None;
         }
+
         cx.datagrams.close(socket);
         match reply {
             Ok(reply) => {
@@ -328,6 +330,7 @@ impl NtpClient {
                     None => NtpStatus::Synchronized,
                 };
                 self.idle_for(cx.now, INTERVAL_MAX, status);
+
                 // Assume a symmetric path delay.
                 let round_trip = cx.now.since(since).as_nanos();
                 let server_delay = reply.sent.as_nanos() - reply.received.as_nanos();

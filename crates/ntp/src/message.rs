@@ -87,6 +87,7 @@ pub fn parse(bytes: &[u8], cookie: u64) -> Result<NtpReply, NtpError> {
     let origin = reader.u64()?;
     let received = reader.u64()?;
     let sent = reader.u64()?;
+
     let leap = flags >> 6;
     let mode = flags & 7;
     if mode != SERVER || origin != cookie {
@@ -98,6 +99,7 @@ pub fn parse(bytes: &[u8], cookie: u64) -> Result<NtpReply, NtpError> {
         1..=STRATUM_MAX if leap != UNSYNCHRONIZED => {}
         _ => return Err(NtpError::Unsynchronized),
     }
+
     let has_time = sent != 0;
     let received = wall_time(received);
     let sent = wall_time(sent);
@@ -105,6 +107,7 @@ pub fn parse(bytes: &[u8], cookie: u64) -> Result<NtpReply, NtpError> {
     if !is_near || !has_time || received < WallTime::EARLIEST_PLAUSIBLE || sent < received {
         return Err(NtpError::Unsynchronized);
     }
+
     Ok(NtpReply {
         stratum,
         received,
@@ -149,6 +152,7 @@ pub mod tests {
             parsed.received,
             WallTime::EARLIEST_PLAUSIBLE + Duration::from_secs(4)
         );
+
         assert_eq!(parse(&good, 8), Err(NtpError::Mismatched));
         for length in 0..MESSAGE_BYTES {
             assert_eq!(
@@ -157,6 +161,7 @@ pub mod tests {
                 "{length}"
             );
         }
+
         let with = |at: usize, bytes: &[u8]| {
             let mut message = good;
             message[at..at + bytes.len()].copy_from_slice(bytes);
@@ -169,6 +174,7 @@ pub mod tests {
         assert_eq!(with(8, &[0, 16]), unsynchronized);
         assert_eq!(with(40, &[0; 8]), unsynchronized);
         assert_eq!(with(1, b"\0"), Err(NtpError::Denied));
+
         let mut kiss = good;
         kiss[1] = 0;
         kiss[12..16].copy_from_slice(b"RATE");

@@ -52,10 +52,12 @@ impl Bft {
         if !is_from_leader || !self.is_in_view(view) || digest != batch.digest() {
             return;
         }
+
         let is_new = sequence > self.view_start.through;
         let Some(slot) = self.slot(sequence) else {
             return;
         };
+
         if slot.chosen.is_none() && is_new {
             let unverified = batch.requests().iter();
             let unverified: Vec<_> = unverified
@@ -70,6 +72,7 @@ impl Bft {
             }
             self.choose(sequence, &batch);
         }
+
         self.on_batch(sequence, batch);
         self.on_vote(from, vote);
     }
@@ -103,6 +106,7 @@ impl Bft {
             sequence,
             digest,
         } = vote.statement;
+
         let is_current = match kind {
             StatementKind::Executed => view == 0,
             _ => self.is_in_view(view),
@@ -114,11 +118,13 @@ impl Bft {
         let Some(votes) = votes.filter(|_| is_current) else {
             return;
         };
+
         let known = votes.of(vote.signer).map(|(digest, _)| *digest);
         let is_new = match known {
             Some(known) => known != digest && !is_known_equivocator,
             None => votes.count(&digest) < quorum,
         };
+
         let is_authentic = |keys: &dyn StatementVerifier, _: &_| match kind {
             StatementKind::Commit => vote.signer == from,
             _ => keys.is_valid(vote.signer, &vote.statement, &vote.signature),
@@ -126,6 +132,7 @@ impl Bft {
         if !is_new || !self.verify_or_defer(is_authentic) {
             return;
         }
+
         match known {
             None => self.count_vote(vote),
             Some(_) => self.equivocators |= 1 << vote.signer.0,
@@ -288,6 +295,7 @@ impl Bft {
                     (None, _) => return,
                 }
             }
+
             let last = self.state.sequence + PIPELINE_DEPTH as u64;
             let Some(sequence) = next.filter(|next| *next <= last) else {
                 return;
@@ -296,6 +304,7 @@ impl Bft {
             if requests.is_empty() {
                 return;
             }
+
             self.choose(sequence, &RequestBatch::new(requests));
             self.advance();
         }

@@ -119,6 +119,7 @@ impl ByzantineInjector {
         let Ok(message) = BftMessage::parse(&bytes) else {
             return vec![bytes];
         };
+
         match fault {
             ByzantineFault::Equivocate if is_other_half => {
                 vec![self.equivocate(message).to_bytes()]
@@ -225,6 +226,7 @@ impl ByzantineInjector {
             let change = ViewChange::new(self.me, view, first.clone(), prepared, &*self.keys);
             BftMessage::ViewChange(Arc::new(change)).to_bytes()
         };
+
         match message {
             // Claim that nothing was prepared.
             BftMessage::ViewChange(it) if it.signer == self.me => {
@@ -246,6 +248,7 @@ impl ByzantineInjector {
                 let others = || (0..members as u8).map(Signer);
                 let wanted = others().map(|it| change_of(it, status.view + 1));
                 let wanted = wanted.map(|it| BftMessage::ViewChange(it).to_bytes());
+
                 // Compute the view that this member will lead two rotations from now.
                 let later =
                     status.view - status.view % members + 2 * members + u64::from(self.me.0);

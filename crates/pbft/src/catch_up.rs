@@ -34,6 +34,7 @@ impl Bft {
             self.outbox
                 .send_now(Recipients::All, &BftMessage::Request(request));
         }
+
         if self.now < self.next_status {
             return;
         }
@@ -42,6 +43,7 @@ impl Bft {
             self.next_status = Instant::FAR_FUTURE;
             return;
         }
+
         let is_changing = matches!(self.phase, ViewPhase::Changing { .. });
         let is_busy = is_changing
             || !self.reads.is_empty()
@@ -53,11 +55,13 @@ impl Bft {
             } else {
                 IDLE_INTERVAL
             };
+
         let others = self.sizes.members as u8;
         self.replier = (self.replier + 1) % others;
         if self.replier == self.me.0 {
             self.replier = (self.replier + 1) % others;
         }
+
         let lacking = self.slots.iter().enumerate();
         let lacking = lacking.filter(|(_, slot)| slot.batch().is_none());
         let (changes_view, has_changes) = self.known_changes();
@@ -70,6 +74,7 @@ impl Bft {
             changes_view,
             replier: Signer(self.replier),
         };
+
         self.outbox
             .send_now(Recipients::All, &BftMessage::StatusMessage(status));
         self.resend_reads();
@@ -157,12 +162,14 @@ impl Bft {
         let view = self.view;
         let is_replier = status.replier == me || leader == me;
         let base = self.ledger.sequence();
+
         for (sequence, slot) in (base + 1..).zip(&self.slots) {
             let vote = |signer, kind, vote: &(Digest, Signature)| SignedStatement {
                 signer,
                 signature: vote.1,
                 statement: Statement::new(kind, view, sequence, vote.0),
             };
+
             let lacks = sequence.checked_sub(status.certified + 1);
             let lacks = lacks.is_some_and(|bit| bit < 8 && status.missing_batches >> bit & 1 == 1);
             if let Some(batch) = slot.batch().filter(|_| lacks && is_replier) {
@@ -177,6 +184,7 @@ impl Bft {
                 };
                 self.outbox.send_now(Recipients::One(to), &message);
             }
+
             let own = [
                 (StatementKind::Prepare, &slot.prepares),
                 (StatementKind::Commit, &slot.commits),

@@ -135,6 +135,7 @@ mod tests {
             node,
             key: secret(node).verifying_key().to_bytes(),
         };
+
         let now = Instant::ZERO;
         let mut nodes = [0, 1].map(|node| {
             let start = BftStartup {
@@ -146,6 +147,7 @@ mod tests {
             let consensus = BftNode::new(BftRecovery::default(), start, now);
             (consensus.expect("the log is empty"), LogModel::default())
         });
+
         let founder = &mut nodes[0].0.bft;
         let admitted = founder.consent_to(now, Some(LedgerMemberChange::Admit(member(1))));
         admitted.expect("it is new");
@@ -154,6 +156,7 @@ mod tests {
                 .append_entry(now, text.as_bytes())
                 .expect("there is room");
         }
+
         for tick in 0..1000 {
             let now = Instant::from_nanos(tick * 10_000_000);
             let from = tick as usize % 2;
@@ -169,6 +172,7 @@ mod tests {
                 received.expect("they understand each other");
             }
         }
+
         let bft = &nodes[1].0.bft;
         let certificate = bft.entries(2)[0].certificate();
         NotaryDocument::new(bft.epochs(), certificate.expect("it was agreed on"))

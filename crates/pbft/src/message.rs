@@ -115,6 +115,7 @@ impl BftMessage {
             11 => Self::ReadIndex(reader.u64()?, reader.term_or_index()?),
             _ => return Err(DecodeError::Malformed),
         };
+
         reader.expect_end()?;
         Ok(message)
     }

@@ -104,6 +104,7 @@ impl BftRecord {
             ),
             _ => return Err(DecodeError::Malformed),
         };
+
         reader.expect_end()?;
         Ok(record)
     }
@@ -218,14 +219,17 @@ impl BftRecovery {
             epochs.push(last);
             handover_records.insert(epoch, record);
         }
+
         if self.ledger.sequence() == 0 {
             self.ledger.skip_to(epochs.current().first.clone());
         }
         self.ledger.bytes_max = start.settings.ledger_bytes_max;
+
         let base = self.ledger.sequence() + 1;
         let mut recovered = RecoveredReplica::new(epochs, self.ledger);
         let slots = &mut recovered.slots;
         let index = |sequence: u64| (sequence - base) as usize;
+
         for (view, sequence, batch) in self.accepted {
             if let Some(slot) = slots.get_mut(index(sequence)) {
                 if view == self.view && self.view_start.is_some() {
@@ -234,11 +238,13 @@ impl BftRecovery {
                 slot.store(batch);
             }
         }
+
         for prepared in self.prepared {
             if let Some(slot) = slots.get_mut(index(prepared.sequence)) {
                 slot.prepared = Some(prepared);
             }
         }
+
         for (sequence, digest) in self.view_start.iter().flat_map(|it| &it.chosen) {
             if let Some(slot) = sequence
                 .checked_sub(base)
@@ -247,6 +253,7 @@ impl BftRecovery {
                 slot.chosen = Some(*digest);
             }
         }
+
         Ok(RecoveredReplica {
             view: self.view,
             is_entered: self.view_start.is_some(),

@@ -200,6 +200,7 @@ impl Bft {
             equivocators: 0,
             counters: BftCounters::default(),
         };
+
         for request in recovered.requests {
             // Sign again: the signature may be from an earlier epoch.
             let request = LedgerRequest::new(me, request.number, request.text, &*bft.keys);
@@ -209,6 +210,7 @@ impl Bft {
                 bft.outbox.record(BftRecord::Request(request));
             }
         }
+
         bft.resume_view();
         bft
     }

@@ -134,6 +134,7 @@ impl Bft {
         if claims.is_empty() {
             return self.advance();
         }
+
         let held = || {
             self.verify_queue
                 .waiting
@@ -147,6 +148,7 @@ impl Bft {
             self.counters.ignored += 1;
             return;
         }
+
         let is_change = matches!(message, BftMessage::ViewChange(_));
         if (!is_change || self.try_charge(from, PeerCost::ViewChange))
             && self.try_charge(from, PeerCost::Signatures(claims.len()))

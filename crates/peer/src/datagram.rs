@@ -131,6 +131,7 @@ impl<'a> ClusterDatagram<'a> {
         if magic != MAGIC || from == ANY_NODE {
             return Err(ClusterDatagramError::Malformed);
         }
+
         let mut signed = Reader::over(&rest.0[..rest.0.len().saturating_sub(MAC_BYTES)]);
         let auth = if kind & NODE_KEY_FLAG == 0 {
             PeerAuth::ClusterKey
@@ -167,6 +168,7 @@ impl<'a> ClusterDatagram<'a> {
             16 => DatagramBody::Superseded(Cookie::parse(&mut signed)?),
             _ => return Err(ClusterDatagramError::Malformed),
         };
+
         Ok(Self {
             from,
             to,
@@ -191,6 +193,7 @@ impl<'a> ClusterDatagram<'a> {
             let appended = bytes.extend_from_slice(part);
             invariant!(appended.is_ok(), "a datagram of more than {N} bytes");
         };
+
         let kind = match self.body {
             DatagramBody::Announce(_) => 1,
             DatagramBody::Hello(..) => 2,
@@ -209,8 +212,10 @@ impl<'a> ClusterDatagram<'a> {
         } else {
             0
         };
+
         put(&MAGIC);
         put(&[VERSION, kind | flag, self.from, self.to]);
+
         match self.body {
             DatagramBody::Announce(sender) => sender.emit(&mut put),
             DatagramBody::Superseded(echo) => echo.emit(&mut put),
@@ -295,6 +300,7 @@ mod tests {
             sender,
             echo: Cookie { boot_id, epoch },
         };
+
         let cases: [(DatagramBody, &[u8]); 8] = [
             (
                 DatagramBody::Announce(sender),
@@ -330,6 +336,7 @@ mod tests {
             ),
             (DatagramBody::Admit(b"ab"), b"RN\x09\x07\x07\x00ab"),
         ];
+
         for (body, golden) in cases {
             let from = 7;
             let to = ANY_NODE;
@@ -342,12 +349,14 @@ mod tests {
             let mut bytes: Vec<u8, 64> = Vec::new();
             repr.emit(&mut bytes);
             assert_eq!(&bytes[..], golden);
+
             let signed = repr.to_signed_bytes(&[7; 32]);
             let is_sealed = matches!(body, DatagramBody::Sealed { .. });
             assert_eq!(
                 ClusterDatagram::parse(if is_sealed { golden } else { &signed }),
                 Ok(repr)
             );
+
             assert!(is_authentic(&signed, &[7; 32]));
             for index in 0..signed.len() {
                 let mut changed = signed.to_vec();

@@ -67,11 +67,13 @@ impl ClusterTransport {
         else {
             return;
         };
+
         let now = self.now;
         let Some(index) = self.peers.iter().position(|peer| peer.node == repr.from) else {
             self.counters.late += 1;
             return;
         };
+
         let peer = &mut self.peers[index];
         let responder = peer.accepted.as_ref().map(|responder| &responder.session);
         let sessions = peer.session.iter().chain(responder);
@@ -82,16 +84,20 @@ impl ClusterTransport {
             self.counters.late += 1;
             return;
         };
+
         if session.received.contains(number) != Some(false) {
             self.counters.replayed += 1;
             return;
         }
+
         let mut copy = DatagramBytes::new();
         let opened = copy.extend_from_slice(datagram).ok();
         let Some(text) = opened.and_then(|()| session.open(number, &mut copy)) else {
             self.counters.damaged += 1;
             return;
         };
+
+        // The first authentic datagram of an accepted handshake shows that the initiator has the keys.
         if let Some(responder) = peer.accepted.take_if(|it| it.session.id() == session_id) {
             self.install_session(now, index, responder.session);
         }

@@ -77,6 +77,7 @@ impl ClusterTransport {
         let Some(&key) = keys.find(|it| is_authentic(datagram, it)) else {
             return false;
         };
+
         let mut limiter = match self.fencing.nodes.get(&repr.from) {
             Some(seen) => seen.limiter.clone(),
             None => TokenBucket::new(NOTICES_PER_S, NOTICES_PER_S),
@@ -89,6 +90,7 @@ impl ClusterTransport {
             limiter,
         };
         self.fencing.nodes.insert(repr.from, seen);
+
         if is_allowed {
             // Only a broadcast is sure to reach a machine whose successor has the same address.
             let port = CLUSTER_PORT;

@@ -134,6 +134,7 @@ impl ClusterTransport {
             self.counters.late += 1;
             return None;
         }
+
         // If the peer's previous boot is still active, two machines share the node ID.
         let is_duplicate =
             |peer: &TransportPeer| peer.has_joined && peer.previous_boot_id == Some(sender.boot_id);
@@ -141,9 +142,11 @@ impl ClusterTransport {
             self.reject_peer(now, at, node, PeerRejection::DuplicateNodeId);
             return None;
         }
+
         if let Some(index) = self.peers.iter().position(|peer| peer.node == node) {
             return Some(index);
         }
+
         // If the table is full, the new node replaces a peer that never joined or was removed.
         if self.peers.is_full() {
             let index = self
@@ -154,6 +157,7 @@ impl ClusterTransport {
             replaced.send_queue.clear(&mut self.outgoing);
             self.reassembler.forget(replaced.node);
         }
+
         let peer = TransportPeer::new(now, node, at, sender.boot_id);
         self.peers.push(peer).ok()?;
         Some(self.peers.len() - 1)
@@ -255,11 +259,14 @@ impl ClusterTransport {
         initiation: &[u8],
     ) {
         let reply = self.cookies(cookies.sender);
+
+        // A retransmitted Hello gets the stored response, which needs no new key exchange.
         let known = self.peer(node).and_then(|peer| peer.accepted.as_ref());
         if let Some(responder) = known.filter(|known| known.initiation[..] == *initiation) {
             let response = responder.response.clone();
             return self.send_control(auth, at, node, DatagramBody::Welcome(reply, &response));
         }
+
         let Some(index) = self.accept(now, auth, at, node, cookies) else {
             return;
         };
@@ -267,6 +274,7 @@ impl ClusterTransport {
             self.counters.handshakes_refused += 1;
             return;
         }
+
         self.was_expensive = true;
         let secret = self.rng.bytes();
         let prologue = prologue(node, self.config.node);
@@ -277,6 +285,7 @@ impl ClusterTransport {
             self.counters.damaged += 1;
             return;
         };
+
         self.expire_cookies(index);
         let mut copy = noise::NoiseMessage::new();
         // Cannot fail: a valid message fits.
@@ -287,6 +296,7 @@ impl ClusterTransport {
             node,
             DatagramBody::Welcome(reply, &response.message),
         );
+
         self.peers[index].accepted = Some(AcceptedHandshake {
             initiation: copy,
             response: response.message,

@@ -76,6 +76,7 @@ impl ClusterTransport {
             }
             return;
         }
+
         if self.spent_tokens.iter().any(|spent| *spent == token) {
             return self.reject_join(at, node, token, PeerRejection::BadToken);
         }
@@ -83,11 +84,13 @@ impl ClusterTransport {
         if node == self.config.node || joined.any(|peer| peer.node == node) {
             return self.reject_join(at, node, token, PeerRejection::DuplicateNodeId);
         }
+
         let mut copy = noise::NoiseMessage::new();
         if copy.extend_from_slice(initiation).is_err() {
             self.counters.foreign += 1;
             return;
         }
+
         self.last_join_id += 1;
         let join = PendingJoin {
             id: self.last_join_id,
@@ -126,12 +129,14 @@ impl ClusterTransport {
             return;
         };
         self.now = now;
+
         let PendingJoin {
             at, node, token, ..
         } = self.joins[index];
         if was_valid.is_some() {
             self.spent_tokens.push(token);
         }
+
         let key = self.join_token(token).key();
         let prologue = prologue(node, ANY_NODE);
         let initiation = &self.joins[index].initiation;
@@ -149,6 +154,7 @@ impl ClusterTransport {
             self.joins[index].stage = Stage::Admitted(response.message);
             return;
         }
+
         self.joins.remove(index);
         if was_valid.is_some() {
             self.reject_join(at, node, token, PeerRejection::BadToken);

@@ -254,6 +254,7 @@ impl ClusterTransport {
             long: PacketPool::new(long, CLUSTER_MESSAGE_BYTES_MAX),
         };
         let rate = CLUSTER_HANDSHAKES_PER_S as u64;
+
         Self {
             config,
             keys: NodeKeys::default(),
@@ -317,6 +318,7 @@ impl ClusterTransport {
                 return self.reject_peer(now, from, node, PeerRejection::VersionMismatch);
             }
         };
+
         let is_for_all = matches!(
             repr.body,
             DatagramBody::Announce(_) | DatagramBody::Join { .. }
@@ -325,11 +327,13 @@ impl ClusterTransport {
             self.counters.foreign += 1;
             return;
         }
+
         let node = repr.from;
         let auth = repr.auth;
         if auth == PeerAuth::NodeKey && !self.check_node_key(from, datagram, &repr) {
             return;
         }
+
         match repr.body {
             DatagramBody::Sealed { .. } => self.on_sealed(from, datagram, &repr),
             DatagramBody::Superseded(echo) => self.on_superseded(datagram, echo),

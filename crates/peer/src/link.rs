@@ -302,6 +302,7 @@ impl DataLinks {
                 close(stream, streams);
             }
         }
+
         while let Some((node, message)) = transport.next_message(ClusterChannel::Links) {
             if let Some((channel, key)) = parse_offer(message)
                 && let Some((boot_id, address)) = joined(transport, node)
@@ -319,6 +320,7 @@ impl DataLinks {
                 }
             }
         }
+
         self.outbound
             .retain(|id, link| link.step(now, *id, transport, streams));
         self.inbound.retain(|&(node, channel), link| {
@@ -498,6 +500,7 @@ impl Inbound {
         while let Some(opened) = finish_oldest(&mut self.opening) {
             deliver(opened?.message());
         }
+
         let last = self.record.number + RECORDS_PER_TICK as u64;
         while self.opening.len() < BATCHES_MAX {
             let mut input = streams.readable(self.stream);
@@ -506,12 +509,14 @@ impl Inbound {
             if !can_read || self.record.number == last {
                 return Ok(can_read);
             }
+
             let record = self.record.read(&mut input)?;
             let count = length - input.len();
             streams.consume(self.stream, count);
             let Some(record) = record else {
                 continue;
             };
+
             let bytes = record.bytes.len();
             if self.opening.is_empty() && !offload.accepts(bytes) {
                 deliver(record.open()?.message());

@@ -229,6 +229,7 @@ impl Multiplexer {
         let [kind, number @ .., size0, size1, size2, size3] = *header;
         let number = u64::from_le_bytes(number);
         let size = u32::from_le_bytes([size0, size1, size2, size3]) as usize;
+
         let is_full = self.relays.len() == MUX_STREAMS_MAX;
         // A stream is unknown if this side has closed it in the meantime.
         let relay = self.relays.iter_mut().find(|it| it.number == number);

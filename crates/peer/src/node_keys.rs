@@ -53,6 +53,7 @@ impl ClusterTransport {
             self.keys.own = secret.map(KeyPair::new);
             previous.clear();
         }
+
         // A joining node replays keyrings that are older than the key that it was given.
         let registered = keyring
             .nodes
@@ -66,8 +67,10 @@ impl ClusterTransport {
             self.announced = 0;
             self.announce_at = self.now;
         }
+
         self.keys.retired.clone_from(&keyring.retired);
         self.fencing.superseded_keys = keyring.superseded_keys().to_vec();
+
         let others = keyring
             .nodes
             .iter()
@@ -82,6 +85,7 @@ impl ClusterTransport {
                 },
             ))
         }));
+
         let mut unchanged = Vec::new();
         for (node, old) in previous {
             match self.keys.peers.get_mut(&node) {
@@ -93,6 +97,7 @@ impl ClusterTransport {
             }
             unchanged.push(node);
         }
+
         for peer in self.peers.iter_mut() {
             if is_rotated {
                 peer.revoke(PeerAuth::ClusterKey);
@@ -194,6 +199,7 @@ impl ClusterTransport {
         if self.is_fenced() || self.maybe_fence(at, datagram, repr) {
             return;
         }
+
         if let (DatagramBody::Announce(sender), Some(own)) = (repr.body, self.public_key())
             && self.keys.peers.contains_key(&node)
         {
@@ -217,6 +223,7 @@ impl ClusterTransport {
                 self.announce_to(PeerAuth::NodeKey, at, node)
             }
         }
+
         self.reject_peer(self.now, at, node, PeerRejection::KeyMismatch);
     }
 

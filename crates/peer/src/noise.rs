@@ -270,6 +270,7 @@ mod tests {
             "bbdb4cdbd309f1a1f2e1456967fe288cadd6f712d65dc7b7793d5e63da6b375b",
         ]
         .map(key);
+
         let (initiator, first) = Initiator::new(
             NoisePattern::Psk(psk),
             prologue,
@@ -283,6 +284,7 @@ mod tests {
                  79b962b8aff8485742ac32f905ba45369e2465fb59e138a93d67a0d1266b6a54"
             )
         );
+
         let response = respond(
             NoisePattern::Psk(psk),
             prologue,
@@ -298,16 +300,19 @@ mod tests {
                  d6062704d5a9c422a8e834423f8c1feada7e8d0d910a1a2cd030fb584221e3"
             )
         );
+
         let (keys, payload) = initiator.finish(&response.message).unwrap();
         assert_eq!(payload[..], *b"Murray Rothbard");
         assert_eq!(keys.id, u32::from_le_bytes([0xf4, 0xd0, 0x3d, 0xc3]));
         assert_eq!(keys.sending, response.keys.receiving);
+
         let mut text = *b"F. A. Hayek";
         let tag = seal(&keys.sending, 0, &[], &mut text);
         assert_eq!(
             [&text[..], &tag].concat(),
             hex("e632c3763d7669067383433197a3baddf146e9e70ad4b4e9e59e0f")
         );
+
         let mut text = *b"Carl Menger";
         let tag = seal(&response.keys.sending, 0, &[], &mut text);
         assert_eq!(

@@ -64,6 +64,7 @@ impl MessageReassembler {
         if inbox.free_space() == 0 && fragment_count(total) == 1 {
             return None;
         }
+
         let known = |part: &Incomplete| (part.from, part.number) == (from, fragment.message);
         let index = match self.partial.iter().position(known) {
             Some(index) => index,
@@ -79,11 +80,13 @@ impl MessageReassembler {
                 self.partial.len() - 1
             }
         };
+
         let part = &mut self.partial[index];
         let missing = part.missing & !(1 << fragment.index);
         if missing == 0 && inbox.free_space() == 0 {
             return None;
         }
+
         let target = part.message.bytes_mut();
         let target = target.get_mut(fragment_range(total, fragment.index))?;
         target.copy_from_slice(fragment.bytes);
@@ -91,6 +94,7 @@ impl MessageReassembler {
         if missing != 0 {
             return Some(false);
         }
+
         let message = self.partial.remove(index)?.message;
         inbox.push(Received { from, message }).ok()?;
         Some(true)

@@ -177,6 +177,7 @@ impl PeerSendQueue {
                 }
                 return false;
             }
+
             let is_lost = sent.number + REORDERED_MAX < received.end;
             if let (true, Some(outgoing)) = (is_lost, outgoing) {
                 lost = Some(sent.number);
@@ -184,6 +185,7 @@ impl PeerSendQueue {
             }
             !is_lost
         });
+
         if let Some((_, at)) = self
             .overdue
             .take_if(|it| received.contains(it.0) == Some(true))
@@ -195,6 +197,7 @@ impl PeerSendQueue {
             self.timeouts = 0;
             self.grow(acked);
         }
+
         if lost.is_some_and(|number| number >= self.recovery_end) {
             self.recovery_end = received.end;
             self.shrink();

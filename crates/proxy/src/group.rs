@@ -259,6 +259,7 @@ impl BackendGroup {
         self.abandoned
             .drain(..)
             .for_each(|probe| probe.abort(streams));
+
         let policy = &self.policy;
         for backend in &mut self.backends {
             if backend.probe.is_none()
@@ -268,6 +269,7 @@ impl BackendGroup {
                 backend.check_at = now + policy.interval;
                 backend.probe = HealthProbe::begin(now, backend.address, policy, streams);
             }
+
             let Some(probe) = &mut backend.probe else {
                 continue;
             };
@@ -275,6 +277,7 @@ impl BackendGroup {
                 continue;
             };
             backend.probe = None;
+
             let problem = result.as_ref().err().map(|problem| problem.as_str());
             if backend
                 .health
@@ -287,6 +290,7 @@ impl BackendGroup {
             ) {
                 backend.problem.set_truncated(problem.unwrap_or_default());
             }
+
             if problem.is_none() && backend.breaker.state(now) == breaker::BreakerState::HalfOpen {
                 backend.breaker.on_success();
                 backend.on_health_change(now, None);

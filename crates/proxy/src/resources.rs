@@ -202,6 +202,7 @@ impl MeshResource {
 pub fn mesh_fields(config: &Configuration) -> (Vec<(String, String)>, Vec<ResourceError>) {
     let mut fields = Vec::new();
     let mut errors = Vec::new();
+
     let mut instances = 0;
     for (index, (name, service)) in config.all::<MeshResource>().enumerate() {
         instances += service.instances.len();
@@ -215,6 +216,7 @@ pub fn mesh_fields(config: &Configuration) -> (Vec<(String, String)>, Vec<Resour
         };
         errors.extend(added.err().map(|it| config.error::<MeshResource>(name, it)));
     }
+
     for (index, (name, MeshRouteResource(options))) in config.all().enumerate() {
         let mut route = MeshRoute::default();
         let failure =
@@ -233,6 +235,7 @@ pub fn mesh_fields(config: &Configuration) -> (Vec<(String, String)>, Vec<Resour
             };
         errors.push(config.error::<MeshRouteResource>(name, failure));
     }
+
     (fields, errors)
 }
 

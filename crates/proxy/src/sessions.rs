@@ -95,6 +95,7 @@ impl<S: Session> ProxySessions<S> {
         while let Some(stream) = streams.next_event() {
             self.wake(self.clients.get(&stream).copied().unwrap_or(stream));
         }
+
         while let Some((_, client)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
             self.timers.pop_first();
             if let Some(slot) = self.all.get_mut(&client) {
@@ -102,6 +103,7 @@ impl<S: Session> ProxySessions<S> {
             }
             self.wake(client);
         }
+
         for _ in 0..self.ready.len() {
             let Some(client) = self.ready.pop_front() else {
                 return;
@@ -109,6 +111,7 @@ impl<S: Session> ProxySessions<S> {
             let Some(slot) = self.all.get_mut(&client) else {
                 continue;
             };
+
             slot.is_ready = false;
             let next = serve(&mut slot.session, streams);
             let server = slot.session.server().filter(|_| next != SessionPoll::Done);
@@ -117,6 +120,7 @@ impl<S: Session> ProxySessions<S> {
                 before.map(|server| self.clients.remove(&server));
                 server.map(|server| self.clients.insert(server, client));
             }
+
             match next {
                 SessionPoll::Wait(until) => self.arm(client, until),
                 SessionPoll::Again => self.wake(client),

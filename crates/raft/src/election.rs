@@ -130,6 +130,8 @@ impl Raft {
         if is_in_lease && kind != CampaignKind::Transfer {
             return self.reject_vote(from);
         }
+
+        // A pre-vote changes neither the term nor the stored vote.
         let is_up_to_date = last >= self.log.last();
         if kind == CampaignKind::PreVote {
             if term <= self.term() || !is_up_to_date {
@@ -147,6 +149,7 @@ impl Raft {
             self.elections.begin(now, ElectionReason::VoteRequested);
             return self.reply_in(term, from, RaftMessageBody::PreVoteGranted);
         }
+
         if term > self.term() {
             self.become_follower(now, term);
         }

@@ -100,6 +100,7 @@ impl Raft {
 
     /// Appends the leader's entries. Fails if they contradict committed entries.
     fn append_entries(&mut self, append: AppendEntries) -> Result<Option<AppendReject>, ()> {
+        // Terms never decrease along a log, and no entry is newer than the current term.
         let previous = append.previous;
         let terms = append.entries.iter().map(|entry| entry.term);
         if !once(previous.term)
@@ -109,6 +110,7 @@ impl Raft {
         {
             return Err(());
         }
+
         let own = self.log.term_at(previous.index);
         if own != Some(previous.term) {
             if previous.index > self.commit {
@@ -119,6 +121,7 @@ impl Raft {
                 return Err(());
             }
         }
+
         let mut index = previous.index;
         let mut reject = None;
         for entry in append.entries {
@@ -139,6 +142,7 @@ impl Raft {
             }
             index += 1;
         }
+
         self.commit = self.commit.max(append.commit.min(index));
         if let Role::Follower(follower) = &mut self.role {
             follower.verified = follower.verified.max(index);
@@ -207,10 +211,12 @@ impl Raft {
             self.snapshots.receiving = None;
             return;
         }
+
         // A received snapshot is still being saved; the leader will retry.
         if self.replaces_log() {
             return;
         }
+
         let term = self.term();
         let is_same = |it: &IncomingSnapshot| it.term == term && it.builder.snapshot.at == at;
         let before = self.snapshots.receiving.take().filter(is_same);
@@ -219,6 +225,7 @@ impl Raft {
             self.counters.full += 1;
             return;
         };
+
         let builder = &mut receiving.builder;
         let Ok(writes) = builder.writes.poll() else {
             return self.snapshots.on_failure(now);
@@ -230,6 +237,7 @@ impl Raft {
         {
             builder.push(chunk.bytes);
         }
+
         receiving.owes_ack = true;
         self.continue_receiving(receiving);
     }

@@ -114,6 +114,7 @@ impl RaftMessage {
         let mut out = WireWriter::new(bytes, VERSION);
         out.u8(self.body.code());
         out.u64(self.from).u64(self.to).u64(self.term);
+
         match &self.body {
             RaftMessageBody::RequestVote { kind, last } => {
                 out.u8(*kind as u8).put(*last);

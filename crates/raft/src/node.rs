@@ -133,6 +133,7 @@ impl Raft {
             timeout_min: start.settings.election_timeout,
             timeout: start.settings.election_timeout,
         };
+
         let mut raft = Self {
             me: Member {
                 node: start.node,
@@ -157,6 +158,7 @@ impl Raft {
             counters: RaftCounters::default(),
             scratch: Vec::new(),
         };
+
         raft.expire_timer_if_sole_voter();
         if raft.membership().has_majority(|member| member == raft.me) {
             // No other node can lead and send a snapshot, so this node's data is all there is.
@@ -201,6 +203,7 @@ impl Raft {
             node: from,
             identity: message.from,
         };
+
         if message.to != self.me.identity {
             self.counters.misdirected += 1;
             if body != RaftMessageBody::WrongIdentity {
@@ -208,6 +211,7 @@ impl Raft {
             }
             return Ok(());
         }
+
         match body {
             RaftMessageBody::RequestVote { kind, last } => {
                 self.on_request_vote(now, from, term, kind, last)

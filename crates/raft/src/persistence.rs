@@ -132,16 +132,19 @@ impl Raft {
             let vote = self.hard_state.vote();
             self.hard_state.lsn = Some(write(&RaftRecord::Vote { identity, vote })?);
         }
+
         while let Some(first) = self.log.first_unwritten() {
             let entries = self.log.batch_from(first);
             let count = entries.len();
             let lsn = write(&RaftRecord::Entries { first, entries })?;
             self.log.on_written(first, count, lsn);
         }
+
         if let Some(request) = self.snapshots.request.as_mut().filter(|it| !it.is_written) {
             write(&RaftRecord::Corrupt(request.after))?;
             request.is_written = true;
         }
+
         // Write one snapshot record at a time, so that a snapshot never holds up votes and entries.
         if let Some(saving) = &mut self.snapshots.saving
             && saving
@@ -175,6 +178,7 @@ impl Raft {
                 }
             }
         }
+
         let durable = self.durable;
         let is_done = |saving: &mut SnapshotSave| {
             saving.is_written && saving.records.is_some_and(|(_, last)| durable.covers(last))
@@ -183,6 +187,7 @@ impl Raft {
             return;
         };
         let (first, last) = invariant!(some saving.records, "a saved snapshot has records");
+
         let snapshot = saving.snapshot;
         let mut needed_from = first;
         if saving.replaces_log {
@@ -191,6 +196,7 @@ impl Raft {
         } else if let Some(next) = self.log.lsn_of(snapshot.at.index + 1) {
             needed_from = needed_from.min(next);
         }
+
         self.snapshots.needed_from = Some(needed_from);
         self.snapshots.latest = Some(snapshot);
         self.snapshots.superseded.clear();
@@ -281,6 +287,7 @@ impl Raft {
         if now < self.snapshots.retry_at {
             return None;
         }
+
         let files = &self.snapshots.files;
         let others = files.inline_bytes() - self.inline_snapshot_bytes();
         let room = (self.settings.inline_bytes_max as u64).saturating_sub(others);
@@ -289,6 +296,7 @@ impl Raft {
         if fits {
             self.snapshots.needs_file = false;
         }
+
         let data = if is_inline {
             SnapshotData::Inline(Vec::new(), files.charge(bytes))
         } else {
@@ -421,6 +429,7 @@ impl RaftRecord {
                 out.u8(6).u64(*index);
             }
         }
+
         let mut parts = Vec::with_capacity(2 * data_at.len() + 1);
         let mut start = 0;
         for (data, position) in data_at {
@@ -462,6 +471,7 @@ impl RaftRecord {
             6 => Self::Corrupt(reader.term_or_index()?),
             _ => return Err(DecodeError::Malformed),
         };
+
         reader.expect_end()?;
         Ok(record)
     }
@@ -539,12 +549,14 @@ impl RaftRecovery {
                 end.chunks <= FILE_CHUNKS_MAX
             }
         };
+
         // The WAL may begin in the middle of a superseded snapshot.
         if is_whole && end.at.index >= self.log.base().index {
             self.log
                 .rebase(end.at, &end.members, lsn, !end.replaces_log);
             let next = self.log.lsn_of(end.at.index + 1).unwrap_or(lsn);
             self.needed_from = self.needed_from.max(self.chunks_from.min(Some(next)));
+
             let (bytes, data) = match end.file {
                 Some((id, bytes)) => (bytes, SnapshotData::File(self.files.open(id))),
                 None => {

@@ -119,6 +119,7 @@ impl PeerProgress {
                 }
             }
         }
+
         let previous = log.position_at(self.next - 1);
         let is_useful = match &self.state {
             // If the entries that follow this snapshot have been compacted, the peer needs a newer snapshot anyway. The
@@ -141,6 +142,7 @@ impl PeerProgress {
             });
             self.in_flight.clear();
         }
+
         if let ProgressState::Snapshot(transfer) = &mut self.state {
             return if is_heartbeat {
                 // All logs match at index 0.
@@ -151,6 +153,7 @@ impl PeerProgress {
                 Some(chunk)
             };
         }
+
         let entries = if self.can_send(log) {
             log.batch_from(self.next)
         } else {
@@ -162,6 +165,7 @@ impl PeerProgress {
         if entries.is_empty() && !is_heartbeat && !has_new_commit {
             return None;
         }
+
         let mut context = LeaderContext { ..*context };
         match &mut self.state {
             ProgressState::Replicate => {
@@ -210,6 +214,7 @@ impl PeerProgress {
         if verified.max(stored) > log.last().index {
             return;
         }
+
         self.matched = self.matched.max(stored);
         self.snapshot_after = response.snapshot_after;
         while self
@@ -219,6 +224,7 @@ impl PeerProgress {
         {
             self.in_flight.pop();
         }
+
         if let ProgressState::Snapshot(transfer) = &self.state {
             let snapshot = transfer.reader.snapshot();
             if snapshot.at.index <= self.matched && !self.has_requested(snapshot) {
@@ -226,6 +232,7 @@ impl PeerProgress {
             }
             return;
         }
+
         self.next = self.next.max(self.matched + 1);
         match response.reject {
             Some(AppendReject::Mismatch { previous, hint }) if self.is_current_reject(previous) => {

@@ -158,11 +158,13 @@ impl Raft {
             Role::Follower(_) if self.membership().is_voter(self.me) => RaftRole::Follower,
             Role::Follower(_) => RaftRole::Learner,
         };
+
         let saving = self.snapshots.saving.as_ref();
         let saving = saving.map(|it| (it.chunks_written, it.snapshot.chunks));
         let receiving = self.snapshots.receiving.as_ref();
         let receiving = receiving.map(|it| (it.builder.snapshot.chunks, it.count));
         let latest = self.snapshots.latest.as_ref();
+
         RaftStatus {
             me: self.me,
             role,

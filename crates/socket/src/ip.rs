@@ -92,6 +92,7 @@ fn parse_ipv4(bytes: &[u8]) -> Result<IpHeader, IpError> {
     if header_bytes < IPV4_HEADER_BYTES || end < header_bytes {
         return Err(IpError::Malformed);
     }
+
     let header = bytes.get(..header_bytes).ok_or(IpError::Malformed)?;
     if checksum(header) != 0 {
         return Err(IpError::Checksum);
@@ -99,6 +100,7 @@ fn parse_ipv4(bytes: &[u8]) -> Result<IpHeader, IpError> {
     if has_source_route(header.get(IPV4_HEADER_BYTES..).unwrap_or_default())? {
         return Err(IpError::Refused);
     }
+
     let offset = usize::from(packet.frag_offset());
     let has_more = packet.more_frags();
     let fragment = (offset > 0 || has_more).then_some(Fragment {
@@ -106,6 +108,7 @@ fn parse_ipv4(bytes: &[u8]) -> Result<IpHeader, IpError> {
         offset,
         has_more,
     });
+
     Ok(IpHeader {
         source: IpAddr::V4(packet.src_addr()),
         destination: IpAddr::V4(packet.dst_addr()),

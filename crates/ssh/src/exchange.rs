@@ -126,6 +126,7 @@ impl KexInput {
         if curve_secret == [0; 32] {
             return None;
         }
+
         let own_point = x25519(self.random[0], X25519_BASEPOINT_BYTES);
         let (own_share, secret) = match self.negotiated.method {
             KexMethod::Curve if lattice_key.is_empty() => {
@@ -142,6 +143,7 @@ impl KexInput {
                 )
             }
         };
+
         let blob = host.blob();
         let rest = Writer::default()
             .string(&blob)
@@ -152,6 +154,7 @@ impl KexInput {
             .chain_update(rest.raw(&secret.0).0)
             .finalize()
             .into();
+
         let session_id = self.session_id.unwrap_or(digest);
         let reply = Writer::new(number::KEX_REPLY)
             .string(blob)

@@ -98,6 +98,7 @@ impl<'a> Request<'a> {
     fn parse_fields(kind: u8, reader: &mut Reader<'a>) -> Result<Self, SshError> {
         let handle = |reader: &mut Reader<'_>| Reader::over(reader.string()?).u32();
         let mode = |reader: &mut Reader<'_>| AttributeChange::parse(reader).ok()?.mode;
+
         Ok(match kind {
             1 => Self::Init,
             3 => {

@@ -151,6 +151,7 @@ impl Connection {
         let mss = default_mss(flow.remote.address);
         let mut sender = Sender::new(initial_sequence + 1, Ring::new(group), mss);
         sender.rto_start = now;
+
         Self {
             flow,
             hash,

@@ -199,6 +199,7 @@ impl Tcp {
         if !is_plain_ack || now >= self.cookies_until {
             return None;
         }
+
         let syn_ack = header.acknowledgement - 1;
         let syn = header.sequence - 1;
         let current = period(now);
@@ -209,6 +210,8 @@ impl Tcp {
         if !is_valid {
             return None;
         }
+
+        // The cookie holds the MSS, and the echoed timestamp holds the other options of the SYN.
         let mss = MSS_TABLE[(number & MSS_BITS) as usize];
         let clock = header.timestamps.map(|timestamps| timestamps.echo);
         let shift = clock.map_or(NO_SHIFT, |clock| clock & SHIFT_BITS);

@@ -17,6 +17,8 @@ impl Connection {
         if let State::SynSent { .. } = self.state {
             return self.on_syn_sent(context, header);
         }
+
+        // In a simultaneous open, the peer's SYN-ACK repeats its SYN. Process only the ACK.
         let mut header = *header;
         let is_duplicate_syn = matches!(self.state, State::SynReceived { .. })
             && header.has(flags::SYN)
@@ -25,6 +27,7 @@ impl Connection {
             header.flags &= !flags::SYN;
             header.sequence = header.sequence + 1;
         }
+
         if !self.validate(context, &header, payload) {
             return None;
         }
@@ -37,6 +40,7 @@ impl Connection {
             self.receiver
                 .update_timestamp(context.now, header.sequence, value);
         }
+
         if let State::SynReceived { .. } = self.state {
             if header.acknowledgement != self.sender.unacked {
                 context.counters.unacceptable += 1;
@@ -44,6 +48,7 @@ impl Connection {
             }
             self.enter_established();
         }
+
         self.on_acknowledgement(context, &header, payload);
         if self.state.is_closed() {
             return None;
@@ -64,6 +69,7 @@ impl Connection {
             self.ack_unacceptable(now, header, payload);
             return false;
         }
+
         let length = header.sequence_length(payload.len());
         if !self.receiver.is_acceptable(header.sequence, length) {
             if !is_reset {
@@ -74,6 +80,7 @@ impl Connection {
             }
             return false;
         }
+
         if is_reset {
             self.on_reset(context, header);
             return false;
@@ -85,6 +92,8 @@ impl Connection {
         if !header.has(flags::ACK) {
             return false;
         }
+
+        // An ACK for unsent or very old data may be a blind injection (RFC 5961, section 5).
         let sender = &self.sender;
         let oldest = sender.unacked - sender.window_max.max(1 << 16);
         let is_possible = !header.acknowledgement.is_after(sender.next)
@@ -145,10 +154,13 @@ impl Connection {
         if !header.has(flags::SYN) {
             return None;
         }
+
         let now = context.now;
         let sent = self.sender.last_sent;
         self.apply_syn(now, header);
         self.last_received = now;
+
+        // A SYN without an ACK is a simultaneous open.
         if !has_ack {
             self.state = State::SynReceived {
                 is_due: true,
@@ -156,6 +168,8 @@ impl Connection {
             };
             return None;
         }
+
+        // After a retransmission, it is unknown which SYN was answered (Karn's rule).
         if self.sender.rtt.backoff_count() == 0 {
             self.sender.rtt.add_sample(now, now.since(sent));
         }
@@ -190,15 +204,18 @@ impl Connection {
             && !header.has(flags::FIN);
         let needs_processing =
             advances || !header.sack.as_slice().is_empty() || (is_duplicate_ack && !self.has_sack);
+
         if self.sender.persist_at.is_some() {
             self.sender.window_probes_unanswered = 0;
             if is_wider {
                 self.sender.window_probes = 0;
             }
         }
+
         if !needs_processing || ack.is_before(self.sender.unacked) {
             return;
         }
+
         let acknowledged = ack.since(self.sender.unacked);
         let negotiated = self.negotiated();
         self.sender

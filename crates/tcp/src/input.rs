@@ -95,16 +95,19 @@ impl Tcp {
             self.counters.backlog_full += 1;
             return;
         }
+
         if self.half_opens.is_full() {
             self.syns_answered += 1;
             self.send_cookie(now, flow, header);
             return;
         }
+
         let group = self.secret.peer_group(flow.remote.address);
         if self.table.is_full() && self.eviction_candidate(now, group).is_none() {
             self.counters.connections_refused += 1;
             return;
         }
+
         let half_open = HalfOpen {
             flow,
             listener,
@@ -136,6 +139,7 @@ impl Tcp {
     fn on_half_open(&mut self, now: Instant, index: u16, header: &Header, payload: &[u8]) {
         let half_open = invariant!(some self.half_opens.get_mut(index), "found by lookup");
         let next = half_open.syn.sequence + 1;
+
         if header.has(flags::RST) {
             if header.sequence == next {
                 self.counters.resets_received += 1;
@@ -143,6 +147,7 @@ impl Tcp {
             }
             return;
         }
+
         if header.has(flags::SYN) {
             // This is a retransmitted or new SYN. A peer that does not recognise our SYN-ACK answers with a reset,
             // after which its next SYN is accepted.
@@ -151,6 +156,7 @@ impl Tcp {
             self.syn_ack_queue.push(index);
             return;
         }
+
         if !header.has(flags::ACK) {
             return;
         }
@@ -164,6 +170,7 @@ impl Tcp {
             && !header
                 .sequence
                 .is_after(next + usize::from(half_open.window));
+
         let known = *half_open;
         if is_old || !is_in_window {
             self.counters.unacceptable += 1;

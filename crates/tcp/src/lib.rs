@@ -135,6 +135,7 @@ impl Tcp {
         let slots = ConnectionTable::slot_count(connections);
         let flows = connections + TCP_HALF_OPEN_MAX + TCP_TIME_WAIT_MAX;
         let key = u128::from_le_bytes(secret);
+
         Self {
             secret: Secret::new(secret),
             counters: TcpCounters::default(),
@@ -295,6 +296,7 @@ impl Tcp {
                     until: now,
                 }
             });
+
             let is_ack_due = connection.receiver.ack_due == AckDue::Now;
             let group = connection.group;
             let kind = connection.kind;
@@ -305,6 +307,7 @@ impl Tcp {
                 self.enter_time_wait(now, time_wait, is_ack_due);
             }
         }
+
         // A connection that was not accepted yet is dropped without notice.
         let was_unaccepted = self.detach_from_listener(index).is_some();
         let Some(connection) = self.table.get_mut(index) else {

@@ -82,6 +82,7 @@ impl Listeners {
         {
             return Err(TcpError::PortInUse);
         }
+
         let Some(index) = self.slots.iter().position(|slot| slot.listener.is_none()) else {
             self.refused += 1;
             return Err(TcpError::ListenersFull);

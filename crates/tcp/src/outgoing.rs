@@ -88,6 +88,7 @@ impl Connection {
         else {
             return TransmitStatus::Done;
         };
+
         let header = Header {
             sequence: self.initial_sequence,
             // Until the peer's SYN arrives, this and the echoed timestamp are zero.
@@ -101,6 +102,7 @@ impl Connection {
             timestamps: self.timestamps(now),
             ..Header::default()
         };
+
         match send_control(self.flow, sink, &header, &[], context.counters) {
             Ok(()) => {}
             Err(SendError::Busy) => return TransmitStatus::Busy,
@@ -112,6 +114,7 @@ impl Connection {
                 self.soft_error = Some(TcpCloseReason::Unreachable);
             }
         }
+
         self.sender.last_sent = now;
         if let State::SynSent { is_due, retry_at } | State::SynReceived { is_due, retry_at } =
             &mut self.state
@@ -133,6 +136,7 @@ impl Connection {
         if self.receiver.needs_window_update(context.pool, receive_mss) {
             self.receiver.ack_due = AckDue::Now;
         }
+
         for sends in 0..SENDS_PER_ROUND {
             let mut header = self.header(context);
             let options = header_bytes(&header) - HEADER_BYTES;
@@ -143,6 +147,7 @@ impl Connection {
             let Some(range) = self.next_range(mss, batch_max - batch_max % mss) else {
                 return self.send_ack(context, sink, &header);
             };
+
             header.sequence = range.start;
             if range.has_fin {
                 header.flags |= flags::FIN;
@@ -150,6 +155,7 @@ impl Connection {
             if range.start + range.bytes == self.sender.data_end() {
                 header.flags |= flags::PSH;
             }
+
             match self.send_range(context, sink, &header, &range, mss) {
                 TransmitStatus::Done => {}
                 TransmitStatus::Busy if sends == 0 => return TransmitStatus::Busy,
@@ -312,6 +318,7 @@ impl Connection {
         let pool = &*context.pool;
         let (slices, count) = self.sender.ring.slices(pool, offset, range.bytes);
         let result = send_to_sink(self.flow, sink, header, &slices[..count], mss);
+
         match result {
             Err(SendError::Busy) => {
                 self.sender.is_probe_due |= range.reason == SendReason::TailProbe;
@@ -329,6 +336,7 @@ impl Connection {
                 return TransmitStatus::More;
             }
         }
+
         self.on_sent(context, range, mss);
         TransmitStatus::Done
     }
@@ -341,6 +349,7 @@ impl Connection {
         counters.transmissions += 1;
         counters.segments_sent += segments;
         counters.bytes_sent += range.bytes as u64;
+
         let end = range.start + range.bytes + usize::from(range.has_fin);
         let smoothed = self.sender.rtt.smoothed().unwrap_or_default();
         let sender = &mut self.sender;
@@ -350,6 +359,7 @@ impl Connection {
         sender
             .scoreboard
             .spill_if_busy(&mut context.pool.sent_ranges);
+
         let is_new = range.start == sender.next;
         if is_new {
             sender
@@ -364,6 +374,7 @@ impl Connection {
             sender.scoreboard.mark_retransmitted(range.start, end, now);
             counters.segments_retransmitted += segments;
         }
+
         if range.reason == SendReason::TailProbe {
             counters.tail_probes += 1;
             sender.rto_start = now;
@@ -375,10 +386,12 @@ impl Connection {
         if let Phase::Recovery { sent, .. } = &mut sender.phase {
             *sent += range.bytes;
         }
+
         sender.last_sent = now;
         sender.is_window_probe_due = false;
         sender.window_probes = 0;
         sender.window_probes_unanswered = 0;
+
         let receive_mss = self.receive_mss();
         self.receiver.on_ack_sent(context.pool, receive_mss);
         let mss = self.mss();
@@ -403,10 +416,12 @@ impl Connection {
                 header.sequence = self.sender.unacked - 1;
                 payload = &[&[0]];
             }
+
             let sent = send_control(self.flow, sink, &header, payload, context.counters);
             if sent == Err(SendError::Busy) {
                 return TransmitStatus::Busy;
             }
+
             if is_probe {
                 self.sender.is_window_probe_due = false;
                 context.counters.window_probes += 1;
@@ -414,6 +429,7 @@ impl Connection {
             let receive_mss = self.receive_mss();
             self.receiver.on_ack_sent(context.pool, receive_mss);
         }
+
         let mss = self.mss();
         let has_sack = self.has_sack;
         if self.sender.scoreboard.is_empty() {

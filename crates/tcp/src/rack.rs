@@ -98,6 +98,7 @@ impl Rack {
         let Some(newest) = self.newest else {
             return (0, None);
         };
+
         let has_duplicates = scoreboard.sacked() >= DUPLICATE_THRESHOLD * mss;
         let reorder_window = if !self.has_seen_reordering && (is_recovering || has_duplicates) {
             Duration::ZERO
@@ -105,6 +106,7 @@ impl Rack {
             let quarters = u64::from(self.window_multiple) + 1;
             Duration::from_nanos(quarters.saturating_mul(min_rtt.as_nanos() / 4)).min(smoothed)
         };
+
         let mut recheck_at = None;
         let lost = scoreboard.mark_lost(|range| {
             if !was_sent_after(newest, (range.sent, range.end)) {

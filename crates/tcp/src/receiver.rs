@@ -146,6 +146,7 @@ impl Receiver {
             self.ack_due = AckDue::Now;
             return false;
         }
+
         if has_fin {
             self.record_fin(start + payload.len());
         }
@@ -158,6 +159,8 @@ impl Receiver {
                 self.receive_out_of_order(context, start, payload);
             }
         }
+
+        // The FIN takes one sequence number, once all data before it has arrived.
         if self.end == Some(self.next) {
             self.next = self.next + 1;
             self.edge = self.edge.later(self.next);
@@ -530,6 +533,7 @@ mod tests {
             let mut queue = ReassemblyQueue::default();
             let mut model = [false; 1000];
             let mut next = 0;
+
             for _ in 0..40 {
                 let start = next + 1 + prng.below(900 - next as u64) as usize;
                 let end = start + 1 + prng.below(60) as usize;
@@ -538,6 +542,7 @@ mod tests {
                 let insertion = queue.insert(at(start), at(end)).unwrap();
                 assert_eq!(insertion != Insertion::New, had);
                 model[start..end].fill(true);
+
                 if prng.one_in(8) {
                     next = (next + prng.below(50) as usize).min(890);
                     model[..next].fill(true);
@@ -552,6 +557,7 @@ mod tests {
                         break;
                     }
                 }
+
                 queue.assert_consistent(at(next), at(1000));
                 for (start, end) in queue.ranges.iter() {
                     let run = start.since(at(0))..end.since(at(0));

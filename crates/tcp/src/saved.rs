@@ -150,6 +150,7 @@ impl Tcp {
         if !saved.is_valid() {
             return None;
         }
+
         let flow = flow(saved.endpoints);
         let hash = self.vacate(&flow)?;
         let group = self.secret.peer_group(flow.remote.address);
@@ -157,10 +158,12 @@ impl Tcp {
         let index = self
             .ensure_slot(now, group)
             .then(|| self.table.insert(connection))??;
+
         self.flows.insert(hash, FlowSlot::Connection(index));
         if !saved.is_outbound {
             self.inbound.insert(group, index);
         }
+
         let id = self.table.id(index);
         let Connection {
             sender, receiver, ..
@@ -176,6 +179,7 @@ impl Tcp {
             self.release(id);
             return None;
         }
+
         self.reschedule(index);
         Some(id)
     }
@@ -255,6 +259,7 @@ impl SavedConnection {
             receiver,
             ..
         } = connection;
+
         Some(Self {
             endpoints: (flow.local, flow.remote),
             state: STATES.iter().position(|it| *it == connection.state)?,
@@ -306,6 +311,7 @@ impl SavedConnection {
         if !self.is_outbound {
             connection.kind = ConnectionKind::Inbound;
         }
+
         connection.has_sack = self.has_sack;
         connection.has_timestamps = self.timestamps.is_some();
         connection.peer_mss = self.peer_mss;
@@ -314,15 +320,18 @@ impl SavedConnection {
             connection.clock_offset = clock_offset(now, own);
             connection.receiver.start_timestamps(now, peer);
         }
+
         let mss = connection.mss();
         let Connection {
             sender, receiver, ..
         } = &mut connection;
+
         receiver.restart(incoming.next, incoming.window);
         receiver.window_shift = incoming.window_shift;
         receiver.ack_due = AckDue::Now;
         receiver.is_ended = incoming.is_ended;
         receiver.end = incoming.is_ended.then(|| incoming.next - 1);
+
         sender.next = outgoing.next;
         sender.last_sent = now;
         sender.is_finished = outgoing.is_ended;
@@ -332,6 +341,7 @@ impl SavedConnection {
         sender.window_shift = outgoing.window_shift;
         sender.last_window_update = self.last_window_update;
         sender.congestion = Cubic::new(mss);
+
         if let Some(nanos) = self.round_trip_ns {
             sender
                 .rtt

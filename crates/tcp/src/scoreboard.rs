@@ -163,6 +163,7 @@ impl Scoreboard {
                 index += 1;
                 continue;
             }
+
             if range.start.is_before(start) {
                 if !self.split(index, start) {
                     return;
@@ -172,6 +173,7 @@ impl Scoreboard {
             if self.ranges[index].end.is_after(end) && !self.split(index, end) {
                 return;
             }
+
             visit(&self.ranges[index]);
             self.set_state(index, RangeState::Sacked);
             if self.merge_sacked(index) {
@@ -358,10 +360,12 @@ mod tests {
             if round % 2 == 0 {
                 scoreboard.spill(&mut pool);
             }
+
             for step in 0..300 {
                 let now = Instant::from_nanos(step);
                 let start = una + prng.below(next - una + 1);
                 let end = start + prng.below(next - start + 1);
+
                 match prng.below(6) {
                     0 | 1 if scoreboard.can_push() => {
                         let length = 1 + prng.below(50);
@@ -386,6 +390,7 @@ mod tests {
                     }
                     _ => {}
                 }
+
                 scoreboard.assert_consistent(at(una), at(next));
             }
             scoreboard.release(&mut pool);

@@ -247,6 +247,7 @@ impl Sender {
             }
             return;
         }
+
         self.persist_at = None;
         let can_probe = self.phase == Phase::Open
             && self.scoreboard.sacked() == 0
@@ -306,6 +307,7 @@ impl Sender {
     ) {
         let now = context.now;
         self.peak_in_flight = self.peak_in_flight.max(self.scoreboard.in_flight());
+
         let duplicate = self.dsack_block(header);
         if !header.sack.as_slice().is_empty() {
             self.scoreboard.spill(&mut context.pool.sent_ranges);
@@ -315,17 +317,21 @@ impl Sender {
             self.rack.on_dsack(self.unacked, self.next);
             self.on_probe_dsack(range);
         }
+
         self.advance(context, header, &mut outcome);
         if !negotiated.has_sack {
             self.count_duplicate_acks(context, negotiated, is_duplicate_ack, outcome.advanced);
         }
+
         self.check_tail_probe(context, header, negotiated.mss);
         if outcome.advanced > 0 {
             self.maybe_undo(context, header);
             self.maybe_leave_recovery();
         }
+
         let has_new_loss = self.detect_losses(context, negotiated);
         self.update_congestion_window(context, negotiated.mss, &outcome, has_new_loss);
+
         if self.scoreboard.is_empty() {
             self.scoreboard.release(&mut context.pool.sent_ranges);
         }
@@ -420,6 +426,7 @@ impl Sender {
         let echo = header.timestamps.map(|timestamps| timestamps.echo);
         let first = self.unacked;
         let next = self.next;
+
         let rack = &mut self.rack;
         let mut visit = |range: &SentRange| {
             let sent = clock_at(range.sent, negotiated.clock_offset);
@@ -434,6 +441,7 @@ impl Sender {
                 outcome.sample = Some(outcome.sample.map_or(span, |other| other.min(span)));
             }
         };
+
         self.scoreboard
             .acknowledge(header.acknowledgement, &mut visit);
         if negotiated.has_sack {
@@ -593,6 +601,8 @@ impl Sender {
             }
             return;
         }
+
+        // The window grows only while the sender uses most of it.
         let window = self.congestion.window();
         let is_used = self.peak_in_flight + mss.max(window / 8) >= window
             || (self.congestion.is_in_slow_start() && 2 * self.peak_in_flight >= window);
@@ -606,6 +616,7 @@ impl Sender {
                 smoothed,
             );
         }
+
         if outcome.advanced > 0 && !self.unacked.is_before(self.round_end) {
             self.round_end = self.next;
             self.peak_in_flight = self.scoreboard.in_flight();

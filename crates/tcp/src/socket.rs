@@ -104,11 +104,13 @@ impl Tcp {
         if is_bad {
             return Err(TcpError::BadEndpoint);
         }
+
         self.now = now;
         let group = self.secret.peer_group(remote.address);
         if !self.ensure_slot(now, group) {
             return Err(TcpError::ConnectionsFull);
         }
+
         let (flow, hash) = self.ephemeral_flow(tenant, source, remote)?;
         let connection = Connection::active_open(
             now,
@@ -123,6 +125,7 @@ impl Tcp {
             .table
             .insert(connection)
             .ok_or(TcpError::ConnectionsFull)?;
+
         self.flows.insert(hash, FlowSlot::Connection(index));
         self.counters.connections_opened += 1;
         self.send_queue.push(index);

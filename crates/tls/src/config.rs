@@ -79,16 +79,19 @@ impl Config {
             provider: provider.clone(),
             issued: Cache::new(),
         });
+
         let mut own_root = RootCertStore::empty();
         for authority in authorities {
             own_root.add(authority.root.clone())?;
             roots.add(authority.root.clone())?;
         }
         let own_root = Arc::new(own_root);
+
         let nodes =
             WebPkiClientVerifier::builder_with_provider(own_root.clone(), provider.crypto.clone());
         let nodes = nodes.build().map_err(|_| TlsError::Internal)?;
         let own = Arc::new(SingleCertAndKey::from(identity.chain.clone()));
+
         let client =
             ClientConfig::builder_with_details(provider.crypto.clone(), provider.clock.clone())
                 .with_safe_default_protocol_versions()?;
@@ -96,16 +99,19 @@ impl Config {
             .clone()
             .with_root_certificates(own_root)
             .with_client_cert_resolver(own.clone());
+
         let server_verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.crypto.clone());
         let server_verifier = server_verifier.build().map_err(|_| TlsError::Internal)?;
         let client = client
             .with_webpki_verifier(server_verifier.clone())
             .with_no_client_auth();
+
         let users = ProofOfPossession(provider.crypto.signature_verification_algorithms);
         // Its clients trust only the authority, so it presents no imported certificate.
         let mut user_server = server(provider, Arc::new(users), own.clone())?;
         user_server.send_tls13_tickets = 0;
+
         Ok(Self {
             identity,
             server: server(

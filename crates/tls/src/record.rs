@@ -252,18 +252,21 @@ impl RecordLayer {
         let key = self.rx.as_mut().ok_or(UNEXPECTED)?;
         let start = buffers.plain.len();
         let kind = key.open(record, &mut buffers.plain)?;
+
         let is_inside_message = !buffers.fragment.is_empty();
         let has_data = kind == ContentType::ApplicationData && buffers.plain.len() > start;
         if has_data && !is_inside_message {
             self.control_records = 0;
             return Ok(());
         }
+
         let content = buffers.plain.split_off(start);
         buffers.plain.shrink_to_fit();
         self.control_records += 1;
         if self.control_records > CONTROL_RECORDS_MAX {
             return Err(UNEXPECTED);
         }
+
         match (kind, content.as_slice()) {
             (ContentType::Handshake, [_, ..]) => self.on_fragment(&content, &mut buffers.fragment),
             _ if is_inside_message => Err(UNEXPECTED),

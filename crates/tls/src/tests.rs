@@ -409,11 +409,13 @@ fn only_authentic_data_in_a_valid_place_is_delivered() {
         (HANDSHAKE, &[24, 0], 1, PROTOCOL, "a"),
         (HANDSHAKE, &[4, 0, 0, 0], 1, PROTOCOL, "a"),
     ];
+
     let own = node_config(&OURS, 1, NOW);
     for (kind, content, count, expected, plain) in cases {
         for receive in [Party::receive, Party::receive_batch] {
             let [mut client, mut server] = Party::pair(&own);
             server.receive(&mut client).unwrap();
+
             client.send(b"a");
             for _ in 0..count {
                 client
@@ -421,6 +423,7 @@ fn only_authentic_data_in_a_valid_place_is_delivered() {
                     .send_record(kind, content, &mut client.buffers)
                     .unwrap();
             }
+
             let result = receive(&mut server, &mut client).and_then(|()| {
                 client.send(b"c");
                 receive(&mut server, &mut client)

@@ -74,6 +74,7 @@ fn mutated_messages_break_no_invariant() {
     let mut now = Instant::from_nanos(1);
     let mut request = DhcpMessage::new(DhcpMessageType::Discover, 0, own);
     let mut states = std::collections::BTreeSet::new();
+
     for packet in 0..PACKETS {
         let mut bytes = answer(&request, &mut prng);
         mutate(&mut bytes, &mut prng);
@@ -92,6 +93,7 @@ fn mutated_messages_break_no_invariant() {
         step(&mut client, now, input, &mut request);
         states.insert(client.view().state);
     }
+
     // Check that enough packets were accepted to reach the main states.
     for state in [
         "selecting",
@@ -117,10 +119,12 @@ fn random_inputs_break_no_invariant() {
         let mut client = DhcpClient::new(DhcpIdentity::new(own, own, 0, ""), seed);
         let mut now = Instant::from_nanos(1);
         let mut request = DhcpMessage::new(DhcpMessageType::Discover, 0, own);
+
         for _ in 0..300 {
             let bytes = answer(&request, &mut prng);
             now = now + Duration::from_millis(prng.below(3_000));
             let address = Ipv4Addr::new(10, 0, 0, 2 + prng.below(3) as u8);
+
             let input = match prng.below(30) {
                 0 => DhcpInput::Start {
                     previous_address: Some(address),

@@ -191,10 +191,12 @@ fn a_truncated_reply_is_retried_over_tcp() {
     );
     rig.step();
     rig.step();
+
     let stream = rig.streams.accept(53).unwrap();
     let queried = rig.streams.take_received(stream);
     assert_eq!(queried[..2], (question.len() as u16).to_be_bytes());
     assert_eq!(queried[2..], question);
+
     let records: Vec<_> = (0..20).map(|last| a_record(X, 60, last)).collect();
     let bytes = build_reply(&queried[2..], OK, &records, &[]);
     let mut framed = (bytes.len() as u16).to_be_bytes().to_vec();
@@ -204,9 +206,11 @@ fn a_truncated_reply_is_retried_over_tcp() {
         rig.streams.write(stream, chunk);
         rig.step();
     }
+
     let answer = rig.result(id).unwrap().unwrap();
     assert_eq!(answer.addresses.len(), DNS_ADDRESSES_MAX);
     assert_eq!(answer.omitted, 20 - DNS_ADDRESSES_MAX);
+
     rig.streams.release(stream);
     assert_eq!(
         (rig.streams.open_end_count(), rig.wire.socket_count()),

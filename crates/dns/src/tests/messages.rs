@@ -29,6 +29,7 @@ fn a_reply_with_pointers_is_read() {
         \x03wWw\x07example\x03com\x00\x00\x01\x00\x01\
         \xc0\x0c\x00\x05\x00\x01\x00\x00\x00\x3c\x00\x04\x01b\xc0\x10\
         \xc0\x2d\x00\x01\x00\x01\x00\x00\x01\x2c\x00\x04\xc0\x00\x02\x07";
+
     let queried = named("www.example.com");
     let DnsReply::Addresses {
         name,
@@ -42,6 +43,7 @@ fn a_reply_with_pointers_is_read() {
     assert_eq!(name.as_str(), "b.example.com");
     assert_eq!(&addresses[..], [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7))]);
     assert_eq!((omitted, ttl_secs), (0, 60));
+
     for (id, name, kind, error) in [
         (0x1235, &queried, A, WrongId),
         (0x1234, &queried, Aaaa, WrongQuestion),
@@ -49,6 +51,7 @@ fn a_reply_with_pointers_is_read() {
     ] {
         assert_eq!(message::parse(reply, id, name, kind), Err(error));
     }
+
     for cut in 0..reply.len() {
         assert!(
             message::parse(&reply[..cut], 0x1234, &queried, A).is_err(),

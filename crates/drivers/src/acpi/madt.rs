@@ -45,6 +45,7 @@ fn parse_entry(table: &Table, offset: usize, entry: (u8, usize), acpi: &mut Acpi
         }
         _ => {}
     }
+
     Some(())
 }
 

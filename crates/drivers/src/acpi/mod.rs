@@ -97,6 +97,7 @@ impl Acpi {
             .or_else(|| tables::search_root(read));
         let root = root.ok_or(AcpiError::NoRoot)?;
         let list = tables::list(root, read).ok_or(AcpiError::BadRoot)?;
+
         let mut acpi = Self::default();
         let mut has_madt = false;
         let mut fadt = None;
@@ -121,6 +122,7 @@ impl Acpi {
                 _ => {}
             }
         }
+
         if let Some(fadt) = fadt {
             if let Some(dsdt) = power::dsdt(&fadt, read) {
                 aml.search(&dsdt);
@@ -129,6 +131,7 @@ impl Acpi {
             power::parse(&fadt, &mut acpi, aml.sleep_types);
         }
         acpi.has_vmbus = aml.has_vmbus;
+
         if has_madt {
             Ok(acpi)
         } else {

@@ -26,6 +26,7 @@ fn parse_entry(
             .u32_at(at + offset)
             .is_some_and(|it| it & ENABLED != 0)
     };
+
     match entry {
         (0, 16..) if is_enabled(4) => {
             let node = table.u32_at(at + 8)? & !0xff | u32::from(table.u8_at(at + 2)?);

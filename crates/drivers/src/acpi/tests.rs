@@ -63,6 +63,7 @@ fn machine() -> (u64, std::vec::Vec<u8>) {
     madt.extend([1, 12, 0, 0, 0, 0, 0xc0, 0xfe, 0, 0, 0, 0]);
     madt.extend([2, 10, 0, 9, 9, 0, 0, 0, 13, 0]);
     let madt = memory.add(&table(b"APIC", &madt));
+
     let dsdt = memory.add(&table(b"DSDT", b"\x08_S5_\x12\x06\x04\x0a\x05\x00\x00\x00"));
     let mut fadt = vec![0; 244 - 36];
     let mut put =
@@ -73,12 +74,14 @@ fn machine() -> (u64, std::vec::Vec<u8>) {
     put(116, &[1, 8, 0, 0, 0xf9, 0x0c, 0, 0, 0, 0, 0, 0]);
     put(128, &[0x0f]);
     let fadt = memory.add(&table(b"FACP", &fadt));
+
     let tpm = memory.add(&table(b"TPM2", &tpm_body(7, Some((0x1_0000, 0x7fff_0000)))));
     let list: std::vec::Vec<u8> = [madt, fadt, tpm]
         .iter()
         .flat_map(|at| (*at as u32).to_le_bytes())
         .collect();
     let list = memory.add(&table(b"RSDT", &list));
+
     let mut root = b"RSD PTR \0RAYOS \0".to_vec();
     root.extend((list as u32).to_le_bytes());
     let root = memory.add(&sealed(root, 8));
@@ -89,6 +92,7 @@ fn machine() -> (u64, std::vec::Vec<u8>) {
 fn a_machine_is_read_from_its_tables() {
     let (root, bytes) = machine();
     let acpi = Acpi::read(Some(root), &Memory::read(bytes.leak())).unwrap();
+
     assert_eq!(&acpi.cores[..], &[0, 1]);
     assert_eq!(acpi.local_apic, 0xfee0_0000);
     assert_eq!(
@@ -100,6 +104,7 @@ fn a_machine_is_read_from_its_tables() {
     );
     assert!(acpi.route_of_irq(9).is_level && !acpi.route_of_irq(9).is_active_low);
     assert_eq!(acpi.route_of_irq(4).line, 4);
+
     let register = Register {
         space: AddressSpace::Port,
         address: 0xcf9,
@@ -111,6 +116,7 @@ fn a_machine_is_read_from_its_tables() {
             value: 0x0f
         })
     );
+
     let off = PowerOffMethod::Control {
         a: 0x604,
         value_a: 5 << 10 | 1 << 13,
@@ -118,6 +124,7 @@ fn a_machine_is_read_from_its_tables() {
         value_b: 1 << 13,
     };
     assert_eq!(acpi.power_off, Some(off));
+
     let tpm = TpmTable {
         interface: Ok(TpmInterface::Crb),
         control_address: 0xfed4_0040,
@@ -228,6 +235,7 @@ fn damaged_tables_never_panic() {
             let index = prng.below(damaged.len() as u64) as usize;
             damaged[index] = prng.next_u64() as u8;
         }
+
         // Fix the checksums, so that the damage reaches the parsers.
         for start in (0..damaged.len() - 36)
             .filter(|start| {
@@ -248,6 +256,7 @@ fn damaged_tables_never_panic() {
                 damaged[start..start + length].copy_from_slice(&fixed);
             }
         }
+
         let _ = Acpi::read(Some(root), &Memory::read(damaged.leak()));
     }
 }

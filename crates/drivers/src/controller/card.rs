@@ -156,6 +156,7 @@ impl Card {
     ) -> Result {
         // The session of a USB adapter, which does no DMA to these buffers, lasts until the next card comes.
         self.detach();
+
         let plan = BufferPlan {
             packet_bytes: RECEIVE_BYTES,
             receives_large: false,
@@ -168,6 +169,7 @@ impl Card {
         let plan =
             plan.shrink_to_fit(memory::free_bytes().saturating_add(self.frames.total_bytes()));
         self.frames.prepare(&plan)?;
+
         self.facts.hardware_address = address;
         self.facts.has_checksum_offload = rings.has_offloads();
         self.facts.tso_bytes_max = if plan.sends_large {
@@ -175,6 +177,7 @@ impl Card {
         } else {
             0
         };
+
         self.session = Some(Session {
             progress: (0, host.now.get()),
             host,
@@ -358,6 +361,7 @@ fn prepare(frame: &mut Frame) -> Option<Option<TcpOffload>> {
     let Some((start, checksum_at)) = pending.checksum_offsets() else {
         return is_short.then_some(None);
     };
+
     let partial_sum = u16::from_be_bytes(*bytes.get(checksum_at..)?.first_chunk()?);
     let tcp = find_tcp(bytes).filter(|it| it.tcp as usize == start && checksum_at == start + 16);
     let (checksum, tcp) = match (tcp, pending) {
@@ -382,6 +386,7 @@ fn prepare(frame: &mut Frame) -> Option<Option<TcpOffload>> {
         (Some(tcp), _) => (partial_sum, Some(tcp)),
         (None, _) => (checksum(&bytes[start..]), None),
     };
+
     bytes[checksum_at..checksum_at + 2].copy_from_slice(&checksum.to_be_bytes());
     Some(tcp)
 }

@@ -256,11 +256,13 @@ impl DiskRequests {
             sectors,
             ..
         } = *request;
+
         let geometry = &self.geometry;
         let is_valid = || {
             let is_aligned = (sector | sectors).is_multiple_of(geometry.block_bytes / SECTOR);
             is_aligned && sectors > 0 && sector.saturating_add(sectors) <= self.sectors()
         };
+
         let has_memory = || {
             let total = sectors as usize * SECTOR_BYTES;
             let mut covered = 0;
@@ -273,6 +275,7 @@ impl DiskRequests {
             });
             are_buffers_valid && covered == total
         };
+
         match operation {
             _ if self.is_removed() => Some(DiskError::Gone),
             Flush if sector | sectors == 0 => None,
@@ -315,6 +318,7 @@ impl Disk for SharedDisk {
         if is_flush {
             request.sector = 0;
         }
+
         let error = self.0.validate(&request);
         let state = &mut *self.0.state.borrow_mut();
         let has_capacity = state.view.in_flight + state.done.len() < state.slots.len();
@@ -323,6 +327,7 @@ impl Disk for SharedDisk {
             state.view.refused += 1;
             return Err((error.unwrap_or(DiskError::Busy), request));
         };
+
         state.slots[index] = Some(Slot {
             request,
             done_bytes: 0,
@@ -330,6 +335,7 @@ impl Disk for SharedDisk {
         });
         state.view.in_flight += 1;
         state.view.in_flight_high_water = state.view.in_flight_high_water.max(state.view.in_flight);
+
         if is_flush && !self.0.geometry.has_write_cache {
             state.finish(index, Ok(()));
         } else {

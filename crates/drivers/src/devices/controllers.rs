@@ -79,6 +79,7 @@ impl Devices {
         let function = &self.entries[entry].function;
         let bars = &self.entries[entry].bars;
         function.update_command(config, COMMAND_MEMORY | COMMAND_INTX_DISABLE, 0);
+
         let map = &mut |physical, bytes| platform.map(physical, bytes);
         let mut host = Host {
             device: function.device,
@@ -93,6 +94,7 @@ impl Devices {
         if kind.bars.is_empty() {
             host.virtio = Some(PciTransport::find(&capabilities, bars, map)?);
         }
+
         let table = MsixTable::find(function, &capabilities, bars, map);
         let message = platform.allocate_message(kind.name, InterruptSignal::Queues(entry));
         let interrupt = match (message, table.filter(|_| kind.uses_msix)) {
@@ -117,6 +119,7 @@ impl Devices {
                 line.flatten().map_or(Interrupt::Polled, Interrupt::Line)
             }
         };
+
         let host = Rc::new(host);
         let task = task(kind, host.clone());
         self.controllers.push(Controller {
@@ -181,6 +184,7 @@ impl Devices {
                 Interrupt::Line(line) => signals.lines & 1 << line != 0,
                 Interrupt::Polled => true,
             };
+
             if is_interrupted
                 && !is_check_due
                 && port.is_some()
@@ -190,6 +194,7 @@ impl Devices {
                 host.wake();
                 continue;
             }
+
             let result = if is_check_due && !self.is_present(entry) {
                 Err(Error::Gone)
             } else {
@@ -236,16 +241,19 @@ impl Devices {
         if !is_interrupted && driver_now < controller.host.due.get() {
             return Ok(());
         }
+
         let host = controller.host.clone();
         let entry = controller.entry;
         host.now.set(driver_now);
         host.due.set(Instant::FAR_FUTURE);
         host.is_interrupted.set(is_interrupted);
+
         let mut result = Ok(());
         if let Some(ended) = controller.task.as_mut().and_then(poll_once) {
             controller.task = None;
             result = ended;
         }
+
         if host.wants_dma.take() {
             self.entries[entry].function.update_command(
                 self.setup.config.as_ref(),
@@ -303,6 +311,8 @@ impl Devices {
             }
             return;
         }
+
+        // Fixed disks are named before removable ones.
         let hosts: Vec<_> = self
             .controllers
             .iter()
@@ -335,11 +345,13 @@ impl Devices {
                 }
             }
         }
+
         for (entry, host) in &hosts {
             if let Err(error) = self.name_card(*entry, host) {
                 self.fail_start(*entry, &error, now);
             }
         }
+
         for (_, host) in &hosts {
             for unit in host.units.borrow().iter() {
                 let Some(card) = unit.card.take() else {
@@ -413,6 +425,7 @@ impl Devices {
             interrupt,
             ..
         } = &self.controllers[index];
+
         view.driver = kind.name;
         view.label = self.card_name(*entry).unwrap_or_default();
         (view.interrupts, view.interrupts_count) = match interrupt {
@@ -420,6 +433,7 @@ impl Devices {
             Interrupt::Line(_) => ("intx", None),
             Interrupt::Polled => ("polled", None),
         };
+
         if !host.is_probed() {
             view.state = DeviceStatus::Starting;
         }
@@ -428,11 +442,13 @@ impl Devices {
             // A text that is too long is truncated.
             let _ = write!(view.reason, "{separator}{MODEL_ONLY}");
         }
+
         view.wear_percent = host.wear_percent.get();
         view.errors += host.unit_errors.get();
         if let ("", Some(error)) = (view.last_error, host.last_unit_error.get()) {
             view.last_error = error.field_name();
         }
+
         units.extend(host.units.borrow().iter().map(|unit| UnitView {
             controller: view.address.to_string(),
             ..unit.view()

@@ -165,6 +165,7 @@ impl Entry {
         source: &'static str,
     ) -> Result<(), StartError> {
         const WHOLE_BYTES_MAX: u64 = 64 << 10;
+
         let on = COMMAND_MEMORY | COMMAND_MASTER | COMMAND_INTX_DISABLE;
         self.function.update_command(config, on, 0);
         for bar in &self.bars {
@@ -174,6 +175,7 @@ impl Entry {
                 let _ = platform.map(bar.start, bar.bytes as usize);
             }
         }
+
         let map = &mut |physical, bytes| platform.map(physical, bytes);
         let function = &self.function;
         let mut transport = PciTransport::find(capabilities, &self.bars, map)?;
@@ -183,6 +185,7 @@ impl Entry {
             None => connect_line(&self.function, config, platform)
                 .map_or(Interrupts::Polled, Interrupts::Line),
         };
+
         transport.set_msix(matches!(interrupts, Interrupts::Msix { .. }));
         self.link = Some(DeviceLink {
             transport: Box::new(transport),

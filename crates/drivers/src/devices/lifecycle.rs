@@ -93,6 +93,7 @@ impl Devices {
         if function.virtio_kind().is_some() {
             return self.start(index, now);
         }
+
         let config = self.setup.config.as_ref();
         let impact = undriven::impact(&function, config, self.setup.platform.as_ref());
         let entry = &mut self.entries[index];
@@ -107,6 +108,7 @@ impl Devices {
             }
             return self.watch_slot(&function);
         }
+
         let has_driver = driver::controller_for(&function).is_some();
         if has_driver && impact.is_some() {
             return self.start(index, now);
@@ -116,6 +118,7 @@ impl Devices {
             // Every chipset has a SATA controller; skip it if nothing is attached, to save time and memory.
             return entry.set_state(DeviceState::Idle, now, format_args!("no disk attached"));
         }
+
         entry.needs_driver = impact.is_some();
         match impact {
             _ if class::needs_no_driver(function.class, function.subclass) => {
@@ -149,6 +152,7 @@ impl Devices {
             let started = self.start_controller(index, kind, now);
             return started.unwrap_or_else(|error| self.fail_start(index, &error, now));
         }
+
         let entry = &mut self.entries[index];
         let number = entry.function.virtio_kind().unwrap_or_default();
         let kind = self.setup.kinds.iter().find(|kind| kind.number == number);
@@ -157,14 +161,17 @@ impl Devices {
             let reason = format_args!("no driver for this kind of virtio device");
             return entry.set_state(DeviceState::Idle, now, reason);
         };
+
         let made = self.driver_for(kind.number, kind.make);
         let Some(driver) = made else {
             let error = StartError::TooMany(kind.limit);
             return self.fail_start(index, &error, now);
         };
+
         let name = self.drivers[driver].driver.name();
         self.drivers[driver].entry = Some(index);
         self.entries[index].driver = Some(driver);
+
         let function = self.entries[index].function;
         let linked = match function.address.mmio_number() {
             Some(number) => self.link_mmio(index, number, name),
@@ -252,9 +259,11 @@ impl Devices {
         if self.entries[index].bars.iter().all(|bar| bar.start != 0) {
             return Ok(());
         }
+
         let bus = self.entries[index].function.address.bus();
         let windows = self.windows_of_bus(bus);
         let mut bars = self.entries[index].bars.clone();
+
         // To avoid overlaps, read the BARs of all other devices on the bus. Sizing them would turn off their decoding,
         // and one may be the frame buffer or a bridge.
         for other in 0..self.entries.len() {
@@ -265,6 +274,7 @@ impl Devices {
                 entry.bars = bars::read_assigned(config, &entry.function);
             }
         }
+
         let is_taken = |start: u64, end: u64| {
             let others = self.entries.iter().enumerate();
             let others = others.filter(|(other, entry)| {
@@ -275,6 +285,7 @@ impl Devices {
             let other = bars.find(|bar| bar.start != 0 && bar.start < end && start < bar.end());
             other.map(|bar| bar.end())
         };
+
         if !assign_bars(config, &function, &mut bars, &windows, &is_taken) {
             return Err(StartError::Lacks("address space in the bridge's windows"));
         }
@@ -488,6 +499,7 @@ impl Devices {
         let (Some(driver), Some(link)) = (entry.driver, &mut entry.link) else {
             return;
         };
+
         let is_in = |bits: u64| bits & signal_bit(index) != 0;
         let cause = match &link.interrupts {
             Interrupts::Msix { .. } => u8::from(is_in(signals.configs)) << 1,
@@ -498,6 +510,7 @@ impl Devices {
         let event = DeviceEvent {
             has_config_changed: cause & 2 != 0,
         };
+
         if is_check_due || event.has_config_changed {
             match link.transport.status() {
                 STATUS_GONE => {
@@ -510,6 +523,7 @@ impl Devices {
                 _ => {}
             }
         }
+
         if let Err(error) = self.drivers[driver].driver.poll(now, event) {
             self.on_protocol_error(index, error, now);
         }

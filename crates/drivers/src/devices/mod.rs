@@ -163,6 +163,7 @@ impl Devices {
                     }
                     found.push(function);
                 });
+
                 // Reverse the list, because functions are popped from its end.
                 found.reverse();
                 self.start = ScanState::Adding(found);
@@ -218,6 +219,7 @@ impl Devices {
         } else {
             self.setup.platform.take_signals()
         };
+
         for index in 0..self.entries.len() {
             match self.entries[index].state {
                 DeviceState::Driven => self.poll_driven(index, now, &signals, is_check_due),
@@ -226,17 +228,20 @@ impl Devices {
             }
         }
         self.poll_controllers(now, &signals, is_check_due);
+
         if self.can_finish_scan(now) {
             self.start = ScanState::Done;
         }
         if self.has_changes && self.is_scan_complete() {
             self.assign_names(now);
         }
+
         for line in 0..DEVICE_LINES_MAX as u8 {
             if signals.lines & 1 << line != 0 {
                 self.setup.platform.unmask_line(line);
             }
         }
+
         self.poll_slots(now, signals.slots, is_check_due);
         if is_check_due {
             self.next_check = now + CHECK_INTERVAL;
@@ -358,6 +363,7 @@ impl Devices {
         let interrupts = entry.link.as_ref().map(|link| &link.interrupts);
         let counts = |message| self.setup.platform.count(message);
         let port = self.slot_of(entry);
+
         let mut view = DeviceView {
             address: function.address,
             vendor: function.vendor,
@@ -393,6 +399,7 @@ impl Devices {
             queues: fixed::Vec::new(),
             wear_percent: None,
         };
+
         if let Some(slot) = slot {
             slot.driver.visit_queues(&mut |queue| {
                 // Queues beyond the view's capacity are omitted.

@@ -342,12 +342,14 @@ fn rare_protocol_errors_never_disable_a_card() {
 fn repeated_hot_plug_of_a_card_leaks_nothing() {
     let mut rig = rig();
     let vectors = rig.vectors();
+
     for round in 0..20 {
         let frame = rig.devices.network_port(0).unwrap().take_frame(60).unwrap();
         rig.devices
             .network_port(0)
             .unwrap()
             .transmit(frame, Offload::None);
+
         match round % 2 {
             0 => rig.config.space().press(),
             _ => {
@@ -356,6 +358,7 @@ fn repeated_hot_plug_of_a_card_leaks_nothing() {
             }
         }
         rig.raise_slot_interrupt();
+
         let row = rig.row(1, 0, 0);
         let expected = ["eth0 was unplugged", "eth0 was removed without warning"][round % 2];
         assert_eq!(
@@ -366,6 +369,7 @@ fn repeated_hot_plug_of_a_card_leaks_nothing() {
         assert_eq!(rig.vectors(), vectors - 2);
         let error = rig.devices.reset(at(1, 0, 0), NOW);
         assert_eq!(error, Err(ResetError::Gone));
+
         rig.card.state().is_gone = false;
         rig.card.reset();
         rig.config.space().plug(card());
@@ -375,6 +379,7 @@ fn repeated_hot_plug_of_a_card_leaks_nothing() {
         assert_eq!(rig.vectors(), vectors);
         assert_eq!(rig.row(1, 0, 0).queues[0].in_flight, 64);
     }
+
     let log = rig.shared.log.lock().unwrap().join("\n");
     assert!(log.contains("eth0 was unplugged"), "{log}");
 }

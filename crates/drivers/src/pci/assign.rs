@@ -34,6 +34,7 @@ pub fn bridge_windows(config: &dyn ConfigSpace, bridge: &PciFunction) -> BridgeW
             is_prefetchable,
         })
     };
+
     let prefetchable = read(PREFETCHABLE);
     let is_64 = prefetchable & 0xf == 1;
     let high = |offset| if is_64 { read(offset) } else { 0 };
@@ -46,6 +47,7 @@ pub fn bridge_windows(config: &dyn ConfigSpace, bridge: &PciFunction) -> BridgeW
             true,
         ),
     ];
+
     let mut windows = BridgeWindows::new();
     for window in found.into_iter().flatten() {
         // Cannot fail: there are at most two windows.
@@ -71,6 +73,8 @@ pub fn assign_bars(
             bar.start = 0;
         }
     }
+
+    // Sort the BARs by size, largest first, so that alignment wastes little space.
     let mut order: Vec<usize, 6> = Vec::new();
     for index in 0..assigned.len() {
         let bytes = assigned[index].bytes;
@@ -81,6 +85,7 @@ pub fn assign_bars(
         // Cannot fail: the list has room for every BAR.
         let _ = order.insert(position, index);
     }
+
     for &index in &order {
         if assigned[index].start != 0 {
             continue;
@@ -97,6 +102,8 @@ pub fn assign_bars(
             None => return false,
         }
     }
+
+    // Memory decoding must be off while the BARs change.
     function.update_command(config, 0, COMMAND_MEMORY);
     assigned
         .iter()
@@ -127,6 +134,7 @@ fn find_free_address(
             } else {
                 window.end.min(1 << 32)
             };
+
             let mut start = window.start.checked_next_multiple_of(bar.bytes)?;
             for _ in 0..TRIES_MAX {
                 match start.checked_add(bar.bytes) {

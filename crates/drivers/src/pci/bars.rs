@@ -50,6 +50,7 @@ pub fn read_assigned(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
             0
         };
         let start = u64::from(high) << 32 | u64::from(low & !0xf);
+
         if low & IS_PORT == 0 && start != 0 {
             // Cannot fail: the list has room for every BAR.
             let _ = bars.push(Bar {
@@ -62,6 +63,8 @@ pub fn read_assigned(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
         }
         index += 1 + u8::from(is_64);
     }
+
+    // A BAR cannot extend past the start of the next one.
     let starts = bars.clone();
     for bar in bars.iter_mut() {
         let others = starts.iter().map(|other| other.start);

@@ -114,6 +114,7 @@ impl FakeFunction {
                 0
             };
         }
+
         let old = self.get(at & !3) >> (8 * (at & 3));
         for (cleared, mask) in &self.cleared_by_ones {
             if *cleared == offset {
@@ -121,6 +122,7 @@ impl FakeFunction {
                 value = old & !mask | old & mask & !value;
             }
         }
+
         self.bytes[at..at + bytes].copy_from_slice(&value.to_le_bytes()[..bytes]);
     }
 }

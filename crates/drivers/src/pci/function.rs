@@ -65,6 +65,7 @@ impl PciFunction {
         if vendor == u16::MAX || vendor == 0 || identity == NOT_READY {
             return None;
         }
+
         let class = config.read_u32(address, CLASS);
         let header = config.read_u8(address, HEADER + 2);
         let kind = match header & 0x7f {
@@ -76,6 +77,7 @@ impl PciFunction {
             HeaderType::Device => config.read_u16(address, SUBSYSTEM + 2),
             _ => 0,
         };
+
         Some(Self {
             address,
             vendor,
@@ -171,12 +173,14 @@ impl Capabilities {
         if !has_list || matches!(function.header, HeaderType::Other(_)) {
             return found;
         }
+
         let mut offset = config.read_u8(address, POINTER) & !3;
         while offset >= FIRST && !found.0.is_full() {
             let head = config.read_u32(address, offset);
             if head == u32::MAX {
                 break;
             }
+
             let count = match head as u8 {
                 VENDOR => 4,
                 MSIX => 1,
@@ -188,6 +192,7 @@ impl Capabilities {
                 *word = u8::try_from(word_offset)
                     .map_or(0, |word_offset| config.read_u32(address, word_offset));
             }
+
             // Cannot fail: the loop condition checks for space.
             let _ = found.0.push(Capability {
                 kind: head as u8,

@@ -160,6 +160,7 @@ impl HotPlugSlot {
             // The port itself is gone, with everything behind it.
             return self.on_removed();
         }
+
         let events = match self.state {
             // A button press stays pending until the card runs.
             State::PoweringOn { .. } => status & EVENTS & !BUTTON_PRESSED,
@@ -169,6 +170,7 @@ impl HotPlugSlot {
             let offset = self.offset + SLOT_STATUS;
             config.write_u16(self.bridge.address, offset, events);
         }
+
         let is_present = status & PRESENT != 0;
         let is_pressed = status & BUTTON_PRESSED != 0;
         let is_changed = status & PRESENCE_CHANGED != 0;

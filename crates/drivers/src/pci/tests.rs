@@ -127,6 +127,7 @@ fn a_function_without_addresses_is_placed_in_the_bridges_windows() {
     bridge.set(0x2c, 8);
     let card = device().bar(1, 0, 0x1000, false).bar(4, 0, 0x4000, true);
     let config = FakeConfig::with([(at(0, 2, 0), bridge), (at(1, 0, 0), card)]);
+
     let bridge = PciFunction::read(&config, at(0, 2, 0)).unwrap();
     let windows = bridge_windows(&config, &bridge);
     let window = |start, end, is_prefetchable| BridgeWindow {
@@ -141,6 +142,7 @@ fn a_function_without_addresses_is_placed_in_the_bridges_windows() {
             window(0x8_0000_0000, 0x8_0020_0000, true)
         ]
     );
+
     let function = PciFunction::read(&config, at(1, 0, 0)).unwrap();
     let mut sized = bars::probe_all(&config, &function);
     let is_taken = |start: u64, _: u64| (start == 0xfe00_0000).then_some(0xfe00_0800);
@@ -150,6 +152,7 @@ fn a_function_without_addresses_is_placed_in_the_bridges_windows() {
     let starts: Vec<_> = sized.iter().map(|bar| bar.start).collect();
     assert_eq!(starts, [0xfe00_1000, 0x8_0000_0000]);
     assert_eq!(bars::probe_all(&config, &function), sized);
+
     let mut again = sized.clone();
     assert!(!assign_bars(
         &config,
@@ -277,6 +280,7 @@ fn scanning_random_configuration_spaces_terminates() {
             );
             functions.push((address, noise));
         }
+
         let config = FakeConfig::with(functions);
         for function in found(&config) {
             let capabilities = Capabilities::read(&config, &function);
@@ -292,6 +296,7 @@ fn scanning_random_configuration_spaces_terminates() {
                 slot.release(&config);
             }
         }
+
         assert!(config.space().reads < 200_000);
     }
 }

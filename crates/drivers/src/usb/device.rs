@@ -79,6 +79,7 @@ impl<'a> UsbDevice<'a> {
         let completion = xhci.command(0, ENABLE_SLOT).await?;
         let slot = completion.slot;
         let context = 8 * usize::from(completion.slot);
+
         // QEMU allocates more slots than the configured maximum.
         let is_excess = completion.code == SUCCESS && slot > xhci.slots;
         if is_excess {
@@ -92,6 +93,7 @@ impl<'a> UsbDevice<'a> {
         if completion.code != SUCCESS || slot == 0 || xhci.page.read_u64(context) != 0 {
             xhci.reset_on_error(invalid("slot number", slot)).await;
         }
+
         xhci.page.write_u64(context, memory.device_address());
         Ok(Self {
             port,
@@ -280,9 +282,11 @@ impl<'a> UsbDevice<'a> {
                 self.memory.write_u8(at + 2, exponent);
                 self.memory.write_u16(at + 18, it.packet_bytes);
             }
+
             contexts |= 1 << pipe.index;
             pipe
         });
+
         let slot = self.memory.read_u32(self.input(0)) & !(31 << 27);
         self.memory
             .write_u32(self.input(0), contexts.ilog2() << 27 | slot);
@@ -302,6 +306,7 @@ impl<'a> UsbDevice<'a> {
         if self.is_gone() {
             return Err(Error::Gone);
         }
+
         xhci.submit(&pipe.ring, (self.slot, pipe.index), trbs);
         let is_done = || xhci.is_complete(&pipe.ring) || self.is_gone();
         let mut waited = Ok(());
@@ -309,10 +314,12 @@ impl<'a> UsbDevice<'a> {
             Some(limit) => waited = xhci.host.wait_for("transfer", limit, is_done).await,
             None => wait_until(is_done).await,
         }
+
         let Some(completion) = xhci.take_completion(&pipe.ring) else {
             self.abandoned.update(|pipes| pipes | 1 << pipe.index);
             return waited.and(Err(Error::Gone));
         };
+
         match completion.code {
             SUCCESS | SHORT => Ok(Some(completion.residue)),
             STALL => {
@@ -338,6 +345,7 @@ impl<'a> UsbDevice<'a> {
         let setup = words
             .iter()
             .rfold(0, |all, word| all << 16 | u64::from(*word));
+
         let buffer = self.memory.device_address() + CONTROL_AT as u64;
         let trbs: &[Trb] = match data.len() as u32 {
             0 => &[
@@ -350,6 +358,7 @@ impl<'a> UsbDevice<'a> {
                 (0, 0, STATUS | INTERRUPT_ON_COMPLETION),
             ],
         };
+
         let run = async || {
             data.fill(0);
             self.memory.write_bytes(CONTROL_AT, data);

@@ -148,6 +148,7 @@ impl Adapter<'_> {
             bytes_max as u32,
         );
         let mut block = Vec::new();
+
         loop {
             wait_until(|| queue.borrow().len() < NETWORK_RECEIVE_FRAMES_MAX || device.is_gone())
                 .await;
@@ -156,6 +157,7 @@ impl Adapter<'_> {
             };
             block.resize(bytes as usize, 0);
             self.memory.read_bytes(SEND_BYTES_MAX, &mut block);
+
             let push = |frame: &[u8]| {
                 let frame = if frame.len() <= RECEIVE_BYTES {
                     frame
@@ -180,6 +182,7 @@ impl Adapter<'_> {
         let queue = &self.queues.sending;
         let address = self.memory.device_address();
         let mut sequence = 0;
+
         while !device.is_gone() {
             wait_until(|| !queue.borrow().is_empty() || device.is_gone()).await;
             let block = match &self.ncm {
@@ -189,6 +192,7 @@ impl Adapter<'_> {
             let Some(block) = block else { continue };
             sequence = sequence.wrapping_add(1);
             self.memory.write_bytes(0, &block);
+
             let mut start = host.now.get();
             let watchdog = || {
                 // An adapter may hold a frame back for as long as it has no link.
@@ -204,6 +208,7 @@ impl Adapter<'_> {
                 }
                 Ok(())
             };
+
             let transfer = async {
                 device
                     .transfer(pipe, (address, block.len() as u32), None)

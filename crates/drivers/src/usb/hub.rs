@@ -25,6 +25,7 @@ pub(crate) async fn run(hub: &UsbDevice<'_>, unit: &Unit, interface: &Interface)
     if unit.path.len() > DEPTH_MAX {
         return Err(Error::Lacks("a place among the first five hubs of a chain"));
     }
+
     let mut descriptor = [0; 7];
     hub.request(UsbRequest([0xa0, 6], 0x2900, 0), &mut descriptor)
         .await?;
@@ -32,17 +33,22 @@ pub(crate) async fn run(hub: &UsbDevice<'_>, unit: &Unit, interface: &Interface)
     if !(1..=PORTS_MAX).contains(&count) {
         return invalid("number of ports", count);
     }
+
     hub.set_hub(count, features >> 5 & 3);
     let endpoint = interface.endpoint(Endpoint::INTERRUPT_IN)?;
     let [pipe] = hub.open_pipes([endpoint]).await?;
+
     for number in 1..=count {
         hub.request(UsbRequest(SET, POWER, number.into()), &mut [])
             .await?;
     }
+
+    // The descriptor gives the time until the ports have power in units of 2 ms.
     hub.host().sleep(2 * u64::from(power_time) + 100).await;
     for number in 1..=count {
         take_changes(hub, number).await?;
     }
+
     unit.set_driven();
     let ports: Vec<_> = (1..=count)
         .map(|it| UsbPort::new(hub.port.xhci, Some(hub), it))
@@ -51,6 +57,7 @@ pub(crate) async fn run(hub: &UsbDevice<'_>, unit: &Unit, interface: &Interface)
         .iter()
         .map(|port| Box::pin(port.run()) as Task<'_>)
         .collect();
+
     let listen = listen(hub, &pipe, endpoint.packet_bytes, &ports);
     tasks.push(Box::pin(hub.fail_on_error(listen)));
     try_join_all(tasks).await?;

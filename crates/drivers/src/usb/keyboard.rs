@@ -37,6 +37,7 @@ struct Keyboard<'a> {
 pub(crate) async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> Result {
     let endpoint = interface.endpoint(Endpoint::INTERRUPT_IN)?;
     let [pipe] = device.open_pipes([endpoint]).await?;
+
     // Select the boot protocol and request reports only on change. A keyboard with no other mode may stall these
     // requests.
     for request in [0x0b, 0x0a] {
@@ -47,6 +48,7 @@ pub(crate) async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interfa
             )
             .await?;
     }
+
     unit.set_driven();
     let keyboard = Keyboard {
         host: device.host(),
@@ -55,6 +57,7 @@ pub(crate) async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interfa
         delay: Cell::default(),
     };
     let buffer = device.buffer(endpoint.packet_bytes.max(8).into());
+
     loop {
         let read = async {
             if let Some(8..) = device.transfer(&pipe, buffer, None).await? {
@@ -62,6 +65,7 @@ pub(crate) async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interfa
             }
             Ok(())
         };
+
         let repeat = || {
             // Do not repeat the key while a report is waiting to be read. After a long tick, the report may say that
             // the key was released.

@@ -67,6 +67,7 @@ impl NtbParameters {
         let table_bytes = TABLE_HEADER_BYTES + (count + 1) * ENTRY_BYTES;
         let mut block = vec![0; self.table_at + table_bytes];
         put(&mut block[self.table_at..], TABLE_SIGNATURE, &[table_bytes]);
+
         for index in 0..count {
             let gap = self.remainder.wrapping_sub(block.len() + ETHERNET_BYTES) % self.divisor;
             let start = block.len() + gap;
@@ -74,16 +75,19 @@ impl NtbParameters {
             if !fits && index > 0 {
                 break;
             }
+
             let frame = frames.pop_front().filter(|_| fits)?;
             let entry = self.table_at + TABLE_HEADER_BYTES + index * ENTRY_BYTES;
             put(&mut block[entry..], &[], &[start, frame.len()]);
             block.resize(start, 0);
             block.extend(frame);
         }
+
         // End with a short packet, because some devices mishandle one of length zero.
         if block.len().is_multiple_of(packet_bytes) {
             block.push(0);
         }
+
         let header = [HEADER_BYTES, sequence.into(), block.len(), self.table_at];
         put(&mut block, HEADER_SIGNATURE, &header);
         Some(block)

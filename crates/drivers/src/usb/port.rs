@@ -152,6 +152,7 @@ async fn drive(device: &UsbDevice<'_>, unit: &Unit) -> Result {
     let identity = descriptors::read_identity(device).await?;
     unit.info.borrow_mut().id = Some(identity.id);
     unit.set_description("USB device", identity.product);
+
     let name = |it: &Interface| match it.class {
         _ if it.setting != 0 => None,
         [2, ethernet::ECM | ethernet::NCM, _] => Some("USB Ethernet"),
@@ -160,6 +161,7 @@ async fn drive(device: &UsbDevice<'_>, unit: &Unit) -> Result {
         [9, ..] if device.speed <= Speed::HIGH => Some("USB hub"),
         _ => None,
     };
+
     // Ethernet adapters list a configuration for RNDIS or for their vendor's protocol first.
     let (mut configuration, mut interfaces) = descriptors::read_configuration(device, 0).await?;
     for index in 1..identity.configurations {
@@ -167,6 +169,7 @@ async fn drive(device: &UsbDevice<'_>, unit: &Unit) -> Result {
             (configuration, interfaces) = descriptors::read_configuration(device, index).await?;
         }
     }
+
     let found = interfaces.iter().find_map(|it| Some((it, name(it)?)));
     if found.is_none_or(|(it, _)| it.class[0] != 8) {
         device.host().remove_disk(unit);
@@ -174,6 +177,7 @@ async fn drive(device: &UsbDevice<'_>, unit: &Unit) -> Result {
     if found.is_none_or(|(it, _)| it.class[0] != 2) {
         unit.network_port.set(None);
     }
+
     let Some((interface, description)) = found else {
         let [class, subclass, protocol] = interfaces.first().map_or([0; 3], |it| it.class);
         unit.set_idle(format!(
@@ -182,6 +186,7 @@ async fn drive(device: &UsbDevice<'_>, unit: &Unit) -> Result {
         wait_until(|| device.is_gone()).await;
         return Err(Error::Gone);
     };
+
     unit.info.borrow_mut().description = description;
     device.set_configuration(configuration).await?;
     match interface.class[0] {

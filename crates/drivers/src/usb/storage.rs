@@ -47,6 +47,7 @@ pub(crate) async fn run(
         output,
         tag: 0,
     };
+
     loop {
         let execute = async |cdb, data: &mut [u8]| {
             if transport.read(cdb, data).await? {
@@ -71,6 +72,7 @@ pub(crate) async fn run(
                 .await?;
             host.remove_disk(unit);
         }
+
         let retry_at = host.now.get() + MEDIUM_POLL;
         wait_until(|| host.now.get() >= retry_at || device.is_gone()).await;
     }
@@ -131,6 +133,7 @@ impl Transport<'_> {
         let memory = &self.device.memory;
         let timeout = Some(COMMAND_TIMEOUT_MILLIS);
         let mut missing = segments.iter().map(|(_, bytes)| bytes).sum();
+
         self.tag = self.tag.wrapping_add(1);
         memory.write_u32(BUFFER_AT, COMMAND_SIGNATURE);
         memory.write_u32(BUFFER_AT + 4, self.tag);
@@ -140,6 +143,7 @@ impl Transport<'_> {
             &[u8::from(is_read) << 7, 0, scsi::cdb_length(&cdb)],
         );
         memory.write_bytes(BUFFER_AT + 15, &cdb);
+
         if device
             .transfer(&self.output, device.buffer(COMMAND_BYTES), timeout)
             .await?
@@ -147,6 +151,7 @@ impl Transport<'_> {
         {
             return invalid("refused command", cdb[0]);
         }
+
         let pipe = if is_read { &self.input } else { &self.output };
         for &segment in segments {
             let bytes = device.transfer(pipe, segment, timeout).await?.unwrap_or(0);
@@ -155,6 +160,7 @@ impl Transport<'_> {
                 break;
             }
         }
+
         // If the device sent less data than requested, a stall or an empty packet may precede the status.
         for _ in 0..2 {
             if device
@@ -165,6 +171,7 @@ impl Transport<'_> {
                 break;
             }
         }
+
         let [signature, tag, residue] = [0, 4, 8].map(|at| memory.read_u32(BUFFER_AT + at));
         match memory.read_u8(BUFFER_AT + 12) {
             _ if signature != STATUS_SIGNATURE => invalid("status signature", signature),

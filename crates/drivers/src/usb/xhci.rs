@@ -228,10 +228,12 @@ impl<'a> Xhci<'a> {
         if slots == 0 || ports == 0 {
             return invalid("number of slots and ports", sizes);
         }
+
         let offset = |register| match host.read(register) & !3 {
             offset if offset as usize >= host.bars[0].bytes() => invalid("register offset", offset),
             offset => Ok(offset as usize),
         };
+
         let page = host.allocate(PAGE_BYTES)?;
         Ok(Self {
             host,
@@ -258,17 +260,20 @@ impl<'a> Xhci<'a> {
         let page = self.page.device_address();
         let command = self.operational + COMMAND;
         let status = self.operational + STATUS;
+
         host.wait_for_zero("reset", 10_000, (status, NOT_READY))
             .await?;
         host.write(command, 0);
         host.wait_for("halt", 1000, || host.read(status) & HALTED != 0)
             .await?;
+
         host.write(command, RESET);
         host.sleep(1).await;
         for bits in [(command, RESET), (status, NOT_READY)] {
             host.wait_for_zero("reset", 10_000, bits).await?;
         }
         host.enable_dma().await;
+
         // Scratchpad buffers (4.20).
         let sizes = host.read(HCSPARAMS2) as usize;
         if let count @ 1.. = (sizes >> 21 & 31) << 5 | sizes >> 27 {
@@ -282,6 +287,7 @@ impl<'a> Xhci<'a> {
             }
             self.page.write_u64(0, list.device_address());
         }
+
         self.page
             .write_u64(SEGMENTS_AT, self.events.device_address());
         self.page.write_u32(SEGMENTS_AT + 8, EVENT_ENTRIES as u32);
@@ -292,6 +298,7 @@ impl<'a> Xhci<'a> {
         host.write(self.interrupter + SEGMENT_COUNT, 1);
         host.write_address(self.interrupter + DEQUEUE, self.events.device_address());
         host.write_address(self.interrupter + SEGMENTS, page + SEGMENTS_AT as u64);
+
         host.write(self.interrupter, ACKNOWLEDGE);
         host.write(command, RUN_WITH_INTERRUPTS);
         host.wait_for_zero("start", 1000, (status, HALTED)).await
@@ -311,6 +318,7 @@ impl<'a> Xhci<'a> {
         self.failure.get().map_or(Ok(()), Err)?;
         let host = self.host;
         let first = self.event_count.get();
+
         if host.is_interrupted.get() {
             let status = host.read(self.operational + STATUS);
             if status & BROKEN != 0 {
@@ -319,6 +327,7 @@ impl<'a> Xhci<'a> {
             host.write(self.operational + STATUS, INTERRUPTED);
             host.write(self.interrupter, ACKNOWLEDGE);
         }
+
         for count in first..first + EVENT_ENTRIES {
             let at = count % EVENT_ENTRIES * TRB_BYTES;
             let control = self.events.read_u16_acquire(at + 12);
@@ -328,6 +337,7 @@ impl<'a> Xhci<'a> {
             self.event_count.set(count + 1);
             self.on_event(control >> 10, at, ports)?;
         }
+
         if host.is_interrupted.get() || self.event_count.get() != first {
             let at = self.event_count.get() % EVENT_ENTRIES * TRB_BYTES;
             // Bit 3 allows the next interrupt.
@@ -343,6 +353,7 @@ impl<'a> Xhci<'a> {
         let pointer = self.events.read_u64(at);
         let status = self.events.read_u32(at + 8);
         let code = (status >> 24) as u8;
+
         match kind {
             TRANSFER_EVENT | COMMAND_EVENT => {
                 // A control transfer may fail before its last TRB.

@@ -189,6 +189,7 @@ impl Session {
             DiskOperation::Discard => (TYPE_DISCARD, 0),
             DiskOperation::WriteZeroes => (TYPE_WRITE_ZEROES, 0),
         };
+
         self.memory.write_u32(at, kind);
         self.memory.write_u32(at + 4, 0);
         self.memory.write_u64(at + 8, sector);
@@ -197,11 +198,13 @@ impl Session {
             .write_u32(at + SEGMENT_AT + 8, request.sectors as u32);
         self.memory.write_u32(at + SEGMENT_AT + 12, 0);
         self.memory.write_u8(at + STATUS_AT, STATUS_UNWRITTEN);
+
         let region = |offset, bytes| DmaRegion::of(&self.memory, at + offset, bytes);
         let header = region(0, HEADER_BYTES);
         let segment = region(SEGMENT_AT, SEGMENT_BYTES);
         let status = region(STATUS_AT, 1);
         let total = request.sectors as usize * SECTOR_BYTES;
+
         let mut data: fixed::Vec<DmaRegion, { IO_SEGMENTS_MAX + 1 }> = fixed::Vec::new();
         let is_write = request.operation == DiskOperation::Write;
         let queue = &mut self.queue;
@@ -218,6 +221,7 @@ impl Session {
             result = result.and(data.push(region));
         });
         result?;
+
         match request.operation {
             DiskOperation::Read => {
                 data.push(status)?;
@@ -446,16 +450,19 @@ pub(crate) struct Config {
 impl Config {
     fn read(transport: &mut dyn Transport, features: u64) -> Result<Self, ProtocolError> {
         let sectors = read_capacity(transport)?;
+
         // Reads a field, or returns `None` if its feature was not negotiated.
         let mut field = |feature: u64, name, at| match features & feature {
             0 => Ok(None),
             _ if at + 4 > transport.config_bytes() => invalid(name, u64::MAX),
             _ => read_config(transport, |it| Some(u64::from(it.config_u32(at)))),
         };
+
         let block_bytes = field(BLOCK_SIZE, "block size", BLOCK_SIZE_AT)?.unwrap_or(SECTOR);
         if !block_bytes.is_power_of_two() || !(SECTOR..=BLOCK_BYTES_MAX).contains(&block_bytes) {
             return invalid("block size", block_bytes);
         }
+
         let segment_bytes = field(SIZE_MAX, "largest segment", SIZE_MAX_AT)?.unwrap_or(u64::MAX);
         if segment_bytes < SECTOR {
             return invalid("largest segment", segment_bytes);
@@ -463,6 +470,7 @@ impl Config {
         let segment_bytes_max = segment_bytes.min(BLOCK_REQUEST_BYTES_MAX as u64);
         // The default is one segment (5.2.5).
         let segments = field(SEGMENTS_MAX, "segments", SEGMENTS_MAX_AT)?.unwrap_or(1);
+
         Ok(Self {
             features,
             sectors,
@@ -518,6 +526,7 @@ impl Config {
         if max_sectors == 0 {
             return Err(DiskError::Unsupported);
         }
+
         let unit = match request.operation {
             DiskOperation::Discard => self.discard_alignment.max(self.block_sectors),
             _ => self.block_sectors,
@@ -534,6 +543,7 @@ impl Config {
             }
             _ => true,
         };
+
         let is_valid = is_on_disk && is_aligned && has_length && has_payload();
         let sector = request.sector;
         if !is_valid {

@@ -164,6 +164,7 @@ impl Driver for ConsoleDriver {
         let required = self.is_for_agent.then_some((MULTIPORT, "named ports"));
         let features =
             transport::negotiate(transport.as_mut(), SIZE | EVENT_INDEX, required.as_slice())?;
+
         let memory = SharedMemory::allocate(MEMORY_BYTES)?;
         let mut queue = |index| {
             let size = VIRTIO_CONSOLE_BUFFERS as u16;
@@ -176,6 +177,7 @@ impl Driver for ConsoleDriver {
             .then(|| ConsolePorts::new(transport.as_mut(), features));
         let ports = ports.transpose()?;
         transport::set_driver_ok(transport.as_mut());
+
         let mut session = Session {
             transport,
             ports,
@@ -193,6 +195,7 @@ impl Driver for ConsoleDriver {
             Some(ports) => ports.begin(session.transport.as_mut()),
             None => session.post_all_buffers(),
         }
+
         // The client at the other end may be a new one, so the old session's input is dropped.
         self.input.clear();
         self.output.clear();

@@ -91,6 +91,7 @@ impl FakeDevice {
         if read_u16(layout.available + 2) == queue.next_available {
             return None;
         }
+
         let entry = u64::from(queue.next_available % layout.size);
         let head = read_u16(layout.available + 4 + 2 * entry);
         queue.next_available = queue.next_available.wrapping_add(1);
@@ -99,6 +100,7 @@ impl FakeDevice {
             readable: Vec::new(),
             writable: Vec::new(),
         };
+
         let mut descriptor = head;
         loop {
             let at = layout.descriptors + 16 * u64::from(descriptor);
@@ -114,6 +116,7 @@ impl FakeDevice {
             } else {
                 request.writable.push(region);
             }
+
             if flags & 1 == 0 {
                 return Some(request);
             }

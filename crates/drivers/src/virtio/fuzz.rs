@@ -54,19 +54,23 @@ fn use_driver(driver: &mut dyn Driver, prng: &mut Prng) {
         disk.kick();
         while disk.completed().is_some() {}
     }
+
     if let Some(console) = driver.console() {
         let mut bytes = [0; 100];
         console.read(&mut bytes);
         console.write(&bytes[..prng.below(100) as usize]);
         assert!(console.columns().is_none_or(|columns| columns >= 20));
     }
+
     if let Some(entropy) = driver.entropy() {
         entropy.take(&mut [0; 32]);
     }
+
     if let Some(display) = driver.display() {
         display.text().write(b"something");
         display.draw(Instant::from_nanos(prng.next_u64() >> 8), 50);
     }
+
     if let Some(input) = driver.input() {
         while input.next_event().is_some() {}
         input.set_leds(KeyboardLeds::default());
@@ -110,6 +114,7 @@ fn drivers_survive_arbitrary_device_behaviour() {
         let mut attached = 0u32;
         let mut errors = 0u32;
         let mut driver: Box<dyn Driver> = (kind.make)(0).unwrap();
+
         for _ in 0..rounds {
             let device = device(&mut prng);
             let mut now = Instant::ZERO;
@@ -119,6 +124,7 @@ fn drivers_survive_arbitrary_device_behaviour() {
                 continue;
             }
             attached += 1;
+
             for _ in 0..prng.below(30) {
                 use_driver(driver.as_mut(), &mut prng);
                 act(&device, &mut prng);
@@ -131,11 +137,13 @@ fn drivers_survive_arbitrary_device_behaviour() {
                     break;
                 }
             }
+
             driver.stop();
             use_driver(driver.as_mut(), &mut prng);
             driver.reclaim();
             use_driver(driver.as_mut(), &mut prng);
         }
+
         assert!(
             attached > 50 && errors > 20,
             "{}: {attached} {errors}",

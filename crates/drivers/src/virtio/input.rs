@@ -144,6 +144,7 @@ impl Driver for InputDriver {
     ) -> Result<(), StartError> {
         self.now = now;
         let features = transport::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
+
         let memory = SharedMemory::allocate(MEMORY_BYTES)?;
         let size = VIRTIO_INPUT_EVENTS_MAX as u16;
         let queue = Virtqueue::start(transport.as_mut(), EVENTS, size, features)?;
@@ -154,6 +155,7 @@ impl Driver for InputDriver {
             status.insert(queue).ignore_used_lengths();
         }
         transport::set_driver_ok(transport.as_mut());
+
         let mut session = Session {
             transport,
             queue,
@@ -164,6 +166,7 @@ impl Driver for InputDriver {
         };
         session.queue.post_all_buffers(&session.memory, EVENT_BYTES);
         session.queue.flush(session.transport.as_mut());
+
         self.events.clear();
         self.session = Some(session);
         Ok(())

@@ -105,11 +105,13 @@ impl Virtqueue {
             size.is_power_of_two() && usize::from(size) <= VIRTIO_QUEUE_ENTRIES_MAX,
             "a queue of {size} entries"
         );
+
         let count = usize::from(size);
         let available = DESCRIPTOR_BYTES * count;
         // Offset by four bytes, so that each ring element is one aligned word.
         let used = (available + 6 + 2 * count).next_multiple_of(64) + 4;
         let memory = SharedMemory::allocate(used + 6 + USED_BYTES * count)?;
+
         let free_slot = |next| Slot {
             next: next % size,
             ..Slot::default()
@@ -216,6 +218,7 @@ impl Virtqueue {
             self.counts.refused += 1;
             return Err(Full);
         }
+
         let head = self.free_head;
         let mut descriptor = head;
         for (number, region) in readable.iter().chain(writable).enumerate() {
@@ -230,6 +233,7 @@ impl Virtqueue {
             self.write_descriptor(descriptor, region, flags, next);
             descriptor = next;
         }
+
         let offered = writable.iter().map(|region| region.bytes);
         let slot = &mut self.slots[usize::from(head)];
         slot.chain = count as u16;
@@ -238,6 +242,8 @@ impl Virtqueue {
         self.free_head = descriptor;
         self.free -= count as u16;
         self.in_flight += 1;
+
+        // The available ring names a chain by its first descriptor.
         let entry = usize::from(self.next_available & self.mask);
         self.memory.write_u16(self.available + 4 + 2 * entry, head);
         self.next_available = self.next_available.wrapping_add(1);

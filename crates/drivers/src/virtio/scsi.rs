@@ -63,6 +63,7 @@ async fn run(host: &Host) -> Result {
         .await?;
     host.enable_dma().await;
     let features = transport::negotiate(&mut transport, EVENT_INDEX, &[])?;
+
     let mut start = |index, size: usize| -> Result<Virtqueue> {
         let queue = Virtqueue::start(&mut transport, index, size as u16, features)?;
         host.memory.borrow_mut().push(queue.memory().clone());
@@ -73,6 +74,7 @@ async fn run(host: &Host) -> Result {
     let mut queue = start(REQUEST_QUEUE, VIRTIO_QUEUE_ENTRIES_MAX)?;
     // QEMU includes the data of a write in the used length, which this driver ignores.
     queue.ignore_used_lengths();
+
     let segments_max = transport.config_u32(4);
     let sectors_max = transport.config_u32(8);
     if (segments_max as usize).min(queue.size().saturating_sub(2).into()) < IO_SEGMENTS_MAX
@@ -80,6 +82,7 @@ async fn run(host: &Host) -> Result {
     {
         return Err(Error::Lacks("a queue of 256 entries"));
     }
+
     transport::set_driver_ok(&mut transport);
     let memory = host.allocate(DISKS_MAX * SLOTS * SLOT_BYTES)?;
     let mut adapter = Adapter {
@@ -89,9 +92,11 @@ async fn run(host: &Host) -> Result {
         memory,
         chain: Vec::new(),
     };
+
     let bytes_max = BLOCK_REQUEST_BYTES_MAX.min(sectors_max as usize / 8 * 4096);
     let disks = adapter.find_disks(bytes_max).await?;
     host.is_started.set(true);
+
     let mut segments = ScatterList::new();
     while !host.is_powering_off.get() {
         adapter.serve(&disks, &mut segments)?;
@@ -120,12 +125,14 @@ impl Adapter<'_> {
         }
         luns.sort_indirect();
         luns.dedup();
+
         for lun in luns {
             let unit = host.start_unit(&[lun.0.into(), lun.1.into()]);
             if disks.len() == DISKS_MAX {
                 host.on_unit_error(&unit, Error::TooMany("DISKS_MAX"));
                 continue;
             }
+
             let execute = async |cdb, data: &mut [u8]| self.execute(lun, cdb, data).await;
             if let Some(found) = scsi::identify(host, &unit, "SCSI disk", execute).await? {
                 // Read the Device Identification page (0x83), which serves as the serial number.
@@ -191,6 +198,7 @@ impl Adapter<'_> {
         self.memory.write_bytes(at + 16, &[0; 3]);
         self.memory.write_bytes(at + 19, cdb);
         self.memory.write_u16(at + RESPONSE_AT + 10, u16::MAX);
+
         let region = |(device_address, bytes)| DmaRegion {
             device_address,
             bytes,
@@ -204,6 +212,7 @@ impl Adapter<'_> {
             readable,
             region((request + RESPONSE_AT as u64, RESPONSE_BYTES)),
         );
+
         let added = self.queue.add(
             &self.chain[..readable],
             &self.chain[readable..],
@@ -243,6 +252,7 @@ impl Adapter<'_> {
                 .1
                 .complete(token % SLOTS, status == ScsiStatus::Good && is_whole)?;
         }
+
         let now = self.host.now.get();
         // The disks share the queue, so rotate which one goes first.
         let first = self.queue.view().notifications as usize;
@@ -262,6 +272,7 @@ impl Adapter<'_> {
                 );
             }
         }
+
         self.queue.flush(&mut self.transport);
         Ok(())
     }

@@ -182,6 +182,7 @@ fn requests_of_all_shapes_in_any_order_come_back_once() {
         let mut awaited = BTreeMap::new();
         let mut submitted = 0u32;
         let mut wakes = 0u64;
+
         for _ in 0..rounds {
             match prng.below(3) {
                 0 => {
@@ -211,8 +212,10 @@ fn requests_of_all_shapes_in_any_order_come_back_once() {
                     }
                 }
             }
+
             assert_eq!(usize::from(rig.queue.in_flight()), awaited.len());
         }
+
         assert!(submitted > 1_000 && wakes > 100, "{submitted} {wakes}");
     }
 }

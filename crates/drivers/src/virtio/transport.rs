@@ -181,8 +181,10 @@ pub(crate) fn negotiate(
         0 => {}
         _ => return Err(StartError::ResetTimeout),
     }
+
     transport.set_status(STATUS_ACKNOWLEDGE);
     transport.set_status(STATUS_ACKNOWLEDGE | STATUS_DRIVER);
+
     let offered = transport.offered_features();
     if offered & VERSION_1 == 0 {
         return Err(LEGACY_ONLY);
@@ -194,6 +196,7 @@ pub(crate) fn negotiate(
         }
         accepted |= feature;
     }
+
     transport.accept_features(accepted);
     transport.set_status(STATUS_ACKNOWLEDGE | STATUS_DRIVER | STATUS_FEATURES_OK);
     match transport.status() {

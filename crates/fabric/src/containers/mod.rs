@@ -598,11 +598,13 @@ impl ContainerRouter {
             Side::Stack => STACK_OWNER,
             _ => CLIENT_OWNER_FIRST | ingress.tuple.to.port() as u8,
         };
+
         let table = &mut self.connections;
         if now >= self.sweep_at {
             self.sweep_at = now + SWEEP_INTERVAL;
             table.sweep(now, has_room);
         }
+
         self.scan_credit += SCAN_CREDIT_PER_FLOW;
         if self.scan_credit >= table.entries.len() && !has_room(table, owner, from) {
             self.scan_credit = 0;
@@ -611,6 +613,7 @@ impl ContainerRouter {
         if !has_room(table, owner, from) {
             return None;
         }
+
         // Replicas tell a node from the hosts behind its NAT by the port.
         let is_masqueraded = matches!(egress.interface, Side::Interface(_));
         let needs_port = is_masqueraded || table.peek(egress.reversed()).is_some();
@@ -686,6 +689,7 @@ impl PacketHook for ContainerRouter {
             (_, true) => return true,
             (_, false) => Side::Interface(interface as u8),
         };
+
         if (tuple.protocol, tuple.to.port()) == (UDP, TUNNEL_PORT) {
             self.on_tunnel_packet(rx, packet);
             return true;
@@ -696,6 +700,7 @@ impl PacketHook for ContainerRouter {
         if self.follow_flow(rx, side, packet).is_some() {
             return true;
         }
+
         let Some(servers) = self.servers(&rx.tx, side, packet) else {
             return false;
         };

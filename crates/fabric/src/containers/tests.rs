@@ -134,12 +134,14 @@ impl Node {
             .unwrap();
         endpoint.borrow_mut().gateway_mac = GATEWAY_MAC;
         endpoint.borrow_mut().card = Some(CARD);
+
         let other = 3 - number;
         let peer = TunnelPeer {
             address: Ipv4Addr::new(10, 0, 0, other),
             cipher: Box::new(Stub),
         };
         router.peers.insert(other, peer);
+
         let mut node = Self {
             stack: Box::new(Stack::new(1, FlowLimits::MIN, Box::new(Stub))),
             tcp: Box::new(Tcp::new([7; 16], 1 << 20)),
@@ -149,6 +151,7 @@ impl Node {
             router: Rc::new(RefCell::new(router)),
             endpoint,
         };
+
         let address = Ipv4Addr::new(10, 0, 0, number);
         let config = AddressConfig {
             address: AddressSource::Fixed {
@@ -159,6 +162,7 @@ impl Node {
             lan: None,
         };
         NicLinks::new(config).poll(&mut node.rx());
+
         for host in [other, 9] {
             let request = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
             node.receive(
@@ -174,6 +178,7 @@ impl Node {
             );
         }
         node.wire.0.clear();
+
         node.stack.hook = Some(node.router.clone());
         node.stack.vm_nics.add(CARD_PORT, CARD).unwrap();
         node

@@ -125,6 +125,7 @@ fn a_tenant_is_limited_to_its_flow_quota() {
         tenant,
         ..with_remote(udp(Out, 53, 40_000), number)
     };
+
     assert!(firewall.passes(at(0), &query(next, 0)));
     for number in 0..5_000 {
         assert!(firewall.passes(at(0), &query(tenant, number)));
@@ -135,6 +136,7 @@ fn a_tenant_is_limited_to_its_flow_quota() {
     );
     let evicted = firewall.flows().counts().evicted_for_tenant;
     assert_eq!(evicted, 5_000 - FlowLimits::MIN.per_tenant as u64);
+
     // Inbound flows do not count towards a tenant's quota.
     firewall.open_port(tenant, protocol::UDP, 9).unwrap();
     for number in 0..500 {
@@ -144,6 +146,7 @@ fn a_tenant_is_limited_to_its_flow_quota() {
         };
         assert!(firewall.passes(at(1), &inbound));
     }
+
     let reply = PacketInfo {
         tenant,
         ..with_remote(udp(In, 53, 40_000), 4_999)

@@ -174,6 +174,7 @@ fn random_traffic_keeps_the_tables_consistent() {
         let mut prng = Prng::new(seed);
         let mut firewall = firewall(seed);
         let mut now = Instant::ZERO;
+
         for step in 0..60_000_u64 {
             now = now + Duration::from_nanos(prng.below(40_000_000));
             if prng.one_in(500) {
@@ -187,6 +188,7 @@ fn random_traffic_keeps_the_tables_consistent() {
             if prng.one_in(100) {
                 firewall.step(now);
             }
+
             let mut facts = any_packet(&mut prng);
             facts.source_port = prng.below(300) as u16;
             let quoted = QuotedPacket {
@@ -197,6 +199,7 @@ fn random_traffic_keeps_the_tables_consistent() {
                 destination_port: facts.source_port,
             };
             facts.quoted = prng.one_in(9).then_some(quoted);
+
             let expected = firewall.dry_run(now, &facts);
             let verdict = check(&mut firewall, now, &facts);
             // Only rate and capacity limits make `check` differ from `dry_run`.
@@ -207,6 +210,7 @@ fn random_traffic_keeps_the_tables_consistent() {
                     "seed {seed}, step {step}: {facts:?}"
                 );
             }
+
             let flows = firewall.flows().flow_count();
             let by_state: usize = FlowState::ALL
                 .map(|state| firewall.flows().count_in_state(state))
@@ -214,9 +218,11 @@ fn random_traffic_keeps_the_tables_consistent() {
                 .sum();
             assert!(step % 100 != 0 || flows == by_state);
         }
+
         let counts = firewall.counts();
         let decided: u64 = counts.by_reason.iter().map(|hits| hits.packets).sum();
         assert_eq!((counts.total(), decided), (60_000, 60_000));
+
         firewall.step(Instant::FAR_FUTURE);
         assert_eq!(
             (firewall.flows().flow_count(), firewall.next_deadline()),

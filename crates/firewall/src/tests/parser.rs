@@ -133,6 +133,7 @@ fn errors_quote_the_word_and_suggest_a_fix() {
             "invalid protocol number \"256\"; use 0 to 255",
         ),
     ];
+
     for (line, expected) in cases {
         assert_eq!(error(line), expected, "{line}");
     }

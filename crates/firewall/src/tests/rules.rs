@@ -44,6 +44,7 @@ fn lookups_agree_with_a_linear_scan_for_a_million_packets() {
     let mut checks = 0;
     let mut decided = [0_u64; 2];
     let mut paths = [0; 3];
+
     for seed in 0..170 {
         let mut prng = Prng::new(seed);
         let count = any_of(&mut prng, &[1, 3, 10, 40, 120, 300]);
@@ -55,6 +56,7 @@ fn lookups_agree_with_a_linear_scan_for_a_million_packets() {
             assert_eq!(rules.add(rule, Some(index)), Ok(index));
             list.insert(index, rule);
         }
+
         // Half of the packets recur, like those of a flow.
         let known: Vec<_> = (0..150).map(|_| any_packet(&mut prng)).collect();
         for round in 0..6_200 {
@@ -63,6 +65,7 @@ fn lookups_agree_with_a_linear_scan_for_a_million_packets() {
                 list.remove(index);
                 assert!(rules.replace(&list));
             }
+
             let facts = if prng.one_in(2) {
                 any_of(&mut prng, &known)
             } else {
@@ -74,11 +77,13 @@ fn lookups_agree_with_a_linear_scan_for_a_million_packets() {
             checks += 1;
             decided[usize::from(found.is_some())] += 1;
         }
+
         let own = rules.lookup_counts();
         for (sum, own) in paths.iter_mut().zip([own.deny_list, own.table, own.search]) {
             *sum += own;
         }
     }
+
     assert!(checks > 1_000_000, "{checks}");
     // All paths and both outcomes must be well covered.
     assert!(decided.iter().all(|count| *count > 100_000), "{decided:?}");

@@ -43,6 +43,7 @@ fn the_time_of_a_decision_is_measured() {
                 .add(firewall.rules()[usize::from(port)].rule, None)
                 .unwrap();
         }
+
         for (name, port) in [("first", 1_000), ("last", 999 + count), ("none", 1)] {
             let facts = |number| with_remote(tcp(In, number as u16, port, SYN), number);
             let expected = (port >= 1_000).then(|| usize::from(port - 1_000));
@@ -57,6 +58,7 @@ fn the_time_of_a_decision_is_measured() {
             std::println!("{count:>5}  {name:<5}  {search:>9}  {table:>8}");
         }
     }
+
     let mut firewall = firewall(1);
     check(&mut firewall, Instant::ZERO, &tcp(Out, 80, 50_000, SYN));
     let answer = tcp(In, 80, 50_000, ACK);

@@ -365,14 +365,17 @@ impl Fetch {
                 _ => Ok(false),
             };
         }
+
         if self.head.is_empty() {
             self.summary.first_byte = cx.now.since(self.began);
         }
         self.last_progress = cx.now;
+
         let before = self.head.len();
         let count = arrived.len().min(self.head.capacity() - before);
         let appended = self.head.extend_from_slice(&arrived[..count]);
         invariant!(appended.is_ok(), "the head exceeds the checked capacity");
+
         let head = match response::parse(&self.head) {
             Ok(Some(head)) => head,
             // `count` is 0 once the buffer is full.
@@ -383,6 +386,7 @@ impl Fetch {
             Ok(None) => return Err(FetchError::Broken(LONG_HEAD)),
             Err(_) => return Err(FetchError::NotHttp),
         };
+
         let status = head.status;
         let length = head.length;
         // Bytes after the head stay in the stream.
@@ -391,6 +395,7 @@ impl Fetch {
             self.head.clear();
             return Ok(true);
         }
+
         if let (301 | 302 | 303 | 307 | 308, Some(location)) = (status, head.location) {
             let next = self.summary.url.join(location);
             let next = next.map_err(FetchError::BadRedirect)?;
@@ -401,18 +406,21 @@ impl Fetch {
             }
             return self.follow(next, stream, cx);
         }
+
         if status == 401 && self.summary.redirects == 0 {
             self.challenge = head.challenge.map(Box::from);
         }
         if self.file.is_some() && !(200..300).contains(&status) {
             return Err(FetchError::BadStatus(status));
         }
+
         self.keeps_alive &= head.keeps_alive;
         self.summary.status = status;
         self.summary.reason = Text::truncated(head.reason);
         self.summary.content_type = head.content_type.map(Text::truncated);
         self.summary.retry_after = head.retry_after;
         self.summary.head_bytes = length as u64;
+
         self.has_preview = self.kept_bytes_max.is_some() || self.file.is_none() && head.is_text();
         if let (Some(max), BodyFraming::Length(bytes)) = (self.kept_bytes_max, &head.end) {
             self.preview
@@ -457,6 +465,7 @@ impl Fetch {
         if end.is_done() {
             return Ok(self.on_body_end(stream, cx));
         }
+
         if arrived.is_empty() {
             return match cx.streams.state(stream) {
                 StreamState::Ended if matches!(end, BodyFraming::Stream) => {
@@ -469,6 +478,7 @@ impl Fetch {
                 _ => Ok(false),
             };
         }
+
         let arrived = match self.file {
             Some(file) => &arrived[..arrived.len().min(cx.files.write_space(file))],
             None => arrived,
@@ -478,6 +488,7 @@ impl Fetch {
             self.last_progress = cx.now;
             return Ok(false);
         }
+
         let (framing_bytes, data) = match end {
             BodyFraming::Length(left) => {
                 let data = (arrived.len() as u64).min(*left);
@@ -489,6 +500,7 @@ impl Fetch {
             BodyFraming::Stream => (0, arrived.len()),
         };
         let body = &arrived[framing_bytes..][..data];
+
         if self.has_preview {
             let space = self.kept_bytes_max.unwrap_or(HTTP_FETCH_SHOWN_BYTES) - self.preview.len();
             self.preview.try_grow(data.min(space)).or(Err(NO_MEMORY))?;
@@ -501,6 +513,7 @@ impl Fetch {
                 "the file accepted fewer bytes than it reported free"
             );
         }
+
         self.summary.body_bytes += data as u64;
         self.last_progress = cx.now;
         cx.streams.consume(stream, framing_bytes + data);

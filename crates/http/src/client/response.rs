@@ -88,6 +88,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
     let Some((status, reason, head)) = parsed else {
         return Ok(None);
     };
+
     let mut content_type = None;
     let mut location = None;
     let mut retry_after = None;
@@ -110,6 +111,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
             retry_after = seconds.map(Duration::from_secs);
         }
     }
+
     // A client may accept a repeated, identical Content-Length (RFC 9110, 8.6).
     let mut headers = head.headers.to_vec();
     let mut length = None;
@@ -121,6 +123,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
         headers: &headers,
         ..head
     };
+
     Ok(Some(ResponseHead {
         status,
         reason,

@@ -366,6 +366,7 @@ fn urls_are_parsed_and_normalised() {
     for (typed, expected) in cases {
         assert_eq!(format!("{}", Url::parse(typed).unwrap()), expected);
     }
+
     assert!(Url::parse(&format!("x/?{}", "a".repeat(4000))).is_ok());
     let long = format!("x/?{}", "a".repeat(5000));
     for bad in [

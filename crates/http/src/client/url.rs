@@ -34,6 +34,7 @@ impl Url {
         if !text.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("a URL has no spaces and only ASCII characters; escape others as %20");
         }
+
         let (is_https, rest) = match split_scheme(text) {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (true, rest),
@@ -41,6 +42,7 @@ impl Url {
             Some(_) => return Err("unsupported scheme; use http:// or https://"),
             None => (false, text),
         };
+
         let rest = rest.split('#').next().unwrap_or_default();
         let end = rest.find(['/', '?']).unwrap_or(rest.len());
         let (authority, path) = rest.split_at(end);
@@ -48,6 +50,7 @@ impl Url {
             return Err("a user name and password are not supported");
         }
         let (host, port) = split_port(authority, default_port(is_https))?;
+
         let mut whole = String::new();
         if !path.starts_with('/') {
             whole.push('/');
@@ -101,6 +104,7 @@ impl Url {
         if location.starts_with("//") {
             return Self::parse(&alloc::format!("{}:{location}", self.scheme()));
         }
+
         let own = self.path.split('?').next().unwrap_or_default();
         let folder = own.rfind('/').map_or("/", |slash| &own[..=slash]);
         let mut path = String::from(match location.bytes().next() {
@@ -109,6 +113,7 @@ impl Url {
             Some(_) => folder,
         });
         path.push_str(location.split('#').next().unwrap_or_default());
+
         let is_valid =
             path.len() <= HTTP_URL_MAX && path.bytes().all(|byte| byte.is_ascii_graphic());
         if is_valid {

@@ -314,6 +314,7 @@ impl Connection {
             cx.counters.aborted_by_client += u64::from(is_mid_request);
             return Transition::Closed;
         }
+
         let transition = match self.phase {
             Phase::Unread if self.has_unread(cx) => Transition::Pending,
             Phase::Unread => {
@@ -333,6 +334,7 @@ impl Connection {
             Phase::Sending => self.send(cx),
             Phase::Lingering => self.linger(cx),
         };
+
         let is_late = self
             .next_deadline()
             .is_some_and(|deadline| deadline <= cx.now);
@@ -467,6 +469,7 @@ impl Connection {
                 return Transition::Closed;
             }
         }
+
         let output = cx.service.output(job);
         let length = output.bytes.len();
         let is_complete = output.is_complete;
@@ -478,6 +481,7 @@ impl Connection {
             self.enter_phase(Phase::Working(job, Some(framing)), cx.now);
             return Transition::Again;
         };
+
         let is_server_error = |status: StatusCode| status.code() >= 500;
         if output.head.is_some_and(|it| is_server_error(it.status))
             && !is_server_error(self.exchange.status)
@@ -486,12 +490,14 @@ impl Connection {
             cx.counters.aborted_by_client += 1;
             return Transition::Closed;
         }
+
         if !self.send_header(cx) {
             return Transition::Pending;
         }
         if !self.has_response_body() || (is_complete && length == 0) {
             return self.end_job_response(job, framing, cx);
         }
+
         let taken = match framing {
             OutgoingFraming::Chunked => self.send_chunk(job, cx),
             _ => self.send_raw(job, cx),
@@ -499,6 +505,7 @@ impl Connection {
         if taken > 0 {
             return Transition::Again;
         }
+
         if cx.streams.write_space(self.stream) > CHUNK_OVERHEAD + CHUNK_BYTES_MIN {
             // Time spent waiting for the job does not count towards the client's timeout.
             self.since = cx.now;
@@ -592,6 +599,7 @@ impl Connection {
             }
             spans.describe_if_kept(&open, "path", &exchange.path);
         }
+
         let took = cx.now.since(exchange.began);
         let counters = &mut *cx.counters;
         counters.latency.add(took);
@@ -601,6 +609,7 @@ impl Connection {
             4 => &mut counters.client_errors_4xx,
             _ => &mut counters.server_errors_5xx,
         } += 1;
+
         cx.records.push(RequestRecord {
             at: exchange.began,
             peer: self.peer,

@@ -41,6 +41,7 @@ impl Connection {
         if arrived.is_empty() {
             return self.on_no_input(cx);
         }
+
         let scanned = self.request.len();
         // Read one byte more than the limit, to detect a head that is too long.
         let bytes_max = HTTP_HEADER_BYTES_MAX + 1;
@@ -69,6 +70,7 @@ impl Connection {
             Ok(progress) => progress,
             Err(error) => return self.reject(error, cx),
         };
+
         if let Some(HeadOutcome::NeedsBody | HeadOutcome::Dispatched(HttpAction::Wait)) = outcome {
             // `dispatch` needs the head again.
             if scanned == 0 {
@@ -77,6 +79,7 @@ impl Connection {
             self.head_length = self.request.len();
         }
         self.consume(count, cx);
+
         match outcome {
             Some(HeadOutcome::Dispatched(action)) => self.respond(action, cx),
             Some(HeadOutcome::NeedsBody) => {

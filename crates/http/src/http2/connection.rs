@@ -112,6 +112,7 @@ impl Connection {
             ),
             Role::Client => (frame::PREFACE.to_vec(), (frame::ENABLE_PUSH, 0)),
         };
+
         let mut settings = Vec::new();
         for (setting, value) in [
             role_setting,
@@ -121,6 +122,7 @@ impl Connection {
             settings.extend_from_slice(&setting.to_be_bytes());
             settings.extend_from_slice(&(value as u32).to_be_bytes());
         }
+
         emit(&mut out, frame::SETTINGS, 0, 0, &settings);
         emit(
             &mut out,
@@ -129,6 +131,7 @@ impl Connection {
             0,
             &CONNECTION_WINDOW.to_be_bytes(),
         );
+
         Self {
             serial,
             role,
@@ -462,6 +465,7 @@ impl Connection {
                 self.has_blocked = true;
                 break;
             }
+
             let Some((count, part)) =
                 stream
                     .outgoing
@@ -472,6 +476,7 @@ impl Connection {
                 break;
             };
             rest = &rest[count..];
+
             self.send(key, part);
             if self.out.len() >= FLUSH_BYTES {
                 self.flush(below);
@@ -484,6 +489,7 @@ impl Connection {
         let Some(stream) = self.streams.get_mut(&key) else {
             return;
         };
+
         let flags = if stream.outgoing.has_ended() {
             frame::END_STREAM
         } else {
@@ -510,6 +516,7 @@ impl Connection {
                 emit(&mut self.out, frame::DATA, flags, stream.number, data);
             }
         }
+
         self.receiver.on_content_sent();
         self.close_if_complete(key);
     }

@@ -116,10 +116,12 @@ impl<'a> Http2Frame<'a> {
         let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
+
         let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
         let kind = header[3];
         let flags = header[4];
         let stream = read_u31(&header[5..]);
+
         let (has_right_length, has_right_stream) = match kind {
             DATA | HEADERS | CONTINUATION => (true, stream != 0),
             PRIORITY => (length == 5, stream != 0),
@@ -136,6 +138,7 @@ impl<'a> Http2Frame<'a> {
             Http2Reason::FrameSize,
         )?;
         require(has_right_stream, Http2Reason::Protocol)?;
+
         Ok(rest.get(..length).map(|payload| Self {
             kind,
             flags,

@@ -54,6 +54,7 @@ fn check<'a, const N: usize>(
         expects_trailers: false,
     };
     let mut has_regular = false;
+
     for (name, value) in fields.iter() {
         let is_valid = match name {
             [b':', ..] => {
@@ -73,6 +74,7 @@ fn check<'a, const N: usize>(
         if !is_valid || has_control || value.trim_ascii().len() != value.len() {
             return None;
         }
+
         has_regular |= !name.starts_with(b":");
         checked.expects_trailers |=
             name == b"trailer" || name == b"content-type" && value.starts_with(b"application/grpc");
@@ -87,12 +89,14 @@ pub(crate) fn request(
     let checked = check(fields, [":method", ":scheme", ":path", ":authority"])?;
     let [method, scheme, path, authority] = checked.pseudo;
     let method = method.filter(|it| is_token(it))?;
+
     let target = match (method, scheme, path) {
         (b"CONNECT", None, None) => authority?,
         (b"CONNECT", ..) => return None,
         (b"OPTIONS", Some(_), Some(path @ b"*")) | (_, Some(_), Some(path @ [b'/', ..])) => path,
         _ => return None,
     };
+
     let host = authority.or(checked.host)?;
     let is_host_byte = |byte: &u8| byte.is_ascii_graphic() && !b"/\\@?#".contains(byte);
     if target.iter().any(u8::is_ascii_whitespace)
@@ -103,11 +107,13 @@ pub(crate) fn request(
     {
         return None;
     }
+
     let mut text = Vec::with_capacity(fields.size());
     append(
         &mut text,
         &[method, b" ", target, b" HTTP/1.1\r\nhost: ", host, b"\r\n"],
     );
+
     let is_chunked = !ends_stream && checked.length.is_none();
     // Some servers insist on a length with these methods.
     let needs_length = matches!(method, b"POST" | b"PUT" | b"PATCH");
@@ -115,6 +121,7 @@ pub(crate) fn request(
         text.extend_from_slice(b"content-length: 0\r\n");
     }
     write_fields(fields, is_chunked, &mut text);
+
     let head = Http1Head {
         text,
         length: checked.length,

@@ -154,6 +154,7 @@ impl HpackDecoder {
             }
             _ => (false, false, 0x0f),
         };
+
         let index = read_integer(block, prefix)?;
         let bytes = &mut fields.bytes;
         let name = bytes.len();
@@ -161,6 +162,7 @@ impl HpackDecoder {
             0 if !is_indexed => read_string(block, 0x7f, bytes)?,
             _ => bytes.extend_from_slice(self.entry(index)?.0),
         }
+
         let value = bytes.len();
         if is_indexed {
             bytes.extend_from_slice(self.entry(index)?.1);
@@ -168,6 +170,7 @@ impl HpackDecoder {
             read_string(block, 0x7f, bytes)?;
         }
         fields.bounds.push([name, value, bytes.len()]);
+
         if adds_to_table {
             self.size += bytes.len() - name + FIELD_OVERHEAD;
             self.table.push_front((bytes[name..].into(), value - name));

@@ -185,6 +185,7 @@ impl OutgoingMessage {
                 let known = head.len();
                 let count = bytes.len().min(HEAD_BYTES_MAX - known);
                 head.extend_from_slice(&bytes[..count]);
+
                 let mut block = Vec::with_capacity(head.len());
                 let parsed = if is_request {
                     encode_request(head, request, encode, &mut block)?
@@ -194,6 +195,7 @@ impl OutgoingMessage {
                 let Status::Complete((length, body)) = parsed else {
                     return (count > 0).then_some((count, MessagePart::Nothing));
                 };
+
                 *self = body;
                 Some((length - known, MessagePart::Block(block)))
             }
@@ -215,6 +217,7 @@ impl OutgoingMessage {
                     .next(framing_byte)
                     .ok()
                     .filter(|_| trailers.len() <= HEAD_BYTES_MAX)?;
+
                 if !chunks.is_done() {
                     return Some((1, MessagePart::Nothing));
                 }

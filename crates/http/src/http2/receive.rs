@@ -105,6 +105,7 @@ impl Connection {
         let Some(transport) = self.transport else {
             return false;
         };
+
         let mut input = core::mem::take(&mut self.receiver.input);
         self.receiver.work = 0;
         let has_more = loop {
@@ -113,6 +114,7 @@ impl Connection {
             let count = bytes.len().min(space);
             input.extend_from_slice(&bytes[..count]);
             below.consume(transport, count);
+
             let used = match self.on_bytes(&input, shared) {
                 Ok(used) => used,
                 Err(reason) => {
@@ -125,8 +127,10 @@ impl Connection {
                 break count + used > 0;
             }
         };
+
         input.shrink_to_fit();
         self.receiver.input = input;
+
         if !has_more
             && matches!(
                 below.state(transport),
@@ -163,11 +167,13 @@ impl Connection {
         if let Some(block) = self.receiver.block.take() {
             return self.on_continuation(block, frame, shared);
         }
+
         let is_settings = frame.kind == frame::SETTINGS && !frame.has(frame::ACK);
         require(
             self.receiver.has_settings || is_settings,
             Http2Reason::Protocol,
         )?;
+
         match frame.kind {
             frame::DATA => return self.on_data(frame, shared),
             frame::HEADERS => return self.on_headers(frame, shared),
@@ -191,6 +197,7 @@ impl Connection {
             frame::PUSH_PROMISE | frame::CONTINUATION => return Err(Http2Reason::Protocol),
             _ => {}
         }
+
         self.count_control_frame(shared)
     }
 
@@ -268,6 +275,7 @@ impl Connection {
             .get_mut(&key)
             .filter(|it| !it.incoming.has_ended);
         let stream = stream.ok_or(Http2Reason::StreamClosed)?;
+
         stream.receive_window -= frame.payload.len() as i64;
         if stream.receive_window < 0 && !frame.payload.is_empty() {
             // The peer uses the default window until it receives our settings (RFC 9113, 6.9.3).
@@ -286,6 +294,7 @@ impl Connection {
             )?;
             stream.charged += more;
         }
+
         stream.incoming.on_data(content)?;
         if frame.has(frame::END_STREAM) {
             stream.incoming.on_end(None)?;
@@ -297,6 +306,7 @@ impl Connection {
             // Padding is never read, but counts against the window.
             self.consume(key, 0, shared);
         }
+
         self.notify(key, shared);
         Ok(())
     }
@@ -387,6 +397,7 @@ impl Connection {
             Http2Reason::TooManyStreams,
         )?;
         let (head, request) = head::request(fields, ends_stream).ok_or(Http2Reason::Malformed)?;
+
         let body = if ends_stream {
             0
         } else {
@@ -394,17 +405,20 @@ impl Connection {
         };
         // The layer above holds two copies of the head: as received and as forwarded.
         let charged = STREAM_BYTES + 3 * fields.size() + body.min(WINDOW_INITIAL as u64) as usize;
+
         let mut incoming = IncomingMessage::default();
         incoming.on_head(head);
         if ends_stream {
             incoming.on_end(None)?;
         }
+
         require(
             shared
                 .memory
                 .try_reserve(self.account, charged, ReservePurpose::Start),
             Http2Reason::NoMemoryToStart,
         )?;
+
         let number = self.last_number;
         let (key, stream) = self.add_stream(self.account, charged);
         stream.number = number;
@@ -428,6 +442,7 @@ impl Connection {
             .get_mut(&key)
             .filter(|it| !it.incoming.has_ended);
         let stream = stream.ok_or(Http2Reason::StreamClosed)?;
+
         require(
             shared
                 .memory
@@ -435,6 +450,7 @@ impl Connection {
             Http2Reason::NoMemory,
         )?;
         stream.charged += fields.size();
+
         let mut trailers = None;
         if stream.incoming.has_head {
             trailers = head::trailers(fields);
@@ -443,6 +459,7 @@ impl Connection {
             let head = head::response(fields, ends_stream, stream.request);
             stream.incoming.on_head(head.ok_or(Http2Reason::Malformed)?);
         }
+
         if ends_stream {
             stream.incoming.on_end(trailers)?;
             self.close_if_complete(key);
@@ -475,11 +492,14 @@ impl Connection {
                 _ => {}
             }
         }
+
+        // A new initial window must not make the window of an open stream overflow (RFC 9113, 6.9.2).
         let credit = self.streams.values().map(|it| it.send_credit).max();
         require(
             self.peer_initial_window + credit.unwrap_or(0) <= WINDOW_MAX,
             Http2Reason::FlowControl,
         )?;
+
         emit(&mut self.out, frame::SETTINGS, frame::ACK, 0, &[]);
         if !core::mem::replace(&mut self.receiver.has_settings, true) {
             self.streams

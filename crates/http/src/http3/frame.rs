@@ -82,6 +82,7 @@ impl Http3FrameReader {
                 self.buffer.clear();
             }
         };
+
         let count = missing.min((bytes.len() - used) as u64);
         let fragment = &bytes[used..][..count as usize];
         self.current = (count < missing).then_some((kind, missing - count));
@@ -90,6 +91,7 @@ impl Http3FrameReader {
                 .unless(self.buffer.len() as u64 + missing <= HTTP3_HEADER_BYTES_MAX as u64)?;
             self.buffer.extend_from_slice(fragment);
         }
+
         let part = match (kind, self.current) {
             (DATA, _) => FramePart::Data(fragment),
             (_, None) => FramePart::Whole(kind, core::mem::take(&mut self.buffer)),

@@ -111,6 +111,7 @@ impl Http3 {
                 self.sessions.remove(&serial);
                 continue;
             };
+
             let session = self.sessions.entry(serial).or_default();
             if connection.is_established() && connection.close_reason().is_none() {
                 session.control.start(connection, shared);
@@ -118,6 +119,7 @@ impl Http3 {
                     connection.streams.open(0, shared);
                 }
             }
+
             while let Some(id) = self
                 .quic
                 .touch(serial)
@@ -125,6 +127,7 @@ impl Http3 {
             {
                 self.serve(serial, id);
             }
+
             if self
                 .quic
                 .get(serial)
@@ -154,12 +157,14 @@ impl Http3 {
         else {
             return;
         };
+
         if id & UNIDIRECTIONAL != 0 {
             if let Err(fault) = session.control.serve(id, connection, shared) {
                 close(fault, connection, shared, &mut self.counters);
             }
             return;
         }
+
         let key = (id >> 2) as u32;
         if connection.streams.get(id).is_some() {
             session
@@ -170,6 +175,7 @@ impl Http3 {
         let Some(request) = session.requests.get_mut(&key) else {
             return;
         };
+
         if let Err(fault) = request.receive(connection, shared) {
             request.fail(fault, connection, shared);
             match fault {
@@ -177,6 +183,7 @@ impl Http3 {
                 _ => close(fault, connection, shared, &mut self.counters),
             }
         }
+
         let backlog = self.backlogs.get_mut(&connection.path.local.port);
         match (request.owner, backlog.filter(|_| request.failure.is_none())) {
             (RequestOwner::User(socket_owner), _) => {

@@ -125,6 +125,7 @@ pub(crate) fn decode(block: &[u8], size_max: usize) -> Option<HeaderFields> {
     let block = &mut BlockReader::over(block);
     read_integer(block, 0xff).filter(|required| *required == 0)?;
     read_integer(block, 0x7f)?;
+
     let mut fields = HeaderFields::new();
     while let Some(&first) = block.0.first() {
         let bytes = &mut fields.bytes;
@@ -142,11 +143,13 @@ pub(crate) fn decode(block: &[u8], size_max: usize) -> Option<HeaderFields> {
             0x20..0x40 => read_string(block, 0x07, bytes)?,
             _ => return None,
         }
+
         let value = bytes.len();
         match known_value {
             Some(known) => bytes.extend_from_slice(known),
             None => read_string(block, 0x7f, bytes)?,
         }
+
         fields.bounds.push([name, value, bytes.len()]);
         if fields.size() > size_max {
             return None;

@@ -107,6 +107,7 @@ impl RequestStream {
                 break;
             }
         }
+
         // A response that has arrived completely stays valid.
         if !(is_client && self.incoming.has_ended) {
             self.failure = self.failure.or(connection.close_reason());
@@ -134,6 +135,7 @@ impl RequestStream {
             FramePart::Whole(frame::HEADERS, block) if self.trailers.is_none() => block,
             FramePart::Whole(kind, _) => return frame::UNEXPECTED.unless(!frame::is_known(kind)),
         };
+
         let fields = qpack::decode(&block, HTTP3_HEADER_BYTES_MAX).ok_or(frame::COMPRESSION)?;
         if self.incoming.has_head {
             self.trailers = Some(head::trailers(&fields).ok_or(frame::MALFORMED)?);
@@ -209,6 +211,7 @@ impl RequestStream {
                 break;
             };
             rest = &rest[count..];
+
             header.clear();
             let payload = match &part {
                 MessagePart::Nothing | MessagePart::Data([]) => &[][..],
@@ -225,6 +228,7 @@ impl RequestStream {
                     block
                 }
             };
+
             connection.streams.write(self.id, &header);
             connection.streams.write(self.id, payload);
             if self.outgoing.has_ended() {
@@ -232,6 +236,7 @@ impl RequestStream {
                 return bytes.len();
             }
         }
+
         bytes.len() - rest.len()
     }
 

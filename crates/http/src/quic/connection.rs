@@ -123,11 +123,13 @@ impl QuicConnection {
         own.max_data = VARINT_MAX;
         own.windows = [BUFFER_INITIAL, BUFFER_INITIAL, UNI_WINDOW].map(|it| it as u64);
         own.streams[1] = UNI_STREAMS_MAX;
+
         let mut spaces = <[PacketSpace; 3]>::default();
         spaces[0].keys = Some(KeyPair::initial(
             &own.retry_id.unwrap_or(original_id),
             is_client,
         ));
+
         Self {
             is_client,
             path,
@@ -236,19 +238,23 @@ impl QuicConnection {
             self.spaces[EncryptionLevel::Handshake as usize].keys = progress.handshake_keys;
         }
         self.pending_keys = progress.application_keys.or(self.pending_keys.take());
+
         if let Some(bytes) = progress.peer_parameters {
             self.on_parameters(&bytes).ok_or(QuicError::PARAMETERS)?;
         }
+
         if !progress.is_complete {
             self.handshake = Some(handshake);
             return Ok(());
         }
+
         let space = &mut self.spaces[EncryptionLevel::Application as usize];
         space.keys = self.pending_keys.take();
         space.enable_key_updates();
         shared.counters.handshakes += 1;
         shared.memory.release(self.streams.account, HANDSHAKE_BYTES);
         self.charged -= HANDSHAKE_BYTES;
+
         if !self.is_client {
             self.streams.controls.insert(ControlFrame::HandshakeDone);
             self.confirm_handshake();

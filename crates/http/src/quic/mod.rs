@@ -255,6 +255,7 @@ impl Quic {
             self.shared.counters.out_of_memory += 1;
             return None;
         }
+
         let serial = loop {
             let next = Some(self.last_serial + 1).filter(|it| SERIALS.contains(it));
             self.last_serial = next.unwrap_or(SERIALS.start);
@@ -262,6 +263,7 @@ impl Quic {
                 break self.last_serial;
             }
         };
+
         let connection = QuicConnection::new(self.shared.now, path, account, own, name);
         self.by_id.insert(connection.local_id, serial);
         if !connection.is_client {
@@ -391,6 +393,7 @@ impl Quic {
             self.shared.counters.datagrams_sent += 1;
             send(path, &reply);
         }
+
         let mut budget = QUIC_DATAGRAMS_PER_TICK;
         let mut datagram = Vec::new();
         while budget >= DATAGRAMS_PER_BURST
@@ -414,6 +417,7 @@ impl Quic {
                 burst -= 1;
                 budget -= 1;
             }
+
             if burst > 0 {
                 self.park(serial);
             }
@@ -480,6 +484,7 @@ impl Quic {
             (QuicPacketKind::Protected(EncryptionLevel::Application), Some(_))
                 if datagram.len() > *RESET_BYTES.start() =>
             {
+                // A stateless reset is shorter than the packet that caused it, which prevents loops (RFC 9000, 10.3.3).
                 let noise = (datagram.len() - 1).min(*RESET_BYTES.end()) - 16;
                 let mut reset =
                     [self.shared.random_bytes::<16>(), self.shared.random_bytes()].concat();
@@ -526,6 +531,7 @@ impl Quic {
     ) -> Option<u32> {
         let destination = ConnectionId::new(header.destination)?;
         ConnectionId::new(header.source)?;
+
         let original_id = self.shared.validate_token(path, header);
         let id = self.shared.new_id();
         // Unvalidated addresses may be spoofed, so they get only a small share of the memory.
@@ -539,6 +545,7 @@ impl Quic {
             self.reply(path, wire::retry_packet(header, &id, &token));
             return None;
         }
+
         let own = TransportParameters {
             source_id: Some(id),
             original_id: original_id.or(Some(destination)),

@@ -85,6 +85,7 @@ impl QuicConnection {
                 QuicPacketKind::Retry if is_new => return self.on_retry(&header, rest),
                 _ => {}
             }
+
             let packet;
             (packet, rest) = rest.split_at_mut(length);
             let taken = match (kind, source) {
@@ -153,6 +154,7 @@ impl QuicConnection {
                 .extend(is_buffered.then(|| Vec::from(packet)));
             return Ok(is_buffered);
         };
+
         let Some(packet) = UnmaskedPacket::new(
             packet,
             number_at,
@@ -169,10 +171,12 @@ impl QuicConnection {
                 .unless(self.decrypt_failures < INTEGRITY_LIMIT)
                 .map(|()| false);
         };
+
         shared.counters.key_updates += u64::from(is_update);
         if space.is_duplicate(number) {
             return Ok(false);
         }
+
         let is_newest = number >= space.expected_number();
         if self.peer_ids.is_empty() {
             self.peer_ids.insert(
@@ -184,12 +188,15 @@ impl QuicConnection {
             );
         }
         QuicError::PROTOCOL.unless(!has_reserved_bits && !payload.is_empty())?;
+
+        // A Handshake packet proves that the client owns its address (RFC 9000, 8.1).
         if level == EncryptionLevel::Handshake && !self.is_client {
             self.amplification_credit = None;
             self.discard_space(EncryptionLevel::Initial);
         }
         self.received_at = shared.now;
         self.has_pinged = false;
+
         let mut elicits_ack = false;
         let mut is_probing = true;
         let mut payload = QuicReader::over(payload);
@@ -204,6 +211,7 @@ impl QuicConnection {
                 return Ok(false);
             }
         }
+
         self.spaces[level as usize].on_received(shared.now, number, elicits_ack);
         if path != self.path && is_newest && !is_probing {
             self.migrate(path, length, shared);
@@ -336,6 +344,7 @@ impl QuicConnection {
             return;
         }
         self.maybe_update_keys(shared);
+
         let mut capacity = self
             .amplification_credit
             .map_or(DATAGRAM_BYTES, |it| it.min(DATAGRAM_BYTES));
@@ -353,14 +362,17 @@ impl QuicConnection {
             capacity = payload_max - packet.payload.len();
             Some(packet)
         });
+
         if packets.iter().flatten().any(|it| it.needs_padding)
             && let Some(first) = packets.iter_mut().flatten().next()
         {
             first.payload.resize(first.payload.len() + capacity, 0);
         }
+
         for packet in packets.into_iter().flatten() {
             self.seal(packet, shared.now, out);
         }
+
         self.amplification_credit = self.amplification_credit.map(|it| it - out.len());
         if let Some(closing) = &mut self.closing {
             closing.owes_close = false;
@@ -427,6 +439,7 @@ impl QuicConnection {
             frames: Vec::new(),
             needs_padding: level == EncryptionLevel::Initial && self.is_client,
         };
+
         if let Some(closing) = &self.closing {
             match closing.close.filter(|_| capacity >= CONTROL_BYTES_MAX) {
                 Some((code, true)) if level == EncryptionLevel::Application => {
@@ -443,6 +456,7 @@ impl QuicConnection {
             }
             return packet;
         }
+
         let ack_at = self.spaces[level as usize].ack_at;
         if ack_at.is_some() {
             self.spaces[level as usize].put_ack(now, &mut packet.payload);
@@ -450,6 +464,7 @@ impl QuicConnection {
                 packet.payload.clear();
             }
         }
+
         let ack_bytes = packet.payload.len();
         if self.may_add(level, now) && ack_bytes + CONTROL_BYTES_MAX <= capacity {
             packet.payload.reserve(capacity);
@@ -464,6 +479,7 @@ impl QuicConnection {
             }
             *probes = probes.saturating_sub(1);
         }
+
         if packet.frames.is_empty() && ack_at.is_none_or(|at| at > now) {
             packet.payload.clear();
         } else if ack_bytes > 0 {
@@ -496,6 +512,7 @@ impl QuicConnection {
             out.extend(data);
             packet.needs_padding = true;
         }
+
         while out.len() + CONTROL_BYTES_MAX <= capacity
             && let Some(control) = self.streams.controls.pop_first()
         {
@@ -517,6 +534,7 @@ impl QuicConnection {
                 .frames
                 .extend((out.len() > before).then_some(SentFrame::Control(control)));
         }
+
         if self.challenge.is_none() {
             self.streams.put_data(capacity, out, &mut packet.frames);
         }

@@ -65,10 +65,12 @@ impl TransportParameters {
             if kind > RETRY_ID {
                 continue;
             }
+
             if seen & 1 << kind != 0 {
                 return None;
             }
             seen |= 1 << kind;
+
             let mut rest = QuicReader::over(value);
             let integer = rest.varint().ok().filter(|_| rest.is_empty());
             match kind {

@@ -105,6 +105,7 @@ impl QuicConnection {
         let space = &mut self.spaces[level as usize];
         QuicError::PROTOCOL.unless(ack.largest < space.next_number)?;
         space.largest_acknowledged = space.largest_acknowledged.max(Some(ack.largest));
+
         // A Handshake packet may have waited at the peer for seconds, until a repeated ServerHello brought its keys.
         let largest = space.sent.get(&ack.largest);
         let sample = largest
@@ -116,6 +117,7 @@ impl QuicConnection {
             self.congestion
                 .update_rtt(sample.as_nanos(), delay_us * 1000);
         }
+
         let is_window_used = 2 * self.in_flight >= self.congestion.window();
         let mut grown = 0;
         let mut newest = None;
@@ -138,6 +140,7 @@ impl QuicConnection {
                 }
             }
         }
+
         let Some(newest) = newest else {
             return Ok(());
         };
@@ -145,6 +148,7 @@ impl QuicConnection {
             self.congestion.round_since = now;
             self.congestion.cubic.on_round();
         }
+
         let has_lost = self.detect_losses(level, shared);
         if has_lost && self.pto_count >= PERSISTENT_CONGESTION_THRESHOLD {
             self.congestion.cubic.set_window(2 * DATAGRAM_BYTES);
@@ -154,6 +158,7 @@ impl QuicConnection {
                 .cubic
                 .on_acknowledged(now, grown, DATAGRAM_BYTES, sample, round_trip);
         }
+
         if !self.must_probe() {
             self.pto_count = 0;
         }
@@ -244,6 +249,7 @@ impl QuicConnection {
         {
             return loss;
         }
+
         let after = |sent_at: Instant, level| {
             let wait = self
                 .probe_timeout(level)
@@ -251,6 +257,7 @@ impl QuicConnection {
                 .saturating_mul(1 << self.pto_count.min(20));
             (sent_at + Duration::from_nanos(wait), level)
         };
+
         let probed = spaces
             .clone()
             .filter(|(_, level)| *level != EncryptionLevel::Application || self.is_confirmed);

@@ -118,13 +118,16 @@ impl<'a> QuicHeader<'a> {
             number_at: 1 + ID_BYTES,
             length: datagram.len(),
         };
+
         if first & LONG == 0 {
             header.destination = rest.bytes(ID_BYTES).ok()?;
             return (first & FIXED != 0).then_some(header);
         }
+
         let version = rest.u32().ok()?;
         header.destination = rest.u8_prefixed().ok()?;
         header.source = rest.u8_prefixed().ok()?;
+
         (header.kind, header.token) = match (version, first >> 4 & 7) {
             (0, _) => (QuicPacketKind::VersionNegotiation, rest.0),
             (VERSION, 4) => (
@@ -143,6 +146,7 @@ impl<'a> QuicHeader<'a> {
             (VERSION, _) => return None,
             _ => (QuicPacketKind::OtherVersion, &[][..]),
         };
+
         if matches!(
             header.kind,
             QuicPacketKind::Protected(_) | QuicPacketKind::EarlyData
@@ -258,11 +262,14 @@ impl OutgoingHeader<'_> {
             out.extend((0x4000 | length).to_be_bytes());
         }
         out.extend((self.number as u32).to_be_bytes());
+
         let end = out.len();
         out.extend_from_slice(payload);
         let (header, text) = out.split_at_mut(end);
         let tag = keys.packet.seal(self.number, &header[start..], text);
         out.extend(tag);
+
+        // Apply header protection (RFC 9001, 5.4).
         let sample = core::array::from_fn(|index| out[end + index]);
         let [first, mask @ ..] = keys.header.mask(&sample);
         out[start] ^= first & protected_bits(out[start]);

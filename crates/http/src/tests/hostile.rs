@@ -51,10 +51,12 @@ fn server_survives_mutated_requests_without_leaks() {
     let mut rig = Rig::new();
     let mut prng = Prng::new(7);
     let mut silent: Vec<StreamId> = Vec::new();
+
     for _ in 0..100_000 {
         let client = rig.dial();
         let bytes = mutate(&mut prng);
         rig.streams.read_max = 1 + prng.below(200) as usize;
+
         let mut rest = bytes.as_slice();
         while !rest.is_empty() {
             let (segment, later) = rest.split_at(1 + prng.below(rest.len() as u64) as usize);
@@ -65,6 +67,7 @@ fn server_survives_mutated_requests_without_leaks() {
         }
         rig.step();
         assert!(is_response_or_empty(&rig.streams.take_received(client)));
+
         // Leave some clients in the middle of a request.
         silent.push(client);
         if silent.len() > 20 || !prng.one_in(10) {
@@ -72,12 +75,14 @@ fn server_survives_mutated_requests_without_leaks() {
             rig.streams.release(silent.swap_remove(index));
         }
     }
+
     for client in silent {
         rig.streams.release(client);
     }
     let counters = rig.server.view().counters;
     assert!(counters.malformed > 20_000 && counters.succeeded_2xx > 20_000);
     rig.assert_no_leaks();
+
     let response = rig.round_trip(SEEDS[0]);
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }

@@ -69,6 +69,7 @@ impl HttpService for Echo {
                 });
             }
         };
+
         if self.jobs.iter().flatten().count() + self.reserved_jobs >= self.jobs_max {
             return HttpAction::Wait;
         }

@@ -97,10 +97,12 @@ fn connection_persists_unless_one_side_opts_out() {
         (b"GET / HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n", true),
         (b"nonsense\r\n\r\n", false),
     ];
+
     for (request, is_persistent) in cases {
         let mut rig = Rig::new();
         let client = rig.send(request);
         let response = rig.read(client);
+
         let state = if is_persistent {
             StreamState::Open
         } else {
@@ -172,6 +174,7 @@ fn every_limit_has_its_status() {
         HTTP_BODY_BYTES_MAX + 1,
         "b".repeat(HTTP_BODY_BYTES_MAX + 1)
     );
+
     let cases = [
         (long_path.clone(), 414),
         (long_path.trim_end().replace("\r\n", ""), 414),
@@ -191,6 +194,7 @@ fn every_limit_has_its_status() {
     for (request, status) in cases {
         assert_eq!(rig.status(request.as_bytes()), status, "{:.200}", request);
     }
+
     let longest = "a".repeat(HTTP_REQUEST_LINE_MAX - "GET / HTTP/1.1\r".len());
     let fits = format!("GET /{longest} HTTP/1.1\r\nHost: x\r\n\r\n");
     assert_eq!(rig.status(fits.as_bytes()), 404);
@@ -223,6 +227,7 @@ fn ambiguous_requests_are_rejected() {
         let request = format!("POST /echo HTTP/1.1\r\nHost: x\r\n{header}\r\n\r\n1");
         assert_eq!(rig.status(request.as_bytes()), 400, "{header:?}");
     }
+
     for request in [
         "GET / HTTP/1.1\r\n\r\n",
         "GET / HTTP/1.1\r\nHost: a b\r\n\r\n",
@@ -237,6 +242,7 @@ fn ambiguous_requests_are_rejected() {
     ] {
         assert_eq!(rig.status(request.as_bytes()), 400, "{request:?}");
     }
+
     assert!(rig.service.requests.is_empty());
     rig.assert_no_leaks();
 }

@@ -60,11 +60,13 @@ pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage,
     if flags & UNUSED != 0 {
         return Err(DnsReplyError::Malformed);
     }
+
     let counts = [reader.u16()?, reader.u16()?, reader.u16()?, reader.u16()?];
     let mut message = MdnsMessage {
         is_reply: flags & IS_REPLY != 0,
         ..MdnsMessage::default()
     };
+
     for _ in 0..counts[0] {
         let name = any_name(&mut reader, bytes)?;
         let kind = reader.u16()?;
@@ -79,6 +81,7 @@ pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage,
             message.wants_unicast |= class & TOP_BIT != 0;
         }
     }
+
     for (section, count) in counts.into_iter().enumerate().skip(1) {
         for _ in 0..count {
             let name = any_name(&mut reader, bytes)?;
@@ -90,6 +93,7 @@ pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage,
             if name != *own || class & !TOP_BIT != CLASS_IN || kind == TYPE_NSEC {
                 continue;
             }
+
             let record = Record {
                 kind,
                 data: data.into(),

@@ -159,6 +159,7 @@ impl MdnsResponder {
             return None;
         };
         received.proposed.sort_indirect();
+
         match (self.state, received.is_reply) {
             (MdnsState::Silent, false) if received.queries_own_label => self.start_probing(now),
             (MdnsState::Silent, _) => {}
@@ -264,6 +265,7 @@ impl MdnsResponder {
         if self.next_deadline().is_none_or(|at| at > now) {
             return;
         }
+
         match self.state {
             MdnsState::Probing(sent @ ..PROBES, _) => {
                 for link in &self.links {
@@ -281,6 +283,7 @@ impl MdnsResponder {
             }
             MdnsState::Silent | MdnsState::Claimed(..) => {}
         }
+
         if let MdnsState::Claimed(sent @ ..ANNOUNCEMENTS, at) = self.state
             && at <= now
         {
@@ -289,6 +292,7 @@ impl MdnsResponder {
             }
             self.state = MdnsState::Claimed(sent + 1, now + SECOND);
         }
+
         for link in &mut self.links {
             if link.answer_at.is_some_and(|at| at <= now) {
                 link.answer_at = None;

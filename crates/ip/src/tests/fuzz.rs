@@ -43,18 +43,22 @@ pub(super) fn icmpv6(mut message: Vec<u8>) -> Vec<u8> {
 fn seeds() -> Vec<Vec<u8>> {
     let header = [135, 0, 0, 0, 0, 0, 0, 0];
     let solicitation = [&header[..], &own_ipv6().octets(), &[1, 1], &PEER_MAC].concat();
+
     let mut advertisement = std::vec![134, 0, 0, 0, 64, 0, 7, 8, 0, 0, 0, 0, 0, 0, 0, 0];
     advertisement.extend_from_slice(&[3, 4, 64, 0xc0, 0, 0, 7, 8, 0, 0, 3, 0, 0, 0, 0, 0]);
     advertisement.extend_from_slice(&"2001:db8::".parse::<Ipv6Addr>().unwrap().octets());
     advertisement.extend_from_slice(&[5, 1, 0, 0, 0, 0, 5, 0xdc]);
     advertisement.extend_from_slice(&[25, 3, 0, 0, 0, 0, 0, 9]);
     advertisement.extend_from_slice(&peer_ipv6().octets());
+
     let mut unreachable = std::vec![3, 3, 0, 0, 0, 0, 5, 0xdc];
     unreachable.extend_from_slice(&from_peer(17, &udp(7, 9, b"quoted"))[14..]);
+
     let mut segment = std::vec![0; 32];
     segment[..4].copy_from_slice(&[0x13, 0x88, 0, 80]);
     segment[12..14].copy_from_slice(&[0x80, 2]);
     segment[20..24].copy_from_slice(&[2, 4, 5, 0xb4]);
+
     std::vec![
         arp(1, PEER_MAC, PEER_IP, super::OWN_IP),
         arp(2, PEER_MAC, PEER_IP, super::OWN_IP),
@@ -152,6 +156,7 @@ fn malformed_frames_break_no_invariant_and_leak_no_memory() {
     let mut prng = Prng::new(2);
     let mut rig = Rig::with_peer();
     let socket = rig.tx().bind_udp(TENANT, None, 7).unwrap();
+
     for round in 0..FRAMES {
         let mut frame = seeds[prng.below(seeds.len() as u64) as usize].clone();
         for _ in 0..1 + prng.below(4) {
@@ -162,6 +167,7 @@ fn malformed_frames_break_no_invariant_and_leak_no_memory() {
         if !prng.one_in(4) {
             repair(&mut frame);
         }
+
         rig.port.are_checksums_trusted = prng.one_in(2);
         rig.inject(&frame);
         while let Some(datagram) = rig.tx().take_udp(socket) {
@@ -171,9 +177,11 @@ fn malformed_frames_break_no_invariant_and_leak_no_memory() {
             rig.run_for(Duration::from_millis(700));
         }
     }
+
     rig.tx().close_udp(socket);
     rig.run_for(Duration::from_secs(200));
     rig.assert_no_leaks();
+
     rig.port.are_checksums_trusted = false;
     rig.take_sent();
     rig.introduce_peer();

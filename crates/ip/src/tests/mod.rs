@@ -222,6 +222,7 @@ impl Rig {
             gateway: Some(Ipv4Addr::from(PEER_IP)),
             lan: None,
         };
+
         let mut rig = Self {
             stack: Box::new(Stack::new(seed, flows, Box::new(EmptyPool))),
             tcp: Box::new(Tcp::new([7; 16], 1 << 20)),
@@ -232,11 +233,13 @@ impl Rig {
             now: Instant::from_nanos(1_000_000_000),
         };
         change(&mut rig.port.facts);
+
         // Allow everything, so that tests exercise the stack rather than the firewall.
         let firewall = &mut rig.stack.firewall;
         firewall
             .add_rule(Rule::catch_all(Verdict::Allow), None)
             .unwrap();
+
         rig.run_for(Duration::from_secs(20));
         rig.port.sent.clear();
         rig

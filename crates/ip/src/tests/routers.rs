@@ -234,15 +234,18 @@ fn the_lowest_valid_mtu_is_used() {
         option.extend_from_slice(&mtu.to_be_bytes());
         option
     };
+
     let mut rig = Rig::new();
     for (advertised, expected) in [(9000, 1500), (1279, 1500), (1500, 1500), (1400, 1400)] {
         announce(&mut rig, REAL, &[option(advertised)]);
         assert_eq!(mtu(&rig), expected, "{advertised}");
     }
+
     // A lease may lower the MTU, but IPv6 keeps its minimum.
     let known = rig.stack.interfaces.get_mut(1).unwrap();
     known.leased_mtu = Some(600);
     assert_eq!(known.mtu(), 600);
+
     rig.introduce_peer();
     for (to, segment) in [("10.0.0.2", 560_u16), (REAL, 1220)] {
         let remote = rayos_socket::packet::Endpoint::new(to.parse().unwrap(), 80);
@@ -252,6 +255,7 @@ fn the_lowest_valid_mtu_is_used() {
         let tcp = &mut rig.tcp;
         tcp.connect(now, super::TENANT, source, remote).unwrap();
         rig.tick();
+
         let advertised = [&[2, 4][..], &segment.to_be_bytes()].concat();
         let sent = rig.take_sent();
         let sent = answer(&mut rig, ip(REAL), sent);

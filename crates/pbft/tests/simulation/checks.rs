@@ -66,6 +66,7 @@ impl Checks {
     /// Checks that entries are authentic, unique and proved by certificates.
     fn on_decided(&mut self, plan: &Plan, decided: &DecidedBatch) -> Result<(), String> {
         self.on_state(&decided.checkpoint.state)?;
+
         let sequence = decided.checkpoint.state.sequence;
         let epoch = self.lineage.epoch(decided.before.epoch);
         let mut before = decided.before.clone();
@@ -79,6 +80,7 @@ impl Checks {
                 .members
                 .node_of(request.author)
                 .ok_or("a stranger's entry")?;
+
             if !plan.is_honest(node.into()) || request.text.starts_with(b"members") {
                 continue;
             }
@@ -90,6 +92,7 @@ impl Checks {
                 return Err(format!("one entry in batches {found} and {sequence}"));
             }
         }
+
         let Some((author, number)) = entry else {
             return Ok(());
         };

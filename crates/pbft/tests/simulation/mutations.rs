@@ -22,11 +22,13 @@ fn mutate(seed: u64, messages: u64) {
     plan.bug = Some(Bug::NothingIsChecked);
     plan.spares = 2;
     plan.crashes = 0;
+
     let mut world = World::new(prng, plan);
     world.recorded = Some(Vec::new());
     world.power_off(0);
     world.run_until(4 * SECOND).expect("nobody lies yet");
     let recorded = world.recorded.take().unwrap_or_default();
+
     let mut prng = Prng::new(!seed);
     for count in 0..messages {
         if count % 1_000 == 0 {
@@ -37,6 +39,7 @@ fn mutate(seed: u64, messages: u64) {
         let Some(party) = &mut world.nodes[0].party else {
             panic!("the member was just started");
         };
+
         let index = count * recorded.len() as u64 / messages + prng.below(30);
         let mut bytes = recorded[index as usize % recorded.len()].clone();
         for _ in 0..prng.below(3) {
@@ -44,6 +47,7 @@ fn mutate(seed: u64, messages: u64) {
             bytes[index] = [0, 1, 0xff, prng.next_u64() as u8][prng.below(4) as usize];
         }
         bytes.truncate(bytes.len() - [0, 0, 0, 1][prng.below(4) as usize]);
+
         let now = Instant::from_nanos(world.now + count * MILLISECOND);
         let from = prng.below(7) as u8;
         // A malformed message only returns an error.

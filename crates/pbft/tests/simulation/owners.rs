@@ -112,6 +112,7 @@ impl World {
         let end = self.now + timeout;
         while self.now < end {
             self.run_until(self.now + SECOND)?;
+
             let epoch = self.checks.lineage.current().clone();
             let entries = self.checks.entries;
             let mut is_served = true;
@@ -126,11 +127,13 @@ impl World {
                     texts[index] = self.append(index)?;
                     self.read(index)?;
                 }
+
                 let is_found = texts[index]
                     .as_ref()
                     .is_some_and(|it| self.checks.is_found(it));
                 is_served &= is_caught_up && is_found && self.nodes[index].read.is_none();
             }
+
             if is_served {
                 return Ok(());
             }

@@ -106,9 +106,11 @@ impl World {
             is_healed: false,
             plan,
         };
+
         for node in 0..world.nodes.len() {
             world.start_node(node);
         }
+
         world.after(MILLISECOND, Event::Write);
         if world.plan.spares > 0 {
             world.after(SECOND / 2, Event::Consent);
@@ -275,8 +277,10 @@ impl World {
         let Some(party) = &mut node.party else {
             return Ok(());
         };
+
         party.step(now, node.disk.durable());
         let messages: Vec<_> = std::iter::from_fn(|| party.next_message()).collect();
+
         let bft = &mut party.bft;
         let disk = &mut node.disk;
         bft.persist(&mut |record| {
@@ -289,6 +293,7 @@ impl World {
         if let Some(needed) = bft.oldest_needed_lsn(disk.durable()) {
             disk.checkpoint(needed);
         }
+
         if bug == Some(Bug::FlushesAreIgnored) {
             // The flush is acknowledged but not performed, which the next power cut exposes.
             node.flushing = None;
@@ -299,15 +304,18 @@ impl World {
             node.flushing = Some((self.count, last));
             self.count
         });
+
         let wake_at = bft.next_deadline().as_nanos().max(self.now + MILLISECOND);
         let is_earlier = node.wake_at.is_none_or(|it| wake_at < it);
         if is_earlier {
             node.wake_at = Some(wake_at);
         }
+
         if self.plan.is_honest(index) {
             self.checks.on_step(&self.plan, bft)?;
             self.check_read(index)?;
         }
+
         if let Some(number) = flush {
             self.after(self.plan.flush, Event::Flushed(index, number));
         }

@@ -441,6 +441,7 @@ impl BulkStream {
                 self.last_seen = now;
             }
         }
+
         let newly_acked = header.received.saturating_sub(self.acked);
         if (1..=self.outgoing.len() as u64).contains(&newly_acked) {
             self.outgoing.drain(..newly_acked as usize);
@@ -449,6 +450,7 @@ impl BulkStream {
             self.sent = self.sent.max(self.acked);
         }
         self.send_limit = self.send_limit.max(header.read.saturating_add(WINDOW));
+
         if bytes.is_empty() || header.offset > self.read + WINDOW - bytes.len() as u64 {
             return;
         }
@@ -456,6 +458,7 @@ impl BulkStream {
         if !self.maybe_append(header.offset, bytes) && self.has_room_out_of_order() {
             self.out_of_order.insert(header.offset, bytes.to_vec());
         }
+
         while let Some((offset, bytes)) = self.out_of_order.pop_first() {
             if !self.maybe_append(offset, &bytes) {
                 self.out_of_order.insert(offset, bytes);

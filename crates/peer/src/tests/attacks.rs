@@ -48,6 +48,7 @@ fn forged_datagrams_change_nothing_and_leak_nothing_about_the_key() {
     let mut joiner = JoinHandshake::new(now, 9, &sim.nodes[0].join_token(*b"abcd"), [1; 32]);
     sim.handshakes
         .insert((ATTACKER, joiner.next_datagram(now).unwrap().to_vec()));
+
     for node in &mut sim.nodes {
         let before = (Vec::from_iter(node.peers()), node.next_deadline());
         for (_, bytes) in &sim.handshakes {
@@ -62,6 +63,7 @@ fn forged_datagrams_change_nothing_and_leak_nothing_about_the_key() {
         assert_eq!((Vec::from_iter(node.peers()), node.next_deadline()), before);
         assert_eq!(node.next_presented_token(), None);
         assert_eq!(core::iter::from_fn(|| node.take_notice()).count(), 16);
+
         let mut answers = 0;
         node.transmit(now, &mut |_, answer| {
             assert!(matches!(

@@ -28,6 +28,7 @@ fn on_a_bad_network_every_message_comes_once_and_unchanged_or_not_at_all_for_any
             delay: Duration::from_millis([1, 20][seed as usize % 2]),
         };
         sim.run_for(Duration::from_secs(10));
+
         let mut sent = 0;
         for _ in 0..300 {
             let [from, to, kind] = [4, 4, 10].map(|bound| sim.prng.below(bound) as usize);
@@ -43,6 +44,7 @@ fn on_a_bad_network_every_message_comes_once_and_unchanged_or_not_at_all_for_any
         sim.run_for(Duration::from_secs(2));
         let received = sim.received.len();
         assert!(received * 10 > sent * 8, "{received} of {sent} arrived");
+
         sim.faults = NO_FAULTS;
         sim.run_for(Duration::from_secs(10));
         assert!(sim.all_have_joined());

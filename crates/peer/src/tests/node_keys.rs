@@ -74,6 +74,7 @@ fn a_removed_node_gets_no_session_with_anything_that_it_knows() {
     set_keys(&mut sim, &[1, 2, 3], &keyring(&[1, 2, 3]));
     sim.run_for(SECOND);
     assert!(sim.all_have_joined());
+
     set_keys(&mut sim, &[1, 3], &without_node_2());
     sim.send(1, 0, 100).unwrap();
     sim.send(3, 0, 100).unwrap();
@@ -81,6 +82,7 @@ fn a_removed_node_gets_no_session_with_anything_that_it_knows() {
     assert!(sim.received.is_empty());
     assert_eq!(sessions(&sim, 3), [(1, PeerAuth::NodeKey)]);
     assert!(sim.nodes[1].take_removal_notice() && !sim.nodes[0].take_removal_notice());
+
     // It poses as itself, as a member that is off, and as a new node, and introduces its key under the old cluster key.
     sim.cuts.extend([(0, 2), (2, 0)]);
     let handshakes = sim.nodes[0].counters().handshakes;
@@ -98,6 +100,7 @@ fn a_removed_node_gets_no_session_with_anything_that_it_knows() {
         sim.run_for(Duration::from_secs(10));
     }
     assert_eq!(sim.nodes[0].counters().handshakes, handshakes);
+
     let mut joiner = JoinHandshake::new(sim.now, 20, &sim.nodes[1].join_token(*b"abcd"), [1; 32]);
     assert!(try_join(&mut sim.nodes[0], &mut joiner, sim.now).is_none());
     assert_eq!(sim.nodes[0].next_presented_token(), None);

@@ -169,21 +169,25 @@ impl Simulation {
         ) {
             self.handshakes.insert((from, bytes.to_vec()));
         }
+
         for to in 0..self.nodes.len() {
             let is_addressed = address == BROADCAST || address == endpoint(to).address;
             if to == from || !is_addressed || self.cuts.contains(&(from, to)) {
                 continue;
             }
+
             let faults = self.faults;
             let mut chance = |percent| self.prng.below(100) < percent;
             let copies = u64::from(!chance(faults.lost)) + u64::from(chance(faults.duplicated));
             let is_damaged = chance(faults.damaged);
             let is_recorded = chance(10);
+
             if chance(faults.replayed) && !self.recorded.is_empty() {
                 let index = self.prng.below(self.recorded.len() as u64) as usize;
                 let (from, _, bytes) = self.recorded[index].clone();
                 self.inject(from, to, bytes);
             }
+
             for _ in 0..copies {
                 let mut bytes = bytes.to_vec();
                 if is_damaged {

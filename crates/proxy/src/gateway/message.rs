@@ -62,10 +62,12 @@ impl<'a> MeshRequest<'a> {
             Err(_) => return Err(MALFORMED),
         };
         let body = head.request_framing().map_err(|_| BAD_LENGTH)?;
+
         let mut headers = Headers::new();
         headers
             .extend_from_slice(head.headers)
             .map_err(|_| TOO_LONG)?;
+
         // Detect loops by counting `X-Forwarded-For` headers, since every proxy adds one.
         let hops = headers
             .iter()
@@ -76,6 +78,7 @@ impl<'a> MeshRequest<'a> {
                 "loop detected: the request has passed too many proxies",
             ));
         }
+
         let is_version_1_1 = head.is_version_1_1;
         let (authority, target) = split_target(target).ok_or(MALFORMED)?;
         let mut hosts = headers
@@ -89,6 +92,7 @@ impl<'a> MeshRequest<'a> {
             ));
         }
         let host = host.unwrap_or(Ok("")).map_err(|_| MALFORMED)?;
+
         let mut upgrades = head.has_connection_option(b"upgrade");
         for header in headers.iter_mut() {
             if let Some(authority) = authority.filter(|_| header.name.eq_ignore_ascii_case("host"))
@@ -103,6 +107,7 @@ impl<'a> MeshRequest<'a> {
                     .any(|it| it.eq_ignore_ascii_case(b"h2c"));
             }
         }
+
         Ok(Some(Self {
             // Reject CONNECT: the instance would then treat other clients' requests as tunnel data.
             method: Some(method)
@@ -258,6 +263,7 @@ fn write_headers(headers: &[Header<'_>], upgrades: bool, out: &mut Vec<u8>) {
     // These headers are forwarded even if `Connection` lists them. Otherwise the next server would frame the message
     // differently.
     const ALWAYS_FORWARDED: [&str; 3] = ["host", "content-length", "transfer-encoding"];
+
     let connection = |it: &&Header<'_>| it.name.eq_ignore_ascii_case("connection");
     for header in headers {
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);
@@ -273,6 +279,7 @@ fn write_headers(headers: &[Header<'_>], upgrades: bool, out: &mut Vec<u8>) {
             // Drop the client's value: only this node knows how the client connected.
 || is("x-forwarded-proto")
             || is("upgrade");
+
         if !is_dropped || (upgrades && is("upgrade")) {
             out.extend_from_slice(header.name.as_bytes());
             out.extend_from_slice(b": ");
@@ -280,6 +287,7 @@ fn write_headers(headers: &[Header<'_>], upgrades: bool, out: &mut Vec<u8>) {
             out.extend_from_slice(b"\r\n");
         }
     }
+
     if upgrades {
         out.extend_from_slice(b"Connection: upgrade\r\n");
     }

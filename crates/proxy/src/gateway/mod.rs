@@ -84,11 +84,13 @@ impl Gateway {
         if self.is_shutting_down {
             self.http2.announce_shutdown();
         }
+
         let streams = &mut self.http2.layer_over(now, streams);
         for service in &mut self.registry.services {
             service.group.poll_health_checks(now, streams);
         }
         self.registry.remove_drained();
+
         let mut start_session = |client, consumed, streams: &dyn Streams| {
             let peer = streams.remote(client).map(|peer| peer.address);
             let session = Session::new(now, client, peer, consumed);
@@ -106,6 +108,7 @@ impl Gateway {
                 start_session(client, Vec::new(), streams);
             }
         }
+
         let cx = &mut GatewayContext {
             now,
             registry: &mut self.registry,

@@ -105,6 +105,7 @@ impl MeshRegistry {
         let mut diversions = Vec::new();
         let mut settings: Vec<(String, ProxySettings)> = Vec::new();
         let mut old_routes = core::mem::take(&mut self.routes);
+
         for (field, value) in fields {
             let field: Vec<_> = field.split(' ').collect();
             let value: Vec<_> = value.split_whitespace().collect();
@@ -141,6 +142,7 @@ impl MeshRegistry {
                 _ => {}
             }
         }
+
         for (name, servers) in &self.listings {
             settings.push((name.clone(), ProxySettings::service_defaults()));
             for (address, region) in servers.iter().filter(|it| is_specified(&it.0)) {
@@ -152,11 +154,13 @@ impl MeshRegistry {
                 ));
             }
         }
+
         instances.truncate(INSTANCES_MAX);
         self.routes.sort_indirect_by_key(MeshRoute::rank);
         // Sort for a predictable round-robin order.
         instances.sort_indirect_by_key(|(_, address, _)| *address);
         self.set_services(&settings, &instances);
+
         for service in &mut self.services {
             let find = |kind| {
                 let mut all = diversions.iter();
@@ -181,6 +185,7 @@ impl MeshRegistry {
         names.sort_indirect();
         names.dedup();
         names.truncate(SERVICES_MAX);
+
         for service in &mut self.services {
             service.is_leaving = !names.iter().any(|name| service.name.as_str() == **name);
             if service.is_leaving {
@@ -188,6 +193,7 @@ impl MeshRegistry {
             }
         }
         self.remove_drained();
+
         for name in names {
             let wanted = settings.iter().find(|(it, _)| it == name);
             let mut wanted =
@@ -197,12 +203,14 @@ impl MeshRegistry {
                 .clone()
                 .map(|(_, address, it)| (*address, it.weight))
                 .collect();
+
             // Only ready replicas are listed, and empty connections from every node would fill their logs.
             let listed = self.listings.get(name);
             let has_only_replicas = listed.is_some_and(|it| weights.len() <= it.len());
             if has_only_replicas && wanted.policy.check == HealthCheck::Connect {
                 wanted.policy.check = HealthCheck::None;
             }
+
             let here = self.region.clone();
             let Some(service) = self.service(name, wanted) else {
                 continue;
@@ -312,27 +320,32 @@ impl MeshRegistry {
         let header = |name: &str| request.header(name);
         let mut query = RouteQuery::new(request.host, request.target, &header);
         query.is_for_virtual_host = request.is_for_virtual_host;
+
         let route = self.matching_route(&query);
         let admitted = match self.pick_service(route, &query) {
             Some(index) if self.services[index].admit(now) => Ok(index),
             Some(_) => Err(LIMITED),
             None => Err(NO_SERVICE),
         };
+
         if let Some(route) = route {
             let stats = &mut self.routes[route].stats;
             stats.requests += 1;
             stats.errors += u64::from(admitted.is_err());
         }
+
         let index = admitted?;
         let service = &self.services[index];
         let mut head = Vec::with_capacity(request.length + 64);
         request.write_head(client, &mut head);
+
         let hashed = &service.settings.hash_header;
         let hashed = match hashed.strip_prefix("cookie:") {
             Some(name) => request.cookie(name),
             None => request.header(hashed),
         };
         let key = hashed.map_or_else(|| hash_address(client), |value| digest(value.trim_ascii()));
+
         let mut pending = ProxiedRequest::new(now, service.id, request, head, key);
         pending.route = route.map(|it| self.routes[it].stats.id);
         pending.copy = self

@@ -167,6 +167,7 @@ pub fn explain_route(
         Host::Name(name) => name.to_string(),
         Host::Address(address) => address.to_string(),
     };
+
     let headers = headers(arguments)?;
     let header = |name: &str| {
         let mut headers = headers.iter();
@@ -176,6 +177,7 @@ pub fn explain_route(
     let mut query = RouteQuery::new(&host, &url.path, &header);
     let registry = &gateway.registry;
     query.is_for_virtual_host = is_web_port(url.port) && registry.virtual_hosts.contains(&host);
+
     let mut taken = None;
     let mut table = report.table("routes", columns![route matches to]);
     for route in &registry.routes {
@@ -190,6 +192,7 @@ pub fn explain_route(
         }
         table.row(cells! { &*route.name, verdict, join_pairs(&route.to).as_str() });
     }
+
     let own = query.service_name().map(|name| (name.into(), 1));
     let to = taken.map_or(own.as_slice(), |route| &route.to);
     instances(registry, now, &with_canaries(registry, to), report);

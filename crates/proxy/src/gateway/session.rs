@@ -148,6 +148,7 @@ impl Session {
             if is_gone || is_requesting && self.service(cx.registry).is_none() {
                 return self.abort(cx, streams);
             }
+
             let rest = self.out.get(self.out_sent..).unwrap_or_default();
             if !rest.is_empty() {
                 let count = streams.write(self.client, rest);
@@ -163,6 +164,7 @@ impl Session {
             }
             self.out.clear();
             self.out_sent = 0;
+
             let next = match self.stage {
                 GatewayStage::Reading => self.read(cx, streams),
                 GatewayStage::Choosing => self.choose(cx, streams),
@@ -196,6 +198,7 @@ impl Session {
         let now = cx.now;
         let peer = self.peer;
         let registry = &mut *cx.registry;
+
         let read = read_head(&mut self.head_buffer, self.client, streams, |bytes| {
             let Some(mut request) = MeshRequest::parse(bytes)? else {
                 return Ok(None);
@@ -203,6 +206,7 @@ impl Session {
             if is_encrypted {
                 request.mark_as_https();
             }
+
             request.is_for_virtual_host = port.is_none_or(is_web_port);
             if request.is_for_virtual_host && !registry.virtual_hosts.contains(request.host) {
                 return Err(MISDIRECTED);
@@ -211,6 +215,7 @@ impl Session {
                 self.out = request.redirect_to_https();
                 return Ok(Some((request.length, GatewayStage::Closing)));
             }
+
             let mut pending = registry.admit(now, &request, peer)?;
             if cx.is_shutting_down {
                 pending.http.disable_keep_alive();
@@ -224,6 +229,7 @@ impl Session {
             self.pending = Some(pending);
             Ok(Some((request.length, GatewayStage::Choosing)))
         });
+
         let deadline = self.active_at + HEAD_TIMEOUT;
         match read {
             Ok(Some(stage)) => {
@@ -252,6 +258,7 @@ impl Session {
             StatusCode::UNAVAILABLE,
             "no instance of the service is available",
         );
+
         let now = cx.now;
         let service = self.service(cx.registry);
         let (Some(service), Some(pending)) = (service, &self.pending) else {
@@ -263,12 +270,14 @@ impl Session {
             self.reject(NO_INSTANCE);
             return None;
         };
+
         let address = service.group.backend_mut(backend)?.address;
         let rules = &service.group.policy;
         let idle = cx
             .idle
             .take((service.id, backend), &rules.tls_mode, streams);
         let server = idle.map_or_else(|| rules.connect(address, Some(self.peer), streams), Ok);
+
         match server {
             Ok(server) => {
                 streams.charge_to(server, self.peer);
@@ -324,6 +333,7 @@ impl Session {
                 return None;
             }
         };
+
         drop_server(upstream, streams);
         self.retry(upstream.backend, problem, cx);
         None
@@ -353,6 +363,7 @@ impl Session {
             pending.since = now;
             self.active_at = now;
         }
+
         let has_more = forwarded > 0 && !pending.http.body.is_done();
         let awaits_body = !pending.http.body.is_done() && streams.readable(self.client).is_empty();
         if awaits_body && streams.state(self.client) != StreamState::Open {
@@ -363,6 +374,7 @@ impl Session {
             ));
             return None;
         }
+
         let pending = self.pending.as_ref()?;
         let out = &mut self.out;
         let read = read_head(&mut self.head_buffer, server, streams, |bytes| {
@@ -390,6 +402,7 @@ impl Session {
             };
             Ok(Some((response.length, found)))
         });
+
         let may_retry = pending.may_retry();
         let since = pending.since;
         let service = self.service(cx.registry)?;
@@ -401,6 +414,7 @@ impl Session {
             .health
             .is_healthy;
         let is_over = has_peer_finished(server, streams);
+
         let problem = match read {
             Ok(Some(response)) => {
                 self.head_buffer.clear();
@@ -442,6 +456,7 @@ impl Session {
                 return None;
             }
         };
+
         let was_closing =
             streams.failure(server) == Some(UNPROCESSED_REQUEST_ERROR) && now < deadline;
         drop_server(upstream, streams);
@@ -541,6 +556,7 @@ impl Session {
         let Some(pending) = &self.pending else { return };
         let latency = now.since(pending.since);
         let may_retry = pending.may_retry();
+
         match response.status {
             101 => {
                 self.count_outcome(cx, false);
@@ -551,6 +567,7 @@ impl Session {
             100..200 => return,
             _ => {}
         }
+
         let has_failed = matches!(response.status, 502..=504);
         // If there is no other instance to try, forward this instance's error, which is more informative than the
         // gateway's.
@@ -564,6 +581,7 @@ impl Session {
             drop_server(upstream, streams);
             return self.retry(upstream.backend, "it answers with 502, 503 or 504", cx);
         }
+
         self.count_outcome(cx, response.status >= 500);
         if let Some(service) = self.service(cx.registry) {
             if let Some(backend) = service.group.backend_mut(upstream.backend) {
@@ -579,6 +597,7 @@ impl Session {
                 service.group.on_success(now, upstream.backend)
             }
         }
+
         self.active_at = now;
         self.stage = GatewayStage::Responding(upstream, response);
     }
@@ -595,6 +614,7 @@ impl Session {
             return Some(SessionPoll::Done);
         };
         let upstream = *upstream;
+
         let up = pending.forward(self.client, upstream, cx.registry, streams);
         let down = response
             .body
@@ -605,6 +625,7 @@ impl Session {
         if up + down > 0 {
             self.active_at = cx.now;
         }
+
         let is_over = has_peer_finished(upstream.server, streams)
             && streams.readable(upstream.server).is_empty();
         let is_stream = matches!(response.body, BodyFraming::Stream);
@@ -616,6 +637,7 @@ impl Session {
             let is_sent = pending.sent == pending.head.len() && pending.http.body.is_done();
             let keeps_server = response.keeps_alive && is_sent && !is_over;
             let key = (pending.service, upstream.backend);
+
             if let Some(backend) = cx.registry.backend(pending.service, upstream.backend) {
                 backend.counters.received_bytes += down as u64;
                 backend.on_connection_closed();
@@ -625,6 +647,7 @@ impl Session {
             } else {
                 drop_server(upstream, streams);
             }
+
             if keeps_client {
                 streams.park(self.client, MESH_PORT);
                 return Some(SessionPoll::Done);
@@ -632,12 +655,14 @@ impl Session {
             self.stage = GatewayStage::Closing;
             return None;
         }
+
         // Use the service's timeout if it is longer, so that a gRPC stream may stay silent for that long.
         let timeout = cx
             .registry
             .get(pending.service)
             .map(|it| it.settings.timeout);
         let deadline = self.active_at + timeout.map_or(STALL_TIMEOUT, |it| it.max(STALL_TIMEOUT));
+
         if is_over
             && let Some(service) = cx.registry.get(pending.service)
             && let Some(backend) = service.group.backend_mut(upstream.backend)
@@ -651,6 +676,7 @@ impl Session {
             // A truncated response must not look complete.
             return Some(self.abort(cx, streams));
         }
+
         if let Some(backend) = cx.registry.backend(pending.service, upstream.backend) {
             backend.counters.received_bytes += down as u64;
         }

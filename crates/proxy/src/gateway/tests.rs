@@ -411,6 +411,7 @@ fn ambiguous_chunk_lines_are_not_forwarded() {
         assert_eq!(rig.read(server), if is_refused { "" } else { body });
         !is_refused
     };
+
     let valid = "1 ;a=\"b c\"\r\nx\r\n0\r\nSum: 1\r\n\r\n";
     assert!(is_forwarded(valid));
     for (at, _) in valid.match_indices(['\r', '\n']).take(9) {
@@ -419,6 +420,7 @@ fn ambiguous_chunk_lines_are_not_forwarded() {
             "{at}"
         );
     }
+
     for body in [
         "1 2\r\n",
         "1;\0\r\n",

@@ -55,6 +55,7 @@ fn messages() -> Vec<(&'static str, RaftMessageBody, &'static str)> {
             snapshot_after: None,
         })
     };
+
     let chunk = SnapshotChunk {
         at: last,
         number: 1,
@@ -70,6 +71,7 @@ fn messages() -> Vec<(&'static str, RaftMessageBody, &'static str)> {
     };
     let index = 9;
     let next = 2;
+
     vec![
         (
             "01",
@@ -162,6 +164,7 @@ fn record_encoding_is_stable() {
     let bytes = Arc::from(*b"xyz");
     let first = 8;
     let entries = entries();
+
     let records = [
         (vote(None), "01 0101000000000000 0700000000000000 00".into()),
         (
@@ -186,6 +189,7 @@ fn record_encoding_is_stable() {
             "05 0377000000000000 7011010000000000 0600000000000000 0900000000000000 02000000 01 01 02 0201000000000000 22".into(),
         ),
     ];
+
     for (record, expected) in records {
         let mut bytes = vec![0xa5; 99];
         record.emit(&mut bytes);

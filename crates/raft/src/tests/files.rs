@@ -211,11 +211,13 @@ fn a_request_for_a_snapshot_survives_truncation_and_images_until_a_newer_snapsho
         }
         Some(recovery.finish().unwrap().2.request?.after)
     }
+
     let after_truncation = |node: &Node| {
         let needed = node.raft.oldest_needed_lsn().unwrap();
         let records = node.log.records().filter(|(lsn, _)| *lsn >= needed);
         recovered_request(records.map(|(_, record)| record.to_vec()))
     };
+
     let mut node = Node::leader();
     let applied = node.raft.applied_index();
     // The damage is found while a snapshot of it is on its way to the disk.
@@ -226,12 +228,14 @@ fn a_request_for_a_snapshot_survives_truncation_and_images_until_a_newer_snapsho
     node.step(Instant::ZERO);
     node.run();
     assert_eq!(after_truncation(&node), Some(applied));
+
     let image = node.raft.to_records().into_iter().map(|record| {
         let mut bytes = Vec::new();
         record.emit(&mut bytes);
         bytes
     });
     assert_eq!(recovered_request(image), Some(applied));
+
     node.snapshot(1);
     assert_eq!(after_truncation(&node), None);
 }
@@ -271,6 +275,7 @@ fn a_file_is_sent_in_a_window_and_no_faster_than_the_follower_writes_it() {
     leader.snapshot(CHUNKS);
     let change = [MembershipChange::Add(member(2))];
     leader.raft.change_membership(&change).unwrap();
+
     let mut now = Instant::ZERO;
     let mut burst = 0;
     for is_disk_stalled in [true, false] {
@@ -285,11 +290,13 @@ fn a_file_is_sent_in_a_window_and_no_faster_than_the_follower_writes_it() {
             new.step(now);
             new.send(now, &mut leader);
         }
+
         if is_disk_stalled {
             let (held, _) = new.raft.status().snapshot_progress.unwrap();
             assert!(held as usize <= RAFT_FILE_WRITES_MAX + RAFT_CHUNKS_IN_FLIGHT_MAX);
         }
     }
+
     assert_eq!(burst, RAFT_CHUNKS_IN_FLIGHT_MAX);
     assert_eq!(new.chunks.len(), CHUNKS);
     assert_eq!(new.raft.applied_index(), leader.raft.applied_index());

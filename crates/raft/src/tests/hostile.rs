@@ -28,6 +28,7 @@ fn body(prng: &mut Prng) -> RaftMessageBody {
         EntryPayload::Data(Arc::from([1, 2])),
         EntryPayload::Members(Arc::new(members.clone())),
     ];
+
     match prng.below(11) {
         0..4 => RaftMessageBody::AppendEntries(AppendEntries {
             previous: position(prng),
@@ -88,6 +89,7 @@ fn invalid_messages_never_undo_a_commit_for_any_seed() {
         let mut log = LogModel::default();
         let mut now = Instant::ZERO;
         let mut commit = 0;
+
         for _ in 0..50 {
             let from = member(2 + prng.below(2) as u8);
             let message = RaftMessage {
@@ -101,6 +103,7 @@ fn invalid_messages_never_undo_a_commit_for_any_seed() {
                 let at = prng.below(bytes.len() as u64) as usize;
                 bytes[at] ^= 1 << prng.below(8);
             }
+
             let _ = raft.receive(now, from.node, &bytes);
             now = now + Duration::from_millis(prng.below(100));
             raft.step(now, log.durable());
@@ -108,6 +111,7 @@ fn invalid_messages_never_undo_a_commit_for_any_seed() {
             log.flush(log.last_lsn());
             while raft.next_message().is_some() {}
             while raft.next_committed().is_some() {}
+
             assert!(raft.status().commit >= commit, "seed {seed}");
             commit = raft.status().commit;
         }

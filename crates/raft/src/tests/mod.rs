@@ -162,6 +162,7 @@ fn recovers_after_truncation_at_any_unneeded_record() {
     let mut raft = start(&log).unwrap();
     raft.bootstrap(&[member(1)]).unwrap();
     run(&mut raft, &mut log);
+
     let mut state = std::vec::Vec::new();
     let mut needed = Lsn(1);
     for letter in b'a'..=b'z' {
@@ -176,6 +177,7 @@ fn recovers_after_truncation_at_any_unneeded_record() {
         needed = raft.oldest_needed_lsn().unwrap_or(needed);
     }
     assert!(needed > Lsn(20));
+
     for first in 1..=needed.0 {
         let mut log = log.clone();
         log.checkpoint(Lsn(first));
@@ -186,6 +188,7 @@ fn recovers_after_truncation_at_any_unneeded_record() {
         apply(&mut raft, &mut state);
         assert_eq!(state, *b"abcdefghijklmnopqrstuvwxyz", "from record {first}");
     }
+
     log.checkpoint(Lsn(needed.0 + 4));
     assert!(start(&log).is_err(), "a part of the snapshot is missing");
 }

@@ -41,6 +41,7 @@ impl Target for ScenarioCluster {
             let arg = args.get(at).ok_or("which node?")?;
             arg.parse().map_err(|_| format!("{arg} is no node"))
         };
+
         match args[0] {
             "cut" => self
                 .cut
@@ -85,6 +86,7 @@ impl ScenarioCluster {
         let first = number(1).unwrap_or(0) as u8;
         let second = number(2).unwrap_or(0);
         let third = number(3).unwrap_or(0);
+
         match args[0] {
             "nodes" => self.bootstrap(first, &args[2..]),
             "silence" => self.silence(args),

@@ -89,6 +89,7 @@ impl Disk {
                     // After a snapshot or at the start of a compacted log, use the hash recorded earlier.
                     let chain = linked.or_else(|| checks.chain_hash_at(position));
                     let chain = chain.ok_or(format!("entry {position:?} comes from nowhere"))?;
+
                     checks.on_entry(position, chain)?;
                     self.entries.insert(index, (entry.term, chain));
                 }

@@ -90,12 +90,14 @@ impl Faults {
         let Some(kind) = self.kinds.get(prng.below(self.kinds.len() as u64) as usize) else {
             return Ok(wait);
         };
+
         let any = prng.below(world.nodes.len() as u64) as usize;
         if prng.one_in(3) {
             world.network.cut.clear();
             world.network.lost = 0;
             world.network.jitter = 500 * MICROSECOND;
         }
+
         match *kind {
             Fault::CrashAny => self.crash(world, any),
             Fault::CrashLeader => {
@@ -192,6 +194,7 @@ fn change_members(world: &mut World) {
     let Some(raft) = leading(world) else {
         return;
     };
+
     let lost = raft.peers().find_map(|peer| {
         let current = members[usize::from(peer.member.node.0) - 1];
         (current != peer.member).then_some(current)
@@ -200,6 +203,7 @@ fn change_members(world: &mut World) {
         let _ = raft.change_membership(&[MembershipChange::Add(current)]);
         return;
     }
+
     let mut changes = Vec::new();
     for _ in 0..1 + prng.below(3) {
         let member = members[prng.below(members.len() as u64) as usize];
@@ -210,6 +214,7 @@ fn change_members(world: &mut World) {
             _ => MembershipChange::Promote(member.node),
         });
     }
+
     let voters = |members: &Membership| {
         let members = members.member_configs().iter();
         members.filter(|it| it.role == MemberRole::Voter).count()
@@ -227,6 +232,7 @@ fn lose_disk(world: &mut World, any: usize) -> Result<(), String> {
     let Some(leader) = world.leader().filter(|leader| *leader != any) else {
         return Ok(());
     };
+
     let is_current = |world: &World, node: NodeId, identity: u64| {
         let node = &world.nodes[usize::from(node.0) - 1];
         node.identity == identity && node.raft.is_some()
@@ -243,6 +249,7 @@ fn lose_disk(world: &mut World, any: usize) -> Result<(), String> {
         && members
             .voters()
             .all(|it| is_current(world, it.node, it.identity));
+
     if is_calm {
         world.crash(any)?;
         let identity = world.cx.prng.next_u64();

@@ -68,6 +68,7 @@ impl ScenarioCluster {
                 _ => self.settings.has_lease_reads = true,
             }
         }
+
         for number in 1..=count {
             let node = NodeId(number);
             let identity = number.into();
@@ -76,6 +77,7 @@ impl ScenarioCluster {
                 ..Node::default()
             });
         }
+
         let members: Vec<_> = self.nodes.iter().map(|node| node.member).collect();
         for number in 1..=count {
             self.prepare(number)?;
@@ -85,6 +87,7 @@ impl ScenarioCluster {
             }
             self.step(usize::from(number) - 1)?;
         }
+
         self.output.clear();
         Ok(())
     }
@@ -136,6 +139,7 @@ impl ScenarioCluster {
         let Some(raft) = &mut node.raft else {
             return Ok(());
         };
+
         loop {
             let before = node.log.durable();
             raft.step(node.now, before);
@@ -151,12 +155,14 @@ impl ScenarioCluster {
                 break;
             }
         }
+
         let number = node.member.node;
         while let Some((to, message)) = raft.next_message() {
             if !self.cut.contains(&(number.0, to.0)) {
                 self.sent.push((number, to, message.to_bytes()));
             }
         }
+
         while let Some(committed) = raft.next_committed() {
             match committed {
                 Committed::Entry(_, EntryPayload::Data(data)) => match data.len() {
@@ -174,6 +180,7 @@ impl ScenarioCluster {
                 }
             }
         }
+
         for (ticket, name) in std::mem::take(&mut node.reads) {
             let what = match raft.read_state(ticket) {
                 ReadState::Waiting => {
@@ -185,6 +192,7 @@ impl ScenarioCluster {
             };
             let _ = writeln!(self.output, "{name} {what}");
         }
+
         let view = raft.status();
         let last_printed = (view.role, view.term, view.leader);
         if node.last_printed.replace(last_printed) != Some(last_printed) {

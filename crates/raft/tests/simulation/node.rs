@@ -291,6 +291,7 @@ impl Node {
                 }
             }
         }
+
         let state = &self.state;
         let answers = &mut cx.answers;
         self.reads.retain(|&(ticket, request, register)| {
@@ -377,6 +378,7 @@ impl Node {
         let Some(raft) = &mut self.raft else {
             return cx.answers.push((request, None));
         };
+
         let is_leader = raft.status().role == RaftRole::Leader;
         let result = match action {
             RegisterAction::Read if is_leader && cx.bug == Some(Bug::ReadsSkipQuorum) => {
@@ -398,6 +400,7 @@ impl Node {
                 })
             }
         };
+
         if result.is_err() {
             cx.answers.push((request, None));
         }

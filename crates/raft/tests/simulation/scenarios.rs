@@ -12,6 +12,7 @@ fn every_scenario_gets_its_answers() {
         .collect();
     paths.sort();
     assert!(paths.len() >= 40, "only {} scenarios", paths.len());
+
     let mut failures = Vec::new();
     for path in paths {
         let name = path
@@ -27,11 +28,13 @@ fn every_scenario_gets_its_answers() {
                 continue;
             }
         };
+
         if is_rewrite && outcome.rewritten != text {
             std::fs::write(&path, outcome.rewritten).expect("it can be written");
         } else {
             failures.extend(outcome.failures);
         }
     }
+
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }

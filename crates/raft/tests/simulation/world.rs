@@ -113,6 +113,7 @@ impl World {
             inline_bytes_max: 100_000,
             ..RaftConfig::default()
         };
+
         let mut world = Self {
             now: 0,
             nodes: (1..=size as u8)
@@ -144,6 +145,7 @@ impl World {
             events: BTreeMap::new(),
             serial: 0,
         };
+
         world.bootstrap()?;
         Ok(world)
     }
@@ -205,6 +207,7 @@ impl World {
             Event::Wake { .. } => return Ok(()),
             _ => None,
         };
+
         if let Some(node) = node
             && self.paused_until[node] > self.now
         {
@@ -214,6 +217,7 @@ impl World {
             self.schedule(self.paused_until[node] - self.now, event);
             return Ok(());
         }
+
         match event {
             Event::Message { from, bytes, .. } => {
                 let node = node.unwrap_or_default();
@@ -326,12 +330,14 @@ impl World {
         let spread = self.cx.prng.below(2 * self.network.jitter);
         self.cx.round_trip = Duration::from_nanos(2 * self.network.latency + spread);
         self.nodes[node].tick(self.now, &mut self.cx)?;
+
         if was_alive && self.nodes[node].raft.is_none() {
             self.incarnations[node] += 1;
             let max = [20 * MILLISECOND, 2 * SECOND][self.cx.prng.below(2) as usize];
             let pause = self.cx.prng.below(max);
             self.start_after(node, pause);
         }
+
         for (from, to, bytes) in std::mem::take(&mut self.cx.sent) {
             self.transmit(from, to, bytes);
         }
@@ -339,6 +345,7 @@ impl World {
             let delay = self.delay();
             self.schedule(delay, Event::Answer { request, outcome });
         }
+
         if self.nodes[node].has_file_work() {
             let time = self.cx.prng.below(self.flush_time[node] / 4 + 1);
             self.wake(node, 50 * MICROSECOND + time);

@@ -132,12 +132,14 @@ impl Connection {
         let peer = reader.u32()?;
         let remote_window = reader.u32()?;
         let packet_bytes_max = reader.u32()?;
+
         let open_failure = |code, reason| {
             let message = Writer::new(number::CHANNEL_OPEN_FAILURE)
                 .u32(peer)
                 .u32(code);
             message.string(reason).string("")
         };
+
         let id = self.channels_opened;
         let reply = match id.checked_add(1) {
             _ if kind != b"session" => open_failure(PROHIBITED, "RayOS forwards nothing"),
@@ -160,6 +162,7 @@ impl Connection {
             }
             _ => open_failure(RESOURCE_SHORTAGE, "too many sessions on this connection"),
         };
+
         self.send(reply);
         Ok(())
     }
@@ -175,6 +178,7 @@ impl Connection {
         let channel = &mut self.channels[index];
         let peer = channel.peer;
         let stage = channel.stage;
+
         let event = match kind {
             number::CHANNEL_CLOSE => {
                 self.channels.swap_remove(index);

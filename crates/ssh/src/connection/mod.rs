@@ -176,10 +176,12 @@ impl Connection {
         if self.version.is_empty() {
             return Ok((self.receive_version(bytes)?, None));
         }
+
         let mut taken = self.fill(bytes, LENGTH_BYTES);
         let Some(head) = self.input.first_chunk() else {
             return Ok((taken, None));
         };
+
         let max = match self.login {
             AuthState::Done => PACKET_BYTES_MAX,
             _ => PREAUTH_PACKET_BYTES_MAX,
@@ -189,9 +191,11 @@ impl Connection {
         if self.input.len() < whole {
             return Ok((taken, None));
         }
+
         let mut packet = mem::take(&mut self.input);
         let payload = self.inbound.open(&mut packet)?;
         let event = self.on_message(payload, is_authorized)?;
+
         if self.held.len() > HELD_MAX || self.inbound.used_bytes > 2 * REKEY_BYTES {
             return Err(SshError::StaleKeys);
         }
@@ -287,12 +291,14 @@ impl Connection {
     ) -> Result<Option<Event>, SshError> {
         let mut reader = Reader::over(payload);
         let kind = reader.u8()?;
+
         if self.login != AuthState::Done {
             self.preauth_packets += 1;
             if self.preauth_packets > PREAUTH_PACKETS_MAX {
                 return Err(SshError::TooManyAttempts);
             }
         }
+
         // Keep accepting ordinary messages after sending our KEXINIT, which the client may not have seen yet.
         let is_open =
             self.is_encrypted && matches!(self.exchange, KexState::Idle | KexState::KexInitSent(_));
@@ -466,6 +472,7 @@ impl Connection {
             }
             _ => return Err(SshError::Unexpected),
         };
+
         let _user = reader.string()?;
         let service = reader.text()?;
         let method = reader.text()?;
@@ -473,6 +480,7 @@ impl Connection {
             self.send_auth_failure();
             return Ok(None);
         }
+
         let is_signed = reader.flag()?;
         let algorithm = reader.text()?;
         let blob = reader.string()?;
@@ -482,6 +490,8 @@ impl Connection {
             self.send_auth_failure();
             return Ok(Some(Event::Refused(fingerprint)));
         }
+
+        // A request without a signature only asks whether the key would be accepted (RFC 4252, 7).
         if !is_signed {
             self.send(
                 Writer::new(number::USERAUTH_PK_OK)
@@ -490,11 +500,13 @@ impl Connection {
             );
             return Ok(None);
         }
+
         let signed = &payload[..payload.len() - reader.0.len()];
         let mut signature = Reader::over(reader.string()?);
         if signature.text()? != algorithm {
             return Err(SshError::Malformed);
         }
+
         let message = Writer::default().string(session).raw(signed).0;
         let blob = blob.to_vec();
         let algorithm = algorithm.to_string();

@@ -70,6 +70,7 @@ fn no_message_panics_or_bypasses_authentication() {
             3 => Client::logged_in(cipher),
             _ => Client::with_shell(cipher, rng.u32(..)),
         };
+
         // Continuing after errors reaches more states than a real client could.
         for _ in 0..60 {
             let mut message = message(rng, &client);
@@ -80,6 +81,7 @@ fn no_message_panics_or_bypasses_authentication() {
             if stage < 2 && rng.u8(..20) == 0 {
                 damage(rng, &mut packet);
             }
+
             let _ = packet
                 .chunks(rng.usize(1..3000))
                 .try_for_each(|part| client.feed(part));
@@ -88,6 +90,7 @@ fn no_message_panics_or_bypasses_authentication() {
                 client.server.exit_channel(0, 1);
             }
         }
+
         let is_harmless = |event: &Event| matches!(event, Event::Refused(_));
         assert!(
             stage > 2 || client.events.iter().all(is_harmless),
@@ -117,6 +120,7 @@ fn no_key_or_signature_panics_or_is_accepted() {
             vec![1; 256],
         ),
     ];
+
     for round in 0..rounds(600) as usize {
         let (blob, signature) = &samples[round % 3];
         let mut parts = [blob.0.clone(), signature.clone()];

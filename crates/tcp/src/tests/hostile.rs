@@ -86,6 +86,7 @@ impl Attack {
             keys[self.prng.below(keys.len() as u64) as usize]
         };
         let seen = self.sniffer.seen.get(&key).copied().unwrap_or_default();
+
         let likely = [0x10, 0x10, 0x18, 0x11, 0x02, 0x12, 0x04, 0x14];
         let mut header = Header {
             sequence: Sequence::new(self.near(seen.acknowledgement)),
@@ -98,6 +99,7 @@ impl Attack {
             window: self.prng.next_u64() as u16 >> self.prng.below(16),
             ..Header::default()
         };
+
         if self.prng.one_in(2) {
             header.timestamps = Some(Timestamps {
                 value: self.prng.below(100_000) as u32,
@@ -118,12 +120,14 @@ impl Attack {
             // SACK blocks do not fit alongside the SYN options.
             header.sack = Default::default();
         }
+
         let mut buffer = [0; HEADER_BYTES_MAX];
         let mut bytes = header.emit(key.1, key.0, &mut buffer).to_vec();
         if self.prng.one_in(10) {
             let at = 12 + self.prng.below(bytes.len() as u64 - 12) as usize;
             bytes[at] = self.prng.next_u64() as u8;
         }
+
         let length = self.prng.below(60_000) as usize >> self.prng.below(16);
         let payload = std::vec![0x5a; if self.prng.one_in(2) { 0 } else { length }];
         let arrival = IncomingSegment {
@@ -147,6 +151,7 @@ impl Attack {
         {
             self.ids.push(id);
         }
+
         if self.ids.is_empty() {
             return;
         }
@@ -213,6 +218,7 @@ fn hostile_segments_break_no_invariant_for_any_seed() {
             ids: Vec::new(),
         };
         let listener = attack.tcp.listen(Tenant::KERNEL, None, PORT, 4).unwrap();
+
         for _ in 0..steps {
             match attack.prng.below(10) {
                 0..6 => attack.segment(),
@@ -223,6 +229,7 @@ fn hostile_segments_break_no_invariant_for_any_seed() {
                 }
                 _ => {}
             }
+
             attack.tcp.transmit(attack.now, &mut attack.sniffer);
             attack.ids.extend(attack.tcp.accept(listener));
             while attack.tcp.next_event(0).is_some() {}
@@ -231,6 +238,7 @@ fn hostile_segments_break_no_invariant_for_any_seed() {
                 *states.entry(view.state.name()).or_insert(0) += 1;
             }
         }
+
         for id in attack.ids {
             attack.tcp.abort(id);
             attack.tcp.release(id);
@@ -244,6 +252,7 @@ fn hostile_segments_break_no_invariant_for_any_seed() {
                 break;
             }
         }
+
         let left: Vec<_> = attack.tcp.connections().collect();
         assert!(
             left.is_empty(),
@@ -253,6 +262,7 @@ fn hostile_segments_break_no_invariant_for_any_seed() {
         );
         assert_eq!(attack.tcp.in_use()[..2], [0; 2]);
     }
+
     assert!(
         states.len() >= 8 || chosen_seed().is_some(),
         "not every state was met: {states:?}"

@@ -260,17 +260,20 @@ fn orphans_are_limited_evicted_first_and_time_out_on_a_zero_window() {
         assert_eq!(server.tcp.write(id, &[1; 5000]), 5000);
         server.tcp.release(id);
     };
+
     let all: [_; 6] = core::array::from_fn(|index| peer(1 + index as u32 % 2, index as u16));
     all.into_iter().for_each(|it| release(&mut server, it));
     server.wait(MILLISECOND);
     // Orphans may use an eighth of all slots.
     assert_eq!(server.used(), [4, 4, 4]);
     assert!(server.was_reset(all[0]) && server.was_reset(all[1]));
+
     for port in 0..29 {
         assert!(server.open(peer(3, port)));
     }
     assert_eq!(server.used(), [32, 3, 3]);
     assert_eq!(server.tcp.view().counters.inbound_evicted, 0);
+
     // The peers answer every probe, but their windows stay closed.
     for _ in 0..16 {
         server.wait(Duration::from_secs(1));
@@ -293,6 +296,7 @@ fn clients_connect_during_a_syn_flood() {
         }
     };
     flood(&mut server, 0);
+
     // The final ACK arrives 100 ms later, while the flood continues.
     for (port, has_timestamps) in [(0, true), (1, false)] {
         let header = Header {
@@ -304,11 +308,13 @@ fn clients_connect_during_a_syn_flood() {
         assert_eq!(syn_ack.mss, Some(1460));
         assert_eq!(syn_ack.window_shift.is_some(), has_timestamps);
         assert_eq!(syn_ack.is_sack_permitted, has_timestamps);
+
         server.wait(Duration::from_millis(100));
         flood(&mut server, 10_000);
         server.send_ack(peer(1, port), b"GET /");
         let id = server.accept().unwrap();
         assert_eq!(server.tcp.readable(id), b"GET /");
+
         let all = server.tcp.connections();
         let (_, view) = all.last().unwrap();
         let segment = if has_timestamps { 1448 } else { 1460 };
@@ -316,6 +322,7 @@ fn clients_connect_during_a_syn_flood() {
             (view.state, view.segment_bytes),
             (TcpState::Established, segment)
         );
+
         server.tcp.abort(id);
         server.tcp.release(id);
     }
@@ -353,9 +360,11 @@ fn a_deferred_listener_accepts_only_clients_that_send_data() {
             .all(|it| server.open(it))
     );
     assert_eq!(server.accept(), None);
+
     server.send_ack(chatty, b"GET /");
     let first = server.accept().unwrap();
     server.tcp.consume(first, 5);
+
     // A parked connection can be accepted again when new data arrives. Its old id is invalid.
     let listener = server.listener;
     server.tcp.park(first, listener);
@@ -364,12 +373,14 @@ fn a_deferred_listener_accepts_only_clients_that_send_data() {
     let again = server.accept().unwrap();
     assert_ne!(first, again);
     assert_eq!(server.tcp.readable(again), b"GET /2");
+
     // A peer that closes without sending data is never accepted.
     let mut end = timestamped_ack(&server.peers.0[&brief], 2);
     end.flags |= flags::FIN;
     server.send(brief, &end, &[]);
     server.send_ack(brief, &[]);
     assert!(server.accept().is_none() && !server.is_open(brief));
+
     server.wait(TIMEOUT);
     assert_eq!(server.tcp.idle_close_count(PORT), 1);
     assert!(server.peers.0[&silent].has(flags::FIN) && server.accept().is_none());

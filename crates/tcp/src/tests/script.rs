@@ -115,6 +115,7 @@ impl Script {
         self.transcript.push_str(line);
         self.transcript.push('\n');
         self.began = self.now;
+
         let mut words = line.split_whitespace();
         let verb = words.next().unwrap();
         let argument = words.clone().next();
@@ -171,6 +172,7 @@ impl Script {
                 self.wait(Duration::from_millis(millis.parse().unwrap()));
             }
         }
+
         self.transmit();
         self.tcp.assert_consistent();
     }
@@ -217,6 +219,7 @@ impl Script {
         let (sequence, bytes) = words[1].split_once('+').unwrap_or((words[1], "0"));
         let bytes: usize = bytes.parse().unwrap();
         header.sequence = Sequence::new(PEER_ISN) + parse_offset(sequence);
+
         let ours = self.our_isn.unwrap_or_default();
         let mut rest = words[2..].iter();
         while let Some(word) = rest.next() {
@@ -245,6 +248,7 @@ impl Script {
                 other => panic!("no such word: {other}"),
             }
         }
+
         let port = self.local_port;
         let payload = std::vec![b'y'; bytes];
         self.tcp.inject(self.now, port, remote(), &header, &payload);
@@ -271,6 +275,7 @@ impl Script {
         if header.has(flags::SYN) {
             self.our_isn.get_or_insert(header.sequence.number());
         }
+
         let ours = Sequence::new(self.our_isn.unwrap_or_default());
         let letters = LETTERS.iter().filter(|(_, flag)| header.has(*flag));
         let letters: String = letters.map(|(letter, _)| letter).collect();
@@ -289,6 +294,7 @@ impl Script {
         if !header.has(flags::RST) {
             let _ = write!(line, " win {}", header.window);
         }
+
         if let Some(bytes) = header.mss {
             let _ = write!(line, " mss {bytes}");
         }
@@ -303,6 +309,7 @@ impl Script {
             self.first_clock.get_or_insert(timestamps.value);
             let _ = write!(line, " ts {}", timestamps.echo);
         }
+
         let millis = self.now.since(self.began).as_millis();
         if millis > 0 {
             let _ = write!(line, " @{millis}");

@@ -137,6 +137,7 @@ impl SegmentSink for Socket<'_> {
         if self.wire.prng.below(1000) < refused {
             return Err(SendError::Busy);
         }
+
         let payload = departure.payload.concat();
         let size = departure.segment_bytes;
         let headers = departure.header.len() + 20;
@@ -145,6 +146,7 @@ impl SegmentSink for Socket<'_> {
             "a segment of {size} with {headers} is too large for the path"
         );
         assert!(payload.len() <= self.wire.conditions.departure_bytes_max.max(size));
+
         let size = if self.wire.conditions.is_coalesced {
             payload.len().max(1)
         } else {
@@ -156,6 +158,7 @@ impl SegmentSink for Socket<'_> {
             if index > 0 && refused > 0 && self.wire.prng.below(1000) < refused {
                 return Ok(payload.len() - start);
             }
+
             let end = payload.len().min(start + size);
             let mut header = departure.header.to_vec();
             let sequence = u32::from_be_bytes([header[4], header[5], header[6], header[7]]);
@@ -165,6 +168,7 @@ impl SegmentSink for Socket<'_> {
                 // Only the last segment of a batch carries FIN and PSH.
                 header[13] &= !0x09;
             }
+
             let packet = Packet {
                 to: 1 - self.side,
                 flow: Flow::new(Tenant::KERNEL, departure.flow.remote, departure.flow.local),

@@ -54,6 +54,7 @@ impl Peer {
         if self.written == self.to_write {
             tcp.shutdown(self.id);
         }
+
         while let bytes @ [_, ..] = tcp.readable(self.id) {
             while self.expected.len() < bytes.len() {
                 let mut block = [0; BLOCK];
@@ -66,6 +67,7 @@ impl Peer {
             self.read += count;
             tcp.consume(self.id, count);
         }
+
         let status = tcp.status(self.id).unwrap();
         assert_eq!(status.end.and_then(|end| end.error_message()), None);
         self.is_done = status.is_end_of_stream && status.is_flushed;
@@ -90,6 +92,7 @@ fn transfer_with(
         Peer::new(client, (11, 22), bytes[0]),
         Peer::new(server, (22, 11), bytes[1]),
     ];
+
     let deadline = sim.now + Duration::from_secs(20_000);
     loop {
         before_step(sim, &mut peers[1].id);
@@ -101,8 +104,10 @@ fn transfer_with(
         }
         assert!(sim.step(deadline), "the transfer stands still");
     }
+
     let took = sim.now.since(start);
     assert_eq!((peers[0].read, peers[1].read), (bytes[1], bytes[0]));
+
     for (peer, tcp) in peers.iter().zip(&mut sim.sides) {
         tcp.release(peer.id);
     }
@@ -229,6 +234,7 @@ fn two_streams_share_a_link_fairly() {
     let mut sim = Simulation::new(9, conditions);
     sim.is_checked = false;
     let pairs = [sim.open(), sim.open()];
+
     let block = [1; 16_384];
     let mut counted = [0_u64; 2];
     let begin = sim.now + Duration::from_secs(5);
@@ -243,6 +249,7 @@ fn two_streams_share_a_link_fairly() {
             }
         }
     }
+
     let total = counted[0] + counted[1];
     let fairness =
         (total * total) as f64 / (2.0 * (counted[0].pow(2) as f64 + counted[1].pow(2) as f64));

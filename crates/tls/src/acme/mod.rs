@@ -146,6 +146,7 @@ impl AcmeOrder {
         if self.requests >= REQUESTS_MAX {
             return Err("the server did not complete the order".into());
         }
+
         self.nonce = response.nonce.unwrap_or_default();
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let location = response
@@ -155,6 +156,7 @@ impl AcmeOrder {
             .retry_after
             .unwrap_or_default()
             .clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
+
         let request = match self.stage {
             _ if body["type"] == "urn:ietf:params:acme:error:badNonce" => self.sign_last_post()?,
             _ if !(200..300).contains(&response.status) => {
@@ -206,6 +208,7 @@ impl AcmeOrder {
         let wanted = self.challenge_type.name();
         let challenge = items(&body["challenges"]).find(|it| it["type"] == wanted);
         let challenge = challenge.ok_or_else(|| format!("the server offers no {wanted} challenge"));
+
         match body["status"].as_str() {
             Some("valid") => {
                 self.authorizations.pop();
@@ -222,6 +225,7 @@ impl AcmeOrder {
                 if !is_base64url || token.len() > TOKEN_BYTES_MAX {
                     return Err("the server's challenge has an invalid token".into());
                 }
+
                 self.has_answered_challenge = true;
                 let key_authorization = format!("{token}.{}", self.account.thumbprint());
                 let proof = match self.challenge_type {

@@ -39,6 +39,7 @@ pub fn send_client_hello(
     let crypto = &config.provider.crypto;
     let shares: Result<Vec<_>, _> = crypto.kx_groups.iter().map(|it| it.start()).collect();
     let shares = shares.map_err(|_| Alert::INTERNAL)?;
+
     let public = shares
         .iter()
         .flat_map(|it| extension(it.group().into(), it.pub_key()));
@@ -61,10 +62,12 @@ pub fn send_client_hello(
         extension(TRANSPORT_PARAMETERS, parameters),
     ]
     .concat();
+
     if let ServerName::DnsName(_) = server_name(name)? {
         let entry = length_prefixed(2, &[name.trim_end_matches('.').as_bytes()]);
         extensions.extend(extension(SERVER_NAME, &length_prefixed(2, &[&[0], &entry])));
     }
+
     let suites = list(crypto.cipher_suites.iter().map(|it| it.suite().into()));
     let random = config.provider.random.bytes::<32>();
     let extensions = length_prefixed(2, &[&extensions]);
@@ -147,23 +150,27 @@ fn on_hello(
     let suite = body.u16()?;
     let compression = body.bytes(1)?;
     let extensions = body.extensions()?;
+
     if !extensions
         .get(SUPPORTED_VERSIONS)
         .is_ok_and(|it| it.0 == TLS_1_3)
     {
         return Err(Alert::PROTOCOL_VERSION);
     }
+
     let mut suites = config.provider.crypto.cipher_suites.iter();
     let suite = suites
         .find(|it| u16::from(it.suite()) == suite)
         .and_then(|it| it.tls13());
     let suite = suite.filter(|_| session.is_empty() && compression == [0]);
+
     let mut share = extensions.get(KEY_SHARE)?;
     let group = share.u16()?;
     let share = share.last_vector(2)?;
     let exchange = shares.into_iter().find(|it| u16::from(it.group()) == group);
     let shared = exchange.and_then(|it| it.complete(share).ok());
     let (suite, shared) = suite.zip(shared).ok_or(Alert::ILLEGAL_PARAMETER)?;
+
     Ok(KeySchedule::new(
         suite,
         true,

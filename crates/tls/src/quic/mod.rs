@@ -101,6 +101,7 @@ impl Handshake {
         if let Side::Client(name, state @ client::State::Start) = &mut self.side {
             *state = client::send_client_hello(config, name, &self.parameters, &mut progress)?;
         }
+
         self.incoming.extend_from_slice(bytes);
         while let [_, a, b, c, ..] = self.incoming[..] {
             let length = 4 + u32::from_be_bytes([0, a, b, c]) as usize;
@@ -110,6 +111,7 @@ impl Handshake {
             let Some(message) = self.incoming.get(..length) else {
                 break;
             };
+
             match &mut self.side {
                 Side::Server(state) => {
                     *state = core::mem::take(state).on_message(
@@ -125,6 +127,7 @@ impl Handshake {
                 }
             }
             self.incoming.drain(..length);
+
             let level = if progress.is_complete {
                 EncryptionLevel::Application
             } else if progress.handshake_keys.is_some() {

@@ -44,6 +44,7 @@ impl State {
             }
             Self::Done => return Err(Alert::UNEXPECTED_MESSAGE),
         };
+
         let hello = ClientHello::parse(config, message)?;
         if chosen.is_some_and(|it| it != hello.suite) {
             return Err(Alert::ILLEGAL_PARAMETER);
@@ -54,12 +55,14 @@ impl State {
                 Some(_) => Err(Alert::ILLEGAL_PARAMETER),
             };
         };
+
         let exchange = group.start_and_complete(share);
         let exchange = exchange.map_err(|_| Alert::ILLEGAL_PARAMETER)?;
         let own_share = extension(exchange.group.into(), &exchange.pub_key);
         let server_hello = hello.server_hello(&config.provider.random.bytes(), &own_share);
         hellos.extend(message.iter().chain(&server_hello));
         progress.outgoing[0].extend(server_hello);
+
         let mut schedule =
             KeySchedule::new(hello.suite, false, &hellos, exchange.secret.secret_bytes());
         progress.handshake_keys = Some(schedule.handshake_keys());
@@ -78,6 +81,7 @@ impl<'a> ClientHello<'a> {
         let suites = body.vector(2)?;
         let compression = body.vector(1)?;
         let extensions = body.extensions()?;
+
         let versions = extensions
             .get(SUPPORTED_VERSIONS)
             .map_err(|_| Alert::PROTOCOL_VERSION)?;
@@ -88,6 +92,7 @@ impl<'a> ClientHello<'a> {
         if !session.is_empty() || compression != [0] {
             return Err(Alert::ILLEGAL_PARAMETER);
         }
+
         let protocols = extensions
             .get(ALPN)
             .map_err(|_| Alert::NO_APPLICATION_PROTOCOL)?;
@@ -98,6 +103,7 @@ impl<'a> ClientHello<'a> {
             != HTTP3
         {}
         extensions.get(TRANSPORT_PARAMETERS)?;
+
         let mut own = config.provider.crypto.cipher_suites.iter();
         let suite = own.find(|own| parse_u16_list(suites).any(|it| it == u16::from(own.suite())));
         let suite = suite
@@ -174,6 +180,7 @@ impl<'a> ClientHello<'a> {
             .key
             .choose_scheme(&schemes)
             .ok_or(Alert::HANDSHAKE_FAILURE)?;
+
         let extensions = length_prefixed(
             2,
             &[
@@ -182,6 +189,7 @@ impl<'a> ClientHello<'a> {
             ],
         );
         let mut flight = message(ENCRYPTED_EXTENSIONS, &[&extensions]);
+
         let entries = chain
             .cert
             .iter()
@@ -192,6 +200,7 @@ impl<'a> ClientHello<'a> {
             &[&[0], &length_prefixed(3, &[&entries])],
         ));
         schedule.add_to_transcript(&flight);
+
         let signature = signer.sign(&schedule.content_to_sign());
         let signature = extension(
             signer.scheme().into(),
@@ -199,6 +208,7 @@ impl<'a> ClientHello<'a> {
         );
         let verify = message(CERTIFICATE_VERIFY, &[&signature]);
         schedule.add_to_transcript(&verify);
+
         let finished = schedule.finished_message();
         schedule.add_to_transcript(&finished);
         Ok([flight, verify, finished].concat())

@@ -135,20 +135,24 @@ impl Pc {
             }
             model.step(bus);
         }
+
         self.now = if has_more || self.board.lock().0.is_interrupting {
             self.now + Duration::from_millis(1)
         } else {
             self.devices.next_deadline(self.now).unwrap()
         };
+
         self.devices.poll(self.now);
         self.devices
             .route_input(Keymap::Us, &mut |key| self.keys.push((key.code, key.value)));
+
         for index in 0..DISKS_MAX {
             while let Some(done) = self.devices.disk(index).and_then(|it| it.completed()) {
                 self.results.push(done.result);
                 self.reclaim(done.request.data);
             }
         }
+
         while let Some(port) = self.devices.network_port(0)
             && let Some(frame) = port.receive()
         {
@@ -465,6 +469,7 @@ fn transfers_segments_of_any_size_and_a_bad_sector_fails_only_its_request() {
                 .flat_map(|(it, size)| it.bytes()[..size * 512].to_vec())
                 .collect::<Vec<_>>()
         };
+
         for operation in [Write, Read] {
             pc.buffers
                 .iter_mut()
@@ -476,6 +481,7 @@ fn transfers_segments_of_any_size_and_a_bad_sector_fails_only_its_request() {
             assert_eq!(std::mem::take(&mut pc.results), [Ok(()); 2]);
             assert!(pc.board.lock().0.disk[512..].starts_with(&contents(&pc)));
         }
+
         pc.board.lock().0.bad_sector = Some(3);
         pc.submit(Read, 64, &[1]);
         pc.load();
@@ -569,6 +575,7 @@ fn malformed_descriptors_do_not_affect_other_devices_on_the_hub() {
         (DISK.into(), ""),
         (HUB.into(), ""),
     ];
+
     let mut pc = usb(cases.iter().map(|it| it.0.clone()).collect());
     let view = pc.view();
     for (unit, (_, reason)) in view.units[1..].iter().zip(cases) {
@@ -579,6 +586,7 @@ fn malformed_descriptors_do_not_affect_other_devices_on_the_hub() {
         );
         assert!(!unit.model.contains('\x1b'));
     }
+
     assert!(view.units.last().unwrap().reason.contains("five hubs"));
     assert_eq!((view.devices[0].errors, view.devices[0].resets), (7 * 6, 0));
     pc.assert_works();

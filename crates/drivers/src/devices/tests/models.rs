@@ -36,6 +36,7 @@ impl Model for Nvme {
                 self.done[queue] += 1;
                 let [head, data, more, argument, count] =
                     [0, 24, 32, 40, 48].map(|at| bus.number(rings[0] + 64 * index + at, 8));
+
                 let mut is_good = true;
                 match (queue, head as u8) {
                     (0, 1) => self.io[0] = data,
@@ -66,6 +67,7 @@ impl Model for Nvme {
                     }
                     _ => {}
                 }
+
                 let status = u32::from(!is_good) << 1 | !round as u32 & 1;
                 bus.write_words(
                     rings[1] + 16 * index + 12,
@@ -112,6 +114,7 @@ impl Model for Ahci {
             if bus.get(0x138) & 1 << slot == 0 || bus.get(0x120) & 1 != 0 {
                 continue;
             }
+
             let header = bus.address(0x100) + 32 * slot;
             let count = bus.number(header + 2, 2);
             let table = bus.number(header + 8, 8);
@@ -121,6 +124,7 @@ impl Model for Ahci {
                 .collect();
             let code = bus.number(table + 2, 1);
             let sector = bus.number(table + 4, 3);
+
             let is_alone = bus.get(0x134) == 0 && bus.get(0x138) == 1 << slot;
             let is_good = match code {
                 0xec => {
@@ -138,6 +142,7 @@ impl Model for Ahci {
                 0x60 | 0x61 => bus.transfer(sector, &segments, code == 0x61),
                 _ => is_alone && bus.transfer(sector, &segments, code == 0x35),
             };
+
             if is_good {
                 [0x134, 0x138]
                     .into_iter()

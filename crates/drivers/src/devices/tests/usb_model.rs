@@ -63,6 +63,7 @@ impl Usb {
     fn run_command(&mut self, bus: &mut Bus, parameter: u64, control: u64) -> (u32, u64) {
         let mut slot = control >> 24;
         let endpoint = control >> 16 & 31;
+
         match control >> 10 & 63 {
             9 => {
                 slot = (1..256)
@@ -91,6 +92,7 @@ impl Usb {
             16 => drop(self.rings.insert((slot, endpoint), parameter)),
             _ => {}
         }
+
         (SUCCESS, slot)
     }
 
@@ -105,6 +107,7 @@ impl Usb {
         let route = *self.slots.get(&slot)? as usize;
         let descriptors = self.devices.get(route.wrapping_sub(1)).map_or(HUB, |it| it);
         let is_adapter = [ECM, NCM].contains(&descriptors);
+
         match kind {
             2 => drop(self.setups.insert(slot, buffer.0.to_le_bytes())),
             3 => {
@@ -181,6 +184,7 @@ impl Usb {
                 return Some(STALL);
             }
         }
+
         Some(SUCCESS)
     }
 

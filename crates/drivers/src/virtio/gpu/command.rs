@@ -95,6 +95,7 @@ impl GpuCommand {
                 bytes,
             } => (0x0106, &[&[resource, 1], &halves(address), &[bytes, 0]]),
         };
+
         // No flags, no fence, no context.
         let header = [kind, 0, 0, 0, 0, 0];
         let mut length = 0;
@@ -169,6 +170,7 @@ mod tests {
         let resource = 7;
         let size = SIZE;
         assert_eq!(emitted(GpuCommand::Create { resource, size }), expected);
+
         let part = Rectangle {
             x: 1,
             y: 2,
@@ -186,6 +188,7 @@ mod tests {
             0, 0, 0,
         ];
         assert_eq!(transfer[24..], tail);
+
         let lengths = [
             (GpuCommand::DisplayInfo, 24),
             (GpuCommand::Unref { resource }, 32),

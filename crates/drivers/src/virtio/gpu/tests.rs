@@ -92,6 +92,7 @@ impl Host {
             }
             command => panic!("no command {command:x}"),
         }
+
         response[..4].copy_from_slice(&status.to_le_bytes());
         response
     }

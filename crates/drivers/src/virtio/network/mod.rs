@@ -108,6 +108,7 @@ impl ExtraQueuePairs {
             receiver.prepare_sleep()?;
             started.push((receiver, VirtioTxQueue::start(device, settings, pair)?));
         }
+
         for (index, queues) in started.into_iter().enumerate() {
             let session = Session::new(device.duplicate(), *settings, queues);
             if index == self.all.len() {
@@ -123,6 +124,7 @@ impl ExtraQueuePairs {
                 it.facts.is_link_up = true;
             });
         }
+
         if count > 0 {
             let queue = Virtqueue::start(device, 2 * settings.pairs, 4, settings.features)?;
             self.control = Some((queue, SharedMemory::allocate(ACK_AT + 1)?));

@@ -122,6 +122,7 @@ impl VirtioRxQueue {
             let Some(buffer) = self.buffers.remove(used.token) else {
                 continue;
             };
+
             let end = HEADER_START + used.bytes as usize;
             if end < FRAME_START + ETHERNET_BYTES {
                 counters.receive_errors += 1;
@@ -129,6 +130,7 @@ impl VirtioRxQueue {
                 self.refill(frames);
                 continue;
             }
+
             let raw_header = buffer.bytes()[HEADER_START..].first_chunk();
             let raw_header = raw_header.filter(|_| self.reports_checksums);
             let state = raw_header.map(|raw_header| {
@@ -139,6 +141,7 @@ impl VirtioRxQueue {
             });
             let mut frame = Frame::new(buffer, FRAME_START..end);
             (frame.checksums, frame.pending) = state.unwrap_or_default();
+
             counters.received_frames += 1;
             counters.received_bytes += frame.len() as u64;
             return Ok(Some(frame));

@@ -84,6 +84,7 @@ impl VirtioNetConfig {
         }
         let required = [(MAC, "a MAC address; attach it with mac=")];
         let features = negotiate(transport, wanted, &required)?;
+
         let fields = read_config(transport, |transport| {
             let address: [u8; 6] =
                 core::array::from_fn(|index| transport.config_u8(MAC_AT + index));
@@ -95,6 +96,7 @@ impl VirtioNetConfig {
         if is_multicast || hardware_address == [0; 6] {
             return invalid("MAC address", hardware_address[0]);
         }
+
         let mtu = match features & MTU {
             0 => DEFAULT_MTU,
             _ => usize::from(mtu),
@@ -102,6 +104,7 @@ impl VirtioNetConfig {
         if !(MTU_MIN..=MTU_MAX).contains(&mtu) {
             return invalid("mtu", mtu as u64);
         }
+
         let pairs = match features & QUEUE_PAIRS {
             0 => 1,
             _ => transport.config_u16(PAIRS_AT).clamp(1, u16::MAX / 2),
@@ -110,6 +113,7 @@ impl VirtioNetConfig {
             table_entries: transport.config_u16(RSS_TABLE_AT),
             hash_types: transport.config_u32(RSS_HASHES_AT),
         });
+
         Ok(Self {
             pairs,
             rss,

@@ -90,8 +90,10 @@ fn steers_flows_to_extra_pairs_once_they_have_buffers_and_after_a_reset() {
     config[8] = 3;
     let device = FakeDevice::new(MAC | PAIRS_AND_RSS, &config, &[256; 7]);
     let mut card = attached(&device);
+
     card.poll(NOW, DeviceEvent::default()).unwrap();
     assert!(device.take(6).is_none() && device.take(2).is_none());
+
     let pairs = card.spread_flows(2);
     for _ in 0..2 {
         card.poll(NOW, DeviceEvent::default()).unwrap();
@@ -102,9 +104,11 @@ fn steers_flows_to_extra_pairs_once_they_have_buffers_and_after_a_reset() {
         ];
         assert_eq!(command.readable[..expected.len()], expected);
         device.complete(6, &command, &[0]);
+
         device.complete(4, &device.take(4).unwrap(), &[0; 72]);
         assert!(card.receive().is_none() && pairs[0].with(|it| it.receive()).is_none());
         let frame = pairs[1].with(|it| it.receive()).unwrap();
+
         card.stop();
         let refused = pairs[0]
             .with(|it| it.transmit_borrowed(frame, 0))
@@ -114,6 +118,7 @@ fn steers_flows_to_extra_pairs_once_they_have_buffers_and_after_a_reset() {
         card.reclaim();
         card.attach(device.transport(), NOW).unwrap();
     }
+
     assert_eq!(card.counters().received_frames, 2);
 }
 
@@ -354,9 +359,11 @@ fn random_data_from_the_card_ends_in_frames_or_a_protocol_error() {
                     card.flush();
                 }
             }
+
             while let Some(frame) = card.receive() {
                 card.recycle(frame);
             }
+
             if card.prepare_sleep().is_err() || card.poll(NOW, DeviceEvent::default()).is_err() {
                 card.stop();
                 device.reset();

@@ -111,6 +111,7 @@ fn fields_that_would_change_the_meaning_in_http1_are_refused() {
         ("web", "web@other"),
         ("|:path", "|x 1|:path"),
     ];
+
     let added = added.iter().map(|it| format!("{POST}|{it}"));
     for fields in added.chain(replaced.map(|(old, new)| POST.replace(old, new))) {
         let mut rig = Rig::server();
@@ -186,6 +187,7 @@ fn random_frames_cause_no_panic_and_no_leak() {
         (SETTINGS, [0, 4, 0, 0, 0, 1].to_vec()),
         (GOAWAY, [0, 0, 0, 1, 0, 0, 0, 0].to_vec()),
     ];
+
     for seed in 0..5000 {
         let mut prng = Prng::new(seed);
         let (mut rig, mut ids) =
@@ -199,6 +201,7 @@ fn random_frames_cause_no_panic_and_no_leak() {
                 .filter(|_| seed % 2 == 1)
                 .filter_map(|it| rig.headers(*it, 0, POST)),
         );
+
         for _ in 0..20 {
             let (kind, payload) = &usual[prng.below(usual.len() as u64) as usize];
             let (flags, stream) = match *kind {
@@ -214,12 +217,14 @@ fn random_frames_cause_no_panic_and_no_leak() {
                 let at = prng.below(bytes.len() as u64) as usize;
                 bytes[at] ^= 1 << prng.below(8);
             }
+
             rig.below.write(rig.peer, &bytes);
             let id = ids[prng.below(3) as usize];
             rig.read(id);
             rig.above()
                 .write(id, b"HTTP/1.1 200 OK\r\nContent-Length: 50\r\n\r\n");
         }
+
         rig.below.abort(rig.peer);
         ids.iter().for_each(|id| rig.above().release(*id));
         assert_eq!(rig.above().accept(PORT), None);

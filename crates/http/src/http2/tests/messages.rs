@@ -14,6 +14,7 @@ const ENDLESS: &[u8] = b"HTTP/1.1 200 OK\r\n\r\n";
 fn both_messages_are_translated_with_their_trailers_even_byte_by_byte() {
     let mut rig = Rig::server();
     rig.below.read_max = 1;
+
     let id = rig
         .headers(1, 0, &std::format!("{POST}|cookie a=1|cookie b=2"))
         .expect("a request");
@@ -23,6 +24,7 @@ fn both_messages_are_translated_with_their_trailers_even_byte_by_byte() {
         rig.read(id),
         "POST / HTTP/1.1\r\nhost: web\r\ncookie: a=1; b=2\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\nsum: 5\r\n\r\n"
     );
+
     for byte in b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nGrpc-Status: 0\r\n\r\n" {
         assert_eq!(rig.above().write(id, &[*byte]), 1);
     }
@@ -37,6 +39,7 @@ fn both_messages_are_translated_with_their_trailers_even_byte_by_byte() {
             "1 grpc-status 0 END"
         ]
     );
+
     rig.now = rig.now + Duration::from_secs(60);
     rig.above();
     assert_eq!(rig.frames(), ["0 goaway 0"]);

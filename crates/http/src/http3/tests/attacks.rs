@@ -99,6 +99,7 @@ fn unknown_version_is_negotiated_and_noise_leaves_no_state() {
     let hello = hellos(1).remove(0);
     let mut other = hello.clone();
     other[1..5].copy_from_slice(b"\x1a\x2a\x3a\x4a");
+
     rig.deliver(SERVER, rig.client_address, &mut other[..1199]);
     rig.deliver(SERVER, rig.client_address, &mut other);
     let mut replies = Vec::new();
@@ -115,6 +116,7 @@ fn unknown_version_is_negotiated_and_noise_leaves_no_state() {
         ]
         .concat()]
     );
+
     for _ in 0..3000 {
         let mut noise = hello.clone();
         noise[rig.prng.below(40) as usize] ^= 1 + rig.prng.below(255) as u8;
@@ -169,6 +171,7 @@ fn each_violation_ends_the_connection_with_its_reason() {
         (&stream_frame(6, b"\0", false), "unexpected HTTP/3 stream"),
         (b"\x04\x02\0\x20", "an HTTP/3 control stream was closed"),
     ];
+
     for (payload, reason) in cases {
         let mut rig = Rig::new(0);
         let id = rig.open();
@@ -188,9 +191,11 @@ fn a_bad_request_or_a_lack_of_memory_costs_only_that_request() {
         None
     );
     assert_eq!(rig.sides[SERVER].counters.malformed_messages, 1);
+
     rig.sides[SERVER].quic.shared.memory.set_spare_heap_bytes(0);
     assert_eq!(rig.inject(&stream_frame(4, &headers(&[]), true)), None);
     assert_eq!(rig.counters(SERVER).out_of_memory, 1);
+
     rig.sides[SERVER]
         .quic
         .shared
@@ -198,6 +203,7 @@ fn a_bad_request_or_a_lack_of_memory_costs_only_that_request() {
         .set_spare_heap_bytes(usize::MAX);
     let request = headers(&[("x-new", "1")]);
     assert_eq!(rig.inject(&stream_frame(8, &request, false)), None);
+
     let id = rig.streams(SERVER).accept(SERVICE).unwrap();
     let mut text = Vec::new();
     assert_eq!(
@@ -205,6 +211,7 @@ fn a_bad_request_or_a_lack_of_memory_costs_only_that_request() {
         (2, None)
     );
     rig.read(SERVER, id, &mut text);
+
     assert_eq!(rig.inject(&[0x0d, 8, request.len() as u8]), None);
     rig.read(SERVER, id, &mut text);
     assert_eq!(
@@ -219,6 +226,7 @@ fn random_frames_break_nothing_and_leak_nothing() {
     for _ in 0..short_or_long(150, 4_500) {
         let id = rig.open();
         let mut accepted = Vec::new();
+
         while rig.sides[SERVER]
             .quic
             .connections()
@@ -258,8 +266,10 @@ fn random_frames_break_nothing_and_leak_nothing() {
                 let index = prng.below(frame.len() as u64) as usize;
                 frame[index] = prng.below(256) as u8;
             }
+
             rig.inject(&frame);
             rig.sides[SERVER].quic.transmit(&mut |_, _| {});
+
             accepted.extend(rig.streams(SERVER).accept(SERVICE));
             if let Some(id) = accepted.pop_if(|_| rig.prng.one_in(3)) {
                 rig.read(SERVER, id, &mut Vec::new());
@@ -268,6 +278,7 @@ fn random_frames_break_nothing_and_leak_nothing() {
                 rig.streams(SERVER).release(id);
             }
         }
+
         accepted
             .into_iter()
             .for_each(|id| rig.streams(SERVER).release(id));

@@ -167,6 +167,7 @@ impl Rig {
                 );
             }
         }
+
         let deadlines = self.sides.iter().filter_map(|it| it.quic.next_deadline());
         let Some(next) = deadlines
             .chain(self.link.keys().next().map(|(at, _)| *at))
@@ -178,6 +179,7 @@ impl Rig {
         self.sides
             .iter_mut()
             .for_each(|it| it.quic.shared.now = self.now);
+
         while let Some(first) = self.link.first_entry().filter(|it| it.key().0 <= self.now) {
             let (to, client, mut datagram) = first.remove();
             self.deliver(to, client, &mut datagram);

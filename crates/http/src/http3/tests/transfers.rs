@@ -9,11 +9,13 @@ fn echo(rig: &mut Rig, id: StreamId, length: usize, mut meanwhile: impl FnMut(&m
     rig.prng.fill(&mut body);
     let head = format!("POST /echo HTTP/1.1\r\nhost: node\r\ncontent-length: {length}\r\n\r\n");
     let ids = [id, rig.send_request(id, head.as_bytes())];
+
     let fields = format!("content-length: {length}\r\n\r\n");
     let outgoing = [
         body.clone(),
         [b"HTTP/1.1 200 OK\r\n", fields.as_bytes(), &body].concat(),
     ];
+
     let mut written = [0; 2];
     let mut read = [Vec::new(), Vec::new()];
     rig.until(|rig| {
@@ -27,6 +29,7 @@ fn echo(rig: &mut Rig, id: StreamId, length: usize, mut meanwhile: impl FnMut(&m
         meanwhile(rig, read[CLIENT].len());
         (0..2).all(|side| rig.streams(side).state(ids[side]) == StreamState::Ended)
     });
+
     assert!(
         read[SERVER]
             == [
@@ -45,6 +48,7 @@ fn echo(rig: &mut Rig, id: StreamId, length: usize, mut meanwhile: impl FnMut(&m
             ]
             .concat()
     );
+
     (0..2).for_each(|side| rig.streams(side).release(ids[side]));
 }
 

@@ -179,6 +179,7 @@ impl StreamTable {
         self.opened[kind] += 1;
         let is_own = id & 1 == self.side;
         let is_uni = id & UNIDIRECTIONAL != 0;
+
         let is_refused = !is_uni
             && !shared
                 .memory
@@ -189,6 +190,7 @@ impl StreamTable {
         } else {
             STREAM_BYTES
         };
+
         let window = if is_uni { UNI_WINDOW } else { BUFFER_INITIAL };
         let stream = QuicStream {
             receive_buffer: QuicReceiveBuffer::default(),
@@ -209,6 +211,7 @@ impl StreamTable {
             is_refused,
             charged,
         };
+
         self.charged += charged;
         self.all.insert(id, Box::new(stream));
         self.changed.insert(id);
@@ -441,6 +444,7 @@ impl StreamTable {
         let Some(stream) = self.all.get_mut(&id) else {
             return;
         };
+
         // Grow the buffer if most of it was in flight at once.
         let more = stream.capacity;
         let is_tight = stream.send_buffer.sent.saturating_sub(range.start) > more as u64 * 3 / 4;
@@ -455,6 +459,7 @@ impl StreamTable {
             stream.charged += more;
             self.charged += more;
         }
+
         stream.send_buffer.on_acknowledged(range);
         if is_last && !stream.is_cancelled() {
             stream.send_state = SendState::Delivered;
@@ -536,12 +541,14 @@ impl StreamTable {
                 self.sendable.remove(&id);
                 continue;
             };
+
             let before = stream.send_buffer.sent;
             let limit = stream
                 .peer_limit
                 .min(before + self.peer_limit - self.sent_bytes);
             let range = stream.send_buffer.take(length_max, limit);
             self.sent_bytes += stream.send_buffer.sent - before;
+
             let is_last = stream.send_state == SendState::Finishing
                 && range.end == stream.send_buffer.written();
             if is_last {
@@ -550,6 +557,7 @@ impl StreamTable {
                 self.sendable.remove(&id);
                 continue;
             }
+
             put_varints(
                 out,
                 &[
