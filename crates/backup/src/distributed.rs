@@ -159,6 +159,7 @@ async fn try_save_group(
     let Some(last) = group.last() else {
         return Ok(Ok(()));
     };
+
     archive.end_chunk().await?;
     for offset in (0..last.record.size_bytes().max(1)).step_by(PIECE_BYTES as usize) {
         let members = if offset == 0 {
@@ -166,6 +167,7 @@ async fn try_save_group(
         } else {
             core::slice::from_ref(last)
         };
+
         let mut identity = Vec::from(offset.to_le_bytes());
         let mut bytes = 0;
         for object in members {
@@ -175,6 +177,8 @@ async fn try_save_group(
             }
             bytes += HEADER_BYTES + (object.piece_at(offset).end - offset) as usize;
         }
+
+        // The ID comes from the entries and not from the data, so unchanged objects are not read again.
         let id = archive.repository.key.hash("objects", &identity);
         if !archive.is_stored(id).await? {
             let mut chunk = Vec::with_capacity(bytes);
@@ -187,6 +191,7 @@ async fn try_save_group(
         }
         archive.append_chunk(id, bytes).await?;
     }
+
     for _ in group {
         archive.manifest.count(Some("object"));
     }
@@ -250,6 +255,7 @@ pub async fn restore(
                 let write = async move |_| writer.write(data).await.map(|()| writer);
                 writer = run(node, write).await?;
             }
+
             let original = ObjectRecord {
                 etag,
                 modified_secs,

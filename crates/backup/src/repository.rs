@@ -444,6 +444,7 @@ impl<B: Backend> Repository<B> {
     /// No chunk is removed while a manifest or an index is unreadable, or while another writer has a lock.
     pub async fn prune(&mut self, node: u8, keep: usize, removed_nodes: &[u8]) -> Result<usize> {
         self.announce(LockIntent::None).await?;
+
         let mut kept = BTreeSet::new();
         let mut own_count = 0_usize;
         let mut removed_count = 0;
@@ -453,6 +454,7 @@ impl<B: Backend> Repository<B> {
             let Some(manifest) = self.listed_manifest(number).await? else {
                 continue;
             };
+
             let author = manifest.node;
             let mut is_last_copy = authors.insert(author);
             for volume in manifest.sections.iter().filter_map(Section::local_volume) {
@@ -461,6 +463,7 @@ impl<B: Backend> Repository<B> {
             let is_orphan = removed_nodes.contains(&author) && !is_last_copy;
             let is_expired = own_count >= keep && (author == node || is_orphan);
             own_count += usize::from(author == node);
+
             self.refresh_lock().await?;
             if is_expired {
                 removed_count += 1;
@@ -469,6 +472,7 @@ impl<B: Backend> Repository<B> {
                 kept.insert(number);
             }
         }
+
         if !self.has_other_writer() {
             self.remove_unused_chunks(&kept).await?;
         }
@@ -481,6 +485,7 @@ impl<B: Backend> Repository<B> {
         while let Some(after) = next {
             let (mut unused, last) = self.chunk_batch(after).await?;
             next = last;
+
             // Backups share most of their index.
             let mut seen = BTreeSet::new();
             for number in kept {
@@ -501,6 +506,7 @@ impl<B: Backend> Repository<B> {
                     }
                 }
             }
+
             while !unused.is_empty() {
                 let ids = Vec::from_iter(unused.iter().copied().take(REMOVAL_IDS_MAX));
                 self.announce(LockIntent::Remove(ids.clone())).await?;
@@ -509,6 +515,7 @@ impl<B: Backend> Repository<B> {
                 if has_new_backup || self.has_other_writer() {
                     return Ok(());
                 }
+
                 for id in ids {
                     self.refresh_lock().await?;
                     self.backend.remove(&chunk_name(id)).await?;

@@ -469,6 +469,7 @@ impl Volume {
             image: self.snapshots.len() as u64 - 1,
             used_bytes: (self.current.len() * BLOCK_BYTES) as u64,
         });
+
         let volume = DistributedVolume {
             name: "db".into(),
             id: 1,
@@ -479,6 +480,7 @@ impl Volume {
             unix_secs: 0,
         };
         let kind = SectionKind::DistributedVolume(volume);
+
         let mut archive = now(ArchiveWriter::new(&mut repository, 1)).unwrap();
         assert_eq!(
             now(save_changes(
@@ -490,6 +492,7 @@ impl Volume {
             )),
             Ok(Ok(()))
         );
+
         self.snapshots.push(self.current.clone());
         now(archive.finish()).unwrap().1
     }

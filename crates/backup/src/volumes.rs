@@ -108,11 +108,13 @@ pub async fn save(
     let random = archive.repository.backend.random();
     let snapshot = format!("{SNAPSHOT_PREFIX}{series}:{}", Hex(&random[..8]));
     run(node, async |node| node.catalog.refresh().await).await?;
+
     let mut members: SortedMap<String, Vec<String>> = SortedMap::new();
     for name in names(node) {
         let group = groups.get(&name).unwrap_or(&name).clone();
         members.entry(group).or_default().push(name);
     }
+
     let mut outcomes = Vec::new();
     for (group, names) in &members {
         let mut is_atomic = names.len() <= SNAPSHOT_VOLUMES_MAX;
@@ -129,12 +131,14 @@ pub async fn save(
                 archive.repository.refresh_lock().await?;
             }
         }
+
         if !is_atomic && names.len() > 1 {
             let note =
                 format!("some writes of {group}, whose volumes were not taken at one instant");
             archive.manifest.left_out.push(note);
         }
     }
+
     run(node, async |node| node.catalog.refresh().await).await?;
     let mut skipped = Vec::new();
     for (name, mut outcome) in outcomes {
@@ -142,6 +146,7 @@ pub async fn save(
         let Ok(record) = node.volumes().get(name) else {
             continue;
         };
+
         let earlier = previous.iter().find(|it| it.is_of_volume(record.id, name));
         if outcome.is_ok() {
             let base = earlier.and_then(|section| {
@@ -154,6 +159,7 @@ pub async fn save(
             });
             outcome = save_volume(node, name, &record, &snapshot, base, archive).await?;
         }
+
         if let Err(failure) = outcome {
             carry_over(archive, record.id, name, earlier, &failure.text).await?;
             skipped.push(name.clone());
@@ -214,6 +220,7 @@ async fn save_volume(
         Ok(snapshot) => snapshot,
         Err(error) => return Ok(Err(error.into())),
     };
+
     let source = ClusterSnapshot {
         node,
         id: record.id,
@@ -228,10 +235,12 @@ async fn save_volume(
         snapshot: snapshot.name.clone(),
         unix_secs: archive.manifest.unix_secs,
     };
+
     // A rollback can shrink a volume.
     let saved = base.as_ref().and_then(|it| it.section.distributed_volume());
     let has_shrunk = saved.is_some_and(|it| it.bytes > volume.bytes);
     let base = base.filter(|_| !has_shrunk);
+
     let block_count = volume.bytes / BLOCK_BYTES as u64;
     let kind = SectionKind::DistributedVolume(volume);
     save_changes(&source, kind, block_count, base, archive).await
@@ -250,6 +259,7 @@ pub async fn save_changes(
         archive.resume_section(base.section).await?;
     }
     let base_image = base.map(|it| it.image);
+
     let mut rest = 0..block_count;
     while !rest.is_empty() {
         let changes = match source.changes(base_image, rest.clone()).await {
@@ -257,6 +267,7 @@ pub async fn save_changes(
             Err(failure) => return Ok(Err(failure)),
         };
         rest.start = changes.end;
+
         for extent in changes.extents {
             if extent.is_hole {
                 archive.add(ArchiveEntry::Hole(extent.blocks)).await?;
@@ -272,6 +283,7 @@ pub async fn save_changes(
         }
         archive.repository.refresh_lock().await?;
     }
+
     archive.end_section(kind).await.map(Ok)
 }
 

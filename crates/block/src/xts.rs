@@ -100,6 +100,7 @@ mod tests {
         .map(|digits| parse_hex(digits, &mut [0; 32]).unwrap().try_into().unwrap());
         let xts = Xts::new(&data, &tweak);
         let plaintext: [u8; SECTOR_BYTES] = core::array::from_fn(|at| at as u8);
+
         for (number, ends) in [
             (
                 0xff,
@@ -128,6 +129,7 @@ mod tests {
                 format!("{} {}", Hex(&sector[..16]), Hex(&sector[496..])),
                 ends
             );
+
             xts.decrypt(number, &mut sector);
             assert_eq!(sector, plaintext);
         }

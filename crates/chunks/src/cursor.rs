@@ -159,6 +159,7 @@ impl Cursor {
         if !segment.row.range.overlaps(self.range) {
             return;
         }
+
         // The blocks before the buffer are never written again.
         let end = segment.buffer_offset();
         self.records = segment.buffer[start.saturating_sub(end)..].to_vec();
@@ -166,6 +167,7 @@ impl Cursor {
             self.find_records(store);
             return;
         }
+
         let skipped = start % BLOCK_BYTES;
         let wanted = skipped..skipped + end - start;
         let first = segment_blocks(slot).start + (start / BLOCK_BYTES) as u64;

@@ -135,6 +135,7 @@ impl Testbed {
                         text: "unreadable".into(),
                     });
                 }
+
                 for block in blocks {
                     let end = output.len() + BLOCK_BYTES;
                     if let Some(bytes) = self.blocks.get(&block) {
@@ -151,6 +152,7 @@ impl Testbed {
                         text: "full".into(),
                     });
                 }
+
                 for (block, part) in blocks.zip(bytes.chunks(BLOCK_BYTES)) {
                     self.written_bytes += BLOCK_BYTES as u64;
                     self.set_block(block, Some(part.to_vec()));

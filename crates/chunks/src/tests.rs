@@ -125,6 +125,7 @@ fn a_power_cut_after_any_request_keeps_what_was_flushed() {
     for requests in 0.. {
         let mut bed = Testbed::new(POOL_BYTES);
         bed.requests_left = requests;
+
         let mut durable = 0;
         for time in 0..8 {
             // Slots and rows change hands all the time.
@@ -140,17 +141,20 @@ fn a_power_cut_after_any_request_keeps_what_was_flushed() {
             }
             durable = time + 1;
         }
+
         // The pool may commit at any time.
         bed.undo.clear();
         bed.cut_power();
         let count = bed.times(QUIET).len() as u64;
         assert!(count >= durable);
+
         bed.write(QUIET, count..count + 1, 10);
         bed.cut_power();
         assert_eq!(bed.times(QUIET), Vec::from_iter(0..=count));
         for stream in bed.store.list("") {
             assert!(bed.times(&stream.name).len() <= 1 || stream.name == QUIET);
         }
+
         if durable == 8 {
             return;
         }

@@ -25,9 +25,11 @@ pub(crate) fn append(
     };
     let free = (fat.geometry.cluster_bytes() - used) as usize;
     let (slack, rest) = data.split_at(data.len().min(free));
+
     let size = u32::try_from(data.len()).ok();
     let size = size.and_then(|bytes| item.size.checked_add(bytes));
     let size = size.ok_or(FatError::FileTooLong)?;
+
     // All or nothing: check that this transaction can find enough free clusters.
     let mut probe = *search;
     for _ in 0..rest.len().div_ceil(fat.geometry.cluster_bytes() as usize) {
@@ -36,8 +38,10 @@ pub(crate) fn append(
             return Ok(None);
         }
     }
+
     let (new_chain, _) = extend(fat, search, ChainBuilder::default(), rest)?;
     fill(fat, last, used as usize, slack)?;
+
     let next = new_chain.first;
     let (first, stage) = match (last, next) {
         (0, first) => (first, CommitStage::Visible),

@@ -105,6 +105,7 @@ impl FatReader {
             self.is_checked = !is_longer.transpose()?.unwrap_or(false);
             return Ok(true);
         }
+
         let in_cluster = self.at % fat.geometry.cluster_bytes();
         let mut chain = match self.chain {
             None => ClusterChain::new(fat.geometry, self.first)?,
@@ -114,6 +115,7 @@ impl FatReader {
             let cluster = chain.cluster;
             return Err(FatError::BrokenChain { cluster }.into());
         }
+
         let sector = fat.geometry.sector_of(chain.cluster);
         let bytes = fat
             .sectors
@@ -121,6 +123,7 @@ impl FatReader {
         let from = in_cluster as usize % SECTOR_BYTES;
         let count = (SECTOR_BYTES - from).min((self.size - self.at) as usize);
         consume(&bytes[from..from + count]);
+
         self.at += count as u32;
         self.chain = Some(chain);
         Ok(true)
@@ -165,6 +168,7 @@ pub(crate) fn extend(
     if size.is_none() {
         return Err(FatError::FileTooLong.into());
     }
+
     let mut left = data;
     while !left.is_empty() {
         if new_chain.first == 0 || new_chain.last_used == fat.geometry.cluster_bytes() {
@@ -182,6 +186,7 @@ pub(crate) fn extend(
             new_chain.last = cluster;
             new_chain.last_used = 0;
         }
+
         let sector = fat.geometry.sector_of(new_chain.last) + u64::from(new_chain.last_used) / 512;
         let (chunk, rest) = left.split_at(left.len().min(SECTOR_BYTES));
         fat.sectors.replace(sector, CommitStage::Unreferenced)?[..chunk.len()]
@@ -191,6 +196,7 @@ pub(crate) fn extend(
         new_chain.size += chunk.len() as u32;
         left = rest;
     }
+
     adjust_free_hint(fat, search.found, 0)?;
     Ok((new_chain, data.len() - left.len()))
 }

@@ -65,6 +65,7 @@ impl SlotCursor {
         if self.next >= SLOTS_MAX {
             return Ok(None);
         }
+
         let in_directory = u64::from(self.next) / SLOTS_PER_SECTOR as u64;
         let (sector, chain) = match (self.first, fat.geometry.root) {
             (0, RootDirectory::Sectors { first, count }) => {
@@ -87,6 +88,7 @@ impl SlotCursor {
                 (sector, Some(chain))
             }
         };
+
         let index = self.next as usize % SLOTS_PER_SECTOR;
         let at = SlotLocation { sector, index };
         let slot = at.read(fat.sectors)?;
@@ -175,6 +177,7 @@ impl DirectoryWalk {
                 return None;
             }
         };
+
         if !self.assembly.belongs_to(&short) {
             self.parts.clear();
         }
@@ -285,6 +288,7 @@ impl FatLookup {
                 }
                 continue;
             }
+
             let slot = match self.end {
                 Some(_) => DirectorySlot::End,
                 None => DirectorySlot::parse(&bytes, fat.geometry.kind),
@@ -293,6 +297,7 @@ impl FatLookup {
             if let DirectorySlot::Short(short) = slot {
                 self.note_short(&short);
             }
+
             let is_named = |item: &FatEntry| item.name.eq_ignore_case(&self.name);
             let alias = match slot {
                 DirectorySlot::Short(short) => {
@@ -306,6 +311,7 @@ impl FatLookup {
                 return Ok(FatLookupResult::Present(Box::new(item)));
             }
         }
+
         self.absent(fat.geometry, None)
     }
 
@@ -346,6 +352,7 @@ impl FatLookup {
             (None, Some(index)) => self.candidates[index],
             (None, None) => return Err(FatError::NoShortName.into()),
         };
+
         let is_last = match self.vacancy {
             Some(_) => self.is_vacancy_last,
             None => self.end.is_some(),
@@ -358,6 +365,7 @@ impl FatLookup {
             (0, RootDirectory::Sectors { .. }) => None,
             _ => self.walk.slots.chain.map(|chain| chain.cluster),
         };
+
         Ok(FatLookupResult::Absent(VacantSlots {
             at: self.vacancy,
             skipped: self.end.filter(|end| is_last && is_elsewhere(end)),

@@ -156,10 +156,12 @@ impl FatFormat {
     fn fill_boot(&self, bytes: &mut Sector) {
         let is_fat32 = self.kind == FatType::Fat32;
         let blocks = |sectors: u64| sectors / self.block_sectors;
+
         // Jump over the parameter block to a halt loop.
         let code_at = if is_fat32 { 90 } else { 62 };
         put(bytes, 0, &[0xeb, code_at as u8 - 2, 0x90]);
         put(bytes, 3, OEM_NAME);
+
         put(
             bytes,
             11,
@@ -169,6 +171,7 @@ impl FatFormat {
         put(bytes, 14, &(blocks(self.reserved) as u16).to_le_bytes());
         bytes[16] = TABLES as u8;
         bytes[21] = MEDIA;
+
         // Obsolete CHS geometry, which some systems still expect.
         put(bytes, 24, &[63, 0, 255, 0]);
         put(bytes, 28, &self.hidden.to_le_bytes());
@@ -176,6 +179,7 @@ impl FatFormat {
             Ok(sectors) if !is_fat32 => put(bytes, 19, &sectors.to_le_bytes()),
             _ => put(bytes, 32, &(blocks(self.sectors) as u32).to_le_bytes()),
         }
+
         let extended = if is_fat32 {
             put(
                 bytes,
@@ -195,11 +199,13 @@ impl FatFormat {
             );
             36
         };
+
         put(bytes, extended, &[0x80, 0, 0x29]);
         put(bytes, extended + 3, &self.serial.to_le_bytes());
         put(bytes, extended + 7, &LABEL);
         put(bytes, extended + 18, self.kind.name().as_bytes());
         put(bytes, extended + 23, b"   ");
+
         put(bytes, code_at, &[0xf4, 0xeb, 0xfd]);
         put(bytes, 510, &[0x55, 0xaa]);
     }

@@ -60,6 +60,7 @@ impl FatGeometry {
         if !matches!(sector[0], 0xeb | 0xe9) {
             return invalid("its first sector does not begin with a jump");
         }
+
         let sector_bytes = u16_at(sector, 11);
         if !sector_bytes.is_power_of_two() || !(128..=4096).contains(&sector_bytes) {
             return invalid("its sectors have an impossible size");
@@ -69,6 +70,7 @@ impl FatGeometry {
                 bytes: sector_bytes,
             });
         }
+
         let scale = u64::from(sector_bytes) / SECTOR_BYTES as u64;
         let sectors_per_cluster = u32::from(sector[13]) * scale as u32;
         if !sectors_per_cluster.is_power_of_two() {
@@ -77,11 +79,13 @@ impl FatGeometry {
         if sectors_per_cluster > CLUSTER_SECTORS_MAX {
             return invalid("its clusters are larger than 64 KiB");
         }
+
         let reserved = u64::from(u16_at(sector, 14)) * scale;
         let tables = sector[16];
         if reserved == 0 || tables == 0 || tables > TABLES_MAX {
             return invalid("it has no file allocation table, or too many");
         }
+
         let root_entries = u64::from(u16_at(sector, 17));
         let total = match u16_at(sector, 19) {
             0 => u64::from(u32_at(sector, 32)),
@@ -90,6 +94,7 @@ impl FatGeometry {
         if total > partition_sectors {
             return invalid("it is larger than the partition");
         }
+
         let table_sectors = match u16_at(sector, 22) {
             0 => u64::from(u32_at(sector, 36)),
             sectors => u64::from(sectors),
@@ -100,11 +105,13 @@ impl FatGeometry {
         if table_sectors == 0 || data_first >= total {
             return invalid("its tables leave no room for data");
         }
+
         let clusters = (total - data_first) / u64::from(sectors_per_cluster);
         let is_fat32 = u16_at(sector, 22) == 0;
         if clusters == 0 {
             return invalid("it has no clusters");
         }
+
         // A 16-bit table size of zero means the FAT32 layout.
         let kind = if is_fat32 {
             FatType::Fat32
@@ -116,12 +123,14 @@ impl FatGeometry {
         if clusters > kind.clusters_max() {
             return invalid("it has more clusters than its tables can address");
         }
+
         // If the FAT is too small, only the clusters that it covers are used.
         let bits = table_sectors * SECTOR_BYTES as u64 * 8;
         let table_entries = bits / kind.entry_bits();
         if table_entries <= 2 {
             return invalid("its tables are empty");
         }
+
         let mut geometry = Self {
             kind,
             sectors_per_cluster,
@@ -137,6 +146,7 @@ impl FatGeometry {
             info_sector: None,
             label: label(sector, if is_fat32 { 71 } else { 43 }),
         };
+
         if is_fat32 {
             geometry.parse_fat32(sector, reserved, scale)?;
         } else if root_sectors == 0 {

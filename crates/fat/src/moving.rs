@@ -35,6 +35,7 @@ pub(crate) fn rename(
     let Some(at) = publish(fat, search, name, found, entry)? else {
         return Ok(None);
     };
+
     let old = item.at.read(fat.sectors)?;
     let is_one_write = at.sector == item.at.sector;
     // Pass the earliest stage, so that the sector keeps the stage that `publish` gave it.
@@ -43,6 +44,7 @@ pub(crate) fn rename(
     slot[CONTENTS_AT..].copy_from_slice(&old[CONTENTS_AT..]);
     // An empty file needs no mark, because it has no clusters that both entries could claim.
     set_moving(slot, !is_one_write && first != 0);
+
     let stage = if is_one_write {
         CommitStage::Visible
     } else {

@@ -31,6 +31,7 @@ pub(crate) fn publish(
         }
         FatLookupResult::Absent(vacancy) => vacancy,
     };
+
     let timestamp = fat.sectors.timestamp();
     let short = match entry {
         EntryTarget::File { first, size } => {
@@ -38,6 +39,7 @@ pub(crate) fn publish(
         }
         EntryTarget::Directory { first } => ShortEntry::directory(vacancy.short, first, timestamp),
     };
+
     let at = if let Some(at) = vacancy.at {
         insert(fat.sectors, vacancy, at, name, &short)?
     } else {
@@ -48,6 +50,7 @@ pub(crate) fn publish(
         let Some(cluster) = search.next_free(fat)? else {
             return Ok(None);
         };
+
         start_chain(fat, cluster)?;
         set_link(fat, tail, FatLink::Next(cluster), CommitStage::Visible)?;
         let sector = fat.geometry.sector_of(cluster);
@@ -56,6 +59,8 @@ pub(crate) fn publish(
         adjust_free_hint(fat, 1, 0)?;
         SlotLocation { sector, index }
     };
+
+    // An end marker in an earlier sector would hide the new entry.
     if let Some(skipped) = vacancy.skipped {
         let sector = fat.sectors.modify(skipped.sector, CommitStage::After)?;
         let slots = sector.chunks_mut(SLOT_BYTES).skip(skipped.index);

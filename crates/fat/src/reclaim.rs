@@ -222,12 +222,14 @@ impl ClusterReclaimer {
             FatLink::End => None,
             FatLink::Free | FatLink::Unusable => return Err(broken()),
         };
+
         // An entry that spans two sectors cannot be changed atomically.
         let may_truncate = !is_link_split(fat.geometry, cluster);
         let is_truncated = needed == Some(1) && next.is_some() && may_truncate;
         if is_truncated {
             set_link(fat, cluster, FatLink::End, CommitStage::Visible)?;
         }
+
         if let Some((byte, bit)) = self.mark_bit(marks, cluster) {
             if *byte & bit != 0 {
                 return Err(broken());
@@ -238,6 +240,7 @@ impl ClusterReclaimer {
         if self.marked > fat.geometry.clusters {
             return Err(broken());
         }
+
         self.chain = next.filter(|_| !is_truncated).map(|cluster| Marking {
             cluster,
             needed: needed
@@ -259,6 +262,7 @@ impl ClusterReclaimer {
         let Some(Move { entry, repair }) = &mut self.moved else {
             return Ok(false);
         };
+
         match repair {
             Some(MoveRepair::RemoveSource(source)) => {
                 remove(fat.sectors, source, CommitStage::Visible)?
@@ -274,6 +278,7 @@ impl ClusterReclaimer {
                     *repair = Some(MoveRepair::End);
                     return Ok(false);
                 };
+
                 let key = |item: &FatEntry| (item.first, item.size, item.is_directory);
                 if key(&item) != key(entry) {
                     if item.is_directory {
@@ -288,6 +293,7 @@ impl ClusterReclaimer {
                 return Ok(false);
             }
         }
+
         *repair = None;
         Ok(true)
     }
@@ -312,6 +318,7 @@ impl ClusterReclaimer {
                 *self = Self::round(fat.geometry, marks, cluster, sweep.totals);
                 return Ok(None);
             };
+
             let is_used = *byte & bit != 0;
             let mut link = read_link(fat, cluster)?;
             let at = sector_of_link(fat.geometry, cluster);
@@ -320,12 +327,14 @@ impl ClusterReclaimer {
                 seen = Some(at);
                 is_changed = sync_copies(fat, at)?;
             }
+
             if matches!(link, FatLink::Next(_) | FatLink::End) && !is_used {
                 set_link(fat, cluster, FatLink::Free, CommitStage::After)?;
                 sweep.totals.clusters += 1;
                 link = FatLink::Free;
                 is_changed = true;
             }
+
             sweep.totals.free +=
                 u32::from(link == FatLink::Free && is_usable(fat.geometry, cluster));
             sweep.next += 1;
@@ -334,6 +343,7 @@ impl ClusterReclaimer {
                 break;
             }
         }
+
         self.sweep = Some(sweep);
         Ok(None)
     }

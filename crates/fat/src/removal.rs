@@ -68,6 +68,7 @@ impl ChainToFree {
         let mut usable = 0;
         let mut changes = 0;
         let mut sector = 0;
+
         while fat.geometry.has_cluster(self.next) && freed < Self::CLUSTERS_PER_CALL {
             let at = sector_of_link(fat.geometry, self.next);
             if at != sector {
@@ -77,6 +78,7 @@ impl ChainToFree {
             if changes > Self::SECTORS_PER_CALL {
                 break;
             }
+
             let next = match read_link(fat, self.next)? {
                 FatLink::Free | FatLink::Unusable => {
                     self.next = 0;
@@ -85,11 +87,13 @@ impl ChainToFree {
                 FatLink::Next(next) if self.next != self.last => next,
                 FatLink::Next(_) | FatLink::End => 0,
             };
+
             set_link(fat, self.next, FatLink::Free, CommitStage::After)?;
             freed += 1;
             usable += u32::from(is_usable(fat.geometry, self.next));
             self.next = next;
         }
+
         if !fat.geometry.has_cluster(self.next) {
             self.next = 0;
         }

@@ -96,6 +96,7 @@ pub(crate) fn set_link(
         FatLink::Next(next) => next,
         FatLink::End | FatLink::Unusable => FAT32_MASK,
     };
+
     let (sector, at) = entry_position(fat.geometry, cluster);
     match fat.geometry.kind {
         FatType::Fat32 => {
@@ -115,6 +116,7 @@ pub(crate) fn set_link(
             };
             let [low, high] = (((value & 0xfff) as u16) << shift).to_le_bytes();
             let [low_mask, high_mask] = mask.to_le_bytes();
+
             let first = &mut fat.sectors.modify(sector, stage)?[at];
             *first = (*first & !low_mask) | low;
             let second = if at + 1 < SECTOR_BYTES {
@@ -125,6 +127,7 @@ pub(crate) fn set_link(
             *second = (*second & !high_mask) | high;
         }
     }
+
     copy(fat, sector, stage)?;
     if is_link_split(fat.geometry, cluster) {
         copy(fat, sector + 1, stage)?;

@@ -67,6 +67,7 @@ fn the_size_of_a_new_volume_selects_its_fat_type() {
         (1 << 24, FatType::Fat32),
         (u64::from(u32::MAX), FatType::Fat32),
     ];
+
     for (sectors, kind) in cases {
         let format = FatFormat::new(sectors, 1, 2048, 1).expect("it can be made");
         let geometry = geometry_of(&format).expect("it is one");
@@ -75,6 +76,7 @@ fn the_size_of_a_new_volume_selects_its_fat_type() {
             (kind, "RAYOS"),
             "{sectors}"
         );
+
         let end = geometry.sector_of(geometry.clusters + 2);
         assert!(end <= sectors && sectors - end < 2 * u64::from(geometry.sectors_per_cluster));
         match geometry.root {
@@ -82,6 +84,7 @@ fn the_size_of_a_new_volume_selects_its_fat_type() {
             RootDirectory::Sectors { count, .. } => assert_eq!(count, 32),
         }
     }
+
     assert!(FatFormat::new(127, 1, 0, 1).is_none());
     assert!(FatFormat::new(1 << 32, 1, 0, 1).is_none());
 }
@@ -130,6 +133,7 @@ fn no_damaged_link_makes_another_files_sectors_overwritable() {
             entry[26] = first;
             crate::put(entry, 28, &size.to_le_bytes());
         }
+
         let fat = &mut FatVolume { sectors, geometry };
         let links = (2..6).map(|it| (it, FatLink::Next(it + 2)));
         for (cluster, link) in links
@@ -140,8 +144,10 @@ fn no_damaged_link_makes_another_files_sectors_overwritable() {
         }
         crate::overwritable_sectors(fat, "boot.log", 128)
     };
+
     let own = Ok([2, 4, 6].map(|it| geometry.sector_of(it)).to_vec());
     assert_eq!(locate(None), own);
+
     for cluster in 2..9 {
         for link in (1..10)
             .map(FatLink::Next)
@@ -196,6 +202,7 @@ fn setting_a_link_preserves_its_neighbours_and_updates_all_tables() {
         let sectors = &mut Memory::default();
         let geometry = &geometry;
         let fat = &mut FatVolume { sectors, geometry };
+
         let mut model = BTreeMap::new();
         let mut prng = Prng::new(5);
         for _ in 0..20_000 {
@@ -205,17 +212,21 @@ fn setting_a_link_preserves_its_neighbours_and_updates_all_tables() {
             set_link(fat, cluster, set, CommitStage::Unreferenced).unwrap();
             model.insert(cluster, set);
         }
+
         for cluster in 2..geometry.clusters + 2 {
             let expected = model.get(&cluster).copied().unwrap_or(FatLink::Free);
             assert_eq!(read_link(fat, cluster), Ok(expected), "{cluster}");
         }
+
         for sector in 0..geometry.table_sectors {
             let at = geometry.table_first + sector;
             let copy = *fat.sectors.read(at + geometry.table_sectors).unwrap();
             assert_eq!(*fat.sectors.read(at).unwrap(), copy);
         }
+
         let splits = (2..geometry.clusters + 2).filter(|cluster| is_link_split(geometry, *cluster));
         assert_eq!(splits.count() > 0, kind == FatType::Fat12);
+
         let outside = geometry.clusters + 2;
         assert!(read_link(fat, outside).is_err());
         assert!(read_link(fat, 0).is_err());
@@ -244,6 +255,7 @@ fn short_names_are_those_that_other_systems_make() {
             "{long}"
         );
     }
+
     for (long, first) in [
         ("a long name.text", "ALONGN~1TEX"),
         ("Grüße.md", "GR__E~1 MD "),
@@ -256,8 +268,10 @@ fn short_names_are_those_that_other_systems_make() {
         let different: std::collections::BTreeSet<_> = all.iter().collect();
         assert_eq!(different.len(), all.len());
     }
+
     // Computed by hand from the long name specification.
     assert_eq!(checksum(b"THEQUI~1FOX"), 0x07);
+
     assert_eq!(
         format!("{}", display_name(b"README  TXT", (true, false))),
         "readme.TXT"

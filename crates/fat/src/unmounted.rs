@@ -65,6 +65,7 @@ pub fn overwritable_sectors(
     if geometry.kind == FatType::Fat32 {
         return Ok(sectors);
     }
+
     let name = LongName::parse(name).map_err(FatError::from)?;
     let mut is_used = vec![false; geometry.clusters as usize + 2];
     let mut directories = vec![geometry.root_cluster()];

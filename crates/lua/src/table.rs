@@ -360,6 +360,7 @@ impl Lua {
             }
             self.heap.tables[table.0].lazy_fields = None;
         }
+
         let length = self.heap.tables[table.0].array.len();
         let start = if key.is_nil() {
             0
@@ -370,6 +371,7 @@ impl Lua {
         } else {
             return Err(self.error_at(0, b"invalid key to 'next'"));
         };
+
         let data = &self.heap.tables[table.0];
         for position in start..length + data.nodes.len() {
             self.meter.charge(1)?;

@@ -179,6 +179,7 @@ impl Lua {
             return Err(self.error("stack overflow"));
         }
         self.meter.grow(&mut self.callers, depth, FRAME_BYTES)?;
+
         let prototype = &self.chunks[chunk].prototypes[prototype];
         let first = args.function + 1;
         let parameters = prototype.parameters;
@@ -196,6 +197,7 @@ impl Lua {
             tail_calls: 0,
             concat_last: None,
         };
+
         self.grow_stack(frame.end)?;
         self.copy_values(first..self.top, base, parameters as u32)?;
         if chunk != self.frame.chunk {
@@ -297,6 +299,7 @@ impl Lua {
                 first + b as usize
             }
         };
+
         match op {
             Op::Move => self.stack[slot] = read(b),
             Op::Add

@@ -181,6 +181,7 @@ fn the_deepest_nesting_fits_a_small_stack() {
                 "a=function() ",
             ] {
                 assert!(compile(nested.repeat(300).as_bytes(), "s").is_err());
+
                 let source = format!(
                     "local depth, message = 0
                     local function f()
@@ -197,9 +198,11 @@ fn the_deepest_nesting_fits_a_small_stack() {
                 );
             }
         }
+
         let list = "local t for i = 1, 20000 do t = { t } end collectgarbage()";
         assert_eq!(outcome(list, AMPLE), "Nil");
     };
+
     thread::Builder::new()
         .stack_size(96 << 10)
         .spawn(test)

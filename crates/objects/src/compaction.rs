@@ -187,6 +187,7 @@ impl ObjectNode {
     ) -> ObjectStoreResult<bool> {
         // The format version takes a byte of the chunk.
         let bytes_max = self.state().memtable_bytes_max.clamp(1, CHUNK_BYTES - 1);
+
         // Join a small page with the next, so that the index shrinks with the catalog.
         let mut next = None;
         if rows.iter().map(CatalogPage::row_bytes).sum::<usize>() <= bytes_max / 4
@@ -197,10 +198,12 @@ impl ObjectNode {
             next = self.catalog.look_up(read).await.ok();
         }
         let rows = Vec::from_iter(rows.into_iter().chain(next.iter().flat_map(OldPage::rows)));
+
         let mut expected = merged;
         let replaced = [old].into_iter().chain(&next);
         expected.extend(replaced.map(|it| (it.field.clone(), it.value.clone())));
         let mut writes = SortedMap::from_iter(expected.iter().map(|it| (it.0.clone(), Vec::new())));
+
         let mut rest = &rows[..];
         let mut writers = Vec::new();
         while writers.is_empty() || !rest.is_empty() {
@@ -213,6 +216,7 @@ impl ObjectNode {
                 row_count: rows.len(),
                 unconfirmed,
             };
+
             let field = match rest.first() {
                 Some((end, _)) => ["i/", field_name(end)?].concat(),
                 None => next.as_ref().unwrap_or(old).field.clone(),
@@ -221,6 +225,7 @@ impl ObjectNode {
             expected.push(self.read_lease(&writer).await?);
             writers.push(writer);
         }
+
         let writes = writes.into_iter().collect();
         let result = self.catalog.swap(CatalogSwap { expected, writes }).await;
         writers.into_iter().for_each(ObjectWriter::record_misses);

@@ -146,11 +146,13 @@ impl ObjectNode {
             let remove = move |edit: &mut CatalogEdit<'_>| node.remove_leases(edit);
             return self.catalog.edit(remove).await;
         }
+
         let _permit = self.lock_lease().await?;
         let Some(Lease { field, rest, .. }) = self.state().leases.current[kind as usize].take()
         else {
             return Ok(());
         };
+
         let old = String::clone(&field);
         let node = self.clone();
         drop(field);
@@ -162,6 +164,7 @@ impl ObjectNode {
             node.remove_leases(edit)
         });
         edit.await?;
+
         self.state().leases.current[kind as usize] = Some(Lease {
             field,
             rest,

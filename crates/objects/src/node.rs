@@ -376,6 +376,7 @@ impl ObjectNode {
                 .iter()
                 .all(|it| it.1 == ReplicaState::Healthy)
         };
+
         let has_damage = |shard: usize, member: &ShardMember| {
             let heartbeat = self.heartbeat_of(member.node);
             heartbeat.is_some_and(|it| it.damaged.contains(shard))
@@ -389,6 +390,7 @@ impl ObjectNode {
             let intact = members.filter(|it| self.is_writable(**it) && !has_damage(shard, it));
             intact.count() < map.replicas
         };
+
         if !map
             .shards
             .iter()
@@ -429,6 +431,7 @@ impl ObjectStoreEngine {
             stored: ShardSet::ALL,
             ..ReplicaHeartbeat::default()
         };
+
         let tasks = LocalSet::default();
         tasks.handle().set_now(now);
         let state = ObjectNodeState {
@@ -439,6 +442,7 @@ impl ObjectStoreEngine {
             memtable_bytes_max: DISTSTORE_MEMTABLE_BYTES,
             ..ObjectNodeState::default()
         };
+
         let node = ObjectNode {
             number,
             tasks: tasks.handle().clone(),
@@ -446,6 +450,7 @@ impl ObjectStoreEngine {
             shared: Rc::new((state.into(), map_of(catalog)?.into())),
         };
         node.state().volumes.update(Some(catalog), None);
+
         node.spawn(ObjectNode::send_heartbeats);
         node.spawn(async |node| node.planner().maintain_map().await);
         node.spawn(ObjectNode::report_misses);
@@ -458,6 +463,7 @@ impl ObjectStoreEngine {
         node.spawn(ObjectNode::scan_objects);
         node.spawn(ObjectNode::compact);
         node.spawn(async |node| GarbageCollector { node }.run().await);
+
         Some(Self {
             node,
             tasks,

@@ -188,6 +188,7 @@ impl ListingQuery<'_> {
         let mut names = SortedMap::new();
         let prefix = [folder, self.prefix].concat();
         let mut first = [folder, self.after].concat().into_bytes();
+
         loop {
             let stop = catalog.find_map(prefix.as_bytes(), &first, |(field, record)| {
                 let key = str::from_utf8(&field[folder.len()..]).ok()?;
@@ -206,6 +207,7 @@ impl ListingQuery<'_> {
                 }
                 record.is_none().then_some(ControlFlow::Continue(name))
             });
+
             let is_long = catalog.load_count >= LOOKUP_PAGES && !names.is_empty();
             first = match stop {
                 // Seek past the common prefix. UTF-8 has no byte 0xff.
@@ -301,6 +303,7 @@ impl ObjectWriter {
             count: data.len().div_ceil(BLOCK_BYTES),
         };
         self.written += data.len() as u64;
+
         let epoch = self.extent.epoch;
         let lease = self.lease.clone();
         self.writes.push_back(self.node.spawn(async move |node| {
@@ -314,6 +317,7 @@ impl ObjectWriter {
                 }
                 None => StampedBlocks::of_object(epoch, data),
             };
+
             let result = node.quorum().replicate(span, &blocks).await;
             node.quorum().count_write(result.is_ok(), blocks.data.len());
             let mut round = result?;
@@ -325,6 +329,7 @@ impl ObjectWriter {
                 .map(|it| (it, shard_of(span.chunk)))
                 .collect())
         }));
+
         // Limit the writes in flight, so that other uploads get transfer slots.
         self.wait_for_writes(self.node.quorum().window() / 2 - 1)
             .await
@@ -424,6 +429,7 @@ impl ObjectReader {
                 self.extents.pop_front();
                 continue;
             }
+
             if self.reads.len() >= READ_AHEAD_MIN {
                 // Leave transfer slots for other readers.
                 let quorum = self.node.quorum();
@@ -434,6 +440,7 @@ impl ObjectReader {
                     _ => break,
                 }
             }
+
             let offset = start as usize % CHUNK_BYTES;
             let skipped = start as usize % BLOCK_BYTES;
             let length = (CHUNK_BYTES - offset).min((end.min(extent.bytes) - start) as usize);
@@ -448,11 +455,13 @@ impl ObjectReader {
             ));
             self.bytes.start += length as u64;
         }
+
         let Some((read, wanted)) = self.reads.pop_front() else {
             return Ok(None);
         };
         let result = self.node.wait_result(read).await;
         self.permits.pop();
+
         let mut data = Rc::unwrap_or_clone(result?.data);
         data.truncate(wanted.end);
         data.drain(..wanted.start);

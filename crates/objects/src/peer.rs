@@ -265,6 +265,7 @@ impl ReplicaPeer {
         if length == data.len() {
             return ReplicaMessage::parse(data);
         }
+
         let is_same = |it: &Fragments| it.number == number;
         if !self.partial.iter().any(is_same)
             && has_memory
@@ -274,6 +275,7 @@ impl ReplicaPeer {
             self.partial
                 .push_front(Fragments::new(number, vec![0; length]));
         }
+
         let at = self.partial.iter().position(is_same)?;
         let Fragments {
             bytes, remaining, ..
@@ -284,6 +286,7 @@ impl ReplicaPeer {
             .filter(|it| it.len() == data.len())?
             .copy_from_slice(data);
         *remaining &= !(1 << index);
+
         match remaining {
             0 => ReplicaMessage::parse(&self.partial.remove(at)?.bytes),
             _ => None,

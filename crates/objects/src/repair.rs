@@ -113,6 +113,7 @@ impl Repairer {
         self.node.state().own.syncing = before.stale;
         self.node.state().own.stale = Default::default();
         self.node.catalog.refresh().await.ok()?;
+
         let mut is_done = true;
         let move_of = |index: usize| map.shards[index].moving.filter(|it| it.to == member);
         let is_full = |index| move_of(index).is_some() || before.unscrubbed.contains(index);
@@ -120,6 +121,7 @@ impl Repairer {
             map.shards[index].has_replica_on(member.node)
                 && (is_full(index) || before.stale.contains(index))
         };
+
         let mut moved = Vec::new();
         let mut commit_at = self.node.now() + COMMIT_INTERVAL;
         for index in 0..map.shards.len() {
@@ -133,6 +135,7 @@ impl Repairer {
             let cursor = ShardCursor::new(coverage, index);
             // A shrink drops a copy without making a new one, so the remaining copies must be read.
             let checks_data = scrubs || (moving.is_some() && map.shards[index].is_shrinking());
+
             self.node.state().replica.partly_moved.set(index, false);
             let visited = !is_due(index) || self.sync_shard(member, cursor, checks_data).await;
             is_done &= visited;
@@ -143,11 +146,13 @@ impl Repairer {
                 own.unscrubbed
                     .set(index, own.unscrubbed.contains(index) && !scrubs);
             }
+
             if self.node.now() >= commit_at {
                 self.finish_moves(take(&mut moved)).await?;
                 commit_at = self.node.now() + COMMIT_INTERVAL;
             }
         }
+
         self.finish_moves(moved).await.map(|()| is_done)
     }
 
@@ -210,6 +215,7 @@ impl Repairer {
             checks_data: checks_data && it == own,
         });
         round.collect_comparison().await;
+
         let digests = &round
             .response_of(own)
             .filter(|_| round.intersects_quorums())?
@@ -221,6 +227,7 @@ impl Repairer {
                 .iter()
                 .filter_map(|it| round.response_of(*it))
         };
+
         // `repair_damage` replaces damaged chunks, but a move must not wait for one that nobody can replace.
         let is_target = round.shard().moving.is_some_and(|it| it.to == own);
         // A scrub waits only for the first attempt, or it would read the shard again and again.
@@ -228,6 +235,7 @@ impl Repairer {
         let mut own_digests = chunks.clone().zip(digests);
         let mut is_whole =
             is_target || own_digests.all(|(chunk, digest)| digest.is_some() || is_given_up(chunk));
+
         let differs = |at: usize| match digests[at] {
             Some(_) => others().any(|it| it.digests.get(at) != digests.get(at)),
             None => is_target,
@@ -236,6 +244,7 @@ impl Repairer {
             .clone()
             .filter(|it| differs((it - chunks.start) as usize))
             .collect();
+
         for group in different.chunks(COPIES) {
             let copies = group.iter().map(|&chunk| {
                 self.node

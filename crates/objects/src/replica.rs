@@ -78,6 +78,7 @@ impl LocalReplica<'_> {
                 && blocks.stamps.len() == span.count
                 && blocks.has_data()
         };
+
         let mut contents = ChunkContents::default();
         match request.operation {
             ChunkOperation::Read { span, with_data } if span.is_valid() => {

@@ -80,6 +80,7 @@ impl ObjectNode {
         for member in map.shards.iter().flat_map(|it| it.next_members()) {
             shard_counts[usize::from(member.node)] += 1;
         }
+
         let mut pool_bytes = u64::MAX;
         let mut size_bytes = u64::MAX;
         let mut free_bytes = u64::MAX;
@@ -97,6 +98,7 @@ impl ObjectNode {
                 free_bytes = free_bytes.min(of_all(disk.free_bytes));
             }
         }
+
         let capacity = size_bytes.min(pool_bytes);
         ShareUsage {
             what: "bytes of distributed storage",

@@ -230,6 +230,7 @@ impl SpaceMap {
         if changes.is_none() {
             *self = Self::default();
         }
+
         let mut has_new_reservations = false;
         for update in changes.unwrap_or_default() {
             let is_compaction = update.iter().any(|it| it.field.starts_with(b"i/"));
@@ -245,12 +246,14 @@ impl SpaceMap {
                     }
                     _ => {}
                 }
+
                 if self.table_scan.has_passed(field) {
                     old.iter().for_each(|it| self.count_field(field, it, -1));
                     new.iter().for_each(|it| self.count_field(field, it, 1));
                 }
             }
         }
+
         if !self.table_scan.is_complete {
             self.scan_table(catalog);
             has_new_reservations = self.table_scan.is_complete;
@@ -471,10 +474,12 @@ impl SpaceMap {
             unknown.insert(0..reservations.rest.start.min(reservations.chunk_count));
             unknown.insert(reservations.rest.end..reservations.chunk_count);
         }
+
         let (objects, leases, paged) = match coverage {
             Coverage::Used => (&self.objects, &reservations.leases[..], &unknown),
             Coverage::Unconfirmed => (&self.unconfirmed, &[][..], &self.unconfirmed_in_pages),
         };
+
         loop {
             let stripe = stripe_from(shard, chunk);
             let others = || {

@@ -168,6 +168,7 @@ impl LayoutJob {
                 .is_encrypted
                 .get_or_insert(true);
         }
+
         let DiskContents::Ours { layout, .. } = content else {
             return Ok(content);
         };
@@ -175,6 +176,7 @@ impl LayoutJob {
             Some(region) => self.read_header(region).await?,
             None => None,
         };
+
         let state = &mut *self.shared.encryption.borrow_mut();
         let is_encrypted = *state.is_encrypted.get_or_insert(layout.keys.is_some());
         state.locked.remove(&self.disk);
@@ -191,6 +193,7 @@ impl LayoutJob {
                 return Ok(DiskContents::Locked { layout });
             }
         };
+
         state.cipher_change = Some((self.disk, cipher));
         Ok(content)
     }

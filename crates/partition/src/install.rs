@@ -51,6 +51,7 @@ impl BootImage {
         let number =
             |at: usize| u64::from(u32::from_le_bytes([0, 1, 2, 3].map(|it| record[at + it])));
         let entries = ENTRIES_AT.map(|at| (record[at + 4], number(at + 8), number(at + 12)));
+
         let (first, stage_sectors, sectors) = match entries {
             [
                 (0x20, 1, stage @ 1..),
@@ -71,6 +72,7 @@ impl BootImage {
                 (boot.first, 0, boot.sectors)
             }
         };
+
         let name = facts.name;
         let region = DiskRegion {
             disk,

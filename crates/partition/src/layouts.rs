@@ -392,6 +392,7 @@ impl LayoutJob {
                 self.set_state(DiskState::Known(content));
                 return Err(LayoutError::Cancelled);
             }
+
             let layout = plan_format(self, content)?;
             let facts = self.facts;
             let Some(given) = given else {
@@ -400,6 +401,7 @@ impl LayoutJob {
             if given != code {
                 return Err(LayoutError::WrongCode);
             }
+
             self.set_state(DiskState::Formatting);
             // Wait for the disk's other requests, which may change the contents that the user confirmed.
             let shared = &self.shared;
@@ -407,6 +409,7 @@ impl LayoutJob {
                 shared.is_outdated.get() || shared.facts.get() != Some(facts) || reply.is_closed()
             };
             wait_until(|| shared.is_queue_empty.get() || must_restart()).await;
+
             if !must_restart() {
                 // From here on, formatting completes even if the caller goes away.
                 let old_keys = DiskState::Known(content)
@@ -416,6 +419,7 @@ impl LayoutJob {
                 self.set_state(DiskState::Probing);
                 return Ok(FormatStage::Done(layout, table));
             }
+
             let gone = || self.fail(IoError::Disk(DiskError::Gone));
             self.facts = shared.facts.get().ok_or_else(gone)?;
             self.set_state(DiskState::Probing);
@@ -438,6 +442,7 @@ impl LayoutJob {
             self.set_state(DiskState::Known(DiskContents::Unsupported));
             return Err(LayoutError::Foreign(DiskContents::Unsupported));
         }
+
         let geometry = GptGeometry::of(&self.facts);
         let disk = self.disk;
         let sectors = geometry.sectors;
@@ -449,10 +454,12 @@ impl LayoutJob {
                 self.request(Read, PARTITION_AT, count).await?;
                 in_partition = identify_partition(&self.buffer());
             }
+
             self.request(Read, 0, PROBE_SECTORS.min(sectors)).await?;
             let image = BootImage::find(disk, &self.facts, &self.buffer()).map(Box::new);
             let has_image = image.is_some();
             self.shared.images.borrow_mut()[disk] = image;
+
             // Move the primary aside, because the backup is also read into the start of the buffer.
             let other_data = stash_primary(&mut self.buffer(), geometry, in_partition);
             let (first, count) = geometry.table_extent(false);
@@ -460,6 +467,7 @@ impl LayoutJob {
             if self.shared.is_outdated.get() {
                 continue;
             }
+
             let length = restore_primary(&mut self.buffer(), geometry);
             let tables = GptSectors {
                 disk,
@@ -624,6 +632,7 @@ pub(crate) fn plan_format(
     if facts.is_read_only {
         return Err(LayoutError::ReadOnly);
     }
+
     let sectors = GptGeometry::of(&facts).sectors;
     let layout = match &job.image {
         Some(image) => {
@@ -674,6 +683,7 @@ impl FormatOutcome {
                 ));
             }
         };
+
         match (&self.result, &self.image) {
             (Ok(FormatStage::Planned(layout, content, code)), image) => {
                 let now = match content {
@@ -689,6 +699,7 @@ impl FormatOutcome {
                         .text("firmware", image.firmware())
                         .count("image_bytes", image.region.sectors * SECTOR_BYTES as u64);
                 }
+
                 let command = image.as_ref().map_or("storage format", |_| "install");
                 let option = layout.keys.map_or("", |_| " --encrypt");
                 layout.report(report);

@@ -247,6 +247,7 @@ impl LogMirror {
         if pending.is_deferred {
             return;
         }
+
         while let Some(layout) = self.next_disk(&self.requests[index]) {
             let MirroredRequest { request, area, .. } = &self.requests[index];
             let sector = match request.operation {
@@ -254,6 +255,7 @@ impl LogMirror {
                 _ if request.data.is_none() => return,
                 _ => self.physical_sector(&layout, area, request.sector),
             };
+
             let disk = layout.log.disk;
             let pending = &mut self.requests[index];
             let request = IoRequest {
@@ -262,6 +264,7 @@ impl LogMirror {
                 data: pending.request.data.take(),
                 ..pending.request
             };
+
             match io.submit(now, request) {
                 Ok(()) => pending.in_flight[disk] = true,
                 Err((IoError::Full, request)) => {

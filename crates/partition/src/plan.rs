@@ -81,6 +81,7 @@ impl DiskLayout {
         };
         let exchange = of(EXCHANGE_BOUNDS).max(extension.min(LARGE_EXCHANGE_MAX));
         let log = of(LOG_BOUNDS) + extension;
+
         let min = ALIGNMENT + EXCHANGE_BOUNDS.0 + LOG_BOUNDS.0 + POOL_MIN + BACKUP_SECTORS;
         let too_small = DiskTooSmall { sectors, min };
         let log_first = ALIGNMENT + exchange;
@@ -90,6 +91,7 @@ impl DiskLayout {
         if pool < POOL_MIN {
             return Err(too_small);
         }
+
         let region = |first, sectors| DiskRegion {
             disk,
             first,
@@ -293,6 +295,7 @@ mod tests {
                 pool,
                 ..
             } = layout;
+
             assert!(exchange.first >= crate::gpt::PRIMARY_SECTORS);
             assert_eq!(exchange.first + exchange.sectors, log.first);
             assert_eq!(log.first + log.sectors, pool.first);
@@ -301,6 +304,7 @@ mod tests {
                 DiskLayout::from_table(2, &layout.table(&mut id())),
                 Some(layout)
             );
+
             let mut end = log.first;
             let logs = [LogArea::VOLUMES, LogArea::AUDIT, LogArea::MESSAGES];
             let free = (LogArea::FIRST_UNFORMATTED_PART..LogArea::PART_COUNT)
@@ -312,6 +316,7 @@ mod tests {
             }
             assert!(end <= log.first + log.sectors);
         }
+
         assert!(DiskLayout::plan(0, 17 * MEBIBYTE).is_err());
         assert!(DiskLayout::plan(0, 3).is_err());
     }

@@ -407,16 +407,19 @@ fn the_pool_partition_of_an_enlarged_disk_is_extended_whenever_the_power_is_cut(
     formatted.run_until_idle();
     assert_eq!(formatted.format(Some(formatted.code())), Ok(2));
     let old = DiskLayout::plan(0, SECTORS).unwrap();
+
     let boot = |disk: &[u8]| {
         let mut fixture = Fixture::new();
         fixture.rig.disks[0] = disk.into();
         fixture.run_until_idle();
         fixture
     };
+
     let mut before = formatted.rig.disks[0].clone();
     before.resize((SECTORS as usize + 4096) * SECTOR_BYTES, 0);
     before[..4].copy_from_slice(b"code");
     let extended = boot(&before);
+
     let mut layout = old;
     let damage = None;
     layout.pool.sectors += 4096;
@@ -424,6 +427,7 @@ fn the_pool_partition_of_an_enlarged_disk_is_extended_whenever_the_power_is_cut(
     assert_eq!(extended.layouts.state(0), ours);
     let after = &extended.rig.disks[0];
     assert!(after.starts_with(b"code") && !boot(after).has_written());
+
     // The backup is written first. Of the sectors of one write, any may be missing.
     let backup = after.len() - 33 * SECTOR_BYTES..after.len();
     for written in [backup, 0..34 * SECTOR_BYTES] {
@@ -436,6 +440,7 @@ fn the_pool_partition_of_an_enlarged_disk_is_extended_whenever_the_power_is_cut(
         }
         before[written.clone()].copy_from_slice(&after[written]);
     }
+
     let changes = extended
         .rig
         .done

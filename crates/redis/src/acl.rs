@@ -78,10 +78,12 @@ impl StoreUser {
                 command.name
             )
         };
+
         // It reaches only the user's own scripts.
         if command.kills_scripts(args) {
             return Ok(());
         }
+
         // A script's commands are checked when it runs them.
         let is_script = command.runs_script || command.name == "script";
         if !self.can_write
@@ -90,6 +92,7 @@ impl StoreUser {
         {
             return Err(denied());
         }
+
         let needs_admin = match command.name {
             "acl" => !is(args.at(1), "whoami") && !is(args.at(1), "cat"),
             "config" => !is(args.at(1), "get"),
@@ -99,6 +102,7 @@ impl StoreUser {
         if needs_admin && !self.is_admin() {
             return Err(denied());
         }
+
         let Some(prefixes) = &self.prefixes else {
             return Ok(());
         };
@@ -107,6 +111,7 @@ impl StoreUser {
                 "ERR {option} option of SORT denied due to insufficient ACL permissions."
             ));
         }
+
         let allows = |name: &[u8]| prefixes.iter().any(|it| name.starts_with(it.as_bytes()));
         let allows_pattern = |pattern: &[u8]| allows(literal_start(pattern));
         let allows_channel = |start: &[u8]| allows(notified_prefix(start).unwrap_or(start));
@@ -131,6 +136,7 @@ impl StoreUser {
             | "sunsubscribe" | "script" | "wait" => return Ok(()),
             _ => return Err(denied()),
         };
+
         if !is_allowed {
             return Err({
                 format!(

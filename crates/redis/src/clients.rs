@@ -186,6 +186,7 @@ impl RedisClients {
         for (client, event) in self.signals.drain(..) {
             notify(client, event);
         }
+
         let mut delivered = BTreeMap::<ClientId, usize>::new();
         // `publish` has already charged for matching the remaining patterns.
         let unlimited = WorkBudget::new(usize::MAX);
@@ -200,6 +201,7 @@ impl RedisClients {
             let matching = patterns
                 .filter(|(pattern, _)| glob::is_match(pattern, channel, &unlimited) == Ok(true))
                 .map(|(pattern, topic)| (Some(&**pattern), topic));
+
             for (pattern, topic) in direct.into_iter().chain(matching) {
                 let event = RedisClientEvent::Message {
                     pattern,
@@ -226,10 +228,12 @@ impl RedisClients {
                 });
             }
         }
+
         for client in core::mem::take(&mut self.overflowed) {
             self.counters.dropped += 1;
             notify(client, RedisClientEvent::Overflow);
         }
+
         if self.pattern_work_max.take().is_some() {
             for topic in self.patterns.0.values_mut() {
                 topic.work = 0;
@@ -245,11 +249,13 @@ impl RedisClients {
         let share = STORE_WORK_BASE / self.patterns.0.len().max(1);
         let work_max = *self.pattern_work_max.get_or_insert(share);
         let mut receivers = self.channels.count(channel);
+
         // A script or an eviction can publish far more than its entry holds.
         let is_full = self.message_bytes > self.buffers.capacity_bytes;
         if is_full && let Some(topic) = self.channels.0.remove(channel) {
             self.overflowed.extend(topic.clients);
         }
+
         self.patterns.0.retain(|pattern, topic| {
             let budget = WorkBudget::new(work_max - topic.work);
             budget.record(VISIT_WORK);
@@ -266,6 +272,7 @@ impl RedisClients {
             }
             true
         });
+
         if receivers > 0 && !is_full {
             self.message_bytes += 64 + channel.len() + payload.len();
             self.messages

@@ -485,10 +485,12 @@ impl PartialEntries {
         if part.offset != entry.len() {
             return None;
         }
+
         entry.extend_from_slice(part.bytes);
         if part.is_last {
             return Some(entry);
         }
+
         self.incomplete.push((part.owner, entry));
         // Disconnected clients leave incomplete entries; evict the oldest.
         while self.bytes() > bytes_max(quota) {

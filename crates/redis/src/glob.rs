@@ -40,6 +40,7 @@ pub fn is_match(
             retry = Some((tail, text));
             continue;
         }
+
         let Some((&byte, rest)) = text.split_first() else {
             return Ok(pattern.is_empty());
         };
@@ -48,6 +49,7 @@ pub fn is_match(
             text = rest;
             continue;
         }
+
         let Some((tail, [_, later @ ..])) = retry else {
             return Ok(false);
         };

@@ -50,6 +50,7 @@ pub(super) fn filter(processor: u32, leaf: u32, subleaf: u32, host: [u32; 4]) ->
     const HYPERVISOR: u32 = 1 << 31;
     const TIMER_ALWAYS_RUNS: u32 = 1 << 2;
     const INVARIANT_TSC: u32 = 1 << 8;
+
     let [a, b, c, d] = host;
     match leaf {
         0 => [a.min(0xd), b, c, d],

@@ -94,6 +94,7 @@ fn files(memory: &GuestMemory) -> [(&'static str, Vec<u8>); 5] {
     const ALLOCATE: u32 = 1;
     const RSDP_ALIGNMENT: u32 = 16;
     const F_SEGMENT: u8 = 2;
+
     let tables = tables_address(memory);
     let ram = linux::e820_map(memory);
     // A later entry overrides an earlier one.
@@ -103,6 +104,7 @@ fn files(memory: &GuestMemory) -> [(&'static str, Vec<u8>); 5] {
         &TABLES_BYTES.to_le_bytes(),
         &E820_RESERVED.to_le_bytes(),
     ];
+
     // The tables are in place, so the BIOS only has to copy the RSDP to where systems search for it.
     let command = [
         &ALLOCATE.to_le_bytes()[..],
@@ -110,6 +112,7 @@ fn files(memory: &GuestMemory) -> [(&'static str, Vec<u8>); 5] {
         &RSDP_ALIGNMENT.to_le_bytes(),
         &padded::<64>(&[F_SEGMENT]),
     ];
+
     [
         ("etc/e820", e820.concat()),
         ("etc/table-loader", command.concat()),

@@ -127,6 +127,7 @@ impl LinuxLoader {
         if initrd_address > end {
             return Err(TOO_SMALL);
         }
+
         let map = e820_map(memory);
         // These writes cannot fail, because they all lie below the kernel in guest memory.
         let mut put = |at: usize, bytes: &[u8]| memory.write(at as u64, bytes);
@@ -140,6 +141,7 @@ impl LinuxLoader {
         ] {
             put(BOOT_PARAMS + field, &(value as u32).to_le_bytes());
         }
+
         put(COMMAND_LINE, command_line.as_bytes());
         put(ACPI_TABLES_ADDRESS, tables);
         put(RESET_VECTOR, &RESET_CODE);
@@ -149,6 +151,7 @@ impl LinuxLoader {
         );
         put(BOOT_PARAMS + E820_ENTRIES, &[map.len() as u8]);
         put(BOOT_PARAMS + E820_TABLE, map.as_flattened());
+
         // Identity-map the first GiB with 2 MiB pages.
         let next = PAGE_TABLES + PAGE;
         let last = PAGE_TABLES + 2 * PAGE;
@@ -158,6 +161,7 @@ impl LinuxLoader {
             let entry = page << 21 | 1 << 7 | 0b11;
             put(last + 8 * page as usize, &entry.to_le_bytes());
         }
+
         state.cr3 = PAGE_TABLES as u64;
         state.ip = (header.load_address + ENTRY) as u64;
         state.general[RSI] = BOOT_PARAMS as u64;

@@ -76,6 +76,7 @@ fn decode_bytes(
         rex = code[at];
         at += 1;
     }
+
     let mut opcode = u16::from(*code.get(at)?);
     if opcode == 0x0f {
         at += 1;
@@ -91,6 +92,7 @@ fn decode_bytes(
             (usize::from(number), at + 1 + length)
         }
     };
+
     let operand_bytes = match (rex & 8 != 0, is_16_bit) {
         (true, _) => 8,
         (false, true) => 2,
@@ -105,6 +107,7 @@ fn decode_bytes(
             is_high_byte,
         }
     };
+
     let store = |bytes| MmioAccess::Write(target(bytes, bytes).get(general));
     let load = |bytes, register_bytes| MmioAccess::Read(target(bytes, register_bytes));
     // A 32-bit immediate is sign-extended.
@@ -112,6 +115,7 @@ fn decode_bytes(
         let value = read_little_endian(code.get(after..after + bytes)?);
         Some(MmioAccess::Write(value as i32 as u64))
     };
+
     let (access, bytes, immediate_bytes) = match opcode {
         0x88 | 0xa2 => (store(1), 1, 0),
         0x89 | 0xa3 => (store(operand_bytes), operand_bytes, 0),
@@ -236,6 +240,7 @@ mod tests {
             (&[0xc6, 0x07, 3], write(3, 1, 3)),
             (&[0x88, 0x27], write(0x77, 1, 2)),
         ];
+
         for (code, expected) in cases {
             let mut bytes = [0x90; 15];
             bytes[..code.len()].copy_from_slice(code);

@@ -147,9 +147,11 @@ impl Vcpu {
                 None => Ok(()),
             };
             let next = served.and_then(|()| self.prepare(&mut board, end));
+
             let needs_service = core::mem::take(&mut board.chipset.devices.needs_service);
             self.has_output = !board.chipset.serial.output.is_empty();
             drop(board);
+
             let was_contended = machine.is_contended.swap(false, SeqCst);
             let mut must_wake_node = self.must_wake_node || was_contended;
             self.must_wake_node = false;
@@ -162,6 +164,7 @@ impl Vcpu {
             if must_wake_node && matches!(next, Ok(_) | Err(SliceOutcome::Expired)) {
                 self.inner.wake_node();
             }
+
             match next {
                 Ok(_) if machine.should_yield.load(SeqCst) => return SliceOutcome::Expired,
                 Ok(until) => exit = Some(self.inner.run(until)),
@@ -177,6 +180,7 @@ impl Vcpu {
         board.chipset.devices.process(&mut board.memory);
         let needs_core = board.deliver_interrupts(Some(self.index));
         self.must_wake_node |= needs_core;
+
         let time = self.time();
         if let Some(reason) = board.memory.failure() {
             return Err(SliceOutcome::Failed(reason));
@@ -184,6 +188,7 @@ impl Vcpu {
         if board.memory.must_wait() {
             return Err(self.wait_for_memory());
         }
+
         let apic = &mut board.chipset.apics[self.index];
         let has_ticked = apic.update_timer(time.count);
         let timer = apic.deadline().map(|count| tsc_to_instant(time, count));
@@ -197,6 +202,7 @@ impl Vcpu {
             }
             return Err(SliceOutcome::Idle(timer));
         }
+
         if let VcpuActivity::StartsAt(page) = apic.activity {
             self.inner.start_at(page);
         }
@@ -204,8 +210,10 @@ impl Vcpu {
         if time.now >= end || has_ticked && time.now + SLICE_SLACK >= end {
             return Err(SliceOutcome::Expired);
         }
+
         apic.deliver_interrupt(self.inner.state());
         apic.offer_pv_eoi(&mut board.memory);
+
         let until = |latest| timer.map_or(latest, |timer| timer.min(latest));
         if let Some(spin) = &mut self.spinning
             && spin.exits >= SPINS_MAX
@@ -276,6 +284,7 @@ impl Vcpu {
         self.count(board, exit);
         let state = self.inner.state();
         let apic = &mut board.chipset.apics[self.index];
+
         match exit {
             VmExit::Halted if apic.activity == VcpuActivity::Runs => {
                 apic.activity = if state.is_interruptible {
@@ -376,6 +385,7 @@ impl Vcpu {
             self.inner.state().general[RAX] = value & !mask | read & mask;
             return Ok(());
         }
+
         match access.port {
             _ if register < serial::PORT_COUNT => board.chipset.serial.write(register, value as u8),
             firmware::SELECTOR_PORT => board.chipset.fw_cfg.select(value as u16),

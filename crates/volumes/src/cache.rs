@@ -520,6 +520,7 @@ impl BlockPool {
                     .map_err(DamageKind::Map)
             }
         };
+
         let Err(kind) = result else {
             self.cache.end_reading(frame, completed.buffer, None);
             let lost = self.last_lost_page;
@@ -528,6 +529,7 @@ impl BlockPool {
             self.retry.on_success();
             return;
         };
+
         let member = completed.member;
         if let Err(completed) = self.transfers.fail_over(completed, &self.members) {
             let bad = BadPage {

@@ -200,6 +200,7 @@ impl Volumes {
         let capacity = self.changes.pending.check_capacity();
         capacity.map_err(|_| VolumeError::Busy)?;
         change.check(owner, &self.pool, &self.distributed)?;
+
         match &change {
             VolumeChange::Snapshot { volume, .. } => {
                 self.pool.on_event(owner, volume, VolumeEvent::Snapshot)
@@ -209,6 +210,7 @@ impl Volumes {
             }
             _ => {}
         }
+
         self.changes.last += 1;
         let id = ChangeId(self.changes.last);
         let pending = PendingChange {
@@ -360,6 +362,7 @@ impl VolumeChange {
         {
             pool.check_name_unlocked(owner, volume)?;
         }
+
         match self {
             VolumeChange::Create { name, bytes, .. } => {
                 pool.check_name(owner, name, distributed)?;
@@ -415,6 +418,7 @@ impl VolumeChange {
                 {
                     return Err(VolumeError::Gone);
                 }
+
                 check_event(volume, VolumeEvent::Delete)?;
                 pool.check_name_unlocked(VolumeOwner::Users, target)?;
                 pool.check_event(
@@ -776,6 +780,7 @@ impl BlockPool {
         if let Some(user) = user {
             self.check_new_volume(user)?;
         }
+
         let slot = self.free_slot(owner)?;
         let id = self.next_id()?;
         let tree = origin.tree;
@@ -792,6 +797,7 @@ impl BlockPool {
             family: origin.family.unwrap_or(id),
             limits: VolumeLimits::default(),
         };
+
         if !tree.root.is_none() {
             self.counts.increment(tree.root.block);
         }
@@ -799,6 +805,7 @@ impl BlockPool {
             .resize_with(self.live.len().max(slot + 1), || None);
         self.live[slot] = Some(LiveVolume::new(&row, VolumeState::Created));
         self.put_row(JournalRow::Volume(slot, row));
+
         if let Some(user) = user {
             self.put_row(JournalRow::Charge(id, Charge { user, blocks: 0 }));
         }
@@ -817,6 +824,7 @@ impl BlockPool {
         if let Some(user) = user {
             self.check_new_snapshot(user, &row)?;
         }
+
         let slot = self.free_snapshot_slot()?;
         let id = self.next_id()?;
         let snapshot = SnapshotRow {
@@ -829,11 +837,13 @@ impl BlockPool {
             blocks: row.blocks,
             tree: row.tree,
         };
+
         if !row.tree.root.is_none() {
             self.counts.increment(row.tree.root.block);
         }
         row.latest_snapshot = id;
         self.put_row(JournalRow::Snapshot(slot, snapshot));
+
         let volume_user = self.user_of(row.id);
         if let Some(user) = user.or(volume_user) {
             let blocks = self.table.charges.new_blocks(row.id, &row.tree);
@@ -843,6 +853,7 @@ impl BlockPool {
             self.live_mut(at).growth = TreeGrowth::starting_at(&row.tree);
             self.put_charge(at);
         }
+
         self.put_row(JournalRow::Volume(at, row));
         Ok(())
     }
@@ -916,11 +927,13 @@ impl BlockPool {
             latest_snapshot: 0,
             ..row.clone()
         };
+
         self.replaced_id = Some(self.replaced_id.map_or(row.id, |id| id.min(row.id)));
         self.drop_tree(TreeRoot::Volume(slot));
         // The target takes over the source's reference to the root.
         self.live_mut(source).transition(VolumeEvent::Delete);
         self.put_row(JournalRow::VolumeDeleted(source));
+
         let live = self.live_mut(slot);
         live.tree = tree;
         live.replacements += 1;
@@ -928,6 +941,7 @@ impl BlockPool {
             since: 0,
             blocks: tree.cap(u64::MAX).into(),
         };
+
         self.put_row(JournalRow::Volume(slot, row));
         self.put_charge(slot);
         Ok(())

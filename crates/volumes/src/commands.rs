@@ -270,6 +270,7 @@ impl Volumes {
     pub(crate) fn advance_commands(&mut self) -> bool {
         self.drop_abandoned();
         let mut has_progressed = false;
+
         if let Some(index) = self.commands.directory_owner
             && let Some((task, result)) = self.objects.completed.take()
         {
@@ -280,6 +281,7 @@ impl Volumes {
             slot.listing = task.listing;
             self.commands.finish(index, result);
         }
+
         for index in 0..self.commands.slots.len() {
             match self.commands.slots[index].state {
                 SlotState::Starting => has_progressed |= self.begin_command(index),
@@ -425,6 +427,7 @@ impl Volumes {
         let index = done.request.tag as usize;
         let slot = &mut self.commands.slots[index];
         slot.buffer = done.request.data;
+
         let is_read = matches!(slot.state, SlotState::Reading);
         let command = invariant!(some slot.command.take(), "a command outlives its request");
         let result = match (done.result, &*command) {
@@ -446,6 +449,7 @@ impl Volumes {
             }
             (result, _) => result.map(|()| None),
         };
+
         self.commands.slots[index].command = Some(command);
         match result {
             Ok(Some(state)) => self.commands.slots[index].state = state,
@@ -461,6 +465,7 @@ impl Volumes {
             Ok(value) => value,
             Err(error) => return report.fail(format_args!("{error}")),
         };
+
         let mut line = |text: core::fmt::Arguments<'_>| {
             report.text("").line(text);
         };
@@ -509,6 +514,7 @@ impl Volumes {
                         }
                         _ => hex_dump_from(0, shown, report),
                     }
+
                     if value.transferred as u64 != value.bytes {
                         let more = value.bytes - value.transferred as u64;
                         report.text("").line(format_args!("and {more} more bytes"));

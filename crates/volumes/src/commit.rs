@@ -219,6 +219,7 @@ impl BlockPool {
         let generation = self.open.generation;
         self.table.begin(generation);
         self.commit.record.begin(generation);
+
         self.seal_pages();
         if self.open.mapped_intents > 0 {
             self.put_row(JournalRow::IntentsCommitted(
@@ -230,6 +231,7 @@ impl BlockPool {
         {
             self.put_row(JournalRow::Pool(pool));
         }
+
         while let Some(slot) = self.open.changed_trees.pop_first() {
             self.seal_tree(slot);
         }
@@ -238,8 +240,10 @@ impl BlockPool {
                 self.seal_flag(slot);
             }
         }
+
         apply_changes(self);
         self.counts.seal(self.reaper.remaining());
+
         self.open = OpenTransaction {
             generation: generation + 1,
             changed_flags: core::mem::take(&mut self.open.changed_flags),
@@ -248,6 +252,7 @@ impl BlockPool {
         if !self.open.changed_flags.is_empty() {
             self.open.touch(self.now);
         }
+
         self.commit.generation = generation;
         self.commit.started_at = self.now;
         self.commit.stage = Stage::Pages;
@@ -308,6 +313,7 @@ impl BlockPool {
             self.fail(PoolFailure::Journal);
             return true;
         }
+
         let before = self.commit.stage;
         let mut has_progressed = false;
         match before {
@@ -448,12 +454,14 @@ impl BlockPool {
                 Some(_) => JournalRow::TableContinue,
             };
             let _ = record.push(&first);
+
             let mut fits = |row: &JournalRow| record.can_fit_change() && record.push(row).is_ok();
             let taken = core::iter::from_fn(|| rows.next_if(&mut fits)).count();
             let is_last = rows.peek().is_none();
             if is_last {
                 let _ = record.push(&JournalRow::TableEnd);
             }
+
             if self.commit.table.is_none() {
                 journal.begin_table();
             }
@@ -469,6 +477,7 @@ impl BlockPool {
                 Err(error) => break error,
             }
         };
+
         drop(rows);
         if error == JournalError::Failed {
             self.fail(PoolFailure::Journal);

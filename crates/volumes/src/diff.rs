@@ -52,6 +52,7 @@ impl Volumes {
         let pool = &mut self.pool;
         pool.check_ready()?;
         pool.check_replayed(volume, blocks)?;
+
         let live = pool.live_of(volume).ok_or(VolumeError::NoVolume)?;
         let mut roots = PointerPair {
             new: live.tree.root,
@@ -65,12 +66,14 @@ impl Volumes {
             }
             roots.old = other.tree.root;
         }
+
         let root = PagePosition::root(live.levels);
         let start = blocks.start;
         if blocks.is_empty() || start >= root.first_of(ENTRIES) || !roots.is_changed(base) {
             blocks.start = blocks.end;
             return Ok(());
         }
+
         let mut extent = start..start;
         let mut is_extent_hole = false;
         let mut merge = |next: Range<u64>, is_hole| {
@@ -83,6 +86,7 @@ impl Volumes {
             }
             extent.end = next.end;
         };
+
         let result = compare_pages(&mut pool.cache, base, roots, root, blocks, &mut merge);
         if !extent.is_empty() {
             found(extent, is_extent_hole);
@@ -130,6 +134,7 @@ fn compare_pages(
     let mut find = |page: BlockPointer| (!page.is_none()).then(|| cache.find(page, position));
     let new_frame = find(pages.new).transpose()?;
     let old_frame = find(pages.old).transpose()?;
+
     for index in position.index_of(blocks.start)..ENTRIES {
         let entry_in = |frame| cache.entry(frame, index);
         let entries = PointerPair {
@@ -144,6 +149,7 @@ fn compare_pages(
             }
             found(blocks.start..end, entries.new.is_none());
         }
+
         blocks.start = end;
         if blocks.is_empty() {
             break;

@@ -82,6 +82,7 @@ pub fn parse_entry(
         2 => KeyState::Complete,
         _ => return Err(damaged),
     };
+
     let mut reader = WireReader::over(&bytes[8..]);
     let length = reader.u64().ok();
     let key = reader.bytes(usize::from(bytes[2])).ok();

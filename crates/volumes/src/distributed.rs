@@ -211,6 +211,7 @@ impl Volumes {
             .volumes
             .as_ref()
             .ok_or(VolumeError::NeedsCluster)?;
+
         let check_unlocked = |name: &str| {
             let found = self.volume_named(VolumeOwner::Users, name);
             found.map_or(Ok(()), |volume| self.pool.check_unlocked(volume))
@@ -226,6 +227,7 @@ impl Volumes {
             }
             _ => {}
         }
+
         let (reply, receiver) = channel();
         self.distributed.changes.push(DistributedChange {
             name,

@@ -133,6 +133,7 @@ impl BlockPool {
                     self.reaper = Reaper::default();
                     return;
                 };
+
                 self.cache.clear_errors();
                 self.retry_later(error);
             }

@@ -273,6 +273,7 @@ impl Volumes {
             store_reserve: 0,
             now: Instant::ZERO,
         };
+
         Self {
             distributed: DistributedVolumes::default(),
             store_done: Vec::new(),
@@ -302,6 +303,7 @@ impl Volumes {
         self.pool.journal_sectors = journal.sectors();
         self.has_more_work = false;
         self.pool.retry.until.take_if(|until| *until <= now);
+
         for _ in 0..PASSES_MAX {
             let mut has_progressed = self.poll_transfers() | self.poll_internal_requests();
             has_progressed |= match &self.pool.phase {
@@ -317,6 +319,7 @@ impl Volumes {
                         | self.maybe_drop_failed_pool()
                 }
             };
+
             has_progressed |= self.advance_commands();
             self.pool.read_counts();
             has_progressed |= self
@@ -327,6 +330,7 @@ impl Volumes {
                 return;
             }
         }
+
         self.has_more_work = true;
     }
 
@@ -339,11 +343,13 @@ impl Volumes {
         if pool.commit.durable != durable {
             changes.on_durable(pool);
         }
+
         if pool.commit.generation().is_none() {
             pool.purge_deleted();
         }
         pool.start_discards();
         pool.probe_before_commit();
+
         let is_recount_due = pool.is_recount_due();
         pool.open.is_commit_requested |=
             (is_recount_due || pool.is_unmounting) && pool.open.has_changes();
@@ -356,6 +362,7 @@ impl Volumes {
             pool.log_intents();
             has_progressed = true;
         }
+
         if is_recount_due {
             // Nothing else runs, so that this is the last transaction.
             let is_committed = pool.commit.is_idle() && !pool.open.has_changes();
@@ -364,6 +371,7 @@ impl Volumes {
             }
             return has_progressed | is_committed;
         }
+
         has_progressed |= self.requests.serve(pool, io);
         // A blocked request may have asked for a commit.
         has_progressed |= pool.commit.is_idle() && pool.is_commit_due();

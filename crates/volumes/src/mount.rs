@@ -109,6 +109,7 @@ impl Volumes {
             .filter(|blocks| *blocks >= BLOCKS_MIN)
             .ok_or(PoolFailure::NoMember)?;
         self.allocate_buffers(memory)?;
+
         let pool = &mut self.pool;
         if pool
             .table
@@ -117,6 +118,7 @@ impl Volumes {
         {
             return Err(PoolFailure::WrongPool);
         }
+
         pool.members.durably_stale = pool.table.pool().map_or(0, |row| row.stale);
         for (member, location) in locations.iter().enumerate() {
             if let Some(location) = location {
@@ -124,10 +126,12 @@ impl Volumes {
                     .set(member, location.region, MemberState::Healthy);
             }
         }
+
         if pool.table.pool().is_none() {
             let created = pool.create_pool(new_id, usable_blocks(found), locations);
             created.map_err(PoolFailure::Row)?;
         }
+
         let Some(space_map) = pool.table.space_map() else {
             return Err(PoolFailure::Row(RowError::Inconsistent));
         };
@@ -139,6 +143,7 @@ impl Volumes {
             return Err(PoolFailure::Row(RowError::Inconsistent));
         }
         pool.counts.open(layout, space_map.root);
+
         pool.phase = Phase::Mounting;
         self.mount = MountProgress::default();
         for (member, location) in locations.iter().enumerate() {
@@ -406,6 +411,7 @@ impl MountProgress {
             self.root += 1;
             return Ok(true);
         }
+
         match self.walk.next(&mut pool.cache) {
             Ok(TreeItem::Data(pointer, _)) => pool.counts.increment(pointer.block),
             Ok(TreeItem::Page(pointer, position)) => {

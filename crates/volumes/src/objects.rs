@@ -145,6 +145,7 @@ impl Volumes {
         if let Err(error) = self.check_object(volume, &key, &operation, data.as_ref()) {
             return Err((error, data));
         }
+
         let (sender, requests) = channel();
         let (completions, receiver) = channel();
         let mut task = KeyTask {
@@ -158,6 +159,7 @@ impl Volumes {
             data,
             listing: KeyListing::default(),
         };
+
         let future = Box::pin(async move {
             let result = task.run(operation).await;
             (task, result)
@@ -215,6 +217,7 @@ impl Volumes {
         if *operation != KeyOperation::List && !directory::is_key(key) {
             return Err(VolumeError::BadKey);
         }
+
         let capacity = data.map_or(0, Buffer::capacity);
         let max = VALUE_BLOCKS * BLOCK_BYTES as u64;
         let (is_valid, end) = match operation {
@@ -344,18 +347,21 @@ impl KeyTask {
             None if offset > 0 => return Err(VolumeError::NoObject),
             None => (found.free.ok_or(VolumeError::DirectoryFull)?, None),
         };
+
         let has_value = matches!(&old, Some(old) if old.state == KeyState::Complete);
         // Use the area that does not hold the current value.
         let is_second = old.as_ref().is_some_and(|old| old.is_second != has_value);
         let area = slot.value_at(is_second);
         let other_area = slot.value_at(!is_second);
         let bytes = offset + transferred as u64;
+
         if offset == 0 {
             // An unfinished put may have left parts here.
             self.io.discard(area, VALUE_BLOCKS).await?;
         }
         let at = area + offset / BLOCK_BYTES as u64;
         let mut written = self.write_value(at, transferred).await;
+
         if written.is_ok() && (is_last || old.is_none()) {
             let entry = KeyEntry {
                 state: if is_last {
@@ -369,12 +375,14 @@ impl KeyTask {
             };
             written = self.write_entry(slot, Some(&entry)).await;
         }
+
         if written.is_err() && offset == 0 {
             // Discard what was written, because nothing else could free that space. Report the original error even if
             // the discard fails.
             let _ = self.io.discard(area, VALUE_BLOCKS).await;
         }
         written?;
+
         if is_last {
             if has_value {
                 self.io.discard(other_area, VALUE_BLOCKS).await?;

@@ -93,12 +93,15 @@ impl Volumes {
         if self.raw.reply.is_some() || self.available_request_slots() == 0 {
             return Err(VolumeError::Busy);
         }
+
         let buffer = self.raw.buffer.take().or_else(|| memory.take_buffer(BYTES));
         let mut buffer = buffer.ok_or(VolumeError::BadRequest)?;
         buffer.bytes_mut()[..data.len()].copy_from_slice(data);
+
         let (reply, receiver) = channel();
         self.raw.reply = Some(reply);
         self.has_more_work = true;
+
         let submitted = self.submit(VolumeRequest {
             volume,
             caller: VolumeCaller::Backup,

@@ -203,6 +203,7 @@ impl VolumeRequests {
             self.refused += 1;
             return Err(request);
         };
+
         self.slots[slot] = Some(RunningRequest {
             slot,
             request,
@@ -219,6 +220,7 @@ impl VolumeRequests {
             suspect: None,
             error: None,
         });
+
         // `order` has capacity for every slot.
         let _ = self.order.push(slot);
         self.high_water = self.high_water.max(used + 1);

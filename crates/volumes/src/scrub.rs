@@ -203,6 +203,7 @@ impl Scrub {
         let Some(run) = &mut self.run else {
             return self.maybe_begin(pool, has_requests);
         };
+
         let is_outdated = !run.is_current(pool) || self.requested.is_some() || pool.is_unmounting;
         if run.progress.mode == ScrubMode::Count && is_outdated {
             self.end(pool, false);
@@ -214,10 +215,12 @@ impl Scrub {
             run.last_volume = u32::MAX;
             pool.needs_recheck = true;
         }
+
         (0..JOBS).for_each(|at| run.submit_job(pool, at));
         if let Some(tree) = run.tree {
             return pool.commit.durable >= tree.since && run.advance_walk(pool);
         }
+
         match (run.next_root(pool), run.space_cursor) {
             (Some((root, ..)), _) => run.pin_next_root(pool, root),
             (None, Some(cursor)) => run.rewrite_space_map(pool, cursor),
@@ -267,6 +270,7 @@ impl Scrub {
             None if deadline.is_some_and(|at| at <= pool.now) => ScrubMode::Count,
             None => return false,
         };
+
         pool.cache.clear_errors();
         if let ScrubMode::Resync(member) = mode {
             pool.members.set_state(member, MemberState::Resyncing);
@@ -275,6 +279,7 @@ impl Scrub {
         }
         pool.needs_recheck &= !is_recheck;
         self.counted = None;
+
         self.run = Some(ScrubRun {
             progress: ScrubProgress {
                 mode,
@@ -383,6 +388,7 @@ impl ScrubRun {
         else {
             return false;
         };
+
         let parent = pool.table.snapshot_with_id(parent);
         let inherited = parent.map_or(0, |row| row.tree.root.birth);
         match root {
@@ -390,6 +396,7 @@ impl ScrubRun {
             TreeRoot::Volume(_) => self.last_volume = id,
         }
         self.exclusive_blocks.insert(id, 0);
+
         let Some((tree, levels)) = pool.table.tree(root).filter(|it| !it.0.root.is_none()) else {
             return true;
         };
@@ -399,6 +406,7 @@ impl ScrubRun {
             pool.counts.increment(tree.root.block);
             pool.reaper.pinned = Some(top);
         }
+
         self.tree = Some(ScrubTree {
             root,
             id,
@@ -469,6 +477,7 @@ impl ScrubRun {
             let Some(tree) = self.tree.filter(|_| has_capacity || !is_checked) else {
                 return false;
             };
+
             let item = match tree.top {
                 Some(top) => Ok(TreeItem::Page(top.pointer, top.position)),
                 None => self.walk.next(&mut pool.cache),
@@ -493,6 +502,7 @@ impl ScrubRun {
                     }
                 },
             };
+
             if let Err(miss) = visited {
                 if let TreeMiss::NotCached(pointer, position) = miss {
                     pool.fetch(pointer, position, IoPriority::IDLE);
@@ -520,6 +530,7 @@ impl ScrubRun {
             // After a loss, find out whether this tree is affected.
             return Ok(self.progress.lost > 0);
         }
+
         let first = pool.members.healthy().next().unwrap_or(0);
         let stage = match self.progress.mode {
             ScrubMode::Count => {
@@ -531,6 +542,7 @@ impl ScrubRun {
             ScrubMode::Check => ScrubJobStage::Checking(first),
             ScrubMode::Resync(to) => ScrubJobStage::Reading(to),
         };
+
         self.progress.checked += 1;
         let free = self.jobs.iter().position(Option::is_none);
         let at = invariant!(some free, "the walk waits for a free job");
@@ -569,6 +581,7 @@ impl ScrubRun {
             self.abandon_tree();
             return;
         }
+
         let damage = pool.damage(blocks, at, member, kind);
         self.progress.lost += u64::from(!self.lost.contains(&at));
         if self.lost.len() < LOST_REMEMBERED_MAX {
@@ -576,6 +589,7 @@ impl ScrubRun {
         } else {
             self.has_unlisted_losses = true;
         }
+
         let tree = invariant!(some self.tree.as_mut(), "a tree outlives its jobs");
         tree.is_intact = false;
         // If the disk was reset or unplugged, this pass fails, but the stored data may be intact.
@@ -585,6 +599,7 @@ impl ScrubRun {
             self.has_unlisted_losses = true;
             return;
         }
+
         // The tree may have been deleted meanwhile.
         let name = pool.table.name_of_volume(tree.id);
         let name = name.or(pool.table.name_of_snapshot(tree.id));
@@ -674,6 +689,7 @@ impl ScrubRun {
             self.jobs[at] = None;
             return;
         }
+
         let blocks = job.block..job.block + 1;
         let damage = completed.verify(job.pointer.crc).err();
         let damage = damage.filter(|it| *it != DamageKind::Poisoned);

@@ -160,6 +160,7 @@ impl BlockPool {
         self.check_ready()?;
         let live = self.live_of(request.volume).ok_or(VolumeError::NoVolume)?;
         let name = || live.name.clone();
+
         let is_allowed = match request.caller {
             VolumeCaller::Tenant(tenant) => live.tenant == Some(tenant),
             _ => live.tenant.is_none(),
@@ -173,6 +174,7 @@ impl BlockPool {
                 None => VolumeError::NotAttached { name: name() },
             });
         }
+
         if !live.state.is_served() || live.state == VolumeState::Detaching {
             let state = live.state;
             return Err(VolumeError::State {
@@ -189,6 +191,7 @@ impl BlockPool {
         ) {
             return Ok(());
         }
+
         let end = request.block.checked_add(request.blocks);
         let blocks = match (request.caller, live.kind.has_keys()) {
             (VolumeCaller::Objects | VolumeCaller::Backup, true) => KEYED_BLOCKS,
@@ -204,6 +207,7 @@ impl BlockPool {
                 blocks: live.blocks,
             });
         }
+
         if request.operation == VolumeOperation::Discard {
             return Ok(());
         }
@@ -261,6 +265,7 @@ impl VolumeRequests {
     pub(crate) fn serve(&mut self, pool: &mut BlockPool, io: &mut dyn SubmitIo) -> bool {
         self.ready_at = None;
         pool.has_space_waiter = false;
+
         let mut has_progressed = false;
         let mut throttled = Vec::new();
         let mut at = 0;
@@ -273,6 +278,7 @@ impl VolumeRequests {
             } else {
                 running.advance(pool, io)
             };
+
             match step {
                 RequestStep::Progressed => has_progressed = true,
                 RequestStep::Blocked => at += 1,
@@ -381,6 +387,7 @@ impl RunningRequest {
             }
             _ => 0,
         };
+
         let is_write = matches!(operation, VolumeOperation::Write { .. });
         let volume = self.request.volume;
         let blocks = self.request.blocks;
@@ -394,6 +401,7 @@ impl RunningRequest {
         if is_write && pool.live_of(volume).is_some_and(is_full) {
             return RequestStep::Done(Err(VolumeError::VolumeFull));
         }
+
         if is_write {
             match pool.check_write(&self.request) {
                 Ok(Ok(())) => {}
@@ -401,6 +409,7 @@ impl RunningRequest {
                 Err(miss) => return self.on_miss(pool, miss),
             }
         }
+
         if is_write && !self.has_blocks(pool) {
             match self.can_use_reserve(pool) {
                 Ok(true) => {}
@@ -411,6 +420,7 @@ impl RunningRequest {
         if is_write && let Err(miss) = pool.counts.prepare_run(blocks as u32) {
             return self.on_miss(pool, miss);
         }
+
         let now = pool.now;
         let live = pool.live_mut(volume.slot);
         if let Err(at) = live.admit(now, bytes) {
@@ -419,6 +429,7 @@ impl RunningRequest {
             }
             return RequestStep::Throttled(at);
         }
+
         match operation {
             VolumeOperation::Read => self.set_stage(RequestStage::Resolving),
             VolumeOperation::Write { .. } => self.begin_write(pool, io),
@@ -607,6 +618,7 @@ impl RunningRequest {
         if pool.transfers.space() == 0 {
             return false;
         }
+
         let request = &mut self.request;
         let first = self.next_segment;
         let (buffer, blocks) = if self.is_split {
@@ -620,6 +632,7 @@ impl RunningRequest {
         } else {
             (request.data.take(), request.blocks as u32)
         };
+
         let slot = self.slot;
         let segment = self.is_split.then_some(first);
         let spec = TransferSpec {
@@ -633,6 +646,7 @@ impl RunningRequest {
                 _ => Tenant::KERNEL,
             },
         };
+
         self.next_segment += blocks as usize;
         self.in_flight += 1;
         pool.transfers.start(spec, buffer, &pool.members);
@@ -677,12 +691,14 @@ impl RunningRequest {
                 return RequestStep::Blocked;
             }
         }
+
         if let Some(batch) = self.verification.take_if(|it| it.is_ready())
             && !batch.finish()
         {
             self.retry_split();
             return RequestStep::Progressed;
         }
+
         if self.in_flight > 0 || self.verification.is_some() {
             return RequestStep::Blocked;
         }
@@ -812,12 +828,14 @@ impl RunningRequest {
             }
             Err(kind) => kind,
         };
+
         let member = completed.member;
         let Err(completed) = pool.transfers.fail_over(completed, &pool.members) else {
             return;
         };
         pool.bounce_buffers.extend(completed.buffer);
         self.in_flight -= 1;
+
         match kind {
             DamageKind::Unreadable(error) if !error.is_medium_error() => {
                 self.error = Some(VolumeError::Io(error));

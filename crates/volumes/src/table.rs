@@ -344,6 +344,7 @@ impl VolumeTable {
                     &volume.name,
                     TreeRoot::Volume(slot),
                 )?;
+
                 self.remove_volume(slot);
                 self.volume_slots.insert(volume.id, slot);
                 self.names[volume.owner as usize]
@@ -368,6 +369,7 @@ impl VolumeTable {
                     TreeRoot::Snapshot(slot),
                 )?;
                 require(snapshot.parent != snapshot.id)?;
+
                 self.remove_snapshot(slot);
                 self.snapshot_slots.insert(snapshot.id, slot);
                 self.names[snapshot.owner as usize]
@@ -562,9 +564,11 @@ mod tests {
             table.apply(volume(0, 1, "db", 0)),
             Err(RowError::Inconsistent)
         );
+
         for row in [pool(4), volume(0, 1, "db", 0)] {
             assert_eq!(table.apply(row), Ok(()));
         }
+
         let mut far = BlockMapTree::default();
         far.root.block = 100;
         let contradictions = [

@@ -185,9 +185,11 @@ impl PoolTransfers {
             });
             return;
         };
+
         let slot = self.slots.iter().position(Option::is_none);
         let slot = slot.filter(|_| self.space() > 0);
         let slot = invariant!(some slot, "the caller has checked `space`");
+
         self.serials[slot] = self.serials[slot].wrapping_add(1);
         self.used += 1;
         self.high_water = self.high_water.max(self.used);
@@ -246,6 +248,7 @@ impl PoolTransfers {
         let Some(transfer) = self.slots[slot].as_mut().filter(|it| !it.is_in_flight) else {
             return false;
         };
+
         let spec = &transfer.spec;
         let Some((disk, sector)) = members.locate(transfer.member, spec.block, spec.blocks) else {
             return self.on_member_result(slot, Err(IoError::NoDisk), members);
@@ -258,6 +261,7 @@ impl PoolTransfers {
             self.paused_until = Some(now + RETRY_DELAY);
             return false;
         }
+
         let request = IoRequest {
             disk,
             tag: IoTag {
@@ -276,6 +280,7 @@ impl PoolTransfers {
             deadline: None,
             tenant: spec.tenant,
         };
+
         transfer.is_in_flight = true;
         match io.submit(now, request) {
             Ok(()) => false,
@@ -339,6 +344,7 @@ impl PoolTransfers {
                 }
             }
         }
+
         let tried = transfer.tried;
         let is_untried = |other: &usize| tried & 1 << other == 0;
         let next = if is_read {
@@ -350,6 +356,7 @@ impl PoolTransfers {
             transfer.member = next;
             return true;
         }
+
         let result = match transfer.error {
             Some(error) if !transfer.is_written => Err(error),
             _ => Ok(()),

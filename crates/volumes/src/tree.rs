@@ -115,6 +115,7 @@ pub(crate) fn look_up_run(
         let block = first + done as u64;
         let left = ENTRIES - (block % ENTRIES as u64) as usize;
         let count = left.min(found.len() - done);
+
         let mut pointer = root;
         let mut position = PagePosition::root(levels);
         while position.level > 0 && !pointer.is_none() {
@@ -123,6 +124,7 @@ pub(crate) fn look_up_run(
             pointer = cache.entry(frame, index);
             position = position.child(index);
         }
+
         let leaf = if pointer.is_none() {
             None
         } else {
@@ -305,6 +307,7 @@ impl TreeWriter<'_> {
         {
             return Ok(frame);
         }
+
         let is_shared = old.is_some() && self.counts.count(pointer.block)? != 1;
         let block = self.counts.allocate_run(1).ok_or(TreeMiss::NoSpace)?;
         let fresh = BlockPointer {
@@ -316,6 +319,7 @@ impl TreeWriter<'_> {
             self.counts.cancel(block);
             return Err(TreeMiss::Full);
         };
+
         self.counts.claim(block, 1);
         self.counts.map_pages = self.counts.map_pages.saturating_add(1);
         self.growth.blocks += 1;
@@ -328,6 +332,7 @@ impl TreeWriter<'_> {
                 self.cache.drop_clean(replaced);
             }
         }
+
         match parent {
             Some((above, index)) => set_entry(self.cache.bytes_mut(above), index, &fresh),
             None => self.tree.root = fresh,
@@ -420,11 +425,13 @@ impl BlockPool {
         if tree.root.is_none() || levels.is_empty() {
             return Ok(tree);
         }
+
         match self.counts.prepare_blocks(levels.len() as u32) {
             Ok(()) if self.cache.can_dirty(levels.len()) => {}
             Err(TreeMiss::NoSpace) => return Err(VolumeError::NoSpace),
             _ => return Err(VolumeError::Busy),
         }
+
         for level in levels {
             let block = invariant!(some self.counts.allocate_run(1), "the blocks are prepared");
             self.counts.claim(block, 1);
@@ -434,6 +441,7 @@ impl BlockPool {
                 crc: 0,
                 birth: self.open.generation,
             };
+
             let position = PagePosition { level, first: 0 };
             let frame = self.cache.create_dirty(fresh, position, volume, None);
             let frame = invariant!(some frame, "the cache has room");

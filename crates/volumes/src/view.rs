@@ -91,6 +91,7 @@ impl Volumes {
             Phase::Ready => ("ready", None),
             Phase::Failed(failure) => ("failed", Some(*failure)),
         };
+
         PoolView {
             state,
             failure,

@@ -97,6 +97,7 @@ impl LogBatch {
             frames: 0,
             checksum: 0,
         };
+
         let mut from = HEADER_BYTES;
         for index in 0..u64::from(self.records) {
             let front = from + FRAME_BYTES;
@@ -107,6 +108,7 @@ impl LogBatch {
             header.frames = extend(header.frames, &bytes[from..front]);
             from = end;
         }
+
         let bytes = self.buffer.bytes_mut();
         header.checksum = header.emit(bytes);
         let end = header.sectors() as usize * SECTOR_BYTES;

@@ -148,11 +148,13 @@ impl SectorFetch {
             State::Salvaging(index) => (salvage, Read, area.sector(copy, position + index), 1),
             _ => return,
         };
+
         let is_salvage = matches!(self.state, State::Salvaging(_));
         let target = if is_salvage { block } else { &mut self.buffer };
         if target.is_none() {
             return;
         }
+
         let job = LogIo {
             purpose,
             operation,

@@ -109,6 +109,7 @@ impl Log {
         let index = LogIndex::new()?;
         let (buffers, block) = allocate_buffers(&area, memory)?;
         let blank = Superblock::fresh(0, &area);
+
         Ok(Self {
             area,
             new_identity: setup.new_identity,
@@ -291,6 +292,7 @@ impl Log {
             }
             None => self.fail(LogError::Disk(IoError::NoDisk)),
         }
+
         match self.state {
             LogState::Recovering => self.step_recovery(now, io, recovered),
             LogState::Open => {
@@ -426,11 +428,13 @@ impl Log {
             self.release_buffer(batch.buffer);
             return;
         }
+
         let identity = self.superblock.identity;
         let epoch = self.superblock.epoch;
         let header = batch.seal(identity, epoch, self.next, self.synced.number);
         let sector = self.area.sector(0, header.position);
         let job = LogIo::write(LogIoPurpose::Batch(header.number), sector, header.sectors());
+
         let mut second = self.copy_if_idle(&batch.buffer, header.sectors());
         let mut data = Some(batch.buffer);
         if self.submit(now, io, job, &mut data) {
@@ -446,6 +450,7 @@ impl Log {
             self.counters.batches += 1;
             self.counters.sectors += header.sectors();
         }
+
         self.maybe_release_buffer(second);
         self.filling = data.map(|buffer| LogBatch { buffer, ..batch });
     }
@@ -530,6 +535,7 @@ impl Log {
         let buffer = done.request.data;
         let result = done.result;
         let failed = result.err();
+
         match purpose {
             LogIoPurpose::Superblock(slot) => self.on_superblock(slot, buffer, result),
             LogIoPurpose::Chunk(walker, index) => {
@@ -564,6 +570,7 @@ impl Log {
                 self.fail_if(error);
             }
         }
+
         while let Some(cursor) = self.in_flight.pop_durable() {
             self.synced = cursor;
             self.progress_at = now;

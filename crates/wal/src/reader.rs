@@ -80,6 +80,7 @@ impl Log {
         let rules = self.rules();
         let head = self.persisted.head.position;
         let reader = self.reader.as_mut()?;
+
         if let Some(error) = reader.walk.error() {
             reader.end = reader
                 .end
@@ -88,6 +89,7 @@ impl Log {
         if let LogState::Failed(error) = self.state {
             reader.end = reader.end.or(Some(LogReadOutcome::Failed(error)));
         }
+
         if reader.end.is_none() && !reader.walk.is_waiting() {
             if reader.walk.reads_from() < head {
                 reader.end = Some(LogReadOutcome::Compacted);
@@ -95,10 +97,12 @@ impl Log {
                 reader.advance(&rules, visit);
             }
         }
+
         let end = reader.end?;
         if !reader.walk.is_idle() {
             return None;
         }
+
         if let LogReadOutcome::Damaged(_) = end {
             self.counters.damaged_reads += 1;
         }

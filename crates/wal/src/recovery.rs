@@ -178,6 +178,7 @@ impl Log {
         let Some(mut recovery) = self.recovery.take() else {
             return;
         };
+
         let mut result = Ok(());
         match recovery.stage {
             Stage::Superblock { slot, is_submitted } => match (slot, is_submitted) {
@@ -190,12 +191,14 @@ impl Log {
             Stage::Repairing(broken) => self.advance_repair(&mut recovery, broken),
             Stage::Classified(_) => {}
         }
+
         if let Some(walk) = &mut recovery.walk {
             let rules = self.rules();
             let requests = &mut self.requests;
             let block = &mut self.block;
             walk.step(now, &rules, Walker::Recovery, requests, block, io);
         }
+
         let broken = recovery.walk.as_ref().and_then(ChainWalk::error);
         self.recovery = Some(recovery);
         if let Some(error) = result.err().or(broken.map(LogError::Disk)) {
@@ -283,6 +286,7 @@ impl Log {
         let Some(walk) = recovery.walk.as_mut().filter(|walk| !walk.is_waiting()) else {
             return;
         };
+
         let index = &mut self.index;
         let counters = &mut self.counters;
         let repairs = &mut recovery.repairs;
@@ -300,6 +304,7 @@ impl Log {
                 }
             },
         );
+
         if let WalkStep::Broken(broken) = step {
             // No batch is ever written more than `scan_sectors` after the superblock's durable position.
             let end = self.superblock.synced_position + self.area.scan_sectors();
@@ -353,6 +358,7 @@ impl Log {
             scan.durable_below,
             proven,
         ];
+
         let part = if recovery.is_destroyed() {
             DamagedPart::BothSuperblocks
         } else {
@@ -364,6 +370,7 @@ impl Log {
             has_later: scan.later > 0,
             has_newer_epoch: scan.newest_epoch > superblock.epoch,
         };
+
         match classify(&evidence) {
             BreakVerdict::Damaged(part) => {
                 let damage = ChainBreak { part, ..broken }.damage(&self.area, scan.through);
@@ -380,6 +387,7 @@ impl Log {
             }
             BreakVerdict::End => {}
         }
+
         self.begin_repair(recovery, broken);
     }
 

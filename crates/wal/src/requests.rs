@@ -91,6 +91,7 @@ impl LogRequests {
         if !self.may_submit(io) {
             return Ok(false);
         }
+
         let request = IoRequest {
             disk: self.disk,
             tag: IoTag {
@@ -105,6 +106,7 @@ impl LogRequests {
             deadline: None,
             tenant: Tenant::KERNEL,
         };
+
         match io.submit(now, request) {
             Ok(()) => {
                 let pushed = self.pending.push((self.id.tag(self.next), job.purpose));

@@ -87,6 +87,7 @@ impl Superblock {
         if Self::version_of(bytes)? != VERSION {
             return None;
         }
+
         let mut reader = WireReader::over(&bytes[MAGIC.len() + size_of_val(&VERSION)..]);
         let superblock = Self {
             batch_sectors: u64::from(reader.u32().ok()?),
@@ -102,6 +103,7 @@ impl Superblock {
             epoch_ends: EpochEnds::parse(bytes.get(EPOCH_ENDS_AT..)?).unwrap_or(EpochEnds::UNKNOWN),
             lost_records: Self::parse_lost_records(bytes).unwrap_or(0),
         };
+
         let numbers = [
             superblock.generation,
             superblock.epoch,
@@ -246,6 +248,7 @@ impl SuperblockWriter {
         if !has_cache && STEPS.get(update.at) == Some(&Step::Flush) {
             update.at += 1;
         }
+
         let purpose = LogIoPurpose::SuperblockUpdate;
         update.is_submitted = match STEPS.get(update.at) {
             None => return Ok(()),
@@ -259,6 +262,7 @@ impl SuperblockWriter {
                 let mut sector = [0; SECTOR_BYTES];
                 superblock.emit(&mut sector);
                 buffer.bytes_mut()[..SECTOR_BYTES].copy_from_slice(&sector);
+
                 let slot = if *is_second { newest } else { 1 - newest };
                 let job = LogIo::write(purpose, area.superblock(slot), 1);
                 requests.submit(now, io, job, block)?

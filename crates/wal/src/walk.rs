@@ -108,6 +108,7 @@ impl ChainWalk {
                 self.deliver(u64::MAX, visit);
                 return WalkStep::Stopped(self.at);
             }
+
             let header = match self.inspect(rules) {
                 Inspection::Valid(header) => header,
                 Inspection::Unread => {
@@ -122,12 +123,14 @@ impl ChainWalk {
                     }
                 },
             };
+
             self.deliver(header.lsn, visit);
             if let WalkLimit::Lsn { lsn, .. } = self.stop
                 && header.lsn > lsn
             {
                 return WalkStep::Stopped(self.at);
             }
+
             accept(self.valid_batch(rules, header));
             self.held = Some(Held {
                 header,

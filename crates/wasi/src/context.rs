@@ -174,6 +174,7 @@ impl WasiContext {
             waits_since: None,
             sync_version: None,
         };
+
         // The root exists, so this cannot fail.
         let _ = wasi.files.own.hold(InodeId::ROOT);
         let ports = (0..config.ports).map(DescriptorTarget::Listener);
@@ -185,6 +186,7 @@ impl WasiContext {
             node,
             is_preopened: true,
         });
+
         // The table is empty, so these get descriptors 0, 1 and 2, and the ports start at 3.
         let standard = [Input, Output, ErrorOutput].into_iter();
         for target in standard.chain(ports).chain(directories) {

@@ -65,6 +65,7 @@ pub(crate) fn fd_fdstat_get(
         DescriptorTarget::Directory { .. } => (DIRECTORY, DIRECTORY_RIGHTS),
         DescriptorTarget::Listener(_) | DescriptorTarget::Connection(_) => (SOCKET, SOCKET_RIGHTS),
     };
+
     if kind != DIRECTORY {
         rights |= if descriptor.can_read { MAY_READ } else { 0 };
         rights |= if descriptor.can_write { MAY_WRITE } else { 0 };
@@ -73,6 +74,7 @@ pub(crate) fn fd_fdstat_get(
         DIRECTORY => DIRECTORY_RIGHTS | FILE_RIGHTS | MAY_READ | MAY_WRITE,
         _ => 0,
     };
+
     let mut bytes = [0; 24];
     bytes[0] = kind;
     bytes[2..4].copy_from_slice(&descriptor.flags.bits().to_le_bytes());
@@ -374,11 +376,13 @@ pub(crate) fn fd_readdir(
     let node = wasi.descriptors.get(fd)?.directory()?;
     let first = usize::try_from(cookie).map_err(|_| Errno::Invalid)?;
     let buffer = memory.bytes_mut(buf.address, buf.length)?;
+
     let own = [(".", node), ("..", node)];
     let entries = wasi.files.entries(node)?.iter();
     let entries = own
         .into_iter()
         .chain(entries.map(|(name, id)| (&**name, *id)));
+
     let mut used = 0;
     for (index, (name, id)) in entries.enumerate().skip(first) {
         let mut entry = [0; ENTRY_BYTES];

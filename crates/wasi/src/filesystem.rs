@@ -180,6 +180,7 @@ impl WasiContext {
         if has(OpenFlags::CREATE | OpenFlags::DIRECTORY) {
             return Err(Errno::Invalid.into());
         }
+
         // An exclusive create must not follow a dangling link, because the link's name already exists.
         let follow_links = options.follow_links && !has(OpenFlags::CREATE | OpenFlags::EXCLUSIVE);
         let lookup = self.find(path, follow_links)?;
@@ -197,6 +198,7 @@ impl WasiContext {
                 files.create(lookup.directory, &lookup.name, content, now)?
             }
         };
+
         let target = match &self.files.node(node)?.content {
             InodeContent::Link(_) => return Err(Errno::Loop.into()),
             InodeContent::Directory(_) if options.can_write || has(OpenFlags::TRUNCATE) => {
@@ -211,9 +213,11 @@ impl WasiContext {
             }
             _ => DescriptorTarget::File { node, offset: 0 },
         };
+
         if has(OpenFlags::TRUNCATE) && lookup.node.is_some() {
             self.set_size(node, 0)?;
         }
+
         let number = self.descriptors.add(FileDescriptor {
             target,
             flags: options.flags,
@@ -286,6 +290,7 @@ impl WasiContext {
         if node.tree() != new.directory.tree() {
             return Err(Errno::CrossDevice.into());
         }
+
         let is_directory = self.files.node(node)?.is_directory();
         if !is_directory && (old.is_directory_wanted || new.is_directory_wanted) {
             return Err(Errno::NotDirectory.into());
@@ -293,6 +298,7 @@ impl WasiContext {
         if is_directory && self.contains(node, new.directory)? {
             return Err(Errno::Invalid.into());
         }
+
         let now = self.wall_time_ns();
         if let Some(replaced) = new.node.filter(|it| *it != node) {
             let is_other_directory = self.files.node(replaced)?.is_directory();
@@ -305,6 +311,7 @@ impl WasiContext {
                 _ => {}
             }
         }
+
         let tree = self.files.tree_mut(node)?;
         tree.rename((old.directory, &old.name), (new.directory, &new.name), now)
     }

@@ -47,6 +47,7 @@ pub(crate) fn find(
         _ if path.contains('\0') => return Err(Errno::Invalid),
         _ => {}
     }
+
     let mut ancestors = Vec::from([base]);
     let mut parts = Vec::new();
     push(path, &mut parts)?;
@@ -62,6 +63,7 @@ pub(crate) fn find(
             }
             _ => {}
         }
+
         let node = mounts.entries(directory)?.get(part).copied();
         let is_last = parts.iter().all(|rest| matches!(*rest, "" | "."));
         let is_directory_wanted = is_last && !parts.is_empty();
@@ -69,6 +71,7 @@ pub(crate) fn find(
             Some(id) => Some(&mounts.node(id)?.content),
             None => None,
         };
+
         match content {
             Some(InodeContent::Link(target)) if !is_last || follow_links => {
                 links += 1;
@@ -94,6 +97,7 @@ pub(crate) fn find(
             }
         }
     }
+
     let directory = ancestors.last().copied().unwrap_or(base);
     Ok(ResolvedPath {
         directory,

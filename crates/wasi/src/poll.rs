@@ -42,12 +42,14 @@ pub(crate) fn poll_oneoff<const SNAPSHOT: u8>(
     if count == 0 || count > SUBSCRIPTIONS_MAX {
         return Err(Errno::Invalid.into());
     }
+
     // In snapshot 0, a clock's subscription starts with an identifier.
     let extra_bytes = if SNAPSHOT == 0 { 8 } else { 0 };
     let now = wasi.monotonic();
     let since = *wasi.waits_since.get_or_insert(now);
     let mut until: Option<Instant> = None;
     let mut ready = 0;
+
     for index in 0..count {
         let subscription = subscriptions.saturating_add(index * (SUBSCRIPTION_BYTES + extra_bytes));
         let tag = memory.bytes(subscription.saturating_add(8), 1)?[0];
@@ -70,6 +72,7 @@ pub(crate) fn poll_oneoff<const SNAPSHOT: u8>(
             }
             _ => return Err(Errno::Invalid.into()),
         };
+
         match state {
             State::Ready(event) => {
                 let at = events.saturating_add(ready * EVENT_BYTES);
@@ -79,6 +82,7 @@ pub(crate) fn poll_oneoff<const SNAPSHOT: u8>(
             State::Pending(at) => until = until.into_iter().chain(at).min(),
         }
     }
+
     match ready {
         0 => Err(WasiStop::Blocked(
             until.map(|at| wasi.now() + at.since(now)),

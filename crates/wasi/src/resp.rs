@@ -37,6 +37,7 @@ impl ReplyDecoder {
                 }
                 break;
             };
+
             let (kind, line) = rest[..end].strip_suffix(b"\r")?.split_first()?;
             let number = || str::from_utf8(line).ok()?.parse::<usize>().ok();
             let mut after = &rest[end + 1..];
@@ -55,9 +56,11 @@ impl ReplyDecoder {
                 b'*' => missing = missing.checked_add(number()?)?,
                 _ => return None,
             }
+
             rest = after;
             self.missing_count = missing;
         }
+
         self.partial.drain(..self.partial.len() - rest.len());
         (self.missing_count > 0 || self.partial.is_empty()).then_some(self.missing_count == 0)
     }

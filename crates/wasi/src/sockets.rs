@@ -161,12 +161,14 @@ pub(crate) fn sock_getaddrinfo(
     if node.length.max(service.length) > HOST_BYTES_MAX || results_max == 0 {
         return Err(Errno::Invalid.into());
     }
+
     let host = memory.read_str(node)?.trim_end_matches('\0');
     let port: u16 = match memory.read_str(service)?.trim_end_matches('\0') {
         "http" => 80,
         "https" => 443,
         number => number.parse().unwrap_or(0),
     };
+
     // A module has one lookup at a time, so it has already seen these.
     wasi.connections.answers.clear();
     let (family, octets) = match wasi.resolve(host)? {
@@ -174,11 +176,13 @@ pub(crate) fn sock_getaddrinfo(
         IpAddr::V6(address) => (INET6 as u8, Vec::from(address.octets())),
     };
     let data = [&port.to_be_bytes()[..], &octets].concat();
+
     // An entry starts with its flags. The family is at offset 2, the type at 3, the address length at 8 and the address
     // pointer at 12.
     let entry = memory.read_u32(results)?;
     memory.write_bytes(entry.saturating_add(2), &[family, STREAM as u8])?;
     memory.write_u32(entry.saturating_add(8), data.len() as u32)?;
+
     // An address starts with its family. The data length is at offset 4 and the data pointer at 8.
     let address = memory.read_u32(entry.saturating_add(12))?;
     memory.write_bytes(address, &[family])?;

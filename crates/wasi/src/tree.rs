@@ -232,6 +232,7 @@ impl FileTree {
         });
         let cost = NODE_BYTES + node.content.bytes();
         self.prepare_entry(directory, name, cost)?;
+
         self.first_free += self.nodes[self.first_free..]
             .iter()
             .take_while(|it| it.is_some())
@@ -240,6 +241,7 @@ impl FileTree {
             self.nodes.try_grow(1).or(Err(Errno::NoSpace))?;
             self.nodes.push(None);
         }
+
         let id = InodeId {
             tree: self.number,
             index: self.first_free as u32,
@@ -251,6 +253,7 @@ impl FileTree {
             backing.transaction.push(Record::Remove { inode: id.index });
             backing.transaction.push(Record::of(id.index, &node));
         }
+
         self.nodes[self.first_free] = Some(node);
         self.used += cost;
         self.set_entry(directory, name, Some(id), now)?;

@@ -131,11 +131,13 @@ impl BlockQueue {
             let batch = self.batches.remove(0);
             self.finish_batch(now, batch);
         }
+
         while self.has_cipher_work
             && let Some(batch) = self.start_batch()
         {
             self.batches.push(batch);
         }
+
         let mut budget = SECTORS_PER_STEP;
         while self.has_cipher_work {
             let waiting = self
@@ -148,6 +150,7 @@ impl BlockQueue {
                 self.has_cipher_work = false;
                 return;
             };
+
             let queued = self.slots.occupied_mut(slot);
             let progress =
                 invariant!(some queued.cipher.as_mut(), "the request waits for its cipher");
@@ -166,6 +169,7 @@ impl BlockQueue {
         if !self.offload.has_capacity() {
             return None;
         }
+
         let waiting = || {
             self.slots.iter().filter(|(_, it)| {
                 it.stage == IoStage::AwaitingCipher && !it.request.priority.is_time_critical()
@@ -178,6 +182,7 @@ impl BlockQueue {
         if !self.offload.accepts(bytes) {
             return None;
         }
+
         let mut by_age: Vec<_> = waiting().map(|(slot, it)| (it.order, slot)).collect();
         by_age.sort_unstable();
         let mut slots = Vec::new();
@@ -195,6 +200,7 @@ impl BlockQueue {
                 break;
             }
         }
+
         let work = move || inputs.iter().map(CipherInput::transform).collect();
         let outputs = self.offload.spawn(bytes, work);
         Some(CipherBatch { slots, outputs })

@@ -18,6 +18,7 @@ impl BlockQueue {
         let Some(first) = self.slots.at_stage(IoStage::AwaitingFlush).next() else {
             return;
         };
+
         let mut chain: Option<SlotIndex> = None;
         let mut transfer = BlockTransfer::of(&self.slots, first);
         let suspect = self.suspect;
@@ -30,21 +31,25 @@ impl BlockQueue {
             if queued.stage != IoStage::AwaitingFlush {
                 continue;
             }
+
             let tag = queued.request.tag;
             if suspect.has(tag) {
                 self.suspect.remove(WriterSet::of(tag));
                 self.complete(slot, Err(IoError::Disk(DiskError::Gone)));
                 continue;
             }
+
             requesters.add(WriterSet::of(tag));
             queued.stage = IoStage::Sent;
             queued.next = chain;
             chain = Some(slot);
         }
+
         let Some(first) = chain else {
             return;
         };
         transfer.first = first;
+
         // This flush does not cover writes that complete from now on.
         let covered = self.unflushed.take();
         self.also_flushing = covered;
@@ -52,6 +57,7 @@ impl BlockQueue {
         if self.send(now, transfer, disk) {
             return;
         }
+
         self.also_flushing = WriterSet::NONE;
         self.unflushed.add(covered);
         // The disk cannot accept another transfer now, so the flush requests must wait again.

@@ -96,6 +96,7 @@ impl BlockQueue {
             // Cannot fail: the loop runs up to the capacity.
             let _ = spare.push(Box::default());
         }
+
         Self {
             slots: IoSlots::new(),
             scheduler,
@@ -141,6 +142,7 @@ impl BlockQueue {
             self.counts.refused += 1;
             return Err((IoError::Full, request));
         }
+
         let cipher = self
             .cipher
             .as_ref()
@@ -150,6 +152,7 @@ impl BlockQueue {
             DiskOperation::Write if cipher.is_some() => IoStage::AwaitingCipher,
             _ => IoStage::Throttled,
         };
+
         let queued = QueuedIo {
             request,
             arrived: now,
@@ -161,6 +164,7 @@ impl BlockQueue {
             next: None,
             cipher,
         };
+
         let slot = self.slots.insert(queued);
         self.counts.submitted += 1;
         self.counts.high_water = self.counts.high_water.max(self.slots.used());
@@ -410,6 +414,7 @@ impl BlockQueue {
             self.stalled = Some(transfer);
             return false;
         };
+
         transfer.visit(&mut self.slots, |queued| queued.stage = IoStage::Sent);
         transfer.sent_at = now;
         match disk.submit(transfer.request(index as u64, payload)) {
@@ -421,6 +426,7 @@ impl BlockQueue {
                         self.in_flight_by_kind[IoKind::of(operation) as usize] += 1;
                     }
                 }
+
                 self.transfers[index] = Some(transfer);
                 self.in_flight += 1;
                 self.counts.transfers += 1;
@@ -480,6 +486,7 @@ impl BlockQueue {
         if !is_flush {
             self.scheduler.on_done(now, &finished);
         }
+
         let error = match result {
             Ok(()) => {
                 if !is_flush && transfer.operation != DiskOperation::Read && self.has_write_cache {
@@ -492,6 +499,7 @@ impl BlockQueue {
                 }
                 self.counts
                     .on_completed(transfer.operation, sectors, latency);
+
                 if queued.cipher.is_some() && transfer.operation == DiskOperation::Read {
                     queued.stage = IoStage::AwaitingCipher;
                     self.has_cipher_work = true;
@@ -502,6 +510,7 @@ impl BlockQueue {
             }
             Err(error) => error,
         };
+
         queued.tries += 1;
         queued.no_merge = true;
         // A flush that failed may have lost writes; trying again would hide that.
@@ -512,6 +521,7 @@ impl BlockQueue {
             self.complete(slot, Err(IoError::Disk(error)));
             return;
         }
+
         if transfer.members > 1 {
             // The disk does not say which of the merged requests failed, so this attempt counts against none of them.
             queued.tries = 0;
@@ -538,6 +548,7 @@ impl BlockQueue {
             next = self.slots.occupied_mut(slot).next.take();
             self.complete(slot, Err(error));
         }
+
         for index in 0..IO_REQUESTS_MAX as u16 {
             let slot = SlotIndex(index);
             let Some(queued) = self.slots.get(slot) else {
@@ -555,6 +566,7 @@ impl BlockQueue {
             }
             self.complete(slot, Err(error));
         }
+
         self.limits.disarm();
         self.retry_at = None;
         // A replacement disk must not inherit this disk's record of lost writes.

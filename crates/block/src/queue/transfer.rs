@@ -55,6 +55,7 @@ impl BlockTransfer {
         if !is_transfer || no_merge || !scheduler.merges() {
             return;
         }
+
         let bytes_max = IO_MERGED_BYTES_MAX.min(facts.transfer_bytes_max) as u64;
         let sectors_max = bytes_max / SECTOR_BYTES as u64;
         while self.members < IO_SEGMENTS_MAX.min(facts.segments_max) {
@@ -67,6 +68,7 @@ impl BlockTransfer {
             if self.sectors + waiting.sectors > sectors_max {
                 return;
             }
+
             scheduler.take(now, slot);
             slots.remove_from_index(waiting.sector, slot);
             if waiting.sector < self.sector {
@@ -74,6 +76,7 @@ impl BlockTransfer {
             } else {
                 slots.occupied_mut(replace(&mut self.last, slot)).next = Some(slot);
             }
+
             self.sector = self.sector.min(waiting.sector);
             self.sectors += waiting.sectors;
             self.members += 1;

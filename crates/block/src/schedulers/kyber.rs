@@ -126,6 +126,7 @@ impl Kyber {
             .iter_mut()
             .map(slow)
             .fold(false, |a, b| a | b);
+
         for kind in &mut self.kinds {
             let fresh = kind.total.take_percentile(now, 99);
             let p99 = if is_slow {
@@ -137,6 +138,7 @@ impl Kyber {
             let Some(p99) = p99 else {
                 continue;
             };
+
             // Scale the tokens by latency / target. Round up when growing, or a kind with one token would never get
             // more.
             let scaled = kind.tokens.saturating_mul(p99 + 1);

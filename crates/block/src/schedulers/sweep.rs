@@ -228,6 +228,7 @@ mod tests {
             let mut turns = 0;
             let mut before = 0;
             let mut position = Position::Unknown;
+
             for step in 0..5_000 {
                 if let Some(free) =
                     (0..200).find(|slot| scheduler.table.get(SlotIndex(*slot)).is_none())
@@ -238,6 +239,7 @@ mod tests {
                 if step < 150 {
                     continue;
                 }
+
                 let picked = scheduler.next(at(step), DISK).expect("some wait");
                 let was_up = !matches!(position, Position::Down(_));
                 let is_up = !matches!(scheduler.position, Position::Down(_));
@@ -249,6 +251,7 @@ mod tests {
                 turns += u32::from(!continues || was_up != is_up);
                 before = picked.sector;
                 position = scheduler.position;
+
                 let waited = turns - turns_at_arrival[usize::from(picked.slot.0)];
                 assert!(waited <= 3, "{waited} turns");
             }

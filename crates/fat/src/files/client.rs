@@ -66,12 +66,14 @@ impl Files {
         if !owner.allows(&request) {
             return Err(FileError::Denied);
         }
+
         self.drop_abandoned();
         if let State::Failed(_, Some(volume)) = &self.state {
             // Retry the mount; the error may have been transient.
             self.state = State::Mounting(*volume);
             self.has_more = true;
         }
+
         let failure = match &self.state {
             State::NoDisk => return Err(FileError::NoDisk),
             State::Failed(reason, _) => Some(*reason),
@@ -81,12 +83,14 @@ impl Files {
             State::Mounted(mounted) => mounted.generation,
             _ => 0,
         };
+
         let mut slots = self.operations[..FILE_COMMANDS_MAX].iter_mut();
         let free = slots.find(|slot| slot.is_none());
         let Some((slot, buffer)) = free.and_then(|slot| Some((slot, self.spare.pop()?))) else {
             self.counts.operations_refused += 1;
             return Err(FileError::Busy);
         };
+
         self.counts.operations += 1;
         let id = FileId(self.counts.operations);
         let mut operation = Box::new(FileOperation::new(Some(id), request, buffer, generation));
@@ -96,6 +100,7 @@ impl Files {
             operation.fail(FileError::NotMounted(reason));
         }
         *slot = Some(operation);
+
         let used = self.operations[..FILE_COMMANDS_MAX]
             .iter()
             .flatten()

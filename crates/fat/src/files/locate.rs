@@ -42,6 +42,7 @@ impl PathWalk {
             let Some(name) = names.clone().nth(self.at) else {
                 return Ok(None);
             };
+
             let directory = self.directory.unwrap_or(fat.geometry.root_cluster());
             let lookup = match &mut self.lookup {
                 Some(lookup) => lookup,
@@ -50,6 +51,7 @@ impl PathWalk {
                     none.insert(FatLookup::new(directory, name))
                 }
             };
+
             let found = lookup.step(fat)?;
             if names.clone().count() == self.at + 1 {
                 return Ok(Some(ResolvedPath {
@@ -58,6 +60,7 @@ impl PathWalk {
                     found,
                 }));
             }
+
             let FatLookupResult::Present(item) = found else {
                 return Err(FatError::NotFound.into());
             };
@@ -68,6 +71,7 @@ impl PathWalk {
             if item.first == self.avoided {
                 return Err(FatError::IntoItself.into());
             }
+
             self.directory = Some(item.first);
             self.lookup = None;
             self.at += 1;

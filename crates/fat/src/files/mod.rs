@@ -424,6 +424,7 @@ impl Files {
         else {
             return;
         };
+
         let operation = *operation;
         let overlay = &self.overlay;
         let ended = commit.step(&mut CommitContext {
@@ -438,6 +439,7 @@ impl Files {
         let Some(result) = ended else {
             return;
         };
+
         mounted.commit = None;
         if let Some(operation) = &mut self.operations[operation] {
             match result {
@@ -445,6 +447,7 @@ impl Files {
                 Err(error) => operation.on_commit_failed(FileError::Disk(error)),
             }
         }
+
         let slots = self.overlay.slots().iter().enumerate();
         let mut is_visible = false;
         for (slot, (sector, stage)) in slots {
@@ -454,6 +457,7 @@ impl Files {
         self.counts.changes += u64::from(result.is_ok());
         mounted.generation += u64::from(is_visible || result.is_err());
         self.overlay.clear();
+
         if result.is_err() {
             // Some of the sectors may have been written, so the cache and the free count are no longer valid.
             self.counts.failures += 1;
@@ -476,6 +480,7 @@ impl Files {
             if mounted.commit.is_some() {
                 return false;
             }
+
             let index = (self.next_slot + offset) % SLOTS;
             let Some(operation) = &mut self.operations[index] else {
                 continue;
@@ -490,6 +495,7 @@ impl Files {
             {
                 continue;
             }
+
             let mut view = OverlayView {
                 cache: &mut self.cache,
                 overlay: &mut self.overlay,
@@ -510,6 +516,7 @@ impl Files {
                 generation: mounted.generation,
                 changes: self.counts.changes + self.counts.failures,
             });
+
             operation.waits_for = None;
             match status {
                 Ok(()) if self.overlay.is_empty() => {}
@@ -541,6 +548,7 @@ impl Files {
                     operation.fail(FileError::Fat(error));
                 }
             }
+
             self.next_slot = index + 1;
             self.drop_ended();
             return true;

@@ -21,6 +21,7 @@ pub(crate) fn finish(operation: &FileOperation, stats: Option<FatStats>, report:
             _ => report.fail(format_args!("{path}: {error}")),
         };
     }
+
     let output = &operation.buffer.bytes()[..operation.filled];
     let source = &operation.request.path;
     let old = if operation.has_replaced {

@@ -342,6 +342,7 @@ impl Compiler<'_> {
         let table = self.reserve(1)?;
         self.advance()?;
         let creation = self.emit(Op::NewTable, table, 0, 0);
+
         let mut stored = 0;
         let mut waiting = 0;
         let mut has_more = !self.is("}");
@@ -351,6 +352,7 @@ impl Compiler<'_> {
                 stored += waiting;
                 waiting = 0;
             }
+
             self.function.free = table + 1 + waiting;
             let item = self.constructor_field(table)?;
             has_more = (self.accept(",")? || self.accept(";")?) && !self.is("}");
@@ -363,6 +365,7 @@ impl Compiler<'_> {
                 };
             }
         }
+
         self.require_closing("}", "{", line)?;
         if waiting > 0 {
             self.emit(Op::SetList, table, waiting, stored);

@@ -254,6 +254,7 @@ impl Compiler<'_> {
             return Ok(Expression::Local(register));
         };
         owner.locals[register as usize].is_captured = true;
+
         // From the inside out, so that the search ends at the first function that has the upvalue.
         let mut functions = iter::once(&mut self.function)
             .chain(between.iter_mut().rev())
@@ -265,6 +266,7 @@ impl Compiler<'_> {
                 .take_while(|&&other| other != name)
                 .count()
         };
+
         while let Some(function) =
             functions.next_if(|function| !function.upvalue_names.contains(&name))
         {
@@ -278,6 +280,7 @@ impl Compiler<'_> {
                 None => Capture::Register(register),
             });
         }
+
         Ok(Expression::Upvalue(index_in(&self.function) as u32))
     }
 

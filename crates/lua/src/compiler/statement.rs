@@ -140,6 +140,7 @@ impl Compiler<'_> {
         let mut line = self.cursor.previous_line;
         let state = self.local_count();
         let names = self.names()?;
+
         let is_numeric = names.len() == 1 && self.accept("=")?;
         let last = if is_numeric {
             self.read_and_push(0)?;
@@ -158,16 +159,19 @@ impl Compiler<'_> {
             self.list()?
         };
         self.push_until(last, state + 3)?;
+
         self.require("do")?;
         self.reserve(names.len() as u32)?;
         for &name in [NIL; 3].iter().chain(&names) {
             self.declare(name)?;
         }
+
         let op = if is_numeric { Op::ForPrepare } else { Op::Jump };
         let entry = self.emit(op, state, 0, 0);
         self.statements()?;
         self.close_scope(state);
         self.land(entry);
+
         if is_numeric {
             self.emit_at(line, Op::ForLoop, state, 0, entry + 1);
         } else {
@@ -232,6 +236,7 @@ impl Compiler<'_> {
             self.instruction(call).c = 0;
             return Ok(());
         }
+
         let mut targets = Vec::new();
         loop {
             if let Expression::Value(_) | Expression::Multiple(_) = target {
@@ -240,6 +245,7 @@ impl Compiler<'_> {
             if !self.accept(",")? {
                 break;
             }
+
             // Targets are assigned from the right, and in `t[i], i = ...` the index is the old `i`.
             if let Expression::Index(table, key) = target {
                 target = Expression::Index(self.copy_if_local(table)?, self.copy_if_local(key)?);
@@ -247,6 +253,7 @@ impl Compiler<'_> {
             targets.push(target);
             target = self.suffixed()?;
         }
+
         self.require("=")?;
         let first = self.function.free;
         let mut last = self.expression()?;
@@ -256,6 +263,7 @@ impl Compiler<'_> {
         } else if targets.is_empty() {
             return self.assign(target, last);
         }
+
         targets.push(target);
         self.push_until(last, first + targets.len() as u32)?;
         for (index, &target) in targets.iter().enumerate().rev() {

@@ -273,6 +273,7 @@ async fn decode(lua: &mut Lua, args: Args) -> Result<usize> {
     if matches!(*text, [0, _, ..] | [_, 0, ..]) {
         return Err(lua.error("JSON parser does not support UTF-16 or UTF-32"));
     }
+
     let mut decoder = Decoder {
         lua,
         size: text.len(),
@@ -280,6 +281,7 @@ async fn decode(lua: &mut Lua, args: Args) -> Result<usize> {
         token: Token::End,
         position: 0,
     };
+
     let mut open = Vec::new();
     decoder.advance().await?;
     let root = decoder.value(&mut open)?;
@@ -295,6 +297,7 @@ async fn decode(lua: &mut Lua, args: Args) -> Result<usize> {
         }
         decoder.advance().await?;
     }
+
     match decoder.token {
         Token::End => lua.ret(root),
         _ => Err(decoder.unexpected("the end")),
@@ -427,6 +430,7 @@ impl Decoder<'_> {
                 .scan(rest, |byte| b"\"\\\0".contains(&byte))
                 .await?;
             self.lua.write(&mut out, plain)?;
+
             let (character, size) = match rest {
                 [b'"', tail @ ..] => {
                     self.rest = tail;
@@ -442,11 +446,13 @@ impl Decoder<'_> {
                 },
                 _ => break "unexpected end of string",
             };
+
             self.lua.charge(size)?;
             self.lua
                 .write(&mut out, character.encode_utf8(&mut [0; 4]).as_bytes())?;
             rest = &rest[size..];
         };
+
         self.position = self.size - rest.len() + 1;
         Ok(Token::Invalid(reason))
     }

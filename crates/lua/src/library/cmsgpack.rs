@@ -21,6 +21,7 @@ async fn pack(lua: &mut Lua, args: Args) -> Result<usize> {
     if args.is_empty() {
         return Err(lua.arg_error(args, 0, "MessagePack pack needs input."));
     }
+
     let mut out = Vec::new();
     let mut positions = 1..=args.len();
     // The tables being packed, each with the value that follows the current key.
@@ -36,6 +37,7 @@ async fn pack(lua: &mut Lua, args: Args) -> Result<usize> {
                 key
             }),
         };
+
         match next {
             Some(Value::Table(table)) if open.len() < PACK_DEPTH_MAX => {
                 let (count, highest) = shape(lua, table).await?;
@@ -130,6 +132,7 @@ async fn unpack(lua: &mut Lua, args: Args, limit: i64, offset: i64) -> Result<us
             "Start offset {offset} greater than input length {size}."
         )));
     };
+
     let mut values = Vec::new();
     while !rest.is_empty() && (all || values.len() < limit as usize) {
         if values.len() == LUA_RESULTS_MAX {
@@ -138,6 +141,7 @@ async fn unpack(lua: &mut Lua, args: Args, limit: i64, offset: i64) -> Result<us
         lua.grow_buffer(&mut values, 1)?;
         values.push(read_value(lua, &mut rest).await?);
     }
+
     if !all {
         lua.push(if rest.is_empty() {
             -1
@@ -189,6 +193,7 @@ async fn read_value(lua: &mut Lua, input: &mut &[u8]) -> Result<Value> {
                 (_, integer) => integer.into(),
             },
         };
+
         match open.last_mut() {
             None => return Ok(value),
             Some(map) if map.is_map && map.key.is_none() => map.key = Some(value),

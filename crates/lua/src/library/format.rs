@@ -139,6 +139,7 @@ impl<'a> Spec<'a> {
                 return Err(lua.error(format_args!("invalid option '%{other}' to 'format'")));
             }
         };
+
         if self.conversion.is_ascii_uppercase() {
             digits.make_ascii_uppercase();
         }

@@ -147,6 +147,7 @@ impl Matcher {
             open,
         } = self.cursor;
         let byte = subject.get(at).copied();
+
         match pattern[item..] {
             [b'(', ..] if self.captures.len() == CAPTURES_MAX => return Err("too many captures"),
             [b'(', b')', ..] => {
@@ -217,6 +218,7 @@ impl Matcher {
         let class = self.class(pattern)?;
         let matches = byte.is_some_and(|byte| in_class(class, byte));
         let next = item + class.len() + 1;
+
         match (pattern.get(class.len()), matches) {
             (Some(b'*' | b'+'), true) => {
                 self.cursor.count += 1;

@@ -272,6 +272,7 @@ async fn gsub(lua: &mut Lua, args: Args) -> Result<usize> {
     if template.is_none() && !source.is_function() && !matches!(source, Value::Table(_)) {
         return Err(lua.arg_error(args, 3, "string/function/table expected"));
     }
+
     let mut out = Vec::new();
     let mut count = 0;
     let mut copied = 0;
@@ -283,6 +284,7 @@ async fn gsub(lua: &mut Lua, args: Args) -> Result<usize> {
         count += 1;
         copied = found.end;
         start = found.end.max(found.start + 1);
+
         let whole = &matches.subject[found];
         if let Some(template) = &template {
             matches.expand(lua, &mut out, template, whole).await?;
@@ -295,10 +297,12 @@ async fn gsub(lua: &mut Lua, args: Args) -> Result<usize> {
                 _ => lua.write(&mut out, whole)?,
             }
         }
+
         if matches.matcher.anchored {
             break;
         }
     }
+
     lua.write(&mut out, &matches.subject[copied..])?;
     Ok(lua.ret_bytes(&out)? + lua.ret(count)?)
 }

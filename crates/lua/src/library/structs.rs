@@ -64,6 +64,7 @@ impl<'a> Format<'a> {
                     "integral size {size} is larger than limit of {INTEGER_SIZE_MAX}"
                 )));
             }
+
             let unit = if option == b'c' {
                 1
             } else {
@@ -120,6 +121,7 @@ async fn pack(lua: &mut Lua, args: Args) -> Result<usize> {
     let mut format = Format::new(&text);
     let mut out = Vec::new();
     let mut n = 1;
+
     while let Some(item) = format.next(lua, args, out.len()).await? {
         let mut bytes = [0; INTEGER_SIZE_MAX];
         lua.write(&mut out, &bytes[..item.padding])?;
@@ -146,6 +148,7 @@ async fn pack(lua: &mut Lua, args: Args) -> Result<usize> {
             b'd' => lua.check_number(args, n)?.to_bits(),
             _ => to_unsigned(lua.check_number(args, n)?),
         };
+
         bytes[..8].copy_from_slice(&bits.to_le_bytes());
         if format.big_endian {
             bytes[..item.size].reverse();
@@ -162,12 +165,14 @@ async fn unpack(lua: &mut Lua, args: Args) -> Result<usize> {
         return Err(lua.arg_error(args, 3, "offset must be 1 or greater"));
     };
     let too_short = |lua: &mut Lua| lua.arg_error(args, 2, "data string too short");
+
     let mut format = Format::new(&text);
     let mut offset = position as usize - 1;
     let base = lua.top();
     while let Some(mut item) = format.next(lua, args, offset).await? {
         offset += item.padding;
         let rest = data.get(offset..).ok_or_else(|| too_short(lua))?;
+
         if item.option == b's' {
             let (text, [_, ..]) = lua.scan(rest, |byte| byte == 0).await? else {
                 return Err(lua.error("unfinished string in data"));
@@ -183,6 +188,7 @@ async fn unpack(lua: &mut Lua, args: Args) -> Result<usize> {
             let size = size.ok_or_else(|| lua.error("format 'c0' needs a previous size"))?;
             item.size = to_unsigned(size) as usize;
         }
+
         let bytes = rest.get(..item.size).ok_or_else(|| too_short(lua))?;
         offset += item.size;
         match item.option {
@@ -195,6 +201,7 @@ async fn unpack(lua: &mut Lua, args: Args) -> Result<usize> {
             return Err(lua.error("stack overflow (too many results)"));
         }
     }
+
     lua.push(offset + 1)?;
     Ok(lua.top() - base)
 }

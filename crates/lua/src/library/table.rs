@@ -165,6 +165,7 @@ async fn sort(lua: &mut Lua, args: Args) -> Result<usize> {
         Value::Nil => None,
         _ => Some(lua.check_function(args, 2)?),
     };
+
     let merged = lua.table(length as usize)?;
     lua.push(merged)?;
     let mut width = 1;
@@ -185,12 +186,14 @@ async fn sort(lua: &mut Lua, args: Args) -> Result<usize> {
                 } else {
                     left == middle
                 };
+
                 let next = if right_is_next { &mut right } else { &mut left };
                 let value = lua.get(table, *next)?;
                 lua.set(merged, index, value)?;
                 *next += 1;
             }
         }
+
         copy(lua, merged, table, 1..=length, 0).await?;
         width *= 2;
     }

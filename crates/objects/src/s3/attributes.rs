@@ -111,12 +111,14 @@ impl S3Exchange {
     pub(super) async fn get_attributes(&mut self) -> S3Result {
         let request = self.request.clone();
         let object = self.node.find_object(request.name.clone()).await?;
+
         let marker = request.header("x-amz-part-number-marker").unwrap_or("0");
         let marker = marker.parse().map_err(|_| INVALID_ARGUMENT)?;
         let limit = page_limit(request.header("x-amz-max-parts"))?;
         let wanted = request.header("x-amz-object-attributes");
         let wanted = wanted.ok_or(INVALID_ARGUMENT)?;
         let is_wanted = |name| wanted.split(',').any(|it| it.trim() == name);
+
         let attributes = &object.attributes;
         let mut xml = XmlWriter::new("GetObjectAttributesResponse");
         if is_wanted("ETag") {
@@ -136,6 +138,7 @@ impl S3Exchange {
         if is_wanted("ObjectSize") {
             xml.add("ObjectSize", &object.size_bytes());
         }
+
         self.send_xml(200, &super::objects::last_modified(&object), xml)
             .await
     }

@@ -35,6 +35,7 @@ pub(crate) fn list_buckets(
         limit: request.page_limit("max-buckets")?,
         ..ListingQuery::default()
     };
+
     let mut buckets = SortedMap::<String, u64>::new();
     let mut has_more = false;
     // A key with limits must not learn of other buckets, not even from the token.
@@ -51,6 +52,7 @@ pub(crate) fn list_buckets(
             buckets.insert(name.into(), decode(record.unwrap_or_default())?.0);
         }
     }
+
     let mut xml = XmlWriter::new("ListAllMyBucketsResult");
     let mut last = page.after;
     xml.add_owner().open("Buckets");
@@ -62,6 +64,7 @@ pub(crate) fn list_buckets(
         last = name;
     }
     xml.close();
+
     if !page.prefix.is_empty() {
         xml.add("Prefix", &page.prefix);
     }
@@ -203,6 +206,7 @@ fn echo_listing(request: &S3Request, kind: ListingKind, limit: usize) -> XmlWrit
         _ => "ListBucketResult",
     });
     xml.add("Name", &request.name.bucket).add("MaxKeys", &limit);
+
     match kind {
         // botocore does not decode the prefix of this version.
         ListingKind::V1 => xml
@@ -214,6 +218,7 @@ fn echo_listing(request: &S3Request, kind: ListingKind, limit: usize) -> XmlWrit
             .add("KeyMarker", &shown("key-marker"))
             .add("VersionIdMarker", &request.parameter("version-id-marker")),
     };
+
     if let Some(token) = request.query.get("continuation-token") {
         xml.add("ContinuationToken", token);
     }
@@ -235,6 +240,7 @@ pub(crate) fn list_objects(
     catalog: &Catalog<'_>,
 ) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(catalog)?;
+
     let token = unescape(request.parameter("continuation-token")).unwrap_or_default();
     let (kind, after) = match request.parameter("list-type") {
         _ if request.query.contains_key("versions") => {
@@ -252,10 +258,12 @@ pub(crate) fn list_objects(
         after,
         limit: request.page_limit("max-keys")?,
     };
+
     let shown = |text: &str| request.listed_key(text);
     let has_owners = kind != ListingKind::V2 || request.parameter("fetch-owner") == "true";
     let mut xml = echo_listing(request, kind, page.limit);
     let (mut names, has_more) = page.list(catalog, &request.name.catalog_field())?;
+
     let mut last = "";
     let mut count = 0;
     while !xml.is_full()
@@ -282,6 +290,7 @@ pub(crate) fn list_objects(
         last = name;
         count += 1;
     }
+
     let has_more = has_more || !names.is_empty();
     if kind == ListingKind::V2 {
         xml.add("KeyCount", &count);
@@ -324,8 +333,10 @@ mod tests {
                 .push((format!("o/bucket/{key}"), catalog::encode(&object)));
             body += &format!("<Object><Key>{key}</Key></Object>");
         }
+
         sim.commit(swap);
         sim.catch_up(0, sim.log.len());
+
         let result = sim.run_on(0, async move |node| {
             let mut exchange = S3Exchange::new(node, Rc::default());
             let length = body.len();
@@ -335,6 +346,7 @@ mod tests {
             exchange.socket.borrow_mut().input = body.into();
             exchange.delete_objects().await.map(drop)
         });
+
         assert_eq!(result, Ok(()));
         assert_eq!(catalog::records_with_prefix(&sim.catalog, "o/").count(), 0);
         for swap in &sim.log {

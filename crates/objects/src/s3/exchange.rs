@@ -107,10 +107,12 @@ impl S3Exchange {
         if result == Err(TIMEOUT) {
             return false;
         }
+
         self.node.state().counters.s3_requests += 1;
         if result.is_ok() {
             result = self.handle().await;
         }
+
         if let Err(S3Error(status, code, text)) = result {
             self.node.state().counters.s3_errors += 1;
             let id = format!("{:016x}", self.node.state().unique_id());
@@ -124,6 +126,7 @@ impl S3Exchange {
                 return false;
             }
         }
+
         // Drain the request body first: closing with unread input resets the connection, and the response may be lost.
         let mut unread = self.body.http.body.clone();
         let deadline = self.node.now() + SHORT_TIMEOUT;
@@ -139,6 +142,7 @@ impl S3Exchange {
             (!socket.is_stalled).then_some(())
         };
         self.node.tasks.timeout_at(deadline, drain).await;
+
         self.body.http.keeps_alive() && self.socket.borrow().is_admitted()
     }
 
@@ -473,12 +477,14 @@ impl S3Request {
         let parsed = http1::parse_request(head, &mut slots).ok()?;
         let (method, target, head) = parsed.filter(|it| it.2.length == head.len())?;
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
+
         let mut request = Self {
             method: method.into(),
             path: path.into(),
             name: ObjectName::parse(&decode(path)?),
             ..Self::default()
         };
+
         for pair in query
             .replace('+', " ")
             .split('&')
@@ -487,6 +493,7 @@ impl S3Request {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             request.query.insert(decode(name)?, decode(value)?);
         }
+
         for line in head.headers {
             let value = str::from_utf8(line.value).ok()?.trim_ascii();
             let known = request.headers.entry(line.name.to_ascii_lowercase());
@@ -494,6 +501,7 @@ impl S3Request {
                 .and_modify(|it| it.extend([",", value]))
                 .or_insert_with(|| value.into());
         }
+
         let body = match head.request_framing().ok()? {
             // S3 has no use for long trailers.
             BodyFraming::Chunks(_) => BodyFraming::Chunks(ChunkedDecoder::new()),

@@ -133,6 +133,7 @@ impl S3Request {
             let mut refused = UNSUPPORTED_HEADERS.iter();
             refused.any(|it| name.starts_with(it.0) && !it.1.contains(&value.as_str()))
         };
+
         if self.headers.iter().any(is_refused) {
             return Err(UNSUPPORTED);
         }
@@ -142,6 +143,7 @@ impl S3Request {
         if !matches!(self.parameter("encoding-type"), "" | "url") {
             return Err(INVALID_ARGUMENT);
         }
+
         let mut others = self.query.iter().filter(|it| !is_plain(it));
         match (others.next(), others.next()) {
             (None, _) => Ok(""),

@@ -192,18 +192,21 @@ fn select(
             (range(wanted, size)?, None)
         }
     };
+
     if part.is_some() {
         *headers += &format!(
             "x-amz-mp-parts-count: {}\r\n",
             object.attributes.parts.len()
         );
     }
+
     // Clients compare the checksum with the bytes that they get, so any other range has none.
     let has_checksum = part.is_some() || bytes.as_ref().is_none_or(|it| *it == (0..size));
     let mode = request.header("x-amz-checksum-mode");
     if has_checksum && mode.unwrap_or(request.parameter("x-amz-checksum-mode")) == "ENABLED" {
         *headers += &object.attributes.checksum_headers(part);
     }
+
     if let Some(Range { start, end }) = bytes.as_ref().filter(|it| !it.is_empty()) {
         *headers += &format!("Content-Range: bytes {start}-{}/{size}\r\n", end - 1);
     }
@@ -218,6 +221,7 @@ impl S3Exchange {
         if !conditions::check_read(&request, "", &object)? {
             return self.respond(304, &headers, 0, &[]).await;
         }
+
         let (status, bytes) = match select(&request, &object, &mut headers)? {
             Some(bytes) => (if bytes.is_empty() { 200 } else { 206 }, bytes),
             None => (200, 0..object.size_bytes()),
@@ -232,6 +236,7 @@ impl S3Exchange {
                 bytes
             },
         );
+
         self.respond(
             status,
             &headers,

@@ -213,6 +213,7 @@ impl S3Server {
         loop {
             let held = self.sum_by_key(S3Socket::held_slots);
             let free = slots_max.saturating_sub(held.values().sum());
+
             let mut seen = SortedSet::new();
             let mut rank = |connection: &Connection| {
                 let socket = connection.socket.borrow();
@@ -228,6 +229,7 @@ impl S3Server {
                 let extra = if own == 0 { 0 } else { slots - 1 };
                 (own + extra < HELD_PER_FREE * free.saturating_sub(extra)).then_some(own)
             };
+
             let ranked = self
                 .connections
                 .iter()
@@ -235,6 +237,7 @@ impl S3Server {
             let Some((_, next)) = ranked.min_by_key(|it| it.0) else {
                 return;
             };
+
             let key = next.socket.borrow().access_key.clone();
             for connection in &self.connections {
                 let mut socket = connection.socket.borrow_mut();
@@ -328,6 +331,7 @@ impl S3Server {
         for connection in self.connections.extract_if(.., is_revoked) {
             connection.abort(node, streams);
         }
+
         self.connections.retain(|it| {
             let end = it.end.try_recv();
             match end {
@@ -344,6 +348,7 @@ impl S3Server {
             }
             end.is_none()
         });
+
         let slots = self.requests_max.min(spare_bytes / REQUEST_BYTES);
         if self.sockets().any(|it| it.is_queued()) {
             self.admit(now, node, slots);

@@ -67,6 +67,7 @@ impl<'a> SigV4<'a> {
                 .get(&format!("X-Amz-{name}"))
                 .map(String::as_str),
         };
+
         let (time, lifetime_secs) = match (header, request.header("x-amz-date")) {
             (Some(_), Some(time)) => (time.into(), SKEW_SECS),
             (Some(_), None) => {
@@ -79,6 +80,7 @@ impl<'a> SigV4<'a> {
                 (String::from(part("Date")?), secs)
             }
         };
+
         let (access_key, scope) = part("Credential")?.split_once('/')?;
         let is_scope = scope.starts_with(time.get(..8)?)
             && scope.ends_with("/s3/aws4_request")
@@ -116,6 +118,7 @@ impl<'a> SigV4<'a> {
         if !self.headers.split(';').is_sorted_by(|a, b| a < b) {
             return None;
         }
+
         let mut query = BTreeMap::new();
         for (name, value) in request
             .query
@@ -125,6 +128,7 @@ impl<'a> SigV4<'a> {
             query.insert(encode(name), format!("{}={}", encode(name), encode(value)));
         }
         let query: Vec<_> = query.values().map(String::as_str).collect();
+
         let mut canonical = format!(
             "{}\n{}\n{}\n",
             request.method,
@@ -136,6 +140,7 @@ impl<'a> SigV4<'a> {
             canonical += &format!("{name}:{}\n", words.join(" "));
         }
         canonical += &format!("\n{}\n{}", self.headers, request.payload_hash());
+
         let text = format!(
             "{ALGORITHM}\n{}\n{}\n{}",
             self.time,

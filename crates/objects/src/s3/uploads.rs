@@ -226,6 +226,7 @@ fn join_parts(
     let named = ChecksumAlgorithm::of_request(request)?;
     let algorithm = object.attributes.algorithm().or(named);
     object.is_replicated = true;
+
     edit.depend_on(&part(&upload, CHANGE_MARKER));
     for (number, entry) in parts {
         let found = edit
@@ -240,10 +241,12 @@ fn join_parts(
         object.extents.extend(found.extents);
         object.is_replicated &= found.is_replicated;
     }
+
     let mut all_but_last = joined.iter().rev().skip(1);
     if all_but_last.any(|it| it.bytes < PART_BYTES_MIN) {
         return Err(TOO_SMALL.into());
     }
+
     let attributes = &mut object.attributes;
     attributes.parts = joined;
     attributes.upload_id = request.parameter("uploadId").into();
@@ -328,6 +331,7 @@ pub(crate) fn list_parts(
     let ObjectRecord { attributes, .. } = catalog
         .get_record(&upload)?
         .ok_or(ObjectStoreError::NoUpload)?;
+
     let numbers = catalog::records_with_prefix(catalog.table, "p/").filter_map(|(name, _)| {
         name.split_once('/')
             .filter(|it| it.1 == upload)?
@@ -336,6 +340,7 @@ pub(crate) fn list_parts(
             .ok()
     });
     let highest = numbers.max().unwrap_or(0);
+
     let mut left = request.page_limit("max-parts")?;
     let mut number = request.parameter("part-number-marker").parse().unwrap_or(0);
     xml.add("UploadId", &request.parameter("uploadId"))
@@ -347,6 +352,7 @@ pub(crate) fn list_parts(
         xml.add("ChecksumAlgorithm", &algorithm.name())
             .add("ChecksumType", &attributes.checksum_type());
     }
+
     while number < highest && left > 0 && !xml.is_full() {
         number += 1;
         if let Some(object) = catalog.get_record::<ObjectRecord>(&part(&upload, number))? {
@@ -358,6 +364,7 @@ pub(crate) fn list_parts(
             left -= 1;
         }
     }
+
     xml.add("NextPartNumberMarker", &number)
         .add("IsTruncated", &(number < highest));
     Ok(xml)
@@ -373,6 +380,7 @@ pub(crate) fn list_uploads(
     if !request.parameter("delimiter").is_empty() {
         return Err(UNSUPPORTED.into());
     }
+
     let shown = |key: &str| request.listed_key(key);
     let after = format!(
         "{}/{}",
@@ -385,6 +393,7 @@ pub(crate) fn list_uploads(
         ..ListingQuery::default()
     };
     let (uploads, has_more) = page.list(catalog, &format!("u/{}/", request.name.bucket))?;
+
     let mut xml = XmlWriter::new("ListMultipartUploadsResult");
     let mut id = "";
     let mut key = "";
@@ -401,6 +410,7 @@ pub(crate) fn list_uploads(
                 .close();
         }
     }
+
     if let Some(encoding) = request.query.get("encoding-type") {
         xml.add("EncodingType", encoding);
     }
@@ -446,6 +456,7 @@ mod tests {
         };
         record.attributes.checksum = Some(checksum);
         record.attributes.is_composite = true;
+
         let mut swap = CatalogSwap::default();
         let mut document = String::new();
         swap.writes.push(("b/bucket".into(), encode(&0)));
@@ -465,6 +476,7 @@ mod tests {
                 <ChecksumSHA256>{text}</ChecksumSHA256></Part>"
             );
         }
+
         sim.commit(swap);
         (0..2).for_each(|host| sim.catch_up(host, sim.log.len()));
         (sim, document)

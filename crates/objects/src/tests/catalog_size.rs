@@ -52,16 +52,19 @@ fn costs(count: u64) -> [u64; 4] {
         short_or_long(1 << 18, crate::DISTSTORE_MEMTABLE_BYTES as u64) as usize;
     assert!(sim.run_until(600, |it| it.catalog.size_bytes()
         < it.memtable_bytes_max / 8 * 9));
+
     sim.crash(0);
     sim.boot(0);
     sim.run_for(20_000);
     assert!(sim.is_healthy());
+
     let before = visits();
     sim.node(0).catalog.space.borrow().largest_free().unwrap();
     assert!(
         visits() - before < count / 100,
         "the space map has too many runs"
     );
+
     let name = || ObjectName::parse("big/5/5");
     let page = |sim: &mut Simulation, delimiter, length| {
         let query = ListingQuery {
@@ -76,6 +79,7 @@ fn costs(count: u64) -> [u64; 4] {
             Ok(length)
         );
     };
+
     let actions: [&dyn Fn(&mut Simulation); 4] = [
         &|sim| page(sim, "", 100),
         &|sim| page(sim, "/", 6),
@@ -92,6 +96,7 @@ fn costs(count: u64) -> [u64; 4] {
             sim.run_for(30_000);
         },
     ];
+
     let costs = actions.map(|action| {
         let before = visits();
         action(&mut sim);
@@ -120,6 +125,7 @@ fn pages_list_each_name_and_common_prefix_once_for_any_seed() {
         let prefix = text(2);
         let delimiter = text(2);
         let mut after = text(2);
+
         let mut catalog = CatalogTable::ordered_by_name();
         let mut expected = BTreeSet::new();
         for key in (0..100).map(|_| text(5)) {
@@ -132,6 +138,7 @@ fn pages_list_each_name_and_common_prefix_once_for_any_seed() {
                 expected.extend(Some(key[..end].to_string()).filter(|it| *it > after));
             }
         }
+
         loop {
             let query = ListingQuery {
                 prefix: &prefix,
@@ -141,6 +148,7 @@ fn pages_list_each_name_and_common_prefix_once_for_any_seed() {
             };
             let cache = PageCache::default();
             let (page, has_more) = query.list(&Catalog::new(&catalog, &cache), "o/b/").unwrap();
+
             for name in page.keys() {
                 after = expected.pop_first().unwrap();
                 assert_eq!(*name, after);
@@ -162,6 +170,7 @@ fn the_space_map_follows_changes_during_and_after_its_scan_for_any_seed() {
         let map = PlacementMap::new(1, 1, 3 * SLOTS);
         catalog.insert(MAP_FIELD.as_bytes(), encode(&map).into());
         catalog.insert(NEXT_FIELD.as_bytes(), encode(&map.chunks).into());
+
         let mut space = SpaceMap::default();
         let mut changes = CatalogChanges::new();
         let mut slots = BTreeMap::new();
@@ -175,6 +184,7 @@ fn the_space_map_follows_changes_during_and_after_its_scan_for_any_seed() {
                 slots.insert(field.clone(), slot);
                 object(3 * slot, 3, slot.is_multiple_of(2))
             };
+
             let swap = CatalogSwap {
                 writes: vec![(field, record)],
                 ..CatalogSwap::default()
@@ -188,6 +198,7 @@ fn the_space_map_follows_changes_during_and_after_its_scan_for_any_seed() {
                 }
             }
         }
+
         let used: BTreeSet<_> = slots.values().flat_map(|it| 3 * it..3 * it + 3).collect();
         for (coverage, modulus) in [(Coverage::Used, 1), (Coverage::Unconfirmed, 2)] {
             let mut found = BTreeSet::new();
@@ -204,8 +215,10 @@ fn the_space_map_follows_changes_during_and_after_its_scan_for_any_seed() {
             let expected = used.iter().filter(|it| (*it / 3 + 1) % modulus == 0);
             assert!(found.iter().eq(expected));
         }
+
         assert!(space.find_free(0..map.chunks).unwrap().ranges.is_empty());
         assert_eq!(space.garbage.pop_first(), Some(0..map.chunks));
+
         let mut free = Vec::new();
         let mut next = 0;
         while next < map.chunks {
@@ -213,6 +226,7 @@ fn the_space_map_follows_changes_during_and_after_its_scan_for_any_seed() {
             next = found.end;
             free.extend(found.ranges);
         }
+
         let longest = free.iter().map(|it| it.end - it.start).max();
         assert_eq!(
             space.largest_free().ok().map(|it| it.end - it.start),

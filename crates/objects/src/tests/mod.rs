@@ -157,9 +157,11 @@ fn a_former_writer_is_fenced_even_if_the_volume_comes_back_to_it() {
 fn sixteen_nodes_replace_a_dead_one_and_take_it_back() {
     let (mut sim, id) = sim_with_volume(DISTSTORE_NODES_MAX);
     assert_eq!(write(&mut sim, 0, id, 7), Ok(()));
+
     let before = sim.node(0).map();
     let mut seen = BTreeSet::new();
     let dead = sim.node(0).volumes().get("disk").unwrap().in_sync_nodes()[2];
+
     let mut watch = |sim: &mut Simulation| {
         for _ in 0..1200 {
             sim.run_for(5);
@@ -171,9 +173,11 @@ fn sixteen_nodes_replace_a_dead_one_and_take_it_back() {
         }
         assert!(sim.is_healthy());
     };
+
     sim.crash(dead.into());
     sim.run_for(59_000);
     assert_eq!(sim.node(0).health().name(), "degraded");
+
     watch(&mut sim);
     let after = sim.node(0).map();
     assert!(
@@ -183,9 +187,11 @@ fn sixteen_nodes_replace_a_dead_one_and_take_it_back() {
             .zip(&after.shards)
             .all(|(old, new)| (old != new) == old.has_replica_on(dead))
     );
+
     sim.boot(dead.into());
     watch(&mut sim);
     assert_eq!(seen.len(), ReplicaState::NAMES.len(), "{seen:?}");
+
     sim.run_for(7000);
     assert_eq!(
         sim.hosts

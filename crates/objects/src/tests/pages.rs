@@ -87,6 +87,7 @@ fn the_disks_keep_exactly_the_objects_of_a_model_for_any_seed() {
         let mut sim = Simulation::new(seed, 3, &PlacementMap::new(1, 3, CHUNK_COUNT));
         let mut model = BTreeMap::new();
         sim.memtable_bytes_max = 600;
+
         for byte in 0..=u8::MAX {
             let [key, other] = [0; 2].map(|_| sim.prng.below(60) as u8);
             let host = sim.prng.below(3) as usize;
@@ -113,10 +114,12 @@ fn the_disks_keep_exactly_the_objects_of_a_model_for_any_seed() {
                     .unwrap();
             }
         }
+
         // Each confirmation rewrites pages, and the old ones are collected some seconds later.
         assert!(sim.run_until(120, is_confirmed));
         sim.run_for(60_000);
         assert!(pages(&sim).len() > 3);
+
         let used = BTreeSet::from_iter(sim.extents().unwrap().iter().flat_map(|it| it.chunks()));
         (0..3).for_each(|host| assert_eq!(stored_chunks(&sim, host), used));
         for key in 0..60 {

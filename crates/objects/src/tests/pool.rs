@@ -80,6 +80,7 @@ impl Pool {
             is_damaged,
             has_damaged_page: false,
         };
+
         match io.operation {
             ImageOperation::Read(blocks) => reply.data = self.read(io.image, blocks)?.into(),
             ImageOperation::Write(blocks, kind) => {
@@ -92,6 +93,7 @@ impl Pool {
                 if is_full && adds_blocks && kind == WriteKind::Data {
                     return Err(VolumeFault::Full);
                 }
+
                 self.written_blocks += blocks.end - blocks.start;
                 let written = io.data.chunks(BLOCK_BYTES).map(|it| block(Some(it.into())));
                 self.image(io.image)?.extend(blocks.zip(written));

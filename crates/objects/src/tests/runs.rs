@@ -75,11 +75,13 @@ impl User {
     ) -> ObjectStoreResult<()> {
         let volume = self.attached(name)?;
         let client = self.node.volumes();
+
         for block in blocks.clone() {
             self.history
                 .borrow_mut()
                 .begin_write(register(&volume, block), value);
         }
+
         if is_discard {
             client.discard(volume.id, blocks.clone()).await?;
         } else {
@@ -88,6 +90,7 @@ impl User {
                 .repeat(blocks.clone().count() * BLOCK_BYTES / 8);
             client.write(volume.id, blocks.clone(), &data).await?;
         }
+
         // Give faults time to hit the caches. The writer must see its write all the same.
         self.node
             .tasks
@@ -99,12 +102,14 @@ impl User {
         if self.attached(name)?.attachment != volume.attachment {
             return Err(ObjectStoreError::NotAttached);
         }
+
         let is_seen = value_of(&seen) == if is_discard { 0 } else { value };
         let is_legal = is_seen || volume.consistency == Consistency::Eventual;
         // Within one term, a strong write is visible everywhere before its flush.
         if volume.consistency != Consistency::Strong || client.get(name)?.term != volume.term {
             end = self.now();
         }
+
         for block in blocks {
             let found = if is_legal { value } else { u64::MAX };
             self.history
@@ -338,6 +343,7 @@ impl Run {
         let count = self.sim.hosts.len();
         let sim = &mut self.sim;
         let [host, other] = [0; 2].map(|_| sim.prng.below(count as u64) as usize);
+
         match sim.prng.below(21) {
             0..3 => self.heal(),
             3 => sim.crash(host),
@@ -370,6 +376,7 @@ impl Run {
                     chosen.for_each(|it| it.is_damaged = true);
                 }
                 sim.hosts[1].pool.commit();
+
                 for (block, bytes) in &mut sim.hosts[1].blocks {
                     match (sim.prng.below(rarity), bytes) {
                         (0, bytes) => *bytes = None,
@@ -453,6 +460,7 @@ pub(crate) fn compare_replicas(sim: &mut Simulation) -> Result<(), String> {
             }
         }
     }
+
     for extent in sim.extents().map_err(|it| it.to_string())? {
         for chunk in extent.chunks() {
             let stamps = map.shards[shard_of(chunk)].members.iter().map(|member| {
@@ -497,6 +505,7 @@ pub(crate) fn run_with_memtable(seed: u64, bug: Option<Bug>, bytes: usize) -> Re
             .await
             .unwrap();
     });
+
     sim.bug = bug;
     sim.is_lossy = true;
     sim.memtable_bytes_max = bytes;
@@ -507,15 +516,18 @@ pub(crate) fn run_with_memtable(seed: u64, bug: Option<Bug>, bytes: usize) -> Re
         fault_phase: Rc::default(),
         has_flipped: false,
     };
+
     (0..run.sim.hosts.len()).for_each(|host| run.start_users(host));
     for _ in 0..40 {
         let millis = run.sim.prng.below(1200);
         run.sim.run_for(millis);
         run.inject_fault();
     }
+
     run.heal();
     run.fault_phase = Rc::default();
     run.sim.is_lossy = false;
+
     run.history.borrow().check()?;
     run.check_recovery()?;
     Ok(run.history.borrow().operations)

@@ -309,12 +309,14 @@ impl Simulation {
         }
         state.volumes.images = self.hosts[host].pool.images.keys().copied().collect();
         drop(state);
+
         if !self.hosts[host].is_cut_from_store
             && !self.hosts[host].is_lagging
             && self.prng.one_in(8)
         {
             self.catch_up(host, self.log.len());
         }
+
         let visits = super::visits();
         let Host {
             engine,
@@ -327,6 +329,7 @@ impl Simulation {
             .unwrap()
             .step(self.now, Some(catalog), Some(take(changes)));
         self.step_visits_max = self.step_visits_max.max(super::visits() - visits);
+
         let mut state = node.state();
         for (request, reply) in take(&mut state.replica.disk_requests) {
             let millis_max = self.disk_millis(host);
@@ -338,6 +341,7 @@ impl Simulation {
                 }
             });
         }
+
         for (io, reply) in take(&mut state.volumes.image_requests) {
             // The pool deletes and creates images in order.
             if matches!(io.operation, ImageOperation::Delete) {
@@ -350,6 +354,7 @@ impl Simulation {
                 reply.send(sim.use_pool(host, io))
             });
         }
+
         for (swap, reply) in node.catalog.swaps.take() {
             self.swaps += u64::from(!swap.writes.is_empty());
             self.schedule(host, 10, move |sim| {
@@ -363,6 +368,7 @@ impl Simulation {
                 });
             });
         }
+
         for (to, peer) in &mut state.peers {
             // Reassemble in transit, so that planted bugs can alter whole messages.
             let mut reassembler = ReplicaPeer::default();
@@ -420,6 +426,7 @@ impl Simulation {
             }
             _ => {}
         }
+
         if !self.cuts.contains(&(from, to)) {
             self.deliver(
                 from,
@@ -471,10 +478,12 @@ impl Simulation {
         if io.disk != host.disk {
             return Err(VolumeFault::Unavailable);
         }
+
         // A pool also commits by itself.
         if self.is_lossy && self.prng.one_in(20) {
             host.pool.commit();
         }
+
         let operation = io.operation.clone();
         if self.bug == Some(Bug::FlushesNothing) && matches!(operation, ImageOperation::Flush) {
             return Ok(VolumeReply::default());
@@ -485,6 +494,7 @@ impl Simulation {
         {
             return Err(VolumeFault::Damaged);
         }
+
         let response = host.pool.serve(io, host.is_full);
         if matches!(
             operation,
@@ -492,6 +502,7 @@ impl Simulation {
         ) {
             self.check_copies(number, "a commit of its pool");
         }
+
         let mut reply = match (response, &operation) {
             (Err(VolumeFault::Damaged), ImageOperation::Read(blocks))
                 if self.bug == Some(Bug::ReadsDamageAsHole) =>
@@ -527,6 +538,7 @@ impl Simulation {
         if self.bug == Some(Bug::AnswersBeforeDurable) && self.prng.one_in(200) {
             host.flushed = host.blocks.clone();
         }
+
         match operation {
             _ if disk != host.disk => return Err(ChunkError::Unavailable),
             ReplicaIoKind::Write { .. } if host.is_full => return Err(ChunkError::Full),
@@ -548,6 +560,7 @@ impl Simulation {
                         None => return Err(ChunkError::Damaged),
                     }
                 }
+
                 let chunk = StampedBlocks::parse(&read).ok_or(ChunkError::Damaged)?;
                 for (block, checksum) in read.chunks(BLOCK_BYTES).zip(chunk.stored_checksums()) {
                     if checksum.is_some_and(|it| it != crc32c(block)) {
@@ -568,6 +581,7 @@ impl Simulation {
                 *record = encode(&object);
             }
         }
+
         if self.bug == Some(Bug::EvictsInSecret) {
             for (_, record) in swap.writes.iter_mut().filter(|it| it.0.starts_with("v/")) {
                 let (mut volume, _) = decode::<VolumeRecord>(record).unwrap();
@@ -578,6 +592,7 @@ impl Simulation {
                 *record = encode(&volume);
             }
         }
+
         if self.bug == Some(Bug::ForgetsAbsentReplicas) {
             for (_, record) in swap.writes.iter_mut().filter(|it| it.0.starts_with("v/")) {
                 let (mut volume, _) = decode::<VolumeRecord>(record).unwrap();
@@ -587,6 +602,7 @@ impl Simulation {
                 *record = encode(&volume);
             }
         }
+
         let holds = |(field, value): &(String, Vec<u8>)| {
             self.catalog.get(field.as_bytes()).map_or(&[][..], |it| it) == value
         };

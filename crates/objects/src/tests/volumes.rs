@@ -612,12 +612,14 @@ fn a_rescue_during_a_resync_yields_the_state_before_it_or_refuses() {
         let (mut sim, id) = sim_with_volume(3);
         fill(&mut sim, id, 0..50, 1).unwrap();
         settle(&mut sim);
+
         sim.crash(2);
         fill(&mut sim, id, 0..100, 2).unwrap();
         if is_new {
             sim.wipe(2);
         }
         sim.hosts[2].is_full = is_full;
+
         // The second attempt must not take the torn head for the state before the resync.
         for _ in 0..2 {
             reboot(&mut sim, 2..3);
@@ -631,6 +633,7 @@ fn a_rescue_during_a_resync_yields_the_state_before_it_or_refuses() {
         if is_full {
             sim.run_for(1000);
         }
+
         sim.crash(0);
         sim.crash(1);
         sim.run_on(2, async |node| {
@@ -639,6 +642,7 @@ fn a_rescue_during_a_resync_yields_the_state_before_it_or_refuses() {
         })
         .unwrap();
         sim.run_for(SETTLE_MILLIS);
+
         assert_eq!(read(&mut sim, 2, id), found);
     }
 }

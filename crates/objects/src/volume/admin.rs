@@ -126,6 +126,7 @@ impl VolumeClient<'_> {
         let user = user.map(|it| String::from(it.name()));
         self.node.check_volume_count(user.as_deref())?;
         self.node.check_volume_share(user.as_deref(), bytes)?;
+
         let id = edit.allocate_images(1)?;
         let shard = self.choose_shard(id);
         let map = self.node.map();
@@ -134,6 +135,7 @@ impl VolumeClient<'_> {
         if replicas.is_empty() {
             return Err(ObjectStoreError::NoQuorum);
         }
+
         Ok(VolumeRecord {
             id,
             bytes,
@@ -354,6 +356,7 @@ impl VolumeClient<'_> {
             let is_current = head == record.head && replica.is_some_and(|it| it.is_in_sync);
             let is_torn =
                 !is_current && replica.is_some_and(|it| it.consistent == ConsistentImage::Dropped);
+
             let rescued = self.edit(record.id, move |_, record| {
                 record.head = head;
                 if is_torn || !record.has_head_on(own) {
@@ -362,10 +365,12 @@ impl VolumeClient<'_> {
                 record.replicas = [ReplicaRecord::new(own, true)].into();
                 record.resyncs.clear();
                 record.stranded_blocks.clear();
+
                 record.snapshots.retain_mut(|snapshot| {
                     snapshot.holders.retain(|it| *it == own);
                     !snapshot.holders.is_empty()
                 });
+
                 // Unflushed writes must not be repeated on an older state.
                 if record.writer != own.node || !is_current {
                     record.attach(own.node);

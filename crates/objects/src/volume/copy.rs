@@ -62,6 +62,7 @@ impl Session {
             if matches!(action, WalkAction::TrimOn(_)) {
                 written = RangeSet::default();
             }
+
             let written = from_fn(|| written.pop_first()).flat_map(pieces);
             let mut ranges = holes.into_iter().chain(written).peekable();
             while ranges.peek().is_some() {
@@ -78,6 +79,7 @@ impl Session {
                 }
             }
         }
+
         result
     }
 
@@ -186,6 +188,7 @@ impl Session {
         } else {
             WriteKind::Data
         };
+
         let mut result = Ok(());
         while !rest.is_empty() {
             let list = ImageOperation::ListChanges(rest.clone(), ChangeBase::Empty);
@@ -209,6 +212,7 @@ impl Session {
                 Some(piece) => ImageOperation::Discard(rest.start..piece.start),
                 None => ImageOperation::Discard(rest.start..reply.changes.end),
             };
+
             let mut others = targets.to_vec();
             others.retain(|it| it.token != source.token);
             let responses = self
@@ -221,6 +225,7 @@ impl Session {
                     Err(fault) => return Err(fault.into()),
                 }
             }
+
             rest.start = operation.blocks().end;
         }
         result

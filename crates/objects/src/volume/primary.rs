@@ -285,12 +285,14 @@ impl Primary {
         if !is_query || !operation.is_valid(&[]) {
             return Err(ObjectStoreError::BadSize);
         }
+
         let blocks = snapshot.map_or(operation.blocks(), |_| 0..0);
         let _locked = self.lock(node, blocks, LockMode::Shared).await?;
         let query = async |session: Session| {
             if snapshot.is_none() {
                 session.check_lease().await?;
             }
+
             let slot = node.quorum().transfer_slot(false).await?;
             let reply = session
                 .query(snapshot.unwrap_or(session.data.head), &operation)
@@ -302,6 +304,7 @@ impl Primary {
             }
             reply
         };
+
         self.with_session(node, query).await
     }
 

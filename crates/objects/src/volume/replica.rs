@@ -83,6 +83,7 @@ impl VolumeClient<'_> {
     async fn open_replica(&self, from: u8, volume: u64, token: SessionToken) -> VolumeResponse {
         self.node.catalog.refresh().await?;
         let record = self.find(volume)?;
+
         let (previous, running, free_at) = {
             let state = &mut *self.state();
             let fence = state.fences.entry(volume).or_default();
@@ -100,11 +101,14 @@ impl VolumeClient<'_> {
                 free_at,
             )
         };
+
+        // Wait until another node's lease has expired and the requests of the previous session have ended.
         let tasks = &self.node.tasks;
         tasks.timeout_at(free_at, || None::<()>).await;
         let is_drained = || (running.strong_count() <= 1).then_some(());
         let drained = tasks.timeout(ROUND_TIMEOUT, is_drained).await;
         drained.ok_or(VolumeFault::Unavailable)?;
+
         let _running = self.admit(from, volume, token)?;
         let run = |operation| self.image_io(token.disk, record.head, operation, Rc::default());
         let mut committed = run(ImageOperation::Commit).await;
@@ -116,6 +120,7 @@ impl VolumeClient<'_> {
             committed = run(ImageOperation::Commit).await;
         }
         let committed = committed?;
+
         let own = self.node.member().and_then(|it| record.replica(it));
         if let Some(image) = own.and_then(ReplicaRecord::image_before_resync)
             && !self.has_image(token.disk, image).await?
@@ -125,6 +130,7 @@ impl VolumeClient<'_> {
             self.image_io(token.disk, image, create, Rc::default())
                 .await?;
         }
+
         let term = previous.term;
         Ok(VolumeReply { term, ..committed })
     }

@@ -65,6 +65,7 @@ impl Session {
                 Err(fault) => failure = fault.into(),
             }
         }
+
         // The first is the source. One that has not rebooted has the unflushed writes too.
         opened.sort_unstable_by_key(|(link, term)| (Reverse(*term), self.distance(link)));
         self.state().links = opened.into_iter().map(|it| it.0).collect();
@@ -72,6 +73,7 @@ impl Session {
         self.state()
             .links
             .sort_unstable_by_key(|it| self.distance(it));
+
         for member in self.absent_members(&record) {
             if !self.has_quorum()? && !self.links().is_empty() {
                 failure = self.join(member).await.err().unwrap_or(failure);
@@ -175,6 +177,7 @@ impl Session {
         if !self.state().redundant.is_empty() || surplus.iter().any(|it| map.has_new_disk(*it)) {
             return [Repair::DropSurplus].into();
         }
+
         let links = self.links();
         let mut repairs = Vec::new();
         for &(member, image) in self.data.shared.bad_images.borrow().iter() {
@@ -187,10 +190,12 @@ impl Session {
                 .find(|it| it.member == member && image != record.head);
             repairs.extend(link.map(|it| Repair::ForgetImage(*it, image)));
         }
+
         // A surplus replica joins only so that a scrub can repair lost blocks from it.
         let mut absent = self.absent_members(record);
         absent.retain(|it| record.has_lost_blocks || !surplus.contains(it));
         repairs.extend(absent.into_iter().map(Repair::Join));
+
         // Newest first, because each is built from its successor.
         for link in links {
             let missing = record
@@ -200,6 +205,7 @@ impl Session {
                 .filter(|it| !it.holders.contains(&link.member));
             repairs.extend(missing.map(|it| Repair::CopySnapshot(link, it.image)));
         }
+
         repairs
     }
 
@@ -494,6 +500,7 @@ impl Session {
             .first()
             .filter(|_| is_in_sync)
             .ok_or(ObjectStoreError::NoQuorum)?;
+
         let mut common = self.common_snapshots(&record, [source, link]).into_iter();
         let origin = common.find(|it| *it > image).unwrap_or(record.head);
         let generation = self
@@ -502,6 +509,7 @@ impl Session {
             .generation;
         self.recreate(link, image, Some(origin)).await?;
         drop(paused);
+
         // The second query finds the blocks that the head has discarded since it was cloned.
         let bases = [
             (image, ChangeBase::Image(origin)),
@@ -517,6 +525,7 @@ impl Session {
             return Err(error);
         }
         self.run_on(link, image, ImageOperation::Flush).await?;
+
         let recorded = self.edit(move |_, record| {
             for snapshot in record.snapshots.iter_mut().filter(|it| it.image == image) {
                 snapshot.holders.push(link.member);

@@ -262,6 +262,7 @@ impl Session {
         let responses = self
             .run_on_each(&links, self.data.head, operation, data)
             .await;
+
         let mut replies = Vec::new();
         let mut full = Vec::new();
         for (link, response) in links.into_iter().zip(responses) {
@@ -276,6 +277,7 @@ impl Session {
             }
         }
         self.count_change(operation, data.len());
+
         let is_refused = replies.iter().filter(|it| it.0.is_in_sync).count() < quorum;
         if is_refused && !full.is_empty() {
             // Undo the change where it was made, so that the replicas stay equal.
@@ -284,6 +286,7 @@ impl Session {
                 .await;
             return Err(undone.map_or_else(|_| self.close(), |()| ObjectStoreError::Full));
         }
+
         full.into_iter().for_each(|it| self.evict(it));
         self.confirm(sent_at).await?;
         Ok(replies)
@@ -468,6 +471,7 @@ impl Session {
             .tasks
             .timeout_at(Instant::FAR_FUTURE, acquire)
             .await;
+
         let has_new_members = self.has_unsaved_members();
         if is_required && !has_new_members {
             return Ok(());
@@ -475,11 +479,13 @@ impl Session {
         if !self.has_quorum()? {
             return Err(self.close());
         }
+
         let in_sync = self.holders(self.data.head)?;
         let version = self.state().version;
         let used_bytes = self.state().used_bytes;
         let mut checkpoint = self.state().checkpoint.clone();
         checkpoint.retain(|member, _| in_sync.iter().any(|it| it.member == *member));
+
         let node = self.node.clone();
         let saved = self.edit(move |edit, record| {
             record.contents = HeadContents::Stored;
@@ -528,10 +534,12 @@ fn set_in_sync(
             record.replicas.push(ReplicaRecord::new(member, true));
         }
     }
+
     let members: Vec<_> = record.members(&node.map()).collect();
     record
         .resyncs
         .retain(|member, _| members.contains(member) && !checkpoint.contains_key(member));
+
     for replica in &mut record.replicas {
         replica.is_in_sync = checkpoint.contains_key(&replica.member);
         if replica.is_in_sync {
@@ -541,6 +549,7 @@ fn set_in_sync(
             }
         }
     }
+
     record
         .stranded_blocks
         .retain(|it| !checkpoint.contains_key(&it.1));

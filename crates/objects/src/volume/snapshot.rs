@@ -54,6 +54,7 @@ impl VolumeClient<'_> {
         if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
             return Err(ObjectStoreError::BadName);
         }
+
         self.node.catalog.refresh().await?;
         for _ in 0..TRIES {
             // Let each volume have a session first, so that the others are not held back while it begins.
@@ -108,6 +109,7 @@ impl VolumeClient<'_> {
         let parts = reserved.clone();
         let edited = self.transact(move |node, edit| {
             parts.take();
+
             let total: usize = node
                 .volumes()
                 .list()
@@ -117,6 +119,7 @@ impl VolumeClient<'_> {
             if total + volumes.len() > DISTSTORE_SNAPSHOTS_MAX {
                 return Err(ObjectStoreError::TooManySnapshots);
             }
+
             let count_max = VOLUME_SNAPSHOTS_MAX - usize::from(has_quota) * SNAPSHOTS_RESERVED;
             let first = edit.allocate_images(volumes.len() as u64)?;
             let mut used_bytes = 0;
@@ -132,6 +135,7 @@ impl VolumeClient<'_> {
                 used_bytes += record.used_bytes;
                 node.check_snapshot_count(user, volumes.len())?;
                 node.check_volume_share(user, used_bytes)?;
+
                 record.pending_image = Some(image);
                 edit.set_volume(volume, &record);
                 parts.borrow_mut().push(PendingSnapshot {
@@ -143,6 +147,7 @@ impl VolumeClient<'_> {
             }
             Ok(())
         });
+
         edited.await.map(|()| reserved.take())
     }
 
@@ -164,12 +169,14 @@ impl VolumeClient<'_> {
             .session(self.node)
             .ok_or(ObjectStoreError::NoQuorum)?;
         let paused = session.pause_writes(ALL_BLOCKS).await?;
+
         let head = session.data.head;
         let links = session.holders(head)?;
         let create = ImageOperation::Create { origin: Some(head) };
         let responses = session
             .run_on_each(&links, image, &create, &Rc::default())
             .await;
+
         let mut reply = VolumeReply {
             term: session.data.term,
             ..VolumeReply::default()
@@ -184,6 +191,7 @@ impl VolumeClient<'_> {
         if reply.holders.len() < session.quorum()? {
             return Err(failure);
         }
+
         primary.state().frozen = Some((image, paused));
         // The node that takes the snapshot may die.
         self.node.spawn(async move |node| {
@@ -209,6 +217,7 @@ impl VolumeClient<'_> {
         let created_secs = self.node.state().wall_secs;
         let first = parts.first().map_or(0, |it| it.image);
         let images = first..first + parts.len() as u64;
+
         let published = self.transact(move |_, edit| {
             for (part, reply) in parts.iter().zip(&frozen) {
                 let mut record = edit.volume(&part.name)?;
@@ -219,6 +228,7 @@ impl VolumeClient<'_> {
                 if !is_valid {
                     return Err(ObjectStoreError::NoQuorum);
                 }
+
                 record.snapshots.push(VolumeSnapshot {
                     image: part.image,
                     name: name.clone(),
@@ -232,6 +242,7 @@ impl VolumeClient<'_> {
             }
             Ok(())
         });
+
         published.await
     }
 

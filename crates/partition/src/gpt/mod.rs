@@ -85,6 +85,7 @@ impl PartitionTable {
         if crc32(entries) != header.entries_crc {
             return Err(GptError::Checksum { of: "entries" });
         }
+
         let mut partitions = Vec::new();
         for entry in entries.chunks_exact(header.entry_bytes) {
             if let Some(partition) = parse_entry(entry, header)? {
@@ -94,6 +95,7 @@ impl PartitionTable {
                 partitions.push(partition);
             }
         }
+
         for (index, one) in partitions.iter().enumerate() {
             let others = partitions[index + 1..].iter();
             for other in others {
@@ -104,6 +106,7 @@ impl PartitionTable {
                 }
             }
         }
+
         Ok(Self {
             disk: header.disk,
             partitions,
@@ -226,6 +229,7 @@ impl GptHeader {
         if &sector[..8] != SIGNATURE {
             return Err(GptError::Absent);
         }
+
         let length = read_u32(sector, 12);
         if !(HEADER_BYTES as u32..=SECTOR_BYTES as u32).contains(&length) {
             return field("header length", u64::from(length));
@@ -235,10 +239,12 @@ impl GptHeader {
         if crc32(&covered[..length as usize]) != read_u32(sector, CRC_AT) {
             return Err(GptError::Checksum { of: "header" });
         }
+
         let revision = read_u32(sector, 8);
         if revision >> 16 != REVISION >> 16 {
             return field("revision", u64::from(revision));
         }
+
         let entries = read_u32(sector, 80);
         let entry_bytes = read_u32(sector, 84);
         if !(1..=ENTRIES_MAX).contains(&entries) {
@@ -248,6 +254,7 @@ impl GptHeader {
         if !is_usual || !entry_bytes.is_power_of_two() {
             return field("entry length", u64::from(entry_bytes));
         }
+
         let (first_usable, last_usable) = geometry.read_range(sector, 40);
         let header = Self {
             geometry,
@@ -408,6 +415,7 @@ pub(crate) fn extend(
     if !is_usual || !is_last || header.last_usable + 1 >= geometry.entries_sector(false) {
         return None;
     }
+
     let entry = bytes[entries.clone()]
         .chunks_exact_mut(ENTRY_BYTES)
         .find(|it| Guid::read(it, 0) != Guid::ZERO && geometry.read_lba(it, 32) == first)?;
@@ -419,6 +427,7 @@ pub(crate) fn extend(
             &mut bytes[..SECTOR_BYTES],
         );
     }
+
     let header_start = if is_primary {
         block_bytes
     } else {

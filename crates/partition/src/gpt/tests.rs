@@ -91,6 +91,7 @@ fn seal(bytes: &mut [u8]) {
 fn hostile_tables_are_rejected_or_stay_within_the_disk() {
     let mut whole = vec![0; PRIMARY_SECTORS as usize * SECTOR_BYTES];
     emit(&table(), GEOMETRY, true, &mut whole);
+
     let mut taken = 0;
     for seed in 0..20_000 {
         let mut prng = Prng::new(seed);
@@ -106,6 +107,7 @@ fn hostile_tables_are_rejected_or_stay_within_the_disk() {
         if prng.one_in(2) {
             seal(&mut bytes);
         }
+
         let Ok(table) = reread(&bytes, true) else {
             continue;
         };
@@ -118,5 +120,6 @@ fn hostile_tables_are_rejected_or_stay_within_the_disk() {
             }
         }
     }
+
     assert!(taken > 100, "only {taken} were looked at to the end");
 }

@@ -234,10 +234,12 @@ fn write_fields(
     let Some(end) = written_end(operations) else {
         return Ok(read_fields(operations, bytes));
     };
+
     if end > STORE_STRING_BYTES_MAX {
         return Err(RedisError::LongString);
     }
     to.check_quota(end.saturating_sub(bytes.len()))?;
+
     let mut has_changed = end > bytes.len();
     let results = to.change(key, |string: &mut StringValue| {
         string.write(end, &[]);
@@ -252,6 +254,7 @@ fn write_fields(
         });
         Ok(results.collect())
     })?;
+
     if has_changed {
         to.notify(EventClass::String, "setbit", key);
     }

@@ -56,6 +56,7 @@ fn copy(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Redis
             target = database(integer(number.ok_or(RedisError::Syntax)?)?)?;
         }
     }
+
     if target != to.database && to.has_other_shards() {
         return Err(RedisError::Other(
             "ERR Copying to another database is not allowed in cluster mode",
@@ -64,6 +65,7 @@ fn copy(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Redis
     if target == to.database && source == name {
         return Err(SAME);
     }
+
     let is_free = replaces || !in_database(to, target, |to| to.contains(name));
     let Some(item) = to.as_read().item(source).filter(|_| is_free) else {
         reply.integer(0);
@@ -71,6 +73,7 @@ fn copy(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Redis
     };
     to.check_quota(Item::ENTRY + name.len() + item.weight())?;
     to.budget.charge(TREE_WORK * item.weight())?;
+
     let value = item.value.clone();
     let expires = item.expires;
     in_database(to, target, |to| {

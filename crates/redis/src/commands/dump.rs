@@ -41,6 +41,7 @@ fn restore(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Re
     const BAD_IDLE: RedisError = RedisError::Other("ERR Invalid IDLETIME value, must be >= 0");
     const BAD_FREQ: RedisError =
         RedisError::Other("ERR Invalid FREQ value, must be >= 0 and <= 255");
+
     let key = args.at(1);
     let mut options = args.after(4);
     let mut replaces = false;
@@ -61,6 +62,7 @@ fn restore(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Re
             _ => return Err(RedisError::Syntax),
         }
     }
+
     if !replaces && to.contains(key) {
         return Err(RedisError::Other("BUSYKEY Target key name already exists."));
     }
@@ -68,12 +70,14 @@ fn restore(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Re
     if ttl < 0 {
         return Err(RedisError::Other("ERR Invalid TTL value, must be >= 0"));
     }
+
     let value = rdb::decode_payload(args.at(3), to)?;
     to.check_quota(Item::ENTRY + key.len() + value.bytes())?;
     let expires = match ttl {
         0 => Item::NEVER,
         _ => unit.parse_expiry(args.at(2), to.now, "restore")?,
     };
+
     if expires > to.now {
         let used_ms = to
             .now

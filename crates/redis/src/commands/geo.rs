@@ -187,6 +187,7 @@ impl<'a> GeoQuery<'a> {
             index,
             ..Self::default()
         };
+
         let mut rest = args.after(2);
         match syntax {
             Radius => query.centre = Some(parse_point(rest.operands()?)?),
@@ -201,6 +202,7 @@ impl<'a> GeoQuery<'a> {
         if is_radius {
             query.set_radius(rest.operands()?)?;
         }
+
         while let Some(option) = rest.next() {
             match &*option.to_ascii_lowercase() {
                 b"fromlonlat" if query.centre.is_none() => {
@@ -227,6 +229,7 @@ impl<'a> GeoQuery<'a> {
                 _ => return Err(RedisError::Syntax),
             }
         }
+
         query.check(args.at(0), is_radius).map(|()| query)
     }
 
@@ -306,6 +309,7 @@ impl<'a> GeoQuery<'a> {
             return Ok(Vec::new());
         };
         budget.charge(2 * DISTANCE_WORK)?;
+
         let mut matches = Vec::new();
         let count = self.count.unwrap_or(usize::MAX);
         let rank = |bound: u64| index.count_while(|score, _| score < bound as f64);
@@ -323,6 +327,7 @@ impl<'a> GeoQuery<'a> {
                 }
             }
         }
+
         let wants_nearest = self.count.is_some() && !self.takes_any;
         match self.is_descending {
             Some(true) => matches.sort_by(|one, other| other.2.total_cmp(&one.2)),
@@ -348,9 +353,11 @@ fn search(
     if query.target.is_some() {
         return Err(RedisError::Syntax);
     }
+
     let matches = query.run(from.budget)?;
     from.budget
         .charge(POINT_WORK * query.details() * matches.len())?;
+
     reply.begin_array(matches.len());
     for (member, score, distance) in matches {
         if query.details() > 0 {
@@ -384,10 +391,12 @@ fn store(
     let Some(target) = query.target else {
         return search(&to.as_read(), args, reply, syntax);
     };
+
     let matches = query.run(to.budget)?;
     let bytes = matches.iter().map(|it| SortedSet::weight_of(it.0)).sum();
     to.check_quota(bytes)?;
     to.budget.charge(TREE_WORK * bytes)?;
+
     let mut result = SortedSet::default();
     let length = matches.len();
     let mut editor = result.edit(length, to.budget)?;
@@ -396,6 +405,7 @@ fn store(
         editor.set(member, distance.or(Some(score)));
     }
     drop(editor);
+
     let key = args.at(target);
     let value = result.into_value();
     to.store(key, value, EventClass::Sorted, event);

@@ -21,6 +21,7 @@ pub(super) fn lcs(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -
     };
     let one = string(1)?;
     let other = string(2)?;
+
     let mut options = args.after(3);
     let mut wants_length = false;
     let mut wants_runs = false;
@@ -35,6 +36,7 @@ pub(super) fn lcs(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -
             _ => return Err(RedisError::Syntax),
         }
     }
+
     if wants_length && wants_runs {
         return Err(RedisError::Other(
             "ERR If you want both the length and indexes, please just use IDX.",
@@ -43,9 +45,11 @@ pub(super) fn lcs(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -
     if one.len() * other.len() > CELLS_MAX {
         return Err(RedisError::TooMuchWork);
     }
+
     from.budget
         .charge(CELL_WORK * (one.len() + 1) * (other.len() + 1))?;
     let pairs = common_indexes(one, other);
+
     if wants_runs {
         let runs = pairs.chunk_by(|later, earlier| *later == earlier.map(|it| it + 1));
         let runs: Vec<_> = runs.filter(|run| run.len() as i64 >= run_min).collect();
@@ -89,6 +93,7 @@ fn common_indexes(one: &[u8], other: &[u8]) -> Vec<[usize; 2]> {
             cell += 1;
         }
     }
+
     let mut pairs = Vec::new();
     let mut rows = one.len();
     let mut columns = other.len();

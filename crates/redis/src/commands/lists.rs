@@ -213,7 +213,10 @@ fn move_element(
         reply.null();
         return Ok(());
     }
+
+    // A target of the wrong type must fail the command before the source changes.
     to.get::<List>(target)?;
+
     let element = to.change(source, |list: &mut List| {
         let element = list.pop(from);
         if source == target {
@@ -228,6 +231,7 @@ fn move_element(
             Ok(())
         })?;
     }
+
     to.notify(EventClass::List, PUSHED[into as usize], target);
     to.notify(EventClass::List, POPPED[from as usize], source);
     Ok(())
@@ -364,10 +368,12 @@ fn position(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> Redi
             return Err(RedisError::Syntax);
         }
     }
+
     let list = from.get::<List>(args.at(1))?;
     let length = list.map_or(0, List::len);
     let max_len = if max_len == 0 { length } else { max_len };
     charge_search(from, args.at(1), args.at(2), max_len)?;
+
     let wanted = count.map_or(1, |count| if count == 0 { length } else { count });
     let indexes = (0..length).map(|at| if rank < 0 { length - 1 - at } else { at });
     let is_match = |at: &usize| list.and_then(|list| list.get(*at)) == Some(args.at(2));
@@ -377,6 +383,7 @@ fn position(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> Redi
         .filter(is_match)
         .skip(skipped)
         .take(wanted);
+
     if count.is_some() {
         reply.array_of(|reply| found.map(|at| reply.unsigned_integer(at)).count());
     } else {

@@ -103,6 +103,7 @@ impl<'a> Merge<'a> {
     ) -> RedisResult<Self> {
         let (keys, mut options) = source_keys(args, 1 + usize::from(is_stored))?;
         let mut merge = Self::of(from, keys, operation)?;
+
         while let Some(option) = options.next() {
             let is_plain = operation == Difference;
             if !is_plain && is(option, "weights") && options.len() >= keys.len() {
@@ -145,6 +146,7 @@ impl<'a> Merge<'a> {
                     None => {}
                 }
             };
+
             match source {
                 Some(Value::Sorted(sorted)) => {
                     sorted.iter().for_each(|(member, score)| add(member, score))
@@ -153,6 +155,7 @@ impl<'a> Merge<'a> {
                 _ => {}
             }
         }
+
         let is_in = |count| match operation {
             Union => true,
             Intersection => count == self.sources.len(),

@@ -140,6 +140,7 @@ impl<'a> Selection<'a> {
                 return Err(RedisError::Syntax);
             }
         }
+
         if limit.is_some() && by == By::Index {
             return Err(RedisError::Other(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -150,6 +151,7 @@ impl<'a> Selection<'a> {
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
+
         let mut first = args.at(0);
         let mut last = args.at(1);
         if is_reversed && by != By::Index {

@@ -108,6 +108,7 @@ pub(crate) fn reply_random<V: QuotaSize>(
         reply.bulk_or_null(pick.map(|(name, _)| name));
         return Ok(());
     }
+
     let count = integer(args.at(2))?;
     let write_value = match args.len() {
         3 => None,
@@ -118,12 +119,14 @@ pub(crate) fn reply_random<V: QuotaSize>(
         reply.begin_array(0);
         return Ok(());
     };
+
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count >= 0 {
         let sample = table.sample(wanted, &mut prng);
         reply.entries(wanted.min(table.len()), sample, write_value);
         return Ok(());
     }
+
     if wanted > COUNT_MAX {
         return Err(RedisError::Other("ERR value is out of range"));
     }

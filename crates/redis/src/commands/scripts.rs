@@ -104,6 +104,7 @@ fn script(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Red
 fn function(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let functions = to.scripts().function_count();
     to.budget.charge(VISIT_WORK * functions)?;
+
     match (&*args.at(1).to_ascii_lowercase(), args.len()) {
         (b"load", 3) => reply.bulk(to.load_library(args.at(2), false)?),
         (b"load", 4) if is(args.at(2), "replace") => reply.bulk(to.load_library(args.at(3), true)?),
@@ -130,6 +131,7 @@ fn function(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> R
                         .ok_or(RedisError::Syntax)?
                 }
             }
+
             let libraries = to.scripts().libraries();
             let names = glob::filter(pattern, libraries.keys().map(|it| &**it), budget)?;
             reply.begin_array(names.len());

@@ -89,6 +89,7 @@ fn members<'a>(
             .flat_map(Set::iter)
             .map(|(member, ())| member)
     };
+
     let bytes = |set: &Option<&Set>| set.map_or(0, Set::size_bytes);
     let smallest = sets.iter().min_by_key(|set| set.map_or(0, Set::len));
     let visited_bytes = match operation {
@@ -96,11 +97,13 @@ fn members<'a>(
         Union | Difference => sets.iter().map(bytes).sum(),
     };
     from.budget.charge(TREE_WORK * visited_bytes)?;
+
     let collected = match operation {
         Intersection => smallest.and_then(|set| set.map(Set::len)).unwrap_or(0),
         Union | Difference => sets.iter().flatten().map(|set| set.len()).sum(),
     };
     from.check_scratch(MEMBER_SCRATCH_BYTES * collected)?;
+
     let all = |sets: &[Option<&'a Set>]| {
         // `collect` would buffer all duplicates before it removes them.
         let mut all = BTreeSet::new();
@@ -181,6 +184,7 @@ fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         3 => Some(positive(args.at(2))?),
         _ => return Err(RedisError::Syntax),
     };
+
     let pops = count != Some(0) && to.contains(args.at(1));
     to.change(args.at(1), |set: &mut Set| {
         let Some(count) = count else {
@@ -191,6 +195,7 @@ fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
             member.map(|member| set.remove(&member));
             return Ok(());
         };
+
         // Copy only the members that fit in the reply.
         let mut chosen = Vec::<Box<[u8]>>::new();
         let sample = set.sample(count, &mut prng).map(|(member, ())| member);
@@ -202,6 +207,7 @@ fn pop(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         }
         Ok(())
     })?;
+
     if pops {
         to.notify(EventClass::Set, "spop", args.at(1));
     }

@@ -102,12 +102,14 @@ impl<'a> SortOptions<'a> {
         };
         from.budget.charge(VISIT_WORK * value.len())?;
         from.check_scratch(ELEMENT_SCRATCH_BYTES * value.len())?;
+
         let mut elements: Box<dyn DoubleEndedIterator<Item = &[u8]>> = match value {
             Value::List(list) => Box::new(list.iter()),
             Value::Sorted(sorted) => Box::new(sorted.iter().map(|it| it.0)),
             Value::Set(set) => Box::new(Vec::from_iter(set.iter().map(|it| it.0)).into_iter()),
             _ => return Err(RedisError::WrongType),
         };
+
         // A set has no order to keep.
         if !self.keeps_order || matches!(value, Value::Set(_)) {
             let comparisons = value.len().max(2).ilog2() as usize;
@@ -123,6 +125,7 @@ impl<'a> SortOptions<'a> {
         if self.is_descending {
             elements = Box::new(elements.rev());
         }
+
         for element in elements
             .skip(self.offset)
             .take(self.count.unwrap_or(usize::MAX))

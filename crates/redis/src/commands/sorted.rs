@@ -107,6 +107,7 @@ impl Conditions {
             *condition = true;
             args.next();
         }
+
         let exclusive = [conditions.is_new, conditions.is_greater, conditions.is_less];
         let pairs = args.len() / 2;
         if !args.len().is_multiple_of(2) || pairs == 0 {
@@ -179,6 +180,7 @@ pub(super) fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter
     if conditions.is_sum {
         return increment(to, args.at(1), pairs, &conditions, reply);
     }
+
     let budget = to.budget;
     let mut has_changed = false;
     let changed = to.change(args.at(1), |sorted: &mut SortedSet| {
@@ -195,6 +197,7 @@ pub(super) fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter
         }
         Ok(changed)
     });
+
     if has_changed {
         to.notify(EventClass::Sorted, "zadd", args.at(1));
     }

@@ -161,16 +161,19 @@ fn get_expiring(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) 
         }
         _ => return Err(RedisError::Syntax),
     };
+
     let Some(value) = to.get::<StringValue>(args.at(1))? else {
         reply.null();
         return Ok(());
     };
     reply.bulk(value.get());
+
     let expires = match change {
         None => return Ok(()),
         Some(None) => Item::NEVER,
         Some(Some((unit, value))) => unit.parse_expiry(value, to.now, "getex")?,
     };
+
     if expires != Item::NEVER {
         to.notify(EventClass::Generic, "expire", args.at(1));
     } else if to

@@ -152,6 +152,7 @@ impl RespParser {
                     };
                 }
             }
+
             let is_complete = matches!(self.step, Step::Begin);
             if is_complete && (self.request.count > 0 || self.request.is_too_long) {
                 return Ok(Some(core::mem::take(&mut self.request)));

@@ -46,6 +46,7 @@ pub(super) fn from_reply(lua: &mut Lua, bytes: &mut &[u8]) -> Result<Value> {
     let first = bytes[0];
     let line = &bytes[1..bytes.len() - rest.len() - 2];
     *bytes = rest;
+
     let (tag, value) = match first {
         b':' => return Ok(integer(line).unwrap_or(0).into()),
         b'_' => return Ok(Value::Nil),
@@ -119,6 +120,7 @@ pub(super) async fn to_reply(
     let mut open = Vec::new();
     let mut next = Some(result);
     let mut reply = RespWriter::new(protocol, Some(&mut out));
+
     loop {
         lua.charge(ELEMENT_FUEL)?;
         match next {
@@ -134,6 +136,7 @@ pub(super) async fn to_reply(
                         count += 1;
                         lua.pause().await;
                     }
+
                     match elements {
                         Elements::Array(..) => reply.begin_array(count),
                         Elements::Set(..) => reply.begin_set(count),
@@ -143,6 +146,7 @@ pub(super) async fn to_reply(
                 }
             }
         }
+
         if reply.weight() > STORE_REPLY_BYTES_MAX {
             return Err(lua.error("the reply is too long"));
         }
@@ -204,6 +208,7 @@ fn write_scalar(
                 }
                 return Ok(None);
             }
+
             return Ok(Some(Elements::Array(table, 0)));
         }
         _ => reply.null(),

@@ -187,6 +187,7 @@ fn register_function(lua: &mut Lua, args: Args) -> Result<usize> {
             }
         }
     }
+
     let text = match name {
         Value::Str(text) if is_valid_name(lua.bytes(text)) && callback.is_function() => {
             lua.bytes(text).into()
@@ -197,6 +198,7 @@ fn register_function(lua: &mut Lua, args: Args) -> Result<usize> {
             ));
         }
     };
+
     let registry = lua.registry()?;
     if !lua.get(registry, name)?.is_nil() {
         return Err(lua.error("Function already exists in the library"));

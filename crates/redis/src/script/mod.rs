@@ -153,6 +153,7 @@ impl Script {
             .ok_or(RedisError::Other(
                 "ERR Missing library metadata; start with a line such as #!lua name=my_library",
             ))?;
+
         let chunk = rayos_lua::compile(code, "user_function")
             .map_err(|it| quote("Error compiling function", it.as_bytes()))?;
         let mut run = Run::new(chunk.clone(), LOAD_LIMITS, |lua| {
@@ -164,11 +165,13 @@ impl Script {
         });
         let step = run.resume(u64::MAX);
         *fuel += run.fuel_used();
+
         let functions = match step {
             Step::Done(Err(error)) => return Err(error),
             Step::Done(Ok(functions)) if !functions.is_empty() => functions,
             _ => return Err(RedisError::Other("ERR No functions registered")),
         };
+
         Ok((
             name,
             Self {
@@ -200,6 +203,7 @@ impl Script {
         let is_library = !self.functions.is_empty();
         let mut encoded = Vec::with_capacity(call.args.size());
         call.args.write_to(&mut encoded);
+
         Run::new(self.chunk.clone(), limits, move |lua| {
             Box::pin(async move {
                 let args = Arguments::take(&mut &*encoded).unwrap_or_default();
@@ -208,6 +212,7 @@ impl Script {
                     Ok(value) => convert::to_reply(lua, value, protocol).await,
                     Err(error) => Err(error),
                 };
+
                 result.map_err(|error| {
                     let line = lua.error_line();
                     let text = error_text(lua, error);

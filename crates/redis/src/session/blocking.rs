@@ -150,6 +150,7 @@ impl RedisSession {
         let (timeout_ms, keys, group) = syntax.parse(args)?;
         let bytes = AWAITED_BYTES * keys.len() + ARGUMENT_BYTES * args.len() + 2 * args.size();
         self.check_retain(bytes, clients)?;
+
         self.awaited_bytes = bytes;
         self.wait = Some(Box::new(Wait {
             syntax,
@@ -169,6 +170,7 @@ impl RedisSession {
             has_move_failed: false,
             is_timeout_error: false,
         }));
+
         self.on_probed(&[], node, clients);
         Ok(())
     }
@@ -199,6 +201,7 @@ impl RedisSession {
             return Ok(None);
         };
         wait.on_probed(replies)?;
+
         let new_batch = |kind| Batch {
             builder: EntryBuilder::new(self.protocol, self.database),
             kind,
@@ -213,6 +216,7 @@ impl RedisSession {
             {
                 return Ok(Some(batch));
             }
+
             let stamp = EntryStamp {
                 now_ms: node.now_ms,
                 ..EntryStamp::default()
@@ -224,6 +228,7 @@ impl RedisSession {
             clients.work += outcome.or(Err(RedisError::Syntax))?.work;
             wait.on_probed(&replies)?;
         }
+
         Ok(wait.should_attempt()?.then(|| {
             let mut batch = new_batch(match wait.interest {
                 Interest::Entries => BatchKind::Reads,

@@ -69,6 +69,7 @@ impl ClientInfo {
             ('b', self.is_blocked),
         ];
         let flags: String = flags.iter().filter(|it| it.1).map(|it| it.0).collect();
+
         format!(
             "id={id} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={sub} psub={psub} ssub={ssub} \
              multi={} qbuf=0 qbuf-free=0 argv-mem=0 obl=0 oll=0 omem={} tot-mem={} cmd={} user={} redir=-1 resp={} \
@@ -227,6 +228,7 @@ pub(super) fn client(session: &mut RedisSession, call: SessionCall<'_>) -> Redis
     let args = call.args.after(2);
     let clients = call.clients;
     session.update_info(true, call.node, clients);
+
     match (&*call.args.at(1).to_ascii_lowercase(), args.len()) {
         (b"id", 0) => session.reply().integer(id as i64),
         (b"getname", 0) => {
@@ -318,6 +320,7 @@ fn kill(
     } else {
         filter.except = Some(session.id);
     }
+
     while let Some(option) = args.next() {
         let value = args.next().ok_or(RedisError::Syntax)?;
         match &*option.to_ascii_lowercase() {
@@ -337,12 +340,14 @@ fn kill(
             _ => return Err(RedisError::Syntax),
         }
     }
+
     let ids = session.select_clients(&filter, clients);
     match (is_old_form, ids.len()) {
         (true, 0) => return Err(RedisError::Other("ERR No such client")),
         (true, _) => session.reply().ok(),
         (false, count) => session.reply().unsigned_integer(count),
     }
+
     for id in ids {
         clients.connections.remove(&id);
         if id == session.id {

@@ -116,12 +116,14 @@ impl RedisSession {
             .get(name)
             .filter(|_| name != DEFAULT_USER)
             .cloned();
+
         // Comparing hashes takes a time that says nothing about the password.
         let is_valid = match (&named, sha256(&[password])) {
             (Some(named), hash) => named.password_sha256 == hash,
             _ if name != DEFAULT_USER || clients.is_default_user_disabled => false,
             _ => node.password.is_none_or(|it| it.matches(password)),
         };
+
         let peer = self.peer.map(|peer| peer.ip());
         if !is_valid {
             // An unknown name may be a password in the wrong place.
@@ -140,6 +142,7 @@ impl RedisSession {
                 "WRONGPASS invalid username-password pair or user is disabled.",
             ));
         }
+
         if let Some(peer) = peer.filter(|_| node.password.is_some() || named.is_some()) {
             clients.offenders.report_success(peer, node.now);
         }
@@ -148,6 +151,7 @@ impl RedisSession {
             // The previous user's subscriptions could no longer be revoked.
             self.unsubscribe_all(clients);
         }
+
         self.is_authenticated = true;
         self.user = named;
         Ok(())
@@ -186,6 +190,7 @@ fn hello(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
             ));
         }
     };
+
     let mut name = None;
     while let Some(option) = options.next() {
         if is(option, "auth") && options.len() >= 2 {
@@ -199,15 +204,18 @@ fn hello(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
             return Err(RedisError::Other("ERR Syntax error in HELLO option"));
         }
     }
+
     if session.needs_login(call.node, call.clients) {
         return Err(RedisError::Other(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
         ));
     }
+
     if let Some(name) = name {
         session.set_label(|it| &mut it.name, name, call.clients)?;
     }
     session.protocol = protocol;
+
     let id = session.id as i64;
     let mut reply = session.reply();
     reply.begin_map(7);

@@ -78,6 +78,7 @@ fn describe_commands(
     let all = || COMMAND_GROUPS.iter().flat_map(|group| group.commands);
     let action = args.at(1);
     let names = args.after(2);
+
     if args.len() == 1 || (is(action, "info") && names.len() == 0) {
         reply.begin_array(all().count());
         all().for_each(|command| describe(command, reply));
@@ -115,6 +116,7 @@ fn describe_commands(
         if keys_of(names).next().is_none() {
             return Err(RedisError::Other("ERR The command has no key arguments"));
         }
+
         reply.texts(keys_of(names));
     } else {
         // This includes `DOCS`: after an error, `redis-cli` uses its built-in help.
@@ -137,6 +139,7 @@ fn describe(command: &RedisCommand, reply: &mut RespWriter<'_>) {
         KeySpec::Counted(2) if command.name.ends_with("store") => (1, 1, 1),
         KeySpec::None | KeySpec::Counted(_) | KeySpec::Parsed(_) => (0, 0, 0),
     };
+
     let categories = categories(command);
     let flags = [
         Some(kind),
@@ -145,6 +148,7 @@ fn describe(command: &RedisCommand, reply: &mut RespWriter<'_>) {
         command.blocking.map(|_| "blocking"),
         matches!(command.keys, KeySpec::Counted(_) | KeySpec::Parsed(_)).then_some("movablekeys"),
     ];
+
     reply.begin_array(10);
     reply.bulk(command.name.as_bytes());
     reply.integer(command.arity.into());
@@ -153,6 +157,7 @@ fn describe(command: &RedisCommand, reply: &mut RespWriter<'_>) {
     for index in [first, last, step] {
         reply.integer(index.into());
     }
+
     reply.begin_set(categories.clone().count());
     categories.for_each(|it| reply.status(&format!("@{it}")));
     // Redis 7 clients expect tips, key specifications and subcommands.

@@ -60,10 +60,12 @@ impl RedisSession {
                 batch.builder.len()
             };
         }
+
         let stats = &mut clients.stats;
         let elapsed = node.now.since(self.started_at);
         stats.lookups.hits += executed.lookups.hits;
         stats.lookups.misses += executed.lookups.misses;
+
         let time_ns = elapsed.as_nanos() / count.max(1) as u64;
         for args in batch.builder.commands().take(count) {
             let reply = (executed.refused > 0).then(|| replies.next()).flatten();
@@ -76,6 +78,7 @@ impl RedisSession {
                 None => {}
             }
         }
+
         self.log_if_slow(batch.builder.commands(), node, clients);
     }
 }

@@ -234,6 +234,7 @@ impl RedisSession {
         if self.phase == Phase::Submitted && self.output.len() == 0 && self.is_info_settled {
             return 0;
         }
+
         let mut rest = input;
         let mut is_active = false;
         let held_before = self.accounted;
@@ -244,20 +245,24 @@ impl RedisSession {
         if let Some((failure, replies)) = self.failure.take() {
             (0..replies).for_each(|_| clients.stats.record_error(failure.text().as_bytes()));
         }
+
         self.check_stalled(node, clients);
         self.check_waiting(node, clients);
         self.check_auth_deadline(node, clients);
+
         let slice_end = clients.work_slice_end();
         while self.phase == Phase::Open && (!rest.is_empty() || self.held.is_some()) {
             self.account(clients);
             if self.output.len() > self.output_bytes_max(clients) || clients.work >= slice_end {
                 break;
             }
+
             let next = self.held.take().or_else(|| {
                 let bytes_max = self.command_bytes_max(clients);
                 self.parser.feed(&mut rest, bytes_max).transpose()
             });
             let Some(mut next) = next else { break };
+
             let work = next.as_ref().map_or(0, |it| request_work(it.args()));
             let unsent = self.output.len();
             let skips_reply = core::mem::take(&mut self.skips_reply);
@@ -271,6 +276,7 @@ impl RedisSession {
                 self.skips_reply = skips_reply;
                 break;
             }
+
             is_active = true;
             if let Ok(request) = next {
                 clients.work +=
@@ -279,6 +285,7 @@ impl RedisSession {
             }
             self.check_auth_deadline(node, clients);
         }
+
         if self.phase == Phase::Open && self.batch.is_some() {
             self.phase = Phase::Ready;
         }
@@ -336,11 +343,13 @@ impl RedisSession {
         {
             return self.retry();
         }
+
         if batch.kind == BatchKind::Watch {
             self.watch(|database, key| node.state.watch(database, key, node.now_ms));
             self.end_batch();
             return;
         }
+
         let stamp = EntryStamp {
             now_ms: node.now_ms,
             seed,
@@ -351,6 +360,7 @@ impl RedisSession {
         let executed =
             node.state
                 .execute_reads(batch.builder.as_bytes(), stamp, bytes_max, replies);
+
         match executed {
             Ok(executed) => {
                 clients.work += executed.work;
@@ -499,6 +509,7 @@ impl RedisSession {
                 return is_first;
             }
         };
+
         let args = request.args();
         let reason = match self.check(request, node, clients) {
             Ok(command) if self.transaction.is_some() && !transaction::is_direct(command) => self
@@ -508,6 +519,7 @@ impl RedisSession {
             Ok(command) => return self.start(command, request, node, clients),
             Err(reason) => Some(reason),
         };
+
         if let Some(reason) = reason {
             if !is_first {
                 return false;
@@ -530,6 +542,7 @@ impl RedisSession {
         if self.batch.is_none() {
             self.command = command.name;
         }
+
         if command.kills_scripts(args) {
             if self.batch.is_some() {
                 return false;
@@ -538,6 +551,7 @@ impl RedisSession {
                 return true;
             }
         }
+
         let kind = match command.run {
             // As in Redis, a read after a push sees blocked clients served: it follows their pops through the log.
             RedisHandler::Read(_)
@@ -554,6 +568,7 @@ impl RedisSession {
                 {
                     return false;
                 }
+
                 clients.counters.commands += 1;
                 let refused = clients.counters.refused;
                 let call = SessionCall {
@@ -564,6 +579,7 @@ impl RedisSession {
                 if let Err(reason) = handler(self, call) {
                     self.reject(&reason, clients);
                 }
+
                 // A command that has become a batch is recorded when its reply arrives.
                 if let None | Some(BatchKind::Watch | BatchKind::Transaction) =
                     self.batch.as_ref().map(|it| it.kind)
@@ -575,6 +591,7 @@ impl RedisSession {
                 return true;
             }
         };
+
         let bytes_max = self.command_bytes_max(clients).min(STORE_ENTRY_BYTES_MAX);
         if let Some(syntax) = command.blocking.filter(|it| it.applies_to(args)) {
             let is_first = self.batch.is_none();
@@ -583,6 +600,7 @@ impl RedisSession {
             }
             return is_first;
         }
+
         let wrapped = self.with_rights(command, args);
         let args = wrapped
             .as_ref()
@@ -683,11 +701,13 @@ impl RedisSession {
                 STORE_COMMAND_BYTES_MAX
             ));
         }
+
         let args = request.args();
         let command = commands::find_command(args.at(0)).ok_or_else(|| unknown(args))?;
         if self.needs_login(node, clients) && !connection::is_allowed_before_auth(command) {
             return Err("NOAUTH Authentication required.".into());
         }
+
         // Network clients may not use `RAYOS.` commands, since they could interrupt an operator's restore.
         if self.peer.is_some() && command.name.starts_with("rayos.") {
             return Err("NOPERM this command is not available to clients".into());
@@ -695,15 +715,18 @@ impl RedisSession {
         command
             .check_arity(args.len())
             .map_err(|error| alloc::format!("{error}"))?;
+
         if let Some(user) = &self.user {
             user.check(command, args)?;
         }
+
         // As in Redis, `PING` fails too, so that it tells whether the node is ready.
         if clients.loading.is_some_and(|it| it.refuses_commands)
             && (command.name == "ping" || !matches!(command.run, RedisHandler::Session(_)))
         {
             return Err(BatchFailure::Loading.text().into());
         }
+
         // The shell waits, and `SCRIPT KILL` must get through.
         if node.state.is_busy(node.now)
             && self.peer.is_some()
@@ -715,9 +738,11 @@ impl RedisSession {
                 "BUSY Redis is busy running a script. It ends at its limit on work.".into(),
             );
         }
+
         if self.transaction.is_some() && node.state.is_full_for(args) {
             return Err(alloc::format!("{}", crate::error::RedisError::Full));
         }
+
         if self.protocol == RespVersion::Resp2
             && !self.subscriptions.is_empty()
             && !subscriptions::is_allowed(command)
@@ -727,6 +752,7 @@ impl RedisSession {
                 command.name
             ));
         }
+
         Ok(command)
     }
 }

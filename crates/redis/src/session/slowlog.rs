@@ -71,6 +71,7 @@ impl RedisSession {
         else {
             return;
         };
+
         let log = &mut clients.slow_log;
         let mut texts = Vec::with_capacity(128);
         push_arg(&mut texts, client.name.as_bytes());
@@ -83,6 +84,7 @@ impl RedisSession {
             texts,
             count: args.len().min(ARGS_MAX),
         };
+
         log.next_id += 1;
         log.bytes += entry.size_bytes();
         log.entries.push_front(entry);

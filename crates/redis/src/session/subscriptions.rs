@@ -88,6 +88,7 @@ impl RedisSession {
     pub fn on_event(&mut self, event: RedisClientEvent<'_>) {
         // `deliver` has already added these bytes to the clients' total.
         self.accounted += event.size_bytes();
+
         match event {
             _ if self.is_closing() => {}
             RedisClientEvent::Ready => {
@@ -208,6 +209,7 @@ fn pubsub(
     } else {
         &clients.channels
     };
+
     match &*action {
         b"channels" | b"shardchannels" => {
             let pattern = args.after(2).next().unwrap_or(b"*");

@@ -80,10 +80,12 @@ impl RedisSession {
         if ["auth", "hello", "cluster", "dtxn", "save", "shutdown"].contains(&command.name) {
             return Err(RedisError::NotInTransaction);
         }
+
         let wrapped = self.with_rights(command, args);
         let args = wrapped
             .as_ref()
             .map_or(args, |it| Arguments::new(2 + args.len(), it));
+
         let available_bytes = self.available_bytes(clients);
         let builder = &mut invariant!(some self.transaction.as_mut(), "MULTI came first").builder;
         let bytes = builder.as_bytes().len() + self.deferred.0.len() + args.size();
@@ -93,6 +95,7 @@ impl RedisSession {
         if bytes > STORE_COMMAND_BYTES_MAX && !(builder.is_empty() && self.deferred.0.is_empty()) {
             return Err(RedisError::Other("ERR the transaction is too long"));
         }
+
         let is_setting = command.name == "config" && is(args.at(1), "set") && args.len() > 2;
         match command.run {
             _ if is_setting && push_settings(builder, args, node).is_ok() => {}
@@ -106,6 +109,7 @@ impl RedisSession {
             }
             _ => _ = builder.push(args, usize::MAX),
         }
+
         self.reply().status("QUEUED");
         Ok(())
     }
@@ -119,6 +123,7 @@ impl RedisSession {
         let Some((b'*', count, _)) = head(self.output.latest()) else {
             return;
         };
+
         let logged = self.output.take_latest();
         let work_end = clients.work_slice_end();
         let mut replies = RespReplies::elements(&logged);
@@ -129,11 +134,13 @@ impl RedisSession {
             .count();
         self.reply().begin_array(count + added);
         let bytes_max = self.output.len() + logged.len() + STORE_OUTPUT_BYTES_MAX;
+
         for (position, args) in deferred.iter() {
             self.output
                 .buffer()
                 .extend(replies.by_ref().take(position - copied).flatten());
             copied = position;
+
             let Some(
                 command @ RedisCommand {
                     run: RedisHandler::Session(handler),
@@ -158,9 +165,11 @@ impl RedisSession {
             ) {
                 self.reject(&reason, clients);
             }
+
             clients.work += BYTE_WORK * self.output.latest().len();
             self.account(clients);
         }
+
         self.output.buffer().extend_from_slice(replies.0);
     }
 
@@ -213,6 +222,7 @@ fn exec(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     let has_conflict = session.has_watch_conflict;
     let has_watched = !session.watched.is_empty();
     session.unwatch();
+
     if transaction.is_aborted {
         return Err(RedisError::Other(
             "EXECABORT Transaction discarded because of previous errors.",
@@ -228,6 +238,7 @@ fn exec(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
             RedisError::Full
         )));
     }
+
     if has_conflict {
         session.reply().null_array();
         return Ok(());
@@ -237,6 +248,7 @@ fn exec(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
         session.run_deferred(call.node, call.clients);
         return Ok(());
     }
+
     session.batch = Some(Batch {
         builder: transaction.builder,
         kind: BatchKind::Transaction,

@@ -165,6 +165,7 @@ fn query(
     let users = named
         .map(|it| (&*it.name, Some(&**it)))
         .chain([(DEFAULT_USER, None)]);
+
     let mut args = request.after(2);
     match (&*request.at(1).to_ascii_lowercase(), args.len()) {
         (b"users", 0) => reply.texts(users.map(|(name, _)| name)),

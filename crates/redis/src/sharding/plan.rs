@@ -115,6 +115,7 @@ impl<'a> TransactionPlan<'a> {
             replies: SortedMap::new(),
         };
         plan.watch(entry.watched);
+
         let gathers = entry.commands.take(count).any(|args| {
             shard_of(args, directory).is_none()
                 && !uses_all_keys(args)
@@ -124,6 +125,7 @@ impl<'a> TransactionPlan<'a> {
             let step = plan.add(args, gathers)?;
             plan.steps.push(step);
         }
+
         for key in plan.gathered.clone() {
             // Add an `EXISTS` just to make the shard lock the key. Its reply is ignored.
             plan.part(directory.owner_of(key))
@@ -163,6 +165,7 @@ impl<'a> TransactionPlan<'a> {
         if gathers && runs_script(args) {
             return Err(RedisError::CrossSlot);
         }
+
         let directory = self.directory;
         let (join, shards) = if gathers && keys_of(args).next().is_some() {
             self.gathered.extend(keys_of(args));
@@ -196,6 +199,7 @@ impl<'a> TransactionPlan<'a> {
                     ));
                 }
             };
+
             let has_keys =
                 |shard: &ShardId| *shard == FIRST_SHARD || directory.owners.contains(shard);
             (
@@ -203,6 +207,7 @@ impl<'a> TransactionPlan<'a> {
                 directory.shards.keys().copied().filter(has_keys).collect(),
             )
         };
+
         for shard in &shards {
             self.part(*shard).push(args, usize::MAX);
         }

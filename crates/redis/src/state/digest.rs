@@ -136,6 +136,7 @@ impl Hasher {
                 first_pending = *id;
             }
         }
+
         if let Some(first) = first_consumer {
             let names = (Bound::Included(first), Bound::Unbounded);
             for (name, consumer) in group.consumers().range::<[u8], _>(names) {
@@ -145,6 +146,7 @@ impl Hasher {
                 self.add_numbers(&[consumer.seen_ms, consumer.pending.len() as u64]);
             }
         }
+
         for (id, entry) in group.pending().range(first_pending..) {
             if !self.maybe_add_element(&[&entry.consumer]) {
                 return Some(GroupPosition::Pending(*id));
@@ -164,6 +166,7 @@ impl Hasher {
         };
         let indexes = from.min(value.len() as u128) as usize..value.len();
         let positions = indexes.clone().map(|index| index as u128);
+
         match value {
             Value::Bytes(string) => add(0, &[string.get()]),
             Value::Hash(hash) => {
@@ -244,6 +247,7 @@ impl StoreState {
                         ..DigestCursor::default()
                     };
                 }
+
                 if hasher.is_full() {
                     return Some(at);
                 }
@@ -255,6 +259,7 @@ impl StoreState {
                     item.weight() as u64,
                     keys.is_scheduled(hash, item).into(),
                 ]);
+
                 if at.group.is_none()
                     && let Some(element) = hasher.add_value(&item.value, at.element)
                 {
@@ -267,9 +272,11 @@ impl StoreState {
                 if at.group.is_some() {
                     return Some(at);
                 }
+
                 at.collisions += 1;
                 at.element = 0;
             }
+
             at = DigestCursor {
                 database: at.database + 1,
                 ..DigestCursor::default()

@@ -298,6 +298,7 @@ impl StoreState {
             let Some(((_, key), database)) = candidates.min() else {
                 return;
             };
+
             let key = key.to_vec();
             let item = self.databases[usize::from(database)].remove(&key);
             budget.record_command(item.map_or(0, |it| it.value.len()), 0);
@@ -318,6 +319,7 @@ impl StoreState {
     ) -> Option<(u64, &'a [u8])> {
         let policy = self.config.policy;
         let order = policy.order().filter(|_| policy.has_candidates(keys))?;
+
         let random = keys
             .items
             .iter_from(prng.below(1 << HASH_BITS))
@@ -326,6 +328,7 @@ impl StoreState {
         let visited = (keys.by_expiry(budget).take(usize::from(order == Ttl)))
             .chain(random.take(VISITS_MAX.min(keys.len())))
             .chain(keys.by_expiry(budget).take(VISITS_MAX));
+
         let evictable = visited.filter(|(hash, key, item)| {
             budget.record(VISIT_WORK);
             (item.expires != Item::NEVER || policy == EvictionPolicy::AllKeys(order))
@@ -337,6 +340,7 @@ impl StoreState {
                     .as_ref()
                     .is_none_or(|shard| shard.can_change(key))
         });
+
         let mut rank = |item: &Item| match order {
             Lru => item.access.0,
             Lfu => u64::from(item.access.frequency(self.clock)) << 56 | item.access.0 >> 8,
@@ -370,12 +374,14 @@ impl WriteContext<'_> {
         if policy.order().is_none() {
             return run(self, reply);
         }
+
         let eviction = &mut self.state.eviction;
         if eviction.pinned.len() > PINNED_MAX {
             eviction.pinned.clear();
         }
         eviction.pinned.extend(keys_of(args).map(key_hash));
         eviction.refused_bytes.set(0);
+
         let quota = self.quota;
         let mut wanted = 0;
         // Only the command knows what it needs. It checks the quota before it changes anything, so it can run again.
@@ -392,6 +398,7 @@ impl WriteContext<'_> {
                     .make_room(&shares, wanted, quota, self.seed, self.budget, self.clients);
         };
         self.quota = quota;
+
         if policy.counts(command) {
             let now = self.now;
             let mut prng = Prng::new(self.seed);

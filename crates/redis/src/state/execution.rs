@@ -60,6 +60,7 @@ impl StoreState {
         let start = out.as_ref().map_or(0, |it| it.len());
         let mut reply = RespWriter::new(entry.protocol, out.as_deref_mut())
             .with_buffer_limit(clients.write_reply_bytes_max());
+
         self.pin(entry.watched.step_by(2));
         if entry.commands.0.is_empty() {
             self.evict_excess(
@@ -69,6 +70,7 @@ impl StoreState {
                 clients,
             );
         }
+
         if entry.is_transaction {
             if !self.is_unchanged(entry.watched) {
                 reply.null_array();
@@ -77,9 +79,11 @@ impl StoreState {
             }
             reply.begin_array(entry.commands.count());
         }
+
         let poll = self.poll_commands(&mut progress, entry.commands.0, clients, &mut reply);
         let outcome = progress.outcome;
         clients.work += progress.budget.spent();
+
         if poll.is_pending() {
             self.paused = Some(Box::new(PausedEntry {
                 progress,
@@ -154,6 +158,7 @@ impl StoreState {
         } else {
             usize::MAX
         };
+
         for args in EncodedCommands(&commands[*executed_bytes..]) {
             let is_resumed = self.scripts.running.is_some();
             let is_full = reply.weight() > STORE_OUTPUT_BYTES_MAX;
@@ -163,11 +168,13 @@ impl StoreState {
                 }
                 self.pin(core::iter::empty());
             }
+
             let command = command_of(args);
             let keys = &self.databases[usize::from(header.database)];
             let elements = command.as_ref().map_or(0, |it| it.work(keys, args));
             reply.charge(elements);
             reply.begin();
+
             let mut to = WriteContext {
                 now: self.clock,
                 seed: header.stamp.seed.wrapping_add(outcome.commands as u64),
@@ -181,6 +188,7 @@ impl StoreState {
                 clients,
                 budget,
             };
+
             let mut result = match command {
                 _ if is_resumed => Ok(()),
                 // The session has switched too, so this must not fail for lack of work.
@@ -198,11 +206,13 @@ impl StoreState {
             if let Some(script) = to.scripts().running.take() {
                 result = ready!(to.poll_script(script, slice_end, reply));
             }
+
             budget.record_command(elements, reply.reply_weight());
             outcome.refused += usize::from(reply.end_reply(result).is_err());
             outcome.commands += 1;
             *executed_bytes += args.size();
         }
+
         outcome.work = budget.spent();
         outcome.lookups = budget.lookups.get();
         Poll::Ready(())

@@ -100,6 +100,7 @@ impl Keyspace {
             self.put(key, value.into_value(), Item::NEVER);
             return Ok(result);
         };
+
         if T::of(&item.value).is_some() {
             self.before_change(key);
         }
@@ -115,6 +116,7 @@ impl Keyspace {
             Ok((result?, item.value.is_empty()))
         });
         self.prefixes.record(key, size, self.items.size_bytes());
+
         let (result, is_empty) = changed.unwrap_or(Err(RedisError::NoSuchKey))?;
         if is_empty {
             self.remove(key);

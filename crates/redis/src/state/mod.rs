@@ -135,6 +135,7 @@ impl StoreState {
         let Some(part) = part else {
             return self.admit(StoreEntry::parse(entry)?, clients, out);
         };
+
         match self.parts.add(part, stamp.quota) {
             Some(whole) => {
                 let entry = StoreEntry::parse(&whole)?;
@@ -205,16 +206,19 @@ impl StoreState {
         let mut executed = EntryOutcome::default();
         let mut reply = RespWriter::new(entry.protocol, Some(out)).with_reply_limit(bytes_max);
         let budget = WorkBudget::for_entry(self.data_bytes());
+
         for args in entry.commands {
             if reply.weight() > STORE_OUTPUT_BYTES_MAX.min(bytes_max) || budget.ends_pipeline() {
                 break;
             }
+
             let command = command_of(args);
             let keys = &self.databases[usize::from(entry.database)];
             let elements = command.as_ref().map_or(0, |it| it.work(keys, args));
             reply.charge(elements);
             reply.begin();
             budget.record(entry::request_work(args));
+
             let read_context = self.read_context(entry.database, stamp, executed.commands, &budget);
             let result = command.and_then(|command| match command.run {
                 RedisHandler::Read(run) => {
@@ -225,10 +229,12 @@ impl StoreState {
                     Err(RedisError::Other("ERR only reads are possible here"))
                 }
             });
+
             budget.record_command(elements, reply.reply_weight());
             executed.refused += usize::from(reply.end_reply(result).is_err());
             executed.commands += 1;
         }
+
         executed.work = budget.spent();
         executed.lookups = budget.lookups.get();
         Ok(executed)
@@ -495,6 +501,7 @@ impl WriteContext<'_> {
             RedisHandler::Write(run) => run,
             RedisHandler::Session(_) => return Err(RedisError::NotInTransaction),
         };
+
         let before = self.state.data_bytes();
         self.ceiling = self.share_ceiling(keys_of(args));
         if command.may_grow {
@@ -510,6 +517,7 @@ impl WriteContext<'_> {
             }
             self.check_hard_quota(entry::stored_bytes(args))?;
         }
+
         let result = run(self, args, reply);
         let after = self.state.data_bytes();
         if after > before {

@@ -169,6 +169,7 @@ impl SnapshotLoader {
     fn read_record(&mut self, record: &[u8]) -> Result<(), RestoreError> {
         let mut rest = Reader::over(record);
         let [kind, _, _, _, _] = rest.array()?;
+
         match (kind, &mut self.current) {
             _ if self.is_complete => return Err(RestoreError::Damaged),
             (ELEMENT, Some(current)) => {

@@ -238,6 +238,7 @@ impl WriteContext<'_> {
         let loaded = Script::load_library(source, &mut fuel);
         self.budget.record(FUEL_WORK * fuel as usize);
         let (name, library) = loaded?;
+
         let scripts = &self.state.scripts;
         let old = scripts.libraries.get(name);
         if old.is_some() && !replaces {
@@ -246,6 +247,7 @@ impl WriteContext<'_> {
                 name.escape_ascii()
             )));
         }
+
         let is_taken = |function| {
             scripts
                 .functions
@@ -258,6 +260,7 @@ impl WriteContext<'_> {
                 function.escape_ascii()
             )));
         }
+
         let growth = library
             .size_bytes()
             .saturating_sub(old.map_or(0, Script::size_bytes));
@@ -267,6 +270,7 @@ impl WriteContext<'_> {
             ));
         }
         self.check_quota(growth)?;
+
         self.scripts().remove_libraries(|it| it == name);
         self.scripts().insert_library(name, library);
         Ok(name)
@@ -310,6 +314,7 @@ impl WriteContext<'_> {
         if slots.any(|it| Some(it) != slot) {
             return Err(RedisError::CrossSlot);
         }
+
         let limits = self.script_limits();
         let scripts = &mut self.state.scripts;
         let (name, script, flags) = match name {
@@ -336,6 +341,7 @@ impl WriteContext<'_> {
                 )
             }
         };
+
         let mut prng = Prng::new(self.seed);
         let run = script.start(&ScriptCall {
             name,
@@ -345,6 +351,7 @@ impl WriteContext<'_> {
             seed: prng.next_u64(),
             limits,
         });
+
         let identity = script_identity(name, caller.user.as_ref());
         scripts.penalties.retain(|it| it.1 > self.now);
         if scripts.penalty_end(identity).is_some() {
@@ -352,6 +359,7 @@ impl WriteContext<'_> {
                 "BUSY This script was just stopped for doing too much work. Try again in 5 seconds.",
             ));
         }
+
         let account = ScriptAccount::of(caller.user.as_ref());
         let paid_at = scripts.penalty_end(account.0).unwrap_or(self.now);
         if caller.user.is_some() && paid_at - self.now > FULL_SCRIPT_MS {
@@ -359,6 +367,7 @@ impl WriteContext<'_> {
                 "BUSY This user has sent too many long scripts at once. Try again later.",
             ));
         }
+
         match flags {
             Some(flags) if flags.is_read_only => caller.is_read_only = true,
             Some(_) if caller.is_read_only => {
@@ -369,6 +378,7 @@ impl WriteContext<'_> {
             Some(flags) if !flags.allows_oom => self.check_quota(0)?,
             _ => {}
         }
+
         let database = self.database;
         let has_margin = flags.is_some_and(|it| it.allows_oom);
         self.scripts().running = Some(Box::new(RunningScript {
@@ -410,6 +420,7 @@ impl WriteContext<'_> {
                 Step::Done(result) => output = Some(result),
             }
         }
+
         self.meter_slice(&mut script, output.is_some());
         // Many short scripts must end the node's slice as soon as one long script does.
         self.clients.work +=
@@ -417,6 +428,7 @@ impl WriteContext<'_> {
         if output.is_some() {
             self.charge_script(&script);
         }
+
         match output.transpose()?.as_deref() {
             Some([b'-', text @ .., _, _]) => {
                 Err(RedisError::Message(String::from_utf8_lossy(text).into())).into()
@@ -464,15 +476,18 @@ impl WriteContext<'_> {
         let quota = self.quota;
         let mut response = Vec::new();
         let mut reply = RespWriter::new(request.protocol, Some(&mut response));
+
         self.database = script.database;
         self.seed = script.prng.next_u64();
         if script.has_margin && self.config().policy.order().is_none() {
             self.quota = quota.saturating_add((quota / 16).clamp(64 << 10, 4 << 20));
         }
+
         let result = self.run_for_script(script, &request, &mut reply);
         self.quota = quota;
         self.budget.record(BYTE_WORK * reply.reply_weight());
         let result = reply.end_reply(result);
+
         if is_counted
             && !request.is_dry_run
             && let Some(command) = find_command(request.args.at(0))
@@ -488,6 +503,7 @@ impl WriteContext<'_> {
                 _ => stats.record_call(command, 0, result.is_err()),
             }
         }
+
         script.run.respond(
             response,
             ((self.budget.spent() - before) / FUEL_WORK) as u64,
@@ -509,10 +525,12 @@ impl WriteContext<'_> {
         command.check_arity(args.len()).or(Err(RedisError::Other(
             "ERR Wrong number of args calling Redis command from script",
         )))?;
+
         // Commands such as `TIME` look nothing up, and `redis.call` has charged for copying their arguments.
         if !matches!(command.run, RedisHandler::Session(_)) || args.len() > 2 {
             self.budget.record(request_work(args));
         }
+
         let permission = script
             .caller
             .user
@@ -523,6 +541,7 @@ impl WriteContext<'_> {
             return Ok(());
         }
         permission.map_err(|it| RedisError::Message(it.into()))?;
+
         match command.name {
             "ping" if args.len() == 1 => reply.status("PONG"),
             "ping" | "echo" => reply.bulk(args.at(1)),
@@ -560,6 +579,7 @@ impl WriteContext<'_> {
                 command.name
             )));
         }
+
         let is_internal = command.runs_script
             || command.name.starts_with("rayos.")
             || ["script", "function"].contains(&command.name);
@@ -571,6 +591,7 @@ impl WriteContext<'_> {
         if script.caller.is_read_only && matches!(command.run, RedisHandler::Write(_)) {
             return Err(RedisError::ReadOnlyScript);
         }
+
         let Some(shard) = &self.state.shard else {
             return Ok(());
         };
@@ -581,6 +602,7 @@ impl WriteContext<'_> {
                 "ERR Script attempted to access keys that do not hash to the same slot",
             ));
         }
+
         // Only a script in a transaction across shards can meet a lock. Others wait before they start.
         if shard.transactions.blocks_command(args) {
             Err(RedisError::Other(

@@ -225,6 +225,7 @@ impl StoreState {
     ) -> Result<ShardResponse, EntryError> {
         let (mut stamp, _) = entry::parse_part(entry)?;
         self.clock = self.clock.max(stamp.now_ms);
+
         let operation = match ShardOperation::parse(entry)? {
             ShardOperation::Part {
                 name,
@@ -244,6 +245,7 @@ impl StoreState {
             }
             operation => operation,
         };
+
         stamp.quota = self.config.cap(stamp.quota);
         let work = match self.change(operation, stamp, clients)? {
             Break(response) => return Ok(response),
@@ -374,9 +376,11 @@ impl StoreState {
         const GROWTH: u64 = 32;
         /// For short commands that create larger values, such as `PFADD`.
         const SHARE_MARGIN_BYTES: u64 = 64 << 10;
+
         let entry = StoreEntry::parse(&work.entry.0)?;
         let database = entry.database;
         let is_transaction = entry.is_transaction;
+
         let mut admitted_bytes = 0;
         // `check` reserves space only for `may_grow` commands. Others, such as `RENAME`, get no extra quota, or they
         // could grow the data without limit.
@@ -388,6 +392,7 @@ impl StoreState {
             // A share is far smaller than the quota, so it gets a tighter estimate.
             admitted_bytes = self.data_bytes() + 2 * estimate_growth(&entry) + SHARE_MARGIN_BYTES;
         }
+
         let entry = StoreEntry {
             stamp,
             admitted_bytes,
@@ -395,10 +400,12 @@ impl StoreState {
             ..entry
         };
         let _ = self.apply_whole(entry, clients, out.as_deref_mut())?;
+
         let paused = self.paused.as_mut().and_then(|it| it.replies.as_mut());
         if let Some(out) = paused.or(out).filter(|_| is_transaction) {
             out.drain(..out.len() - RespReplies::elements(out).0.len());
         }
+
         let events = self.config.events;
         self.load_items(database, &work.items.0, &mut |key| {
             events.publish(clients, EventClass::Generic, "restore", database, key)
@@ -418,6 +425,7 @@ impl StoreState {
             clients.work += executed.work;
             Ok::<_, EntryError>(Blob(replies))
         };
+
         Ok(match operation {
             ShardOperation::Read { work, bytes_max } => {
                 let entry = StoreEntry::parse(&work.entry.0)?;
@@ -440,6 +448,7 @@ impl StoreState {
                 {
                     return Ok(rejection);
                 }
+
                 let version = |key| {
                     if entry.commands.into_iter().any(|it| it.at(0) == b"watch") {
                         self.watch(entry.database, key, stamp.now_ms)
@@ -480,9 +489,11 @@ impl StoreState {
         if rejection.is_some() || !entry.is_transaction {
             return Ok(rejection);
         }
+
         if !self.is_unchanged(entry.watched) {
             return Ok(Some(ShardResponse::Conflict));
         }
+
         let growth = estimate_growth(&entry) + work.items.0.len() as u64;
         let shares = if work.items.0.is_empty() {
             let growing = entry.commands.filter(|args| may_grow(*args));
@@ -490,6 +501,7 @@ impl StoreState {
         } else {
             self.share_scopes(entry.keys())
         };
+
         let promised = prepared
             .into_iter()
             .flat_map(BTreeMap::values)
@@ -499,11 +511,13 @@ impl StoreState {
             .map(|it| it.entry.0.len() + it.items.0.len())
             .sum();
         let wanted = growth.max(bytes as u64);
+
         let quota = if growth > 0 && self.config.policy.order().is_some() {
             self.make_room_for(&StoreEntry { stamp, ..entry }, &shares, wanted, clients)
         } else {
             stamp.quota
         };
+
         let is_exceeded =
             |scope| self.scope_bytes(scope) + wanted > self.scope_bytes_max(scope, quota);
         let is_full = self.data_bytes() + bytes as u64 > quota
@@ -616,6 +630,7 @@ impl StoreState {
             clock: self.clock,
             ..TransferChunk::default()
         };
+
         let entries = self
             .database(database)
             .into_iter()
@@ -630,6 +645,7 @@ impl StoreState {
                 write_item(&mut chunk.items.0, key, item);
             }
         }
+
         let next =
             (usize::from(database) + 1..STORE_DATABASES).find(|it| !self.databases[*it].is_empty());
         ShardResponse::Exported(chunk, next.map(|next| (next as u8, 0)))

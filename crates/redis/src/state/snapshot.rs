@@ -195,6 +195,7 @@ impl StoreState {
         ready.write(MAGIC);
         ready.write(&[VERSION]);
         ready.write(&self.clock.to_le_bytes());
+
         if let Some(shard) = &self.shard {
             for part in postcard::to_allocvec(shard)
                 .unwrap_or_default()
@@ -203,12 +204,14 @@ impl StoreState {
                 write_record(&mut ready, SHARD, &[part]);
             }
         }
+
         if self.config != StoreConfig::default() {
             let config = postcard::to_allocvec(&self.config).unwrap_or_default();
             write_record(&mut ready, CONFIG, &[&config]);
             let prefixes = postcard::to_allocvec(&self.config.prefixes).unwrap_or_default();
             write_record(&mut ready, PREFIXES, &[&prefixes]);
         }
+
         for script in self.scripts.cached() {
             write_record(&mut ready, SCRIPT, &[&script.source]);
         }
@@ -222,6 +225,7 @@ impl StoreState {
         for library in self.scripts.libraries().values() {
             write_record(&mut ready, LIBRARY, &[&library.source]);
         }
+
         for ((node, client), bytes) in &self.parts.incomplete {
             let node = node.to_le_bytes();
             let client = client.to_le_bytes();
@@ -321,6 +325,7 @@ impl StoreState {
             progress.chunks_written += 1;
             return;
         }
+
         let is_next = |it: &KeyspaceSnapshot| it.number == progress.database;
         let index = self
             .databases
@@ -335,10 +340,12 @@ impl StoreState {
             progress.is_ended = true;
             return;
         };
+
         let Some(snapshot) = &mut keys.snapshot else {
             progress.database += 1;
             return;
         };
+
         if snapshot.cursor == 0 && snapshot.until > 0 {
             let number = [progress.database as u8];
             write_record(ready, DATABASE, &[&number, &snapshot.until.to_le_bytes()]);
@@ -347,6 +354,7 @@ impl StoreState {
             }
         }
         ready.append(core::mem::take(&mut snapshot.early));
+
         let items = snapshot.cleared.as_ref().unwrap_or(&keys.items);
         let mut last = None;
         for (hash, name, item) in items.iter_from(snapshot.cursor) {
@@ -360,6 +368,7 @@ impl StoreState {
                 write_item(ready, name, item);
             }
         }
+
         keys.end_snapshot();
         progress.database += 1;
     }

@@ -183,6 +183,7 @@ impl StoreState {
         if !update.conditions.iter().all(holds) {
             return Ok(false);
         }
+
         let mut added_bytes = 0;
         let mut added_fields = 0;
         for (field, new) in &update.writes {
@@ -190,6 +191,7 @@ impl StoreState {
             added_bytes += new.as_deref().map_or(0, size) - old(field).map_or(0, size);
             added_fields += i64::from(new.is_some()) - i64::from(old(field).is_some());
         }
+
         let share = match (update.is_for_client, added_fields > 0) {
             (true, true) => reserve / 2,
             // An update that adds no field may use more of the reserve, because freeing space may first require writing
@@ -207,6 +209,7 @@ impl StoreState {
         if added_bytes > 0 && used + added_bytes as u64 > quota.saturating_add(share) {
             return Err(SystemError::Full);
         }
+
         let name = update.table.as_bytes();
         let tracked = self.tracked_table.as_mut();
         let tracked = tracked.filter(|it| *it.name == *update.table);
@@ -228,11 +231,13 @@ impl StoreState {
             }
             Ok(())
         });
+
         if let Some(tracked) = tracked {
             tracked.push(changes);
         }
         self.tracked_table
             .take_if(|it| it.bytes > TRACKED_BYTES_MAX);
+
         if let Some(ttl_ms) = update.ttl_ms {
             tables.set_expiry(name, self.clock.saturating_add(ttl_ms));
         }

@@ -57,6 +57,7 @@ fn no_command_reads_or_changes_a_key_outside_the_prefix() {
 fn patterns_channels_and_transactions_stay_within_the_prefix() {
     let mut rig = Rig::new();
     let client = log_in(&mut rig, true, Some("a:"));
+
     for line in [
         "KEYS a*",
         "KEYS a?",
@@ -80,6 +81,7 @@ fn patterns_channels_and_transactions_stay_within_the_prefix() {
     ] {
         rig.expect_prefix(client, line, "-NOPERM");
     }
+
     rig.expect_prefix(client, "SORT a:1 BY *", "-ERR BY option");
     rig.expect_prefix(client, "SORT_RO a:1 GET # GET *", "-ERR GET option");
     rig.expect_prefix(
@@ -89,6 +91,7 @@ fn patterns_channels_and_transactions_stay_within_the_prefix() {
     );
     rig.expect_prefix(client, "EXEC", "-EXECABORT");
     assert!(rig.log.is_empty());
+
     assert_eq!(
         rig.ask(client, "MSET a:1 b\r\nKEYS a:*\r\nPUBLISH a:1 b"),
         "+OK *1 $3 a:1 :0"
@@ -97,6 +100,7 @@ fn patterns_channels_and_transactions_stay_within_the_prefix() {
         rig.ask(client, "SCAN 0 COUNT 99 MATCH a:*"),
         "*2 $1 0 *1 $3 a:1"
     );
+
     let client = log_in(&mut rig, true, Some("*"));
     rig.expect_prefix(client, "KEYS *", "-NOPERM");
 }

@@ -67,6 +67,7 @@ fn a_backup_that_cannot_be_read_changes_nothing() {
     let backup = snapshot(&mut filled().state, CHUNK);
     let (mut rig, client) = Rig::connected();
     rig.ask(client, "SET old 1");
+
     let mut damaged = backup.clone();
     damaged[100] ^= 1;
     let mut newer = backup.clone();
@@ -91,12 +92,14 @@ fn a_backup_that_cannot_be_read_changes_nothing() {
     ] {
         assert_eq!(load(&mut rig, client, bytes), expected);
     }
+
     rig.quota = rig.state.data_bytes() + backup.len() as u64 + 100;
     let reply = load(&mut rig, client, &backup);
     assert!(
         reply.starts_with("-ERR the backup and the present data do not fit"),
         "{reply}"
     );
+
     assert_eq!(rig.ask(client, "DBSIZE\r\nGET old"), ":1 $1 1");
 }
 

@@ -39,6 +39,7 @@ fn only_the_awaited_change_ends_a_wait_or_costs_a_log_entry() {
     ] {
         let (mut rig, other) = with_stream();
         let client = rig.connect();
+
         let mut entries = rig.log.len();
         let mut output = rig.ask(client, command);
         for change in changes.split_terminator(';') {
@@ -48,6 +49,7 @@ fn only_the_awaited_change_ends_a_wait_or_costs_a_log_entry() {
             output = readable(&rig.send(client, b""));
             entries += 1;
         }
+
         assert!(output.starts_with(reply), "{command}: {output}");
         assert_eq!(
             (rig.log.len() - entries, rig.clients.blocked()),

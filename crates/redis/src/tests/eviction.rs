@@ -154,11 +154,13 @@ fn a_lower_limit_is_reached_in_steps_while_writes_go_on() {
 fn a_shard_evicts_neither_locked_nor_moving_keys() {
     let (mut rig, client) = cache("allkeys-random");
     rig.ask(client, "MSET locked 1 moving 1");
+
     let set = |key: &str| {
         let mut builder = EntryBuilder::transaction(RespVersion::Resp2, 0, &[]);
         builder.push_args(&[b"set", key.as_bytes(), &[0; 10_000]]);
         ShardWork::from_entry(builder.as_bytes())
     };
+
     let id = TransactionId {
         node: 1,
         boot: 1,
@@ -170,6 +172,7 @@ fn a_shard_evicts_neither_locked_nor_moving_keys() {
         work: set("locked"),
         wants_items: false,
     });
+
     let blocks = [block_of(b"moving")].into_iter().collect();
     rig.operate(ShardOperation::Freeze(SlotTransfer {
         number: 1,
@@ -177,16 +180,19 @@ fn a_shard_evicts_neither_locked_nor_moving_keys() {
         to: 1,
         blocks,
     }));
+
     for number in 0..50 {
         let response = rig.operate(ShardOperation::Run(set(&format!("{{a}}{number}"))));
         assert!(matches!(response, ShardResponse::Executed(it) if it.0 == b"+OK\r\n"));
     }
+
     assert!(rig.state.evicted_keys() > 40);
     assert!(
         [b"locked", b"moving"]
             .iter()
             .all(|key| rig.state.key_version(0, *key, 0) > 0)
     );
+
     rig.expect_prefix(client, "MOVE a 1", "-ERR MOVE is not allowed");
 }
 

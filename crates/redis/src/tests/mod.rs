@@ -132,6 +132,7 @@ impl Rig {
                     quota: self.quota,
                 };
                 write_stamp(&mut entry, now).unwrap();
+
                 self.clients.pauses_scripts = true;
                 let mut executed = self
                     .state
@@ -144,6 +145,7 @@ impl Rig {
                         executed = outcome;
                     }
                 }
+
                 session.on_executed(executed, node!(self), &mut self.clients);
                 self.log.push(entry);
                 self.deliver();

@@ -186,6 +186,7 @@ fn a_shard_allows_its_part_of_a_share_and_commits_what_it_has_prepared() {
     rig.quota = QUOTA;
     rig.state = StoreState::new_shard();
     rig.commit(rig.state.config_entry(&first.state).unwrap());
+
     let parity = block_of(b"{a}") % 2;
     rig.operate(ShardOperation::Adopt(SlotTransfer {
         number: 1,
@@ -193,6 +194,7 @@ fn a_shard_allows_its_part_of_a_share_and_commits_what_it_has_prepared() {
         to: 1,
         blocks: (parity..BLOCK_COUNT).step_by(2).collect(),
     }));
+
     let set = |key: &str| {
         let mut builder = EntryBuilder::transaction(RespVersion::Resp2, 0, &[]);
         builder.push_args(&[b"set", key.as_bytes(), &[0; 10_000]]);
@@ -209,9 +211,11 @@ fn a_shard_allows_its_part_of_a_share_and_commits_what_it_has_prepared() {
         work: set("{a}prepared"),
         wants_items: false,
     });
+
     fill(&mut rig, client, "SET {a}# _");
     assert!((SHARE / 2..SHARE * 6 / 10).contains(&rig.state.data_bytes()));
     assert!(rig.operate(ShardOperation::Run(set("{a}late"))) == ShardResponse::Full);
+
     let response = rig.operate(ShardOperation::Finish {
         id,
         is_committed: true,

@@ -41,12 +41,14 @@ fn the_encodings_of_other_versions_are_read() {
     let entries = &[&b"\x01\x10"[..], id, node, b"\x01\x01\x01"].concat();
     let group = b"\x01\x01\0\0\x01\x01\x01g\x01\x01\x01";
     let pending = &[&[1][..], id, &[0; 8], b"\x01\x01\x01c", &[0; 8]].concat();
+
     let list = ("LRANGE k 0 -1", "*4 $1 a $1 2 $1 b $2 -1");
     let sorted = ("ZRANGE k 0 -1", "*2 $1 b $1 a");
     let stream = (
         "XREADGROUP GROUP g c STREAMS k 0",
         "*1 *2 $1 k *1 *2 $3 1-1 *2 $1 a $1 b",
     );
+
     let cases: [(u8, &[&[u8]], _); _] = [
         (10, &[ziplist], list),
         (14, &[&[1], ziplist], list),
@@ -67,6 +69,7 @@ fn the_encodings_of_other_versions_are_read() {
             stream,
         ),
     ];
+
     for (kind, parts, (read, expected)) in cases {
         let (mut rig, client) = Rig::connected();
         let value = [&[kind][..], &parts.concat()].concat();

@@ -163,12 +163,14 @@ fn slices_are_bounded_and_cover_every_element() {
             }
             digests(&rig.state)
         };
+
         let original = slices(ELEMENTS);
         let work_max = BYTE_WORK * (STORE_DIGEST_SLICE_BYTES + 60_000);
         assert!(
             original.len() == 3 && original.iter().all(|it| it.work < work_max),
             "{add}"
         );
+
         for changed in [0, 10, 11, 12, ELEMENTS - 1] {
             assert_ne!(slices(changed), original, "{add}: {changed}");
         }

@@ -161,6 +161,7 @@ fn a_long_command_is_split_into_parts_that_survive_a_snapshot() {
     let other = rig.connect();
     let value = "0123456789".repeat(30_000);
     let set = encode_request(&[b"SET", b"a", value.as_bytes()]);
+
     rig.ask(other, "SET a short");
     assert_eq!(rig.send(client, &set), b"+OK\r\n");
     assert!(
@@ -174,6 +175,7 @@ fn a_long_command_is_split_into_parts_that_survive_a_snapshot() {
         rig.ask(other, "GETRANGE a 299990 -1\r\nSTRLEN a"),
         "$10 0123456789 :300000"
     );
+
     // Another node gets a snapshot that was taken when only some of the parts had arrived.
     for known in 1..rig.log.len() {
         let mut node = StoreState::default();
@@ -196,6 +198,7 @@ fn abandoned_parts_are_evicted_and_a_late_last_part_is_rejected() {
         quota: 4 * STORE_PARTS_BYTES_MAX as u64,
         ..EntryStamp::default()
     };
+
     let mut ends = Vec::new();
     for _ in 0..10 {
         // All parts but the last.
@@ -214,6 +217,7 @@ fn abandoned_parts_are_evicted_and_a_late_last_part_is_rejected() {
         }
         assert!(rig.state.data_bytes() <= STORE_PARTS_BYTES_MAX as u64);
     }
+
     write_stamp(&mut ends[0], large_quota).unwrap();
     for (index, error) in [
         (0, "-ERR too many long commands"),

@@ -99,6 +99,7 @@ fn short_commands_cannot_take_unlimited_work_or_memory() {
 fn sort_patterns_read_neither_locked_keys_nor_part_of_a_split_store() {
     let (mut rig, client) = Rig::connected();
     rig.ask(client, "RPUSH l 1");
+
     let mut builder = EntryBuilder::transaction(RespVersion::Resp2, 0, &[]);
     builder.push_args(&[b"DEL", b"w1"]);
     let id = TransactionId {
@@ -108,6 +109,7 @@ fn sort_patterns_read_neither_locked_keys_nor_part_of_a_split_store() {
     };
     let work = ShardWork::from_entry(builder.as_bytes());
     let blocks = [block_of(b"w1")].into_iter().collect();
+
     for (operation, reply) in [
         (
             ShardOperation::Prepare {

@@ -97,6 +97,7 @@ impl RequestPart {
                 return Vec::new();
             }
         };
+
         let resets = transport.resets;
         let status = Cell::new(STATUS_OK);
         let request = Rc::new(GuestDiskRequest {
@@ -104,6 +105,7 @@ impl RequestPart {
             resets,
             status,
         });
+
         let mut parts = Vec::new();
         let mut start = all.start;
         loop {
@@ -120,6 +122,7 @@ impl RequestPart {
                 offset: (start - all.start) as usize * SECTOR_BYTES,
                 margins: None,
             });
+
             if end == all.end {
                 return parts;
             }
@@ -192,6 +195,7 @@ impl RequestPart {
         if self.is_cancelled(transport) {
             return None;
         }
+
         let has_succeeded = match blocks {
             Some(blocks) if self.needs_margins() => {
                 self.margins = Some([blocks[..bytes.start].into(), blocks[bytes.end..].into()]);
@@ -207,6 +211,7 @@ impl RequestPart {
         if !has_succeeded {
             self.request.status.set(STATUS_IOERR);
         }
+
         if let Some(request) = Rc::into_inner(self.request) {
             complete(transport, memory, request.chain, request.status.get());
         }
@@ -233,6 +238,7 @@ fn parse(
         }
         Ok(first..end)
     };
+
     let header = read_at(0)?;
     let data = |bytes: usize| match bytes % SECTOR_BYTES {
         0 if bytes <= SEGMENTS_MAX * SEGMENT_BYTES_MAX => {
@@ -240,10 +246,12 @@ fn parse(
         }
         _ => Err(STATUS_IOERR),
     };
+
     let readable = chain.readable_len() - HEADER_BYTES;
     let writable = chain.writable_len().checked_sub(1).ok_or(STATUS_IOERR)?;
     // A driver that cannot flush expects every write to be durable (5.2.6.2).
     let is_synced = features & FLUSH == 0;
+
     let (operation, sectors) = match header as u32 {
         TYPE_IN => (VolumeOperation::Read, data(writable)?),
         TYPE_OUT => (VolumeOperation::Write { is_synced }, data(readable)?),
@@ -277,6 +285,7 @@ fn parse(
         }
         _ => return Err(STATUS_UNSUPP),
     };
+
     if sectors.is_empty() {
         return Err(STATUS_OK);
     }

@@ -163,6 +163,7 @@ impl GuestGpu {
                 let entries = entries
                     .get(..*count as usize)
                     .ok_or(ERR_INVALID_PARAMETER)?;
+
                 let mut runs = Vec::with_capacity(entries.len());
                 let mut end = 0_u32;
                 for &[low, high, length, _] in entries {
@@ -174,6 +175,7 @@ impl GuestGpu {
                         address,
                     });
                 }
+
                 let resource = self.resources.get_mut(id).ok_or(ERR_INVALID_RESOURCE_ID)?;
                 resource.runs = runs;
             }
@@ -221,18 +223,21 @@ impl GuestGpu {
         const CURSOR: usize = 1;
         /// The size of the display info response: a header, and six words for each of 16 scanouts.
         const DISPLAYS_WORDS: usize = HEADER_WORDS + 16 * 6;
+
         quota.charge(self);
         for _ in 0..BATCH_CHAINS {
             if let Some(chain) = transport.pop_available(CURSOR, memory) {
                 transport.complete(CURSOR, memory, chain, &[]);
                 continue;
             }
+
             let Some(chain) = transport.pop_available(CONTROL, memory) else {
                 return false;
             };
             let mut words: Vec<u32> =
                 words_of(&chain.read(memory, 0, 32 + 16 * RUNS_MAX)).collect();
             words.resize(words.len().max(HEADER_WORDS), 0);
+
             // The response echoes the rest of the header, including the fence.
             words[0] = if quota.admit_command() {
                 let (Ok(kind) | Err(kind)) = self.execute(words[0], &words[HEADER_WORDS..]);
@@ -244,6 +249,7 @@ impl GuestGpu {
             } else {
                 ERR_UNSPEC
             };
+
             words.truncate(HEADER_WORDS);
             if words[0] == OK_DISPLAY_INFO {
                 words.extend([0, 0, self.size.0.into(), self.size.1.into(), 1]);

@@ -103,16 +103,19 @@ impl NetworkCard {
         chain.read_into(memory, 0, &mut header);
         let word = |at: usize| usize::from(u16::from_le_bytes([header[at], header[at + 1]]));
         let mut bytes = chain.read(memory, HEADER_BYTES, SEGMENT_BYTES_MAX);
+
         let is_segment = header[1] != 0;
         if !is_segment && header[0] & NEEDS_CHECKSUM != 0 {
             packet::complete_checksum(&mut bytes, word(6), word(8))?;
         }
+
         if bytes.get(6..12)? != self.mac {
             return None;
         }
         if !self.filter.allows(&bytes, Direction::Out) {
             return Some(());
         }
+
         let segment = if is_segment {
             Some(PacketLayout::parse(&mut bytes)?)
         } else {
@@ -127,6 +130,7 @@ impl NetworkCard {
         {
             return None;
         }
+
         if let Some(segment) = segment
             && bytes.len() > self.segments_bytes_max
         {
@@ -144,6 +148,7 @@ impl NetworkCard {
         if !self.filter.allows(&bytes, Direction::In) {
             return Some(());
         }
+
         let segment = match offload {
             Offload::None => None,
             _ => PacketLayout::parse(&mut bytes),
@@ -160,6 +165,7 @@ impl NetworkCard {
                 return Some(());
             }
         };
+
         let buffers_max = if transport.driver_features & MERGEABLE_BUFFERS != 0 {
             BUFFERS_MAX
         } else {
@@ -176,6 +182,7 @@ impl NetworkCard {
             capacity += chain.writable_len();
             used.push((chain, 0));
         }
+
         // An oversized frame is truncated, and the guest drops it.
         let header = header(offload, used.len() as u16);
         let (first, written) = &mut used[0];
@@ -195,11 +202,13 @@ impl NetworkCard {
 fn header(offload: Offload, buffers: u16) -> [u8; HEADER_BYTES] {
     const TCP_IPV4: u8 = 1;
     const TCP_IPV6: u8 = 4;
+
     let mut header = [0; HEADER_BYTES];
     let mut put = |at: usize, value: u16| {
         header[at..at + 2].copy_from_slice(&value.to_le_bytes());
     };
     put(10, buffers);
+
     match offload {
         Offload::None => {}
         Offload::Checksum { start, offset } => {

@@ -201,12 +201,15 @@ fn random_rings_frames_and_gpu_commands_never_panic() {
                 &[prng.next_u64() as u8],
             );
         }
+
         let mut word = || [0, 0, 1, 2, 64, 4096, u32::MAX][prng.below(7) as usize];
         let words: [u32; 10] = core::array::from_fn(|_| word());
         transport.write(4 * prng.below(48), words[0]);
+
         let mut copy = GuestMemory::new(memory.size_bytes()).unwrap();
         memory.share(&memory.batches(false)[0], &mut copy).unwrap();
         Balloon::default().process_request(&mut queue_with(0, &[(words[1] % 999, 0)]).0, &mut copy);
+
         let mut card = NetworkCard::default();
         let bytes = memory.read_array::<2054>(DATA + 12).unwrap().to_vec();
         card.received.push_back(VmFrame {
@@ -222,6 +225,7 @@ fn random_rings_frames_and_gpu_commands_never_panic() {
                 .iter()
                 .all(|it| it.bytes.len() <= 1518 && it.bytes[6..12] == [0; 6])
         );
+
         let _ = gpu.execute(0x100 + prng.below(9) as u32, &words);
         gpu.read_line(&memory, prng.below(3) as u16, &mut [0; 256]);
     }

@@ -248,6 +248,7 @@ impl GuestVirtqueue {
     ) -> Option<DescriptorChain> {
         const HAS_NEXT: u16 = 1;
         const IS_WRITABLE: u16 = 2;
+
         let available = memory.load_u16(self.at(AVAILABLE, 2))?;
         if available.wrapping_sub(self.next_available) > self.size {
             return None;
@@ -255,6 +256,7 @@ impl GuestVirtqueue {
         let slot = u64::from(self.next_available.checked_rem(self.size)?);
         let head = memory.load_u16(self.at(AVAILABLE, 4 + 2 * slot))?;
         self.next_available = self.next_available.wrapping_add(1);
+
         let mut descriptors = Vec::new();
         let mut index = head;
         while index < self.size && descriptors.len() < length_max {
@@ -267,6 +269,7 @@ impl GuestVirtqueue {
             if !memory.contains(address, length) || flags > HAS_NEXT | IS_WRITABLE {
                 break;
             }
+
             descriptors.push(ChainBuffer {
                 address,
                 length,

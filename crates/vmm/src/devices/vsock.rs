@@ -209,6 +209,7 @@ impl Vsock {
             guest: from,
         };
         let data = data.get(..length as usize)?;
+
         let mut table = self.0.borrow_mut();
         let is_new = !table.sockets.contains_key(&ports);
         if is_new && (kind != OP_REQUEST << 16 | TYPE_STREAM || table.backlog.len() == BACKLOG_MAX)
@@ -218,6 +219,7 @@ impl Vsock {
             }
             return Some(());
         }
+
         if is_new {
             table.backlog.push_back(ports);
         }
@@ -256,9 +258,11 @@ impl Vsock {
             ]
             .concat()
         };
+
         if !table.sockets.contains_key(&ports) {
             return Some(header(OP_RST, 0, 0));
         }
+
         Some(table.update(ports, |socket| {
             let operation = socket.next_operation().unwrap_or(OP_CREDIT_UPDATE);
             let (data, _) = socket.unsent.as_slices();
@@ -269,6 +273,7 @@ impl Vsock {
             };
             let mut packet = header(operation, length, socket.forward_count);
             packet.extend_from_slice(&data[..length]);
+
             socket.unsent.drain(..length);
             socket.tx_count = socket.tx_count.wrapping_add(length as u32);
             if operation == OP_SHUTDOWN {

@@ -149,6 +149,7 @@ impl ImageMap {
         let cluster_bits = field(20, 4);
         // Incompatible feature 0 only says that the reference counts are stale.
         let features = if version == 3 { field(72, 8) } else { 0 };
+
         let refusals = [
             (!matches!(version, 2 | 3), Unsupported("an unknown version")),
             (field(8, 8) != 0, Unsupported("a backing file")),
@@ -163,6 +164,7 @@ impl ImageMap {
         if let Some((_, error)) = refusals.into_iter().find(|(applies, _)| *applies) {
             return Err(error);
         }
+
         self.cluster_bytes = 1 << cluster_bits;
         self.disk_bytes = field(24, 8);
         self.l1_table = field(40, 8);
@@ -174,6 +176,7 @@ impl ImageMap {
         if l1_entries > field(36, 4) {
             return Err(Damaged("its L1 table is too short"));
         }
+
         self.clusters = vec![ClusterUse::Free; clusters as usize];
         self.claim(0, HEADER_BYTES, ClusterUse::Exclusive)?;
         self.claim(self.l1_table, l1_entries * 8, ClusterUse::Exclusive)?;

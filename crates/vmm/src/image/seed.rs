@@ -47,6 +47,7 @@ pub fn build(name: &str, instance: [u8; 8], keys: &[&str], user_data: &[u8]) -> 
         name.replace('_', "-"),
         serde_json::Value::from(keys)
     );
+
     let mut disk = vec![0; ROOT + SECTOR_BYTES];
     let [root, parent] = ["\0", "\x01"].map(|name| record(name, ROOT, SECTOR_BYTES, DIRECTORY));
     let mut directory = [&root[..], &parent].concat();
@@ -59,6 +60,7 @@ pub fn build(name: &str, instance: [u8; 8], keys: &[&str], user_data: &[u8]) -> 
         disk.extend(contents);
         disk.resize(disk.len().next_multiple_of(SECTOR_BYTES), 0);
     }
+
     let mut put = |at: usize, bytes: &[u8]| disk[at..][..bytes.len()].copy_from_slice(bytes);
     // The primary volume descriptor (8.4), and the terminator (8.3).
     put(

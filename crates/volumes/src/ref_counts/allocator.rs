@@ -155,6 +155,7 @@ impl RefCounts {
                 self.allocator.lap = lap + 1;
                 continue;
             };
+
             let before = self.allocator.available.block_count();
             for run in self.allocatable_in(leaf)?.iter_from(0) {
                 self.discards.withdraw(run.clone());
@@ -166,6 +167,7 @@ impl RefCounts {
                 return Ok(true);
             }
         }
+
         self.allocator.lap = 0;
         Ok(false)
     }

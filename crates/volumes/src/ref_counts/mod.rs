@@ -405,6 +405,7 @@ impl RefCounts {
             }
             return Err(CountsMiss);
         }
+
         let bytes = &mut self.pages.get_mut(&leaf).ok_or(CountsMiss)?.bytes;
         let mut run = 0..0;
         while let Some(first) = self.sealed.by_block.first_entry()
@@ -414,6 +415,7 @@ impl RefCounts {
             let before = count_in(bytes, block);
             let after = adjust(before, delta.change);
             set_count_in(bytes, block, after);
+
             // This can happen if a forged map refers to a free block.
             self.underflows += u64::from(i32::from(before) + delta.change < 0);
             match (before > 0 || delta.is_allocated, after > 0) {
@@ -425,6 +427,7 @@ impl RefCounts {
                 _ => {}
             }
         }
+
         self.freed.insert(run);
         self.sealed.leaves.remove(&leaf);
         self.dirty.insert(leaf);

@@ -124,6 +124,7 @@ pub(crate) fn audit(rig: &Rig, disk: usize) -> PoolContents {
         volumes.is_quiescent() && volumes.is_ready(),
         "it is not at rest"
     );
+
     let mut reader = Reader::new(rig, disk);
     let mut pool = PoolContents::default();
     for root in (0..TreeRoot::COUNT).filter_map(TreeRoot::at) {
@@ -140,6 +141,7 @@ pub(crate) fn audit(rig: &Rig, disk: usize) -> PoolContents {
             assert_eq!((tree.data_blocks, tree.map_pages), (0, 0));
         }
         contents.retain(|_, tag| *tag != 0);
+
         match root {
             TreeRoot::Volume(slot) => {
                 let row = volumes.pool.table.volume(slot).expect("it has a tree");
@@ -155,10 +157,12 @@ pub(crate) fn audit(rig: &Rig, disk: usize) -> PoolContents {
             }
         }
     }
+
     let space_map = volumes.pool.table.space_map().expect("it is mounted");
     let mut stored = BTreeMap::new();
     reader.read_counts(SpacePage::ROOT, space_map.root, &mut stored);
     assert_eq!(stored, reader.counts);
+
     assert_eq!(volumes.pool.counts.used() as usize, reader.counts.len() + 1);
     assert_eq!(volumes.pool.counts.map_pages, reader.pages, "pages of maps");
     assert_eq!(volumes.pool.counts.underflows(), 0);

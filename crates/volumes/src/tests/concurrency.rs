@@ -65,6 +65,7 @@ fn a_read_racing_with_writes_returns_a_written_value() {
                     values.entry(block + segment as u64).or_default().push(tag);
                 }
             }
+
             let operation = if is_write {
                 VolumeOperation::Write { is_synced: false }
             } else {
@@ -72,6 +73,7 @@ fn a_read_racing_with_writes_returns_a_written_value() {
             };
             let submitted = rig.submit("db", operation, block, blocks, Some(data));
             assert!(submitted.is_ok() || submitted == Err(VolumeError::Busy));
+
             if rig.prng.one_in(2) {
                 rig.run_event();
             }
@@ -80,6 +82,7 @@ fn a_read_racing_with_writes_returns_a_written_value() {
                 rig.data.extend(done.request.data);
             }
         }
+
         rig.run_until_idle();
         while let Some(done) = rig.volumes.next_completion() {
             check(&done, &values);
@@ -127,15 +130,18 @@ fn reusing_a_block_during_a_read_is_not_damage() {
     assert_eq!(rig.execute("db", discard, 0, 8), Ok(()));
     assert_eq!(rig.flush("db"), Ok(()));
     rig.run_until_idle();
+
     let read = rig.start_read("db", 20);
     let read = read.expect("there is room");
     rig.step();
+
     for round in 0..60 {
         let mut data = rig.buffer();
         fill(serve::block_mut(&mut data, 0), 1000 + round);
         let write = VolumeOperation::Write { is_synced: false };
         let submitted = rig.submit("db", write, 20 + round % 8, 1, Some(data));
         assert!(submitted.is_ok());
+
         let done = loop {
             if let Some(done) = rig.volumes.next_completion() {
                 break done;
@@ -148,6 +154,7 @@ fn reusing_a_block_during_a_read_is_not_damage() {
         );
         rig.data.extend(done.request.data);
     }
+
     let done = rig.wait();
     assert_eq!((done.request.tag, done.result), (read, Ok(())));
     let data = done.request.data.expect("it comes back");

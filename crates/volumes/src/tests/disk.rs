@@ -132,6 +132,7 @@ impl Disks {
         let image = &mut self.images[request.disk];
         let first = request.sector;
         let end = request.sector + request.sectors;
+
         if image.is_gone {
             let result = Err(IoError::Disk(DiskError::Gone));
             return Some(IoCompletion { request, result });
@@ -141,6 +142,7 @@ impl Disks {
             let result = Err(IoError::Disk(DiskError::Device { sector: *sector }));
             return Some(IoCompletion { request, result });
         }
+
         let bytes = request.sectors as usize * SECTOR_BYTES;
         match (request.operation, request.data.as_mut()) {
             (DiskOperation::Read, Some(data)) => {
@@ -161,6 +163,7 @@ impl Disks {
             (DiskOperation::Discard, _) => image.discard(&request),
             _ => panic!("the volumes ask for reads, writes, flushes and discards only"),
         }
+
         Some(IoCompletion {
             request,
             result: Ok(()),

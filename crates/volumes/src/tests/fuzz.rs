@@ -157,10 +157,12 @@ fn a_forged_map_gives_errors_and_no_panic_and_no_endless_walk() {
     let generation = table.generation();
     let rows: Vec<JournalRow> = table.rows().collect();
     let mut spare = Vec::new();
+
     for seed in 0..1_500 {
         let mut prng = Prng::new(seed);
         let mut images = images.clone();
         let mut rows = rows.clone();
+
         // The rows of the pool and the space map come first.
         let victim = 2 + prng.below(rows.len() as u64 - 2) as usize;
         let (tree, levels) = match &mut rows[victim] {
@@ -174,12 +176,14 @@ fn a_forged_map_gives_errors_and_no_panic_and_no_endless_walk() {
         };
         let level = levels.expect("it has levels") - 1;
         tree.root = forger.forge(tree.root, level, tree.root.block);
+
         if let JournalRow::SpaceMap(space_map) = &mut rows[1]
             && seed % 2 == 0
         {
             // Have the mount count the forged references.
             space_map.root = SpaceEntry::default();
         }
+
         let journal = MemoryJournal::of(generation, rows.into_iter());
         let mut forged = Rig::with(images, journal, prng, spare);
         forged.mount();
@@ -199,6 +203,7 @@ fn ten_thousand_damaged_pages_are_refused_or_walked_to_an_end() {
         .expect("it is there");
     let at = (FIRST + u64::from(tree.root.block) * BLOCK_SECTORS) as usize * 512;
     let good = &rig.disks.images[0].bytes[at..at + BLOCK_BYTES];
+
     for seed in 0..10_000 {
         let mut prng = Prng::new(seed);
         let mut page = good.to_vec();
@@ -207,9 +212,11 @@ fn ten_thousand_damaged_pages_are_refused_or_walked_to_an_end() {
             let at = prng.below(limit) as usize;
             page[at] ^= 1 << prng.below(8);
         }
+
         let position = page::PagePosition::root(levels);
         let refused = page::verify_page(&page, position, &tree.root, 256);
         assert!(refused.is_err(), "{seed} has the checksum of another page");
+
         let pointer = page::BlockPointer {
             crc: crc32c(&page),
             ..tree.root
@@ -232,6 +239,7 @@ fn a_forged_space_map_gives_errors_and_no_panic_and_no_endless_search() {
     let generation = rig.volumes.pool.table.generation();
     let images = core::mem::take(&mut rig.disks.images);
     let mut spare = Vec::new();
+
     for seed in 0..600 {
         let mut prng = Prng::new(seed);
         let mut images = images.clone();
@@ -240,6 +248,7 @@ fn a_forged_space_map_gives_errors_and_no_panic_and_no_endless_search() {
             bytes: &mut images[0].bytes,
             prng: &mut prng,
         };
+
         let victim = seed as usize % path.len();
         for _ in 0..1 + forger.prng.below(6) {
             let limit = [16, 128, BLOCK_BYTES as u64][forger.prng.below(3) as usize];
@@ -247,6 +256,8 @@ fn a_forged_space_map_gives_errors_and_no_panic_and_no_endless_search() {
             let byte = forger.prng.next_u64();
             forger.page(path[victim].1)[at as usize] = byte as u8;
         }
+
+        // Correct the checksums up to the root, so that the forged page passes as intact.
         for pair in path[victim..].windows(2) {
             let (page, block) = pair[0];
             let (_, above) = pair[1];
@@ -254,9 +265,11 @@ fn a_forged_space_map_gives_errors_and_no_panic_and_no_endless_search() {
             let entry = page.entry_in(forger.page(above));
             page.set_entry_in(forger.page(above), SpaceEntry { crc, ..entry });
         }
+
         if let JournalRow::SpaceMap(space_map) = &mut rows[1] {
             space_map.root.crc = crc32c(forger.page(path[3].1));
         }
+
         let journal = MemoryJournal::of(generation, rows.into_iter());
         let mut forged = Rig::with(images, journal, prng, spare);
         forged.mount();

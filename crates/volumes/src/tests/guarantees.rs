@@ -47,6 +47,7 @@ fn changes_since_a_commit_or_a_fork_are_listed_also_after_a_power_cut() {
         changes(&mut rig, ChangeBase::Generation(9), 5..FAR),
         [(5..FAR, true)]
     );
+
     for block in [0, 252, 504] {
         assert_eq!(rig.write("db", block, &[1, 2, 3], false), Ok(()));
     }
@@ -56,10 +57,12 @@ fn changes_since_a_commit_or_a_fork_are_listed_also_after_a_power_cut() {
     assert_eq!(rig.fork("db", "other"), Ok(()));
     assert_eq!(rig.volumes.volume_generation(db), generation);
     let commit = ChangeBase::Generation(generation);
+
     assert_eq!(rig.write("db", 1, &[4], false), Ok(()));
     assert_eq!(rig.fork("db", "old"), Ok(()));
     assert_eq!(rig.execute("db", VolumeOperation::Discard, 504, 3), Ok(()));
     assert_eq!(rig.write("db", FAR, &[5, 6], true), Ok(()));
+
     let mut rig = rig.cut();
     let fork = ChangeBase::Volume(rig.volumes.volume_named(rig.owner, "old").unwrap());
     assert_eq!(
@@ -121,6 +124,7 @@ fn deleting_in_any_order_frees_every_block() {
         let mut rig = Rig::new(4, 1024, 1);
         rig.run_until_idle();
         let before = rig.volumes.pool.counts.used();
+
         assert_eq!(rig.create("db", 70_000), Ok(()));
         for round in 0..3 {
             let tags: Vec<u64> = (1..20).map(|tag| tag + round * 100).collect();
@@ -133,6 +137,7 @@ fn deleting_in_any_order_frees_every_block() {
             }
         }
         assert_eq!(rig.clone_snapshot("a", "copy"), Ok(()));
+
         for target in order {
             assert_eq!(rig.delete(target), Ok(()), "{target}");
             rig.run_until_idle();
@@ -241,6 +246,7 @@ fn disk_removal_at_any_point_completes_all_requests_and_corrupts_nothing() {
     for seed in 0..30 {
         let mut rig = Rig::with_db(seed, 512, 70_000);
         assert_eq!(rig.write("db", 3, &[7, 8], true), Ok(()));
+
         let mut submitted = 0;
         for block in 0..6 {
             let mut data = rig.buffer();
@@ -251,6 +257,7 @@ fn disk_removal_at_any_point_completes_all_requests_and_corrupts_nothing() {
                     .is_ok(),
             );
         }
+
         let change = VolumeChange::Snapshot {
             user: None,
             volume: name("db"),
@@ -260,23 +267,27 @@ fn disk_removal_at_any_point_completes_all_requests_and_corrupts_nothing() {
             .volumes
             .submit_change(rig.owner, change)
             .expect("it is taken on");
+
         for _ in 0..seed {
             rig.run_event();
         }
         rig.disks.images[0].is_gone = true;
         rig.volumes.force_unmount();
         rig.run_until_idle();
+
         assert!(!rig.volumes.is_mounted());
         assert_eq!(rig.volumes.next_deadline(), None);
         assert!(rig.volumes.poll_change(id).is_some());
         let answers = core::iter::from_fn(|| rig.volumes.next_completion());
         assert_eq!(answers.count(), submitted);
+
         let mut used = 0;
         rig.volumes.visit_usages(&mut |usage| {
             let is_held = usage.name != "VOLUME_MAP_PAGES";
             used += usage.used.filter(|_| is_held).unwrap_or(0);
         });
         assert_eq!(used, 0);
+
         rig.disks.images[0].is_gone = false;
         rig.mount();
         assert_eq!(rig.read("db", 3, 2), Ok([7, 8].into()));

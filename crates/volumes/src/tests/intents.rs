@@ -224,6 +224,7 @@ fn intents_never_fill_the_smallest_log() {
     Log::format(&setup, 7, &mut write).unwrap();
     let mut log = Log::open(&setup, &mut io).unwrap();
     let mut rig = filled(0);
+
     for writes_per_flush in [1, 2, 8] {
         for count in 0..200 * writes_per_flush {
             let is_synced = count % writes_per_flush == 0;
@@ -239,6 +240,7 @@ fn intents_never_fill_the_smallest_log() {
                 )
                 .is_ok()
             );
+
             let done = (0..10_000).find_map(|_| {
                 rig.volumes.step(rig.now, &mut rig.disks, &mut log);
                 log.step(rig.now, &mut io, &mut |_, _| {});
@@ -250,6 +252,7 @@ fn intents_never_fill_the_smallest_log() {
                 }
                 rig.volumes.next_completion()
             });
+
             let done = done.expect("the log has space");
             assert_eq!(done.result, Ok(()));
             rig.data.extend(done.request.data);

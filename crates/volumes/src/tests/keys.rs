@@ -133,6 +133,7 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
     rig.run_until_idle();
     let mut prng = Prng::new(5);
     let mut known: BTreeMap<String, Vec<u8>> = BTreeMap::new();
+
     for round in 0..60 {
         let key = format!("key{}", prng.below(6));
         let value = std::vec![round as u8 + 1; 1 + prng.below(9_000) as usize];
@@ -144,6 +145,7 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
         };
         rig.start(&key, operation, &value);
         rig.step();
+
         // Cut the power during or after the operation.
         let events = prng.below(60);
         let mut has_ended = false;
@@ -156,12 +158,14 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
             }
             rig.run_event();
         }
+
         let mut now = known.clone();
         if is_removal {
             now.remove(&key);
         } else {
             now.insert(key.clone(), value);
         }
+
         rig = rig.cut();
         let keys = rig.keys();
         let mut found = BTreeMap::new();
@@ -175,6 +179,7 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
         );
         known = found;
     }
+
     rig.run_until_idle();
     assert!(rig.volumes.pool.counts.underflows() == 0);
 }

@@ -58,6 +58,7 @@ fn an_attachment_is_exclusive_and_survives_a_power_cut() {
         tenant,
     };
     assert_eq!(rig.change(attach(one)), Ok(()));
+
     let taken = VolumeError::AttachedTo {
         name: name("db"),
         tenant: one,
@@ -66,10 +67,12 @@ fn an_attachment_is_exclusive_and_survives_a_power_cut() {
     assert_eq!(rig.change(attach(two)), Err(taken.clone()));
     assert_eq!(rig.delete("db"), Err(taken.clone()));
     assert_eq!(rig.read("db", 0, 1), Err(taken));
+
     for tenant in [two, one] {
         rig.caller = VolumeCaller::Tenant(tenant);
         assert_eq!(rig.start_read("db", 0).is_ok(), tenant == one);
     }
+
     rig.caller = VolumeCaller::Kernel;
     let detach = VolumeChange::Detach { volume: name("db") };
     assert_eq!(rig.change(detach.clone()), Ok(()));
@@ -77,6 +80,7 @@ fn an_attachment_is_exclusive_and_survives_a_power_cut() {
         rig.volumes.next_completion().is_some(),
         "its last request came first"
     );
+
     let none = VolumeError::NotAttached { name: name("db") };
     assert_eq!(rig.change(detach), Err(none));
     assert_eq!(rig.read("db", 0, 1), Ok([0].into()));
@@ -88,6 +92,7 @@ fn all_accepted_requests_complete_and_excess_ones_are_rejected() {
         let mut rig = Rig::new(seed, 1024, 1);
         rig.disks.transfer_bytes_max = 16 << 10;
         assert_eq!(rig.create("db", 70_000), Ok(()));
+
         let mut submitted = 0;
         for number in 0..3 * VOLUME_REQUESTS_MAX as u64 {
             let block = rig.prng.below(2_000) * 30;
@@ -96,6 +101,7 @@ fn all_accepted_requests_complete_and_excess_ones_are_rejected() {
             for segment in 0..blocks as usize {
                 fill(serve::block_mut(&mut data, segment), number + 1);
             }
+
             let operation = match rig.prng.below(4) {
                 0 => VolumeOperation::Read,
                 1 => VolumeOperation::Discard,
@@ -110,6 +116,7 @@ fn all_accepted_requests_complete_and_excess_ones_are_rejected() {
                 }
                 _ => Some(data),
             };
+
             match rig.submit("db", operation, block, blocks, data) {
                 Ok(_) => submitted += 1,
                 Err(error) => assert_eq!(error, VolumeError::Busy),
@@ -119,6 +126,7 @@ fn all_accepted_requests_complete_and_excess_ones_are_rejected() {
             }
         }
         assert!(submitted >= VOLUME_REQUESTS_MAX);
+
         for _ in 0..submitted {
             let done = rig.wait();
             assert_eq!(done.result, Ok(()));

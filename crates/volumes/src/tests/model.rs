@@ -194,10 +194,12 @@ fn a_random_workload_with_power_cuts_and_remounts_matches_the_model_for_any_seed
         let mut rig = Rig::new(seed, if seed % 3 == 0 { 330 } else { 1024 }, 1);
         rig.disks.transfer_bytes_max = if seed % 2 == 0 { 1 << 20 } else { 16 << 10 };
         let mut model = Model::new(seed);
+
         for _ in 0..12 {
             for _ in 0..25 {
                 model.run_operation(&mut rig);
             }
+
             match model.prng.below(3) {
                 0 => rig.run_until_idle(),
                 1 => {
@@ -214,6 +216,7 @@ fn a_random_workload_with_power_cuts_and_remounts_matches_the_model_for_any_seed
                     rig.mount();
                 }
             }
+
             assert_eq!(rig.volumes.view().rebuilds, 0);
             let found = audit(&rig, 0);
             rig.check(&found);

@@ -28,11 +28,13 @@ fn no_other_owner_finds_or_changes_a_volume_its_snapshot_or_its_clone() {
     assert_eq!(rig.snapshot("db", "monday"), Ok(()));
     assert_eq!(rig.clone_snapshot("monday", "copy"), Ok(()));
     let mut rig = rig.cut();
+
     let absent = Err(VolumeError::NoVolume);
     for owner in VolumeOwner::ALL {
         if owner == VolumeOwner::Store {
             continue;
         }
+
         rig.owner = owner;
         assert!(volumes_of(&rig, owner).is_empty());
         assert_eq!(
@@ -40,11 +42,13 @@ fn no_other_owner_finds_or_changes_a_volume_its_snapshot_or_its_clone() {
             Err(VolumeError::NoSnapshot)
         );
         assert_eq!(rig.delete("monday"), absent);
+
         for text in ["db", "copy"] {
             assert_eq!(rig.read(text, 0, 1), Err(VolumeError::NoVolume));
             assert_eq!(rig.snapshot(text, "x"), absent);
             assert_eq!(rig.restore(text, "monday"), absent);
             assert_eq!(rig.delete(text), absent);
+
             let changes = [
                 VolumeChange::Attach {
                     volume: name(text),
@@ -70,6 +74,7 @@ fn no_other_owner_finds_or_changes_a_volume_its_snapshot_or_its_clone() {
             }
         }
     }
+
     rig.owner = VolumeOwner::Users;
     assert_eq!(rig.create("db", 8), Ok(()));
     assert_eq!(rig.write("db", 0, &[9], true), Ok(()));

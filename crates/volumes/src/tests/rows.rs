@@ -34,6 +34,7 @@ fn rows() -> vec::Vec<JournalRow> {
         last_id: 11,
         disks: [5, 6, 0],
     };
+
     let volume = VolumeRow {
         id: 10,
         owner: VolumeOwner::Import,
@@ -50,6 +51,7 @@ fn rows() -> vec::Vec<JournalRow> {
             bytes_per_s: None,
         },
     };
+
     let snapshot = SnapshotRow {
         id: 11,
         owner: VolumeOwner::Containers,
@@ -60,6 +62,7 @@ fn rows() -> vec::Vec<JournalRow> {
         blocks: 1 << 20,
         tree: tree(),
     };
+
     vec![
         JournalRow::Pool(pool),
         JournalRow::Volume(31, volume),

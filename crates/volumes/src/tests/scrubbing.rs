@@ -53,6 +53,7 @@ fn a_corrupt_block_is_reported_with_its_location_and_degrades_the_volume() {
     let block = pool_block_of(&mut rig, 242);
     rig.corrupt(0, block);
     let sector = FIRST + u64::from(block) * BLOCK_SECTORS;
+
     let error = rig.read("db", 240, 10).expect_err("it is rotten");
     let VolumeError::Damaged { damage } = error else {
         panic!("{error}");
@@ -62,14 +63,17 @@ fn a_corrupt_block_is_reported_with_its_location_and_degrades_the_volume() {
         (242, sector, DamageKind::Data)
     );
     assert_eq!(rig.live(0).state, VolumeState::Degraded);
+
     // The loss is logged once, and shown by `status` while it lasts.
     for expected in [1, 0] {
         let mut logged = 0;
         rig.volumes.log_events(&mut |_, _| logged += 1);
         assert_eq!(logged, expected);
     }
+
     // Intact blocks are still served.
     assert_eq!(rig.read("db", 243, 2), Ok([4, 5].into()));
+
     rig.run_until_idle();
     let mut rig = rig.cut();
     assert_eq!(rig.live(0).state, VolumeState::Degraded);
@@ -79,6 +83,7 @@ fn a_corrupt_block_is_reported_with_its_location_and_degrades_the_volume() {
     rig.volumes
         .visit_lost_blocks(&mut |damage| found.push((damage.name.clone(), damage.damage.sector)));
     assert_eq!(found, [(name("db"), sector)]);
+
     // Overwriting the block repairs the volume.
     assert_eq!(rig.write("db", 242, &[7], true), Ok(()));
     assert_eq!(scrub(&mut rig).lost, 0);

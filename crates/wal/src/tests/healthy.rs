@@ -249,6 +249,7 @@ fn no_batch_is_written_beyond_the_recovery_scan() {
     let superblocks = super::bench::FIRST..super::bench::FIRST + 16;
     let mut bench = Bench::new(40_000);
     let long = std::vec![7; bench.log.record_bytes_max()];
+
     // Hold back the superblock writes.
     let mut held = std::vec![];
     let mut refused = 0;
@@ -260,6 +261,7 @@ fn no_batch_is_written_beyond_the_recovery_scan() {
                 refused + 1
             }
         };
+
         bench.step();
         while let Some(request) = bench.rig.waiting.pop_front() {
             if superblocks.contains(&request.sector) {
@@ -270,9 +272,11 @@ fn no_batch_is_written_beyond_the_recovery_scan() {
             bench.log.on_done(bench.now, done);
         }
     }
+
     let written = bench.log.view().counters.sectors;
     let reach = bench.log.area.scan_sectors();
     assert!((reach - 2 * BATCH..=reach).contains(&written), "{written}");
+
     bench.rig.waiting.extend(held);
     bench.append(&long);
     bench.run_until_idle();
@@ -355,11 +359,13 @@ fn close_releases_all_buffers_in_any_state() {
         bench.log.close(&mut |_| count += 1);
         count
     };
+
     let all = closed(Bench::new(200));
     assert_eq!(all, LOG_BUFFERS_MAX + 1);
     let mut filling = Bench::new(200);
     filling.append(b"not sent");
     assert_eq!(closed(filling), all);
+
     // Close the log at each step of a recovery, a read and a truncation.
     for steps in 0..12 {
         let full = Bench::with_batches(200, 30);
@@ -369,14 +375,17 @@ fn close_releases_all_buffers_in_any_state() {
                 while bench.complete_next() {}
             }
         };
+
         let mut reading = full.reopened();
         reading.log.start_read(Lsn(2), Lsn(29)).expect("a read");
         go(&mut reading);
         assert_eq!(closed(reading), all, "reading, {steps}");
+
         let mut truncating = Bench::with_batches(200, 30);
         truncating.log.truncate(Lsn(7)).expect("a cut");
         go(&mut truncating);
         assert_eq!(closed(truncating), all, "cutting, {steps}");
+
         let written = Bench::with_batches(200, 30);
         let mut recovering = Bench::on(written.rig, 200);
         go(&mut recovering);

@@ -25,6 +25,7 @@ fn aged_log(seed: u64) -> (Vec<u8>, BTreeSet<(u64, Vec<u8>)>) {
                 bench.log.checkpoint(Lsn(keep)).expect("it is in the log");
             }
         }
+
         if prng.one_in(2) {
             bench.run_until_idle();
         }
@@ -39,6 +40,7 @@ fn aged_log(seed: u64) -> (Vec<u8>, BTreeSet<(u64, Vec<u8>)>) {
             bench = bench.reopened();
         }
     }
+
     bench.run_until_idle();
     (core::mem::take(&mut bench.rig.disks[0]), known)
 }
@@ -48,6 +50,7 @@ fn mutate(prng: &mut Prng, disk: &mut [u8]) -> bool {
     let first = FIRST as usize * SECTOR_BYTES;
     let end = first + region_sectors(SECTORS) as usize * SECTOR_BYTES;
     let region = &mut disk[first..end];
+
     for _ in 0..1 + prng.below(4) {
         let sector = prng.below(SECTORS) as usize * SECTOR_BYTES;
         let sector = if prng.one_in(4) {
@@ -55,6 +58,7 @@ fn mutate(prng: &mut Prng, disk: &mut [u8]) -> bool {
         } else {
             sector
         };
+
         match prng.below(5) {
             0 => region[sector..sector + SECTOR_BYTES].fill(0),
             1 => {
@@ -70,6 +74,7 @@ fn mutate(prng: &mut Prng, disk: &mut [u8]) -> bool {
             _ => reseal(prng, &mut region[sector..sector + SECTOR_BYTES]),
         }
     }
+
     let is_alike = !prng.one_in(4);
     if is_alike {
         let second = SECTORS as usize * SECTOR_BYTES;
@@ -102,11 +107,13 @@ fn reseal(prng: &mut Prng, sector: &mut [u8]) {
 fn a_changed_area_gives_no_record_that_was_never_appended() {
     let logs: Vec<_> = (0..20).map(aged_log).collect();
     let mut states = [0; 4];
+
     for seed in 0..12_000 {
         let mut prng = Prng::new(seed);
         let (disk, known) = &logs[prng.below(20) as usize];
         let mut disk = disk.clone();
         let is_alike = mutate(&mut prng, &mut disk);
+
         let bench = Bench::opened(disk, Vec::new(), SECTORS);
         for record in &bench.recovered {
             assert!(
@@ -119,6 +126,7 @@ fn a_changed_area_gives_no_record_that_was_never_appended() {
             bench.recovered.is_sorted_by_key(|(lsn, _)| *lsn),
             "seed {seed}"
         );
+
         states[match bench.state() {
             LogState::Recovering => panic!("seed {seed}: it never ends"),
             LogState::Open => 0,
@@ -127,6 +135,7 @@ fn a_changed_area_gives_no_record_that_was_never_appended() {
         }] += 1;
         check_usable(seed, bench, is_alike);
     }
+
     // The open, damaged and failed states must all occur; otherwise the mutations are too weak.
     assert!(states[..3].iter().all(|count| *count > 50), "{states:?}");
 }

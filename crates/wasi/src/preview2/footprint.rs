@@ -30,12 +30,14 @@ pub fn instance_heap_bytes(code: &[u8]) -> Result<usize> {
         can_allocate(metadata.len() * DECODED_RATIO),
         "no memory for the component's declarations; give the node more memory"
     );
+
     let artifacts: ComponentArtifacts = postcard::from_bytes(metadata)?;
     let component = &artifacts.info.component;
     ensure!(
         component.defined_resource_instances.len() <= RESOURCE_TYPES_MAX,
         "the component defines more than {RESOURCE_TYPES_MAX} resource types"
     );
+
     let mut heap_bytes = VMComponentOffsets::new(HostPtr, component).size_of_vmctx() as usize
         + component.num_runtime_component_instances as usize * RECORD_BYTES;
     let mut data_bytes = 0;
@@ -60,5 +62,6 @@ pub fn instance_heap_bytes(code: &[u8]) -> Result<usize> {
             "the component instantiates too many functions, globals or segments"
         );
     }
+
     Ok(heap_bytes)
 }

@@ -62,6 +62,7 @@ pub fn add_to_linker(linker: &mut Linker<Host>) -> Result<()> {
         } else {
             bind(store, "[method]bucket.list-keys", list_keys::<u64>)?;
         }
+
         let batch = &mut linker.instance(&format!("wasi:keyvalue/batch@{version}"))?;
         bind(batch, "set-many", set_many)?;
         bind(batch, "delete-many", delete_many)?;
@@ -74,8 +75,10 @@ pub fn add_to_linker(linker: &mut Linker<Host>) -> Result<()> {
             })?
         }
     }
+
     let atomics = &mut linker.instance("wasi:keyvalue/atomics@0.2.0-draft")?;
     bind(atomics, "increment", increment::<u64>)?;
+
     let atomics = &mut linker.instance("wasi:keyvalue/atomics@0.2.0-draft2")?;
     bind(atomics, "increment", increment::<i64>)?;
     bind_resource::<Cas>(atomics, "cas")?;

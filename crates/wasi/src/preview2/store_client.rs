@@ -144,6 +144,7 @@ impl Host {
         let head = format!("*{}\r\n", request.count);
         let mut unsent = [head.as_bytes(), &request.encoded];
         let mut reply = ReplyDecoder::EMPTY;
+
         loop {
             let bytes = self.wait_for_store(deadline, |wasi| {
                 let connection = wasi.connection(fd)?;
@@ -159,6 +160,7 @@ impl Host {
                 connection.received.skip(bytes.len());
                 Ok(bytes)
             })?;
+
             if bytes.is_empty() {
                 return Err(
                     "the store closed the connection; a write may have been executed".into(),
@@ -167,6 +169,7 @@ impl Host {
             if !can_allocate(2 * REQUEST_BYTES_MAX) {
                 return Err("the node is out of memory".into());
             }
+
             let count = reply.values.len();
             let is_complete = reply.push(&bytes).ok_or(INVALID_REPLY)?;
             memory.grow(bytes.len() + (reply.values.len() - count) * ELEMENT_BYTES)?;

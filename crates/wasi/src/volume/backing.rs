@@ -171,6 +171,7 @@ impl Backing {
         if offset > FILE_BYTES_MAX - count as u64 {
             return Err(Errno::FileTooBig.into());
         }
+
         let holes = split(offset, count)
             .filter(|it| file.blocks_from(it.0).is_none())
             .count();
@@ -178,6 +179,7 @@ impl Backing {
             return Err(Errno::NoSpace.into());
         }
         self.reserve(holes as u64)?;
+
         let partial = split(offset, count).filter(|it| it.1.len() < PAGE_BYTES);
         self.cache.load(
             partial.filter_map(|it| Some(file.blocks_from(it.0)?.start)),
@@ -186,6 +188,7 @@ impl Backing {
         if offset > file.size {
             self.zero_tail(file)?;
         }
+
         for (page, in_page, in_buffer) in split(offset, count) {
             let block = match file.blocks_from(page) {
                 Some(blocks) => blocks.start,

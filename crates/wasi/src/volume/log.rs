@@ -295,6 +295,7 @@ impl Log {
         if self.checkpoint.is_none() && (is_long || self.position().is_none()) {
             self.switch_to(1 - self.region);
         }
+
         for &inode in &changes.touched {
             let node = tree.nodes[inode as usize].as_ref();
             changes.records.extend(node.map(|it| Record::of(inode, it)));
@@ -307,11 +308,13 @@ impl Log {
                 .and_then(|it| changes.add_checkpoint(tree, it)),
             records: changes.records,
         };
+
         let frame = Frame {
             sequence: self.next_sequence,
             region_blocks: self.region_blocks as u32,
             body: &postcard::to_allocvec(&body).ok()?,
         };
+
         let position = self.position()?;
         self.advance(&frame, &body);
         Some((position, frame.encode()))

@@ -167,23 +167,27 @@ impl FileVolume {
         let Some(tree) = &mut self.tree else {
             return Ok(false);
         };
+
         self.released.drain(..).for_each(|it| tree.release(it));
         tree.limit = budget.memory_bytes.min(self.log.tree_bytes_max());
         tree.allowance = usize::MAX;
         self.memory_bytes = tree.memory_bytes();
         let has_changes = tree.version() > self.sealed_version;
+
         let backing = backing_of(tree);
         backing.headroom_blocks = budget.pool_blocks;
         if budget.volume_blocks > self.blocks {
             backing.free.insert(self.blocks..budget.volume_blocks);
             self.blocks = budget.volume_blocks;
         }
+
         let capacity = budget.cache_bytes.max(CACHE_BYTES_MIN) / PAGE_BYTES;
         let mut has_progress = !self.loaded.is_empty()
             || backing.saved_version != self.saved_version
             || backing.cache.capacity != capacity;
         backing.saved_version = self.saved_version;
         backing.cache.capacity = capacity;
+
         if let Some(commit) = self
             .commit
             .take_if(|it| it.in_flight == 0 && it.requests.is_empty())
@@ -195,6 +199,7 @@ impl FileVolume {
             backing.committing = None;
             has_progress = true;
         }
+
         if has_progress {
             // Evict first, so that the new pages are there when their reader wakes up.
             backing.cache.trim();
@@ -203,6 +208,7 @@ impl FileVolume {
                 .for_each(|(block, data)| backing.cache.on_read(block, data));
         }
         self.reads.extend(backing.cache.misses.drain(..));
+
         let delay = if take(&mut backing.is_commit_requested) {
             Duration::ZERO
         } else {
@@ -223,6 +229,7 @@ impl FileVolume {
         let is_first = replace(&mut self.sealed_version, tree.version()) == 0;
         let changes = take(&mut backing_of(tree).transaction);
         let (position, frame) = self.log.append(tree, changes, self.is_populated)?;
+
         let backing = backing_of(tree);
         let mut requests = VecDeque::new();
         let dirty = Vec::from_iter(take(&mut backing.cache.dirty));
@@ -237,11 +244,13 @@ impl FileVolume {
                     .collect::<Option<_>>()?,
             });
         }
+
         requests.push_back(BlockRequest {
             operation: BlockOperation::SyncedWrite,
             blocks: position..position + frame.len() as u64 / PAGE,
             pages: pages_of(&frame).collect(),
         });
+
         let freed = take(&mut backing.freed);
         if is_first || !freed.is_empty() {
             // A power cut may have left data in any free block.
@@ -258,6 +267,7 @@ impl FileVolume {
                     .then(|| BlockRequest::new(BlockOperation::Flush, 0..0)),
             );
         }
+
         Some(Commit {
             version: self.sealed_version,
             requests,

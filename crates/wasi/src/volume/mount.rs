@@ -86,6 +86,7 @@ impl VolumeMount {
         if let Stage::Probing(region) = self.stage {
             return self.probe(region, bytes);
         }
+
         let mut rest = bytes;
         while self.log.position().is_some() {
             match Frame::parse(rest).filter(|it| it.sequence == self.log.next_sequence) {
@@ -100,6 +101,7 @@ impl VolumeMount {
                 None => break,
             }
         }
+
         let other = 1 - self.log.region as usize;
         match (self.stage, &self.log.checkpoint) {
             (Stage::Newer, Some(_)) => {
@@ -163,6 +165,7 @@ impl VolumeMount {
         fn content(nodes: &mut [Option<Inode>], inode: u32) -> Option<&mut InodeContent> {
             Some(&mut nodes.get_mut(inode as usize)?.as_mut()?.content)
         }
+
         let tree = self.tree.number();
         let FileTree { nodes, used, .. } = &mut self.tree;
         match record {
@@ -224,6 +227,7 @@ impl VolumeMount {
             }
             nodes.resize_with(index + 1, || None);
         }
+
         let node = nodes[index].get_or_insert_with(|| {
             let node = Inode::new(match &kind {
                 InodeKind::File { .. } => InodeContent::Mapped(MappedFile::default()),
@@ -233,6 +237,7 @@ impl VolumeMount {
             *used += memory_bytes(&node);
             node
         });
+
         node.times = times;
         match (kind, &mut node.content) {
             (
@@ -253,6 +258,7 @@ impl VolumeMount {
         let tree = &mut self.tree;
         let mut backing = Box::<Backing>::default();
         backing.free.insert(2 * self.log.region_blocks..self.blocks);
+
         let root = tree.entries(tree.root()).or(Err(Damaged))?;
         let mut pending = Vec::from_iter(root.values().copied());
         while let Some(id) = pending.pop() {
@@ -265,6 +271,7 @@ impl VolumeMount {
                 _ => {}
             }
         }
+
         // These files were deleted, but still open.
         for orphan in tree
             .nodes
@@ -273,6 +280,7 @@ impl VolumeMount {
         {
             tree.used -= memory_bytes(&orphan);
         }
+
         tree.used -= backing.memory_bytes();
         tree.backing = Some(backing);
         Ok(FileVolume::new(

@@ -69,6 +69,7 @@ impl Rig {
                     .clone()
                     .zip(request.pages.iter().map(|it| Arc::new(**it))),
             );
+
             match request.operation {
                 BlockOperation::Read if blocks.contains(&self.damaged) => {
                     self.volume.on_unreadable(blocks)
@@ -83,6 +84,7 @@ impl Rig {
                 }
             }
         }
+
         let pool_blocks = self.pool_blocks - self.disk.len() as u64;
         let budget = VolumeBudget {
             cache_bytes: 0,
@@ -163,17 +165,20 @@ fn a_power_cut_leaves_an_earlier_state_with_all_that_was_synced() {
     let mut rig = Rig::new(1 << 16);
     let mut model = FileTree::new(1, usize::MAX);
     let mut states = vec![listing(&model)];
+
     for now in 0..3000 {
         let operation = random_operation(&mut prng, now);
         assert_eq!(rig.run(&operation), operation(&mut model));
         states.push(listing(&model));
         (0..prng.below(3)).for_each(|_| _ = rig.step());
+
         if prng.one_in(10) {
             assert!(
                 states.contains(&listing(rig.after_power_cut().tree())),
                 "{now}"
             );
         }
+
         if prng.one_in(15) {
             rig.sync();
             states = vec![listing(&model)];
@@ -181,6 +186,7 @@ fn a_power_cut_leaves_an_earlier_state_with_all_that_was_synced() {
                 rig = rig.after_power_cut();
             }
         }
+
         if prng.one_in(10) {
             assert_eq!(listing(rig.tree()), listing(&model));
             for (name, id) in model.entries(model.root()).unwrap() {

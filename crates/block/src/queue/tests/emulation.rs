@@ -33,6 +33,7 @@ fn a_sector_never_changes_unless_it_is_being_written() {
     // The byte that fills each sector, and whether a request for the sector is pending.
     let mut model = [0; USED];
     let mut is_pending = [false; USED];
+
     for number in 0..20_000 {
         let unit = [1, 1, 8][prng.below(3) as usize];
         let sector = prng.below(72 / unit) * unit;
@@ -45,10 +46,12 @@ fn a_sector_never_changes_unless_it_is_being_written() {
                 .submit(at(0), request(operation, number, sector, sectors))
                 .unwrap();
         }
+
         disk.is_reset = prng.one_in(200);
         disk.refuses = prng.one_in(200).then_some(DiskError::Busy);
         disk.complete(prng.below(3) as usize);
         tick(&mut queue, &mut disk, &mut state);
+
         while let Some(IoCompletion { request, result }) = queue.take_completion() {
             assert_eq!(result, Ok(()));
             let data = request.data.unwrap();
@@ -62,10 +65,12 @@ fn a_sector_never_changes_unless_it_is_being_written() {
                 }
             }
         }
+
         for (sector, bytes) in disk.sectors.chunks(SECTOR_BYTES).take(USED).enumerate() {
             assert!(is_pending[sector] || bytes == [model[sector]; SECTOR_BYTES]);
         }
     }
+
     assert!(queue.counts().done > 1000 && queue.counts().merged > 0 && queue.counts().retried > 0);
 }
 

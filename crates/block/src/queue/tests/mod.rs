@@ -355,6 +355,7 @@ fn every_request_completes_once_despite_errors_resets_and_scheduler_changes() {
         let mut disk = FakeDisk::new();
         disk.requests_max = 1 + prng.below(8) as usize;
         disk.bad = (0..4).map(|_| prng.below(256)).collect();
+
         let mut out = std::collections::BTreeSet::new();
         let mut number = 0;
         for step in 0..600 {
@@ -371,6 +372,7 @@ fn every_request_completes_once_despite_errors_resets_and_scheduler_changes() {
                     out.insert(number);
                 }
             }
+
             disk.is_reset = prng.one_in(20);
             if prng.one_in(100) {
                 queue.step(now, None);
@@ -384,6 +386,7 @@ fn every_request_completes_once_despite_errors_resets_and_scheduler_changes() {
             if prng.one_in(50) {
                 queue.set_depth(1 + prng.below(64) as usize);
             }
+
             disk.refuses = prng.one_in(20).then_some(DiskError::Gone);
             disk.starts += u32::from(prng.one_in(100));
             for _ in 0..prng.below(6) {
@@ -393,17 +396,20 @@ fn every_request_completes_once_despite_errors_resets_and_scheduler_changes() {
                 }
             }
             disk.reap(&mut queue, now);
+
             while let Some(done) = queue.take_completion() {
                 assert!(out.remove(&done.request.tag.number), "seed {seed}");
                 let is_transfer = matches!(done.request.operation, Read | Write);
                 assert_eq!(done.request.data.is_some(), is_transfer, "seed {seed}");
             }
         }
+
         disk.is_reset = false;
         disk.refuses = None;
         for done in complete_all(&mut queue, &mut disk, at(700)) {
             assert!(out.remove(&done.request.tag.number), "seed {seed}");
         }
+
         assert!(out.is_empty(), "seed {seed}: {out:?}");
         assert_eq!(queue.free_slots(), IO_REQUESTS_MAX);
     }

@@ -268,12 +268,14 @@ fn a_tenants_own_requests_do_not_overtake_each_other_at_its_limit() {
     let mut disk = FakeDisk::new();
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set_limit(at(0), tenant, Some(1 << 20));
+
     for (number, sectors) in [(0, 1024), (1, 2048), (2, 8), (3, 8)] {
         let read = read_by(tenant, number, 64, sectors);
         queue.submit(at(0), read).unwrap();
     }
     queue.step(at(0), Some(&mut disk));
     assert_eq!(queue.view().throttled, 3, "the small ones would fit");
+
     let mut ended: Vec<u64> = Vec::new();
     let mut now = at(0);
     while ended.len() < 4 {
@@ -283,6 +285,7 @@ fn a_tenants_own_requests_do_not_overtake_each_other_at_its_limit() {
         ended.extend(
             core::iter::from_fn(|| queue.take_completion()).map(|it| it.request.tag.number),
         );
+
         // With no completion pending, only the queue's deadline can cause a tick.
         match queue.next_deadline(now).filter(|next| *next > now) {
             Some(next) => now = next,
@@ -292,6 +295,7 @@ fn a_tenants_own_requests_do_not_overtake_each_other_at_its_limit() {
             ),
         }
     }
+
     assert_eq!(ended, [0, 1, 2, 3]);
     assert!(now >= at(500) && now <= at(700), "{now:?}");
 }

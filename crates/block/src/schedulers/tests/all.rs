@@ -138,6 +138,7 @@ fn no_request_is_lost_or_doubled_whatever_happens() {
                     }
                     _ => {}
                 }
+
                 assert_eq!(
                     scheduler.len(),
                     simulation.waiting.len(),

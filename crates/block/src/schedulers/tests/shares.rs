@@ -78,6 +78,7 @@ fn longest_runs(policy: IoPolicy, readers: &[WaitingIo], takes: Duration, stride
     let mut next = vec![0; readers.len()];
     let mut run = 0;
     let mut before = usize::MAX;
+
     let mut add = |scheduler: &mut dyn IoScheduler, slot: u16, now: Instant| {
         let flow = usize::from(slot) / 16;
         next[flow] += 1;
@@ -92,12 +93,14 @@ fn longest_runs(policy: IoPolicy, readers: &[WaitingIo], takes: Duration, stride
     for slot in 0..readers.len() as u16 * 16 {
         add(scheduler.as_mut(), slot, now);
     }
+
     for _ in 0..20_000 {
         let picked = scheduler.next(now, DISK).expect("all of them wait");
         let flow = usize::from(picked.slot.0) / 16;
         run = if flow == before { run + 1 } else { 1 };
         before = flow;
         longest[flow] = longest[flow].max(run);
+
         now = now + takes;
         scheduler.on_done(now, &done(&picked));
         add(scheduler.as_mut(), picked.slot.0, now);

@@ -322,6 +322,7 @@ impl FileOperation {
             self.restart();
         }
         self.seen_generation = cx.generation;
+
         match &mut self.phase {
             Phase::Locating(locate) => {
                 let path = match &self.transfer {
@@ -446,6 +447,7 @@ impl FileOperation {
             self.phase = self.on_transfer_located(located, cx)?;
             return Ok(());
         }
+
         let Some(ResolvedPath {
             name,
             parent,
@@ -459,6 +461,7 @@ impl FileOperation {
                 Phase::Listing(Box::new(DirectoryWalk::new(cx.fat.geometry.root_cluster())));
             return Ok(());
         };
+
         let is_directory_wanted = is_directory_path(&self.request.path);
         let makes_directory = self.request.action == FileAction::MakeDirectory;
         match &found {
@@ -475,6 +478,7 @@ impl FileOperation {
             FatLookupResult::Absent(_) => name.check_creatable()?,
             FatLookupResult::Present(_) => {}
         }
+
         self.phase = match (&self.request.action, found) {
             (FileAction::List, FatLookupResult::Present(item)) => {
                 if !item.is_directory {
@@ -606,6 +610,7 @@ impl FileOperation {
             let Phase::Reading(reading) = &mut self.phase else {
                 return Ok(());
             };
+
             let buffer = &mut self.buffer;
             let filled = &mut self.filled;
             let is_sum = self.request.action == FileAction::Sum;
@@ -624,6 +629,7 @@ impl FileOperation {
             if has_more {
                 continue;
             }
+
             let is_done = reading.is_done();
             match self.request.action {
                 FileAction::Copy { .. } => self.begin_writing(),

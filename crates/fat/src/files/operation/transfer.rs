@@ -126,6 +126,7 @@ impl FileOperation {
             transfer.append_name(&self.request.path);
             return Ok(Phase::Locating(Box::default()));
         };
+
         match &found {
             FatLookupResult::Present(item) if item.is_directory && !transfer.is_in_directory => {
                 transfer.append_name(&self.request.path);
@@ -150,6 +151,7 @@ impl FileOperation {
             }
             FatLookupResult::Absent(_) => name.check_creatable()?,
         }
+
         if matches!(self.request.action, FileAction::Move { .. }) {
             return Ok(Phase::Moving(parent, name, found));
         }

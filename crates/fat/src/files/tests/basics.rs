@@ -101,12 +101,14 @@ fn directories_hold_more_than_fits_a_cluster() {
             (String::from("sub/"), vec![]),
             ("sub/Deeper one/".into(), vec![]),
         ];
+
         for count in 0..70 {
             let path = format!("sub/Deeper one/a name that is long {count}.txt");
             let text = format!("{count}");
             bench.put(&path, &text).unwrap();
             expected.push((path, text.into_bytes()));
         }
+
         expected.sort();
         let expected: Vec<_> = expected
             .iter()
@@ -114,10 +116,12 @@ fn directories_hold_more_than_fits_a_cluster() {
             .collect();
         expect(&bench, &expected);
         assert_eq!(bench.ls("sub/deeper one").lines().count(), 70);
+
         assert_eq!(
             bench.run("sub", Remove),
             Err("sub: directory not empty".into())
         );
+
         for count in 0..70 {
             let path = format!("sub/Deeper one/a name that is long {count}.txt");
             bench.run(&path, Remove).unwrap();
@@ -221,6 +225,7 @@ fn a_user_reaches_only_apps_listings_and_programs() {
     let copy = |to: &str| FileAction::Copy { to: to.into() };
     let rename = |to: &str| FileAction::Move { to: to.into() };
     let mut bench = Bench::new(FatType::Fat16);
+
     for (path, action, is_allowed) in [
         ("/apps/a", FileAction::Receive, true),
         ("apps/a", copy("apps/b"), true),

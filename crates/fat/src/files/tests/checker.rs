@@ -51,9 +51,11 @@ pub(crate) fn check(bytes: &[u8]) -> Result<Contents, String> {
         0 => number(bytes, 32, 4),
         total => total,
     };
+
     let data = reserved + tables * table_sectors + root_entries / 16;
     let per_cluster = number(bytes, 13, 1);
     let clusters = (total - data) / per_cluster;
+
     let mut volume = Volume {
         bytes,
         bits: match (is_fat32, clusters) {
@@ -69,9 +71,11 @@ pub(crate) fn check(bytes: &[u8]) -> Result<Contents, String> {
         seen: BTreeSet::new(),
         contents: Contents::default(),
     };
+
     let first = volume.tables_at;
     let table = |index: usize| &bytes[first + index * table_sectors * 512..][..table_sectors * 512];
     volume.contents.tables_match = (1..tables).all(|index| table(index) == table(0));
+
     let root = if is_fat32 {
         volume.follow(number(bytes, 44, 4), usize::MAX)?
     } else {
@@ -79,6 +83,7 @@ pub(crate) fn check(bytes: &[u8]) -> Result<Contents, String> {
         bytes[at..at + root_entries * 32].to_vec()
     };
     volume.walk(&root, "")?;
+
     for cluster in 2..clusters + 2 {
         match volume.entry(cluster) {
             0 => volume.contents.free += 1,

@@ -211,11 +211,13 @@ fn unplugging_at_any_step_leaks_nothing_and_a_remount_works() {
             bench
                 .receive("file", "echo\n".repeat(600).as_bytes())
                 .unwrap();
+
             let id = bench.start(path, action.clone());
             bench.files.write(id, &noise(FILE_BUFFER_BYTES));
             bench.files.end(id);
             (0..turns).for_each(|_| bench.step());
             unplug(&mut bench, turns % 2 == 0);
+
             let case = format!("{action:?} after {turns} turns");
             match action {
                 FileAction::Receive => assert!(bench.files.outcome(id).is_some(), "{case}"),
@@ -226,6 +228,7 @@ fn unplugging_at_any_step_leaks_nothing_and_a_remount_works() {
                     assert!(result.is_ok() || result.is_err_and(is_gone), "{case}");
                 }
             }
+
             assert!(matches!(bench.files.state, State::NoDisk));
             let mut in_use = vec![];
             bench.files.visit_usages(&mut |usage| {
@@ -234,6 +237,7 @@ fn unplugging_at_any_step_leaks_nothing_and_a_remount_works() {
                 }
             });
             assert_eq!(in_use, Vec::<&str>::new(), "{case}");
+
             bench.remount();
             bench.put("after", "well").unwrap();
             assert_eq!(bench.cat("after"), "well");
@@ -294,6 +298,7 @@ fn run(kind: FatType, seed: u64, fails: bool) {
     let mut prng = Prng::new(seed);
     let mut bench = Bench::new(kind);
     bench.run_until_idle();
+
     let mut open = Vec::new();
     for _ in 0..300 {
         bench.rig.bad_sectors.clear();
@@ -303,12 +308,14 @@ fn run(kind: FatType, seed: u64, fails: bool) {
         }
         advance(&mut bench, &mut prng, &mut open);
     }
+
     bench.rig.bad_sectors.clear();
     for (id, _) in open {
         bench.files.cancel(id);
     }
     bench.run_until_idle();
     assert!(bench.is_idle(), "{kind:?} {seed}");
+
     let contents = check(bench.volume()).unwrap_or_else(|error| panic!("{kind:?} {seed}: {error}"));
     if !fails {
         assert_eq!(
@@ -317,6 +324,7 @@ fn run(kind: FatType, seed: u64, fails: bool) {
             "{kind:?} {seed}"
         );
     }
+
     let free = bench.free();
     bench.remount();
     // The remount frees the clusters that disk errors had leaked.

@@ -86,6 +86,7 @@ fn every_error_has_a_clear_message() {
     let mut bench = Bench::new(FatType::Fat12);
     bench.put("file", "x").unwrap();
     bench.mkdir("dir");
+
     let put = || FileAction::Put { text: "x".into() };
     let cases: [(&str, FileAction, &str); 12] = [
         (
@@ -112,11 +113,13 @@ fn every_error_has_a_clear_message() {
     for (path, action, message) in cases {
         assert_eq!(bench.run(path, action), Err(message.into()), "{path}");
     }
+
     let message = bench.put(&"x".repeat(196), "x").unwrap_err();
     assert!(
         message.ends_with("x: file name too long; up to 195 characters"),
         "{message}"
     );
+
     expect(&bench, &[("dir/", b""), ("file", b"x")]);
     assert!(bench.is_idle());
 }

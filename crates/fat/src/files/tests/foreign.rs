@@ -10,12 +10,14 @@ const UNITS_AT: [usize; 13] = [1, 3, 5, 7, 9, 14, 16, 18, 20, 22, 24, 28, 30];
 fn slots(name: &str, short: &[u8; 11], first: u32, size: usize) -> Vec<[u8; SLOT]> {
     let sum = |sum: u8, byte: &u8| sum.rotate_right(1).wrapping_add(*byte);
     let checksum = short.iter().fold(0, sum);
+
     let mut units: Vec<u16> = name.encode_utf16().collect();
     if !units.len().is_multiple_of(13) {
         units.push(0);
     }
     let parts = units.len().div_ceil(13);
     units.resize(parts * 13, 0xffff);
+
     let mut slots: Vec<_> = units
         .chunks(13)
         .zip(1..)
@@ -36,6 +38,7 @@ fn slots(name: &str, short: &[u8; 11], first: u32, size: usize) -> Vec<[u8; SLOT
         })
         .collect();
     slots.reverse();
+
     let mut slot = [0; SLOT];
     slot[..11].copy_from_slice(short);
     slot[11] = 0x20;

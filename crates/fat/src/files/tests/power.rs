@@ -224,6 +224,7 @@ fn check_recovery(disk: &[u8], recording: &Recording, events: usize) {
 fn cut_everywhere(kind: FatType) {
     let mut recording = Recording::new(kind);
     recording.run_workload();
+
     let mut prng = Prng::new(7);
     let mut cut = PowerCut {
         disk: recording.before.clone(),
@@ -232,6 +233,7 @@ fn cut_everywhere(kind: FatType) {
     let mut lost = 0;
     let mut trailing = 0;
     let mut twice = 0;
+
     let events = recording.bench.events.clone();
     for count in 0..=events.len() {
         for pattern in 0..LOSS_PATTERNS {
@@ -251,6 +253,7 @@ fn cut_everywhere(kind: FatType) {
                     contents
                 },
             );
+
             let Some(contents) = contents else {
                 twice += 1;
                 continue;
@@ -258,10 +261,12 @@ fn cut_everywhere(kind: FatType) {
             lost = lost.max(contents.lost);
             trailing = trailing.max(contents.trailing);
         }
+
         if let Some(event) = events.get(count) {
             cut.apply(event);
         }
     }
+
     // Make sure that each kind of damage occurred.
     assert!(
         lost > 10 && trailing > 0 && twice > 0,

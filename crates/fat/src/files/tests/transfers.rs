@@ -56,6 +56,7 @@ fn moving_a_file_or_directory_uses_no_space() {
         }
         bench.put("one/two/inner", "x").unwrap();
         let free = bench.free();
+
         assert_eq!(
             rename(&mut bench, "large", "a new and longer name").unwrap(),
             "moved large to a new and longer name"
@@ -64,6 +65,7 @@ fn moving_a_file_or_directory_uses_no_space() {
         rename(&mut bench, "one/two", "three").unwrap();
         rename(&mut bench, "three/two", "/renamed/").unwrap();
         rename(&mut bench, "one", "one and a half").unwrap();
+
         assert_eq!(bench.free(), free);
         expect(
             &bench,
@@ -75,6 +77,7 @@ fn moving_a_file_or_directory_uses_no_space() {
                 ("three/", b""),
             ],
         );
+
         // A file is replaced, and its clusters are free.
         bench.put("small", "small").unwrap();
         rename(&mut bench, "small", "renamed/a new and longer name").unwrap();
@@ -94,6 +97,7 @@ fn an_invalid_copy_or_move_fails_and_changes_nothing() {
         bench.mkdir(path);
     }
     let before = check(bench.volume()).unwrap();
+
     let both: [(&str, &str, &str); 9] = [
         ("nothing", "x", "nothing: no such file or directory"),
         ("file/", "x", "file/: not a directory"),
@@ -114,6 +118,7 @@ fn an_invalid_copy_or_move_fails_and_changes_nothing() {
         assert_eq!(copy(&mut bench, from, to), Err(error.into()));
         assert_eq!(rename(&mut bench, from, to), Err(error.into()));
     }
+
     assert_eq!(
         copy(&mut bench, "dir", "x"),
         Err("dir: is a directory".into())
@@ -130,6 +135,7 @@ fn an_invalid_copy_or_move_fails_and_changes_nothing() {
     ] {
         assert_eq!(rename(&mut bench, from, to), Err(error.into()));
     }
+
     assert_eq!(check(bench.volume()).unwrap(), before);
 }
 

@@ -124,6 +124,7 @@ pub(super) fn manage(
     let Some(action) = subcommand("xgroup", SUBCOMMANDS, args, reply)? else {
         return Ok(());
     };
+
     let [key, name, operand] = [2, 3, 4].map(|at| args.at(at));
     let (may_create, entries_read) = group_options(args)?;
     let empty = Stream::default();
@@ -136,6 +137,7 @@ pub(super) fn manage(
         b"-" | b"+" if action == "setid" => parse_bound(operand, false),
         _ => parse_id(operand),
     };
+
     match action {
         "create" => {
             // Workers create their group at every start, and expect `BUSYGROUP` even from a full store.
@@ -180,6 +182,7 @@ pub(super) fn manage(
             }
         },
     }
+
     to.notify(EventClass::Stream, &["xgroup-", action].concat(), key);
     Ok(())
 }
@@ -262,6 +265,7 @@ impl Claim {
             self.deleted
                 .iter()
                 .for_each(|id| _ = group.acknowledge(*id));
+
             reply.begin_array(self.claimed.len());
             for &id in &self.claimed {
                 let counted = group
@@ -276,6 +280,7 @@ impl Claim {
                 }
             }
         };
+
         let added = if self.is_forced {
             self.claimed.len()
         } else {
@@ -297,6 +302,7 @@ fn claim_number(arg: &[u8], what: &str, command: &str) -> RedisResult<i64> {
 pub(super) fn claim(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let (stream, group) = find_group(&to.as_read(), args.at(1), args.at(2), "")?;
     let mut claim = Claim::new(args, to.now, "XCLAIM")?;
+
     let mut ids = args.after(5).map_while(|it| parse_id(it).ok());
     let mut options = args.after(5 + ids.clone().count());
     while let Some(option) = options.next() {
@@ -324,6 +330,7 @@ pub(super) fn claim(to: &mut WriteContext, args: Arguments, reply: &mut RespWrit
             }
         }
     }
+
     if !ids.all(|id| claim.consider(to, stream, group, id)) {
         return Err(RedisError::LongReply);
     }
@@ -337,6 +344,7 @@ pub(super) fn auto_claim(
 ) -> RedisResult {
     /// How many pending entries are examined for each that is asked for.
     const SCAN_FACTOR: usize = 10;
+
     let mut claim = Claim::new(args, to.now, "XAUTOCLAIM")?;
     let start = parse_bound(args.at(5), false)?;
     let mut count = 100;
@@ -353,6 +361,7 @@ pub(super) fn auto_claim(
             count = value.ok_or(Other("ERR COUNT must be > 0"))? as usize;
         }
     }
+
     let (stream, group) = find_group(&to.as_read(), args.at(1), args.at(2), "")?;
     let scanned_max = group.pending().len().min(SCAN_FACTOR * count);
     to.budget.charge(LOOKUP_WORK * scanned_max)?;
@@ -362,6 +371,7 @@ pub(super) fn auto_claim(
             || claim.claimed.len() + claim.deleted.len() == count
             || !claim.consider(to, stream, group, id)
     });
+
     reply.begin_array(3);
     reply.bulk_text(&cursor.unwrap_or_default().1);
     claim.apply(to, args, reply)?;

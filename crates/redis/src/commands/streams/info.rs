@@ -32,6 +32,7 @@ pub(super) fn pending(from: &ReadContext, args: Arguments, reply: &mut RespWrite
     let start = parse_bound(options.at(0), false)?;
     let end = parse_bound(options.at(1), true)?;
     let group = group?;
+
     let entries: &mut dyn Iterator<Item = _> = match options.after(3).next() {
         None => &mut group.pending().range(start..),
         Some(name) => {
@@ -44,6 +45,7 @@ pub(super) fn pending(from: &ReadContext, args: Arguments, reply: &mut RespWrite
         .take_while(|(id, _)| **id <= end)
         .inspect(|_| from.budget.record(LOOKUP_WORK))
         .filter(|(_, entry)| entry.idle_ms(from.now) >= min_idle_ms);
+
     write_array(reply, entries.take(count), |reply, (id, entry)| {
         reply.begin_array(4);
         reply.bulk_text(id);
@@ -90,6 +92,7 @@ pub(super) fn info(from: &ReadContext, args: Arguments, reply: &mut RespWriter) 
         return Ok(());
     };
     let stream: &Stream = from.get(args.at(2))?.ok_or(RedisError::NoSuchKey)?;
+
     match (subject, args.len(), is(args.at(3), "full")) {
         ("groups", ..) => write_array(reply, stream.groups(), |reply, (name, group)| {
             reply.begin_map(6);
@@ -159,11 +162,13 @@ fn write_full(reply: &mut RespWriter, stream: &Stream, count: Option<usize>) {
     reply.begin_map(9);
     write_counters(reply, stream);
     write_entries(field(reply, "entries"), stream.range(..).take(count));
+
     reply.bulk(b"groups");
     write_array(reply, stream.groups(), |reply, (name, group)| {
         reply.begin_map(7);
         field(reply, "name").bulk(name);
         write_position(reply, stream, group);
+
         field(reply, "pel-count").unsigned_integer(group.pending().len());
         let pending = group.pending().iter().take(count);
         write_array(field(reply, "pending"), pending, |reply, (id, entry)| {
@@ -173,6 +178,7 @@ fn write_full(reply: &mut RespWriter, stream: &Stream, count: Option<usize>) {
             reply.integer(entry.delivered_ms as i64);
             reply.integer(entry.deliveries as i64);
         });
+
         reply.bulk(b"consumers");
         write_array(reply, group.consumers(), |reply, (name, consumer)| {
             reply.begin_map(4);

@@ -202,6 +202,7 @@ impl TrimOptions {
                         "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
                     ));
                 }
+
                 args.next();
                 if args.len() > 1 && matches!(args.at(0), b"~" | b"=") {
                     options.is_approximate = args.next() == Some(b"~");
@@ -223,6 +224,7 @@ impl TrimOptions {
             } else {
                 return Ok((options, args));
             }
+
             args.next();
         }
     }
@@ -298,6 +300,7 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         }
         Some(id) => parse_id(id).map(|id| (id, id))?,
     };
+
     options.check()?;
     if fields.len() == 0 || fields.len() % 2 == 1 {
         return Err(RedisError::Arity("xadd"));
@@ -311,6 +314,7 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
         reply.null();
         return Ok(());
     }
+
     to.change(key, |stream: &mut Stream| {
         let exhausted =
             "ERR The stream has exhausted the last possible ID, unable to add more items";
@@ -363,6 +367,7 @@ fn set_id(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Red
             "ERR The {what} specified in XSETID is smaller than {than}"
         )))
     };
+
     while let Some(option) = options.next() {
         let value = options.next().ok_or(Syntax)?;
         if is(option, "entriesadded") {
@@ -373,6 +378,7 @@ fn set_id(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Red
             return Err(Syntax);
         }
     }
+
     if id < deleted {
         return smaller("ID", "the provided max_deleted_entry_id");
     }
@@ -384,6 +390,7 @@ fn set_id(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Red
         if added.is_some_and(|it| it < stream.len()) {
             return smaller("entries_added", "the target stream length");
         }
+
         stream.last_id = id;
         stream.entries_added = added.map_or(stream.entries_added, |it| it as u64);
         if deleted != EntryId::MIN {
@@ -391,6 +398,7 @@ fn set_id(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Red
         }
         Ok(())
     })?;
+
     to.notify(EventClass::Stream, "xsetid", key);
     reply.ok();
     Ok(())

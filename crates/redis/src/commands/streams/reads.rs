@@ -37,6 +37,7 @@ impl<'a> ReadOptions<'a> {
             if is(option, "streams") && args.len() > 0 {
                 break;
             }
+
             let mut value = || args.next().ok_or(Syntax);
             if is(option, "count") {
                 options.count = Some(integer(value()?)?.max(0) as usize).filter(|it| *it > 0);
@@ -53,6 +54,7 @@ impl<'a> ReadOptions<'a> {
                 return Err(Syntax);
             }
         }
+
         if args.len() % 2 == 1 {
             return Err(Other(
                 "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
@@ -62,6 +64,7 @@ impl<'a> ReadOptions<'a> {
             let missing = Other("ERR Missing GROUP option for XREADGROUP");
             check_name(options.group.ok_or(missing)?)?;
         }
+
         options.keys = args.first(args.len() / 2);
         options.ids = args.after(args.len() / 2);
         Ok(options)
@@ -147,10 +150,13 @@ pub(super) fn read_group(
     let name = options.group.unwrap_or_default();
     let consumer = options.consumer;
     let now = to.now;
+
+    // Check all streams first, so that a bad argument changes no group.
     for (key, id) in options.keys.zip(options.ids) {
         find_group(&to.as_read(), key, name, " in XREADGROUP with GROUP option")?;
         parse_position(id, true)?;
     }
+
     let mut found = Vec::new();
     let mut space = ReplySpace::ALL;
     for (key, id) in options.keys.zip(options.ids) {
@@ -166,12 +172,14 @@ pub(super) fn read_group(
             }
         };
         to.budget.record(before - space.0);
+
         if ids.is_empty() && (history.is_none() || !space.take(key.len())) {
             if space.0 == 0 {
                 break;
             }
             continue;
         }
+
         let is_tracked = history.is_none() && !options.is_no_ack;
         let added = if is_tracked { ids.len() } else { 0 };
         let result = change_as_consumer(to, [key, name, consumer], added, |group, stream| {
@@ -187,6 +195,7 @@ pub(super) fn read_group(
                 }
             }
         });
+
         match result {
             Ok(()) => found.push((key, ids)),
             Err(error) if found.is_empty() => return Err(error),
@@ -194,6 +203,7 @@ pub(super) fn read_group(
             Err(_) => break,
         }
     }
+
     write_streams(&to.as_read(), found, reply)
 }
 

@@ -47,10 +47,12 @@ pub(super) fn read_node(stream: &mut Stream, input: &mut RdbReader, space: Space
     let _deleted = pack.number()?;
     let shared_count = pack.number()?;
     let shared = pack.clone();
+
     for _ in 0..=shared_count {
         input.charge(ARGUMENT_WORK)?;
         pack.element()?;
     }
+
     while !pack.is_empty() {
         let flags = pack.number()?;
         let ms = pack.number()?;
@@ -59,6 +61,7 @@ pub(super) fn read_node(stream: &mut Stream, input: &mut RdbReader, space: Space
             0 => (pack.number()?, None),
             _ => (shared_count, Some(shared.clone())),
         };
+
         let mut fields = Vec::new();
         for _ in 0..count {
             push_arg(&mut fields, &names.as_mut().unwrap_or(&mut pack).element()?);
@@ -68,6 +71,7 @@ pub(super) fn read_node(stream: &mut Stream, input: &mut RdbReader, space: Space
             }
         }
         ensure(count > 0 && pack.number()? > count)?;
+
         let fields = Arguments::new(2 * count as usize, &fields);
         input.charge(request_work(fields))?;
         if flags & DELETED == 0 {
@@ -90,17 +94,20 @@ pub(super) fn read_metadata(
     let last_id = read_id(input)?;
     ensure(length == stream.len() as u64 && last_id >= stream.last_id)?;
     stream.last_id = last_id;
+
     if version >= 2 {
         let _first_id = read_id(input)?;
         stream.max_deleted_id = read_id(input)?;
         stream.entries_added = input.length()?;
     }
+
     let mut groups = BTreeMap::new();
     let mut bytes = stream.size_bytes();
     let mut reserve = |input: &RdbReader, more| {
         bytes += more;
         space.check(bytes).and(input.charge(TREE_WORK * more))
     };
+
     for _ in 0..input.length()? {
         let name = input.string()?;
         let last_id = read_id(input)?;
@@ -113,6 +120,7 @@ pub(super) fn read_metadata(
         read_consumers(&mut group, version, input, &mut reserve)?;
         ensure(groups.insert(name, group).is_none())?;
     }
+
     if version >= 4 {
         // Two settings precede the producers, and two statistics follow them.
         input.skip_lengths(2)?;
@@ -121,6 +129,7 @@ pub(super) fn read_metadata(
         }
         input.skip_lengths(2)?;
     }
+
     (groups.into_iter()).try_for_each(|(name, it)| stream.add_group(&name, it).or(Err(LONG_NAME)))
 }
 
@@ -171,22 +180,26 @@ pub(super) fn encode(stream: &Stream, out: &mut RdbWriter) -> RedisResult {
         }
         out.string(&id_to_bytes(base))?.string(&pack.finish())?;
     }
+
     out.length(stream.len() as u64)?;
     for id in [stream.last_id, stream.first_id(), stream.max_deleted_id] {
         out.length(id.0)?.length(id.1)?;
     }
     out.length(stream.entries_added)?;
+
     out.length(stream.groups().len() as u64)?;
     for (name, group) in stream.groups() {
         out.string(name)?;
         out.length(group.last_id.0)?.length(group.last_id.1)?;
         out.length(group.entries_read.unwrap_or(UNKNOWN))?;
+
         out.length(group.pending().len() as u64)?;
         for (id, entry) in group.pending() {
             out.raw(&id_to_bytes(*id))?;
             out.raw(&entry.delivered_ms.to_le_bytes())?;
             out.length(entry.deliveries)?;
         }
+
         out.length(group.consumers().len() as u64)?;
         for (name, consumer) in group.consumers() {
             out.string(name)?.raw(&consumer.seen_ms.to_le_bytes())?;

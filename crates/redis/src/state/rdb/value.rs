@@ -75,6 +75,7 @@ impl ValueDecoder {
             22..=25 => return Err(RdbError::Unsupported("hash fields with a TTL")),
             _ => return Err(RdbError::Type(kind)),
         };
+
         Ok(Self {
             value,
             layout,

@@ -382,6 +382,7 @@ pub(crate) fn command(
         };
         return Vec::from([name.to_string()]);
     }
+
     loop {
         let (names, form) = forms[prng.below(forms.len() as u64) as usize];
         let names: Vec<&str> = names.split(' ').collect();
@@ -391,6 +392,7 @@ pub(crate) fn command(
         if is_rare || would_wait {
             continue;
         }
+
         let mut args = Vec::from([name.to_uppercase()]);
         arguments(form, prng, &mut args);
         // Redis checks the arity of a subcommand already when it is queued, or called by a script.

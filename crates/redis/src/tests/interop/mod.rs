@@ -114,6 +114,7 @@ fn compare(server: &Server, seed: u64) {
     pair.ask(&["FLUSHALL".into()]);
     pair.ask(&["SCRIPT".into(), "FLUSH".into()]);
     pair.ask(&["FUNCTION".into(), "FLUSH".into()]);
+
     // The commands since `MULTI`, whose replies come with `EXEC`.
     let mut queued = Vec::<String>::new();
     let forms = if seed.is_multiple_of(5) {
@@ -122,6 +123,7 @@ fn compare(server: &Server, seed: u64) {
         grammar::FORMS
     };
     let mut history = Vec::new();
+
     for _ in 0..COMMANDS {
         let mut args = grammar::command(forms, &mut prng, !queued.is_empty());
         let name = args[0].to_lowercase();
@@ -131,6 +133,7 @@ fn compare(server: &Server, seed: u64) {
                 ["EVAL", "return redis.pcall(unpack(ARGV))", "0"].map(String::from),
             );
         }
+
         let (ours, theirs) = pair.ask(&args);
         history.push(args.join(" "));
         let is_same = match name.as_str() {
@@ -142,6 +145,7 @@ fn compare(server: &Server, seed: u64) {
             "{}\nours:  {ours:?}\nRedis: {theirs:?}",
             history.join("\n")
         );
+
         match name.as_str() {
             "exec" | "discard" => queued.clear(),
             // `MULTI` replies at once; it is listed only to mark the open transaction.

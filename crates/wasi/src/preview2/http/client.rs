@@ -186,6 +186,7 @@ impl PendingRequest {
         let connection = wasi
             .connection(fd.number)
             .map_err(|_| ErrorCode::ConnectionTerminated)?;
+
         let mut sender = self.sender.lock();
         let queued_bytes = connection.sent.len();
         let flushed = sender.writer.flush(&mut connection.sent);
@@ -193,6 +194,7 @@ impl PendingRequest {
             let timeout = self.options.first_byte.filter(|_| self.future.is_some());
             self.deadline = now + timeout.unwrap_or(READ_TIMEOUT);
         }
+
         if let Some(future) = &self.future {
             let head = reader.read_response(&mut connection.received, self.is_head);
             let head = head.map_err(|error| match error.status {
@@ -218,6 +220,7 @@ impl PendingRequest {
                 return Err(ErrorCode::ConnectionTerminated);
             }
         }
+
         match flushed {
             FlushOutcome::Truncated => {
                 connection.is_finished = true;
@@ -249,6 +252,7 @@ impl OutgoingRequest {
         let authority = self.authority.as_deref().unwrap_or_default();
         let origin = Url::parse(&[scheme, authority].concat());
         let origin = origin.map_err(|_| ErrorCode::HttpRequestUriInvalid)?;
+
         let path = self
             .path_with_query
             .as_deref()
@@ -259,6 +263,7 @@ impl OutgoingRequest {
             [b'?', ..] | [] => &["/", path].concat(),
             _ => return Err(ErrorCode::HttpRequestUriInvalid),
         };
+
         let headers = &mut self.message.headers.fields;
         match method_name(&self.method) {
             "CONNECT" => Err(ErrorCode::HttpRequestMethodInvalid),
@@ -284,6 +289,7 @@ impl outgoing_handler::Host for Host {
         let mut request = self.table.delete(request)?;
         let options = options.map(|it| self.table.delete(it)).transpose()?;
         let options = options.unwrap_or_default();
+
         let origin = match request.start(&self.http) {
             Ok(origin) => origin,
             Err(error) => {
@@ -296,6 +302,7 @@ impl outgoing_handler::Host for Host {
                     .clone()));
             }
         };
+
         let future = share(Poll::Pending);
         self.http.requests.push(PendingRequest {
             origin,

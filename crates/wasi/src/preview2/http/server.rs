@@ -297,6 +297,7 @@ impl ProxyServer {
         } else if is_crowded && matches!(stage, Stage::Head(_) | Stage::Closing) {
             client.deadline = client.deadline.min(now + CROWDED_TIMEOUT);
         }
+
         let is_late = now >= client.deadline;
         match stage {
             Stage::Active(exchange) => self.respond(client, exchange, round),
@@ -339,6 +340,7 @@ impl ProxyServer {
                 if !self.is_next(client) || !self.has_room(round) {
                     return Ok(Stage::Queued(request));
                 }
+
                 round.has_progress = true;
                 if request.http.take_continue() {
                     round.connection(client)?.sent.push_partial(CONTINUE);
@@ -416,6 +418,7 @@ impl ProxyServer {
         if round.now >= client.accepted_at + CROWDED_KEEP_ALIVE && round.is_crowded() {
             http.disable_keep_alive();
         }
+
         let response = share(ResponseSlot {
             http,
             date: Text::format(format_args!("{}", self.date.as_str())),
@@ -429,6 +432,7 @@ impl ProxyServer {
                 .next()
                 .unwrap_or_default(),
         );
+
         let request_body = BodyReceiver::new(&client.fd, request.body, None);
         let request = IncomingRequest {
             method: request.method,
@@ -437,6 +441,7 @@ impl ProxyServer {
             headers: request.headers,
             body: Some(Body::new(request_body.clone())),
         };
+
         let handle = self.handle;
         let outparam = response.clone();
         let others_bytes = round.runtime.budget.used_bytes();
@@ -447,6 +452,7 @@ impl ProxyServer {
             let handle = instance.get_typed_func::<_, ()>(&mut *store, handle)?;
             handle.call(store, arguments).map(|()| 0)
         });
+
         let used_bytes = round
             .runtime
             .budget
@@ -525,6 +531,7 @@ impl ProxyServer {
             round.on_failure(why);
             return Err(Errno::BrokenPipe);
         }
+
         let queued_bytes = connection.sent.len();
         let is_half_closed = connection.is_ended;
         exchange.flush(connection);
@@ -533,11 +540,13 @@ impl ProxyServer {
             Some(Err(why)) => exchange.response.lock().failure = Some(why),
             None => {}
         }
+
         let connection = round.connection(client)?;
         let flushed = exchange.flush(connection);
         let sent_bytes = connection.sent.len().saturating_sub(queued_bytes);
         let (received_bytes, is_starved) = exchange.request_body.lock().take_progress();
         let moved_bytes = sent_bytes + received_bytes;
+
         // A program may stream at any rate, but a client has to keep up.
         let awaits_client = is_starved || flushed == Some(FlushOutcome::Blocked);
         let earned = if awaits_client || moved_bytes == 0 {
@@ -553,6 +562,7 @@ impl ProxyServer {
             PROGRESS_TIMEOUT
         };
         client.deadline = (client.deadline + earned).min(round.now + timeout);
+
         let (error, why) = match flushed {
             Some(FlushOutcome::Complete { keeps_alive }) => {
                 round.runtime.wasi_mut().exchange.answered += 1;
@@ -572,6 +582,7 @@ impl ProxyServer {
             _ if is_half_closed => (TIMED_OUT, CLIENT_GONE),
             _ => (TIMED_OUT, TIMED_OUT.message),
         };
+
         let response = exchange.response.lock();
         round.on_failure(&format!(
             "{}: {}",
@@ -581,6 +592,7 @@ impl ProxyServer {
         if flushed.is_none() {
             return Ok(self.refuse(client, error, response.http.clone(), round));
         }
+
         // A FIN would look like the end of a body without a length.
         round.connection(client)?.reset_at = Some(Instant::ZERO);
         Err(Errno::BrokenPipe)
@@ -598,6 +610,7 @@ impl ProxyServer {
         if let Ok(connection) = wasi.connection(client.fd.number) {
             connection.is_finished = !keeps_alive;
         }
+
         let is_intact = match exchange.drain_request(wasi) {
             None if round.now < client.deadline => {
                 return Stage::Answered {
@@ -607,6 +620,7 @@ impl ProxyServer {
             }
             is_intact => is_intact == Some(true),
         };
+
         self.jobs.extend(
             exchange
                 .handler
