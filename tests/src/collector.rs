@@ -64,6 +64,7 @@ impl Collector {
         net::bind(&reserved, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0))?;
         let port = SocketAddrV4::try_from(net::getsockname(&reserved)?)?.port();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+
         let received = Arc::<Mutex<Received>>::default();
         let shared = received.clone();
         // The thread ends with the test.
@@ -78,11 +79,13 @@ impl Collector {
                     shared.lock().unwrap().error = Some("cannot listen again".to_string());
                     return;
                 };
+
                 if behaviour == Behaviour::Crash {
                     drop(open);
                 } else {
                     listener = open;
                 }
+
                 let result = handle_request(stream, behaviour);
                 let mut received = shared.lock().unwrap();
                 received.requests += 1;
@@ -120,6 +123,7 @@ fn handle_request(stream: TcpStream, behaviour: Behaviour) -> anyhow::Result<Vec
         head.to_lowercase()
             .contains("content-type: application/x-protobuf\r\n")
     );
+
     let status = match behaviour {
         Behaviour::Defer(status) => format!("{status}\r\nRetry-After: 1"),
         Behaviour::Delay | Behaviour::Accept => "200 OK".to_string(),
@@ -136,12 +140,14 @@ fn handle_request(stream: TcpStream, behaviour: Behaviour) -> anyhow::Result<Vec
         &stream,
         "HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
     )?;
+
     let request = ExportTraceServiceRequest::decode(&*body)?;
     let [resource] = &request.resource_spans[..] else {
         anyhow::bail!("not one resource: {request:?}");
     };
     let named = resource.resource.as_ref().context("no resource")?;
     ensure!(named.attributes.iter().any(|it| it.key == "service.name"));
+
     let spans = resource.scope_spans.iter().flat_map(|it| it.spans.clone());
     let spans = spans.collect::<Vec<_>>();
     for span in &spans {
@@ -150,6 +156,7 @@ fn handle_request(stream: TcpStream, behaviour: Behaviour) -> anyhow::Result<Vec
             0 < span.start_time_unix_nano && span.start_time_unix_nano <= span.end_time_unix_nano;
         ensure!(is_named && is_timed && !span.name.is_empty(), "{span:?}");
     }
+
     Ok(match behaviour {
         Behaviour::Defer(_) => Vec::new(),
         _ => spans,

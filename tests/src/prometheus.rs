@@ -46,6 +46,7 @@ impl Prometheus {
             scratch.path().join("rules.yml"),
             format!("groups: [{{name: rayos, rules: [{{alert: fault, expr: '{alert}'}}]}}]\n"),
         )?;
+
         // If another program takes the port in the meantime, Prometheus exits and the test fails.
         let port = TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port();
         let program = process::find_program("prometheus").context("no Prometheus")?;
@@ -58,6 +59,7 @@ impl Prometheus {
             .stderr(File::create(scratch.path().join("log"))?)
             .spawn()
             .context("cannot start Prometheus")?;
+
         let prometheus = Prometheus {
             _child: process::KillOnDrop(child),
             port,

@@ -66,12 +66,14 @@ impl Screenshot {
         let cell_height = size.val();
         let margin = cell_width;
         let height = self.pixels.len() / self.width.max(1);
+
         let letters: Vec<(char, Vec<u8>)> = (' '..='~')
             .filter_map(|letter| {
                 let raster = get_raster(letter, FontWeight::Regular, size)?;
                 Some((letter, raster.pixels().to_vec()))
             })
             .collect();
+
         let mut known: HashMap<Vec<u8>, char> = HashMap::new();
         let mut text = String::new();
         for top in (margin..(height + 1).saturating_sub(margin + cell_height)).step_by(cell_height)

@@ -72,6 +72,7 @@ pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
     if path.join("Cargo.toml").exists() {
         return build_crate(&path, &module).map(|()| module);
     }
+
     let output = module.display().to_string();
     let mut command = match source.rsplit('.').next() {
         Some("c") => c_compiler()?,
@@ -88,6 +89,7 @@ pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
         ),
         _ => bail!("no compiler is known for {source}"),
     };
+
     if source.ends_with(".zig") {
         command.arg(format!("-femit-bin={output}"));
     } else {

@@ -42,15 +42,18 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         print!("{table}");
         return Ok(ExitCode::SUCCESS);
     };
+
     if !targets.contains_key(target) {
         bail!(UserError(format!(
             "unknown target \"{target}\"; `cargo xtask fuzz` lists them"
         )));
     }
+
     doctor::ensure_installed(&[Purpose::Fuzz])?;
     let directory = workspace::target_dir().join("fuzzing").join(target);
     let corpus = directory.join("corpus");
     fs::create_dir_all(&corpus)?;
+
     let error = workspace::cargo()
         .env("RUSTFLAGS", RUSTFLAGS)
         .args([

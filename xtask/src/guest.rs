@@ -182,20 +182,24 @@ pub fn make_disk(
         .with_device(Device::user_network())
         .with_device(Device::disk(image));
     config.build = build;
+
     let mut session = Session::boot(&config)?;
     cluster::format_disk(&mut session)?;
+
     let mut run = |command: &str| {
         let answer = session.run_within(command, TIMEOUT)?;
         ensure!(answer.ok, "{command}: {}", answer.output);
         Ok(())
     };
     run("ls")?;
+
     for name in [KERNEL, RAM_DISK] {
         let path = directory.join(name);
         let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
         let (port, _) = serve_once(bytes)?;
         run(&format!("net fetch http://10.0.2.2:{port}/ -o {name}"))?;
     }
+
     commands
         .iter()
         .copied()

@@ -187,6 +187,7 @@ fn run_cargo(build: BuildProfile, is_own: bool) -> anyhow::Result<()> {
             ))
         }
     };
+
     if !is_own {
         let mut cargo = toolchain.cargo("clean");
         cargo.arg("--quiet");
@@ -194,6 +195,7 @@ fn run_cargo(build: BuildProfile, is_own: bool) -> anyhow::Result<()> {
         cargo.args(["--profile", build.name()]);
         progress::run("cleaning", &mut cargo, Deadline::after(BUILD_TIMEOUT))?;
     }
+
     let mut cargo = toolchain.cargo("build");
     cargo.args(["--package", "rayos-kernel", "--bin", "rayos"]);
     cargo.args(["--profile", build.name()]);
@@ -205,6 +207,7 @@ fn run_cargo(build: BuildProfile, is_own: bool) -> anyhow::Result<()> {
         &mut cargo,
         Deadline::after(BUILD_TIMEOUT),
     )?;
+
     // Kernel backtraces need the embedded symbols to show function names and lines.
     symbols::embed(&build.elf())?;
     Ok(())

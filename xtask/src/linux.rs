@@ -388,6 +388,7 @@ fn other_kernel(
 
 fn fetch(packages: &[&str], destination: &Path, modules: &[&str]) -> anyhow::Result<()> {
     let package = newest_package(packages)?;
+
     let scratch = workspace::TempDir::new().context("cannot create a temporary directory")?;
     eprintln!("+ apt-get download {package}");
     let mut download = Command::new("apt-get");
@@ -406,6 +407,7 @@ fn fetch(packages: &[&str], destination: &Path, modules: &[&str]) -> anyhow::Res
             output.stderr.trim()
         );
     };
+
     let unpacked = scratch.path().join("unpacked");
     let mut unpack = Command::new("dpkg-deb");
     unpack.arg("-x").arg(archive).arg(&unpacked);
@@ -416,6 +418,7 @@ fn fetch(packages: &[&str], destination: &Path, modules: &[&str]) -> anyhow::Res
     let Some(kernel) = kernel.filter(|_| output.success) else {
         bail!("{package} has no kernel in it: {}", output.stderr.trim());
     };
+
     let name = kernel.file_name().context("a kernel without a name")?;
     let version = version_of(&kernel).context("a kernel without a version")?;
     cache_modules(

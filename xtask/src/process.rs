@@ -57,6 +57,7 @@ pub fn output_with_input(
     let mut child = command
         .spawn()
         .with_context(|| format!("cannot start {name}"))?;
+
     if let Some(mut stdin) = child.stdin.take() {
         // The child may exit without reading its input.
         let input = input.to_vec();
@@ -65,6 +66,7 @@ pub fn output_with_input(
     let stdout = collect(child.stdout.take());
     let stderr = collect(child.stderr.take());
     let status = wait_or_kill(child, &name, deadline)?;
+
     let text = |thread: std::thread::JoinHandle<Vec<u8>>| {
         String::from_utf8_lossy(&thread.join().unwrap_or_default()).into_owned()
     };

@@ -127,6 +127,7 @@ pub fn run_with_output(
         .env("CARGO_TERM_PROGRESS_WIDTH", "100")
         .env("CARGO_TERM_COLOR", "never");
     let (mut child, lines) = spawn(command)?;
+
     let mut task = Task::start(label);
     let mut output = String::new();
     let mut detail = String::new();
@@ -145,10 +146,12 @@ pub fn run_with_output(
         }
         task.update(&detail);
     }
+
     let Some(status) = process::wait(&mut child, deadline)? else {
         process::kill_tree(&mut child);
         bail!("{label} timed out:\n{}", output.trim_end());
     };
+
     let elapsed = task.elapsed();
     drop(task);
     if status.success() && elapsed >= REFRESH_INTERVAL {

@@ -138,6 +138,7 @@ impl MachineOptions {
         if let Some(interface) = self.tpm {
             config = with_tpm(config, interface, self.tpm_state.as_deref())?;
         }
+
         if self.no_devices {
             return Ok(config);
         }
@@ -147,6 +148,7 @@ impl MachineOptions {
             }
             return Ok(config);
         }
+
         let disk = match &self.disk {
             Some(path) if !path.exists() => bail!(
                 "there is no {0}; make an empty disk with: truncate -s 4G {0}",
@@ -160,6 +162,7 @@ impl MachineOptions {
                 disk.image
             }
         };
+
         config
             .virtio
             .extend(devices::defaults(self.net.0.clone(), &self.mac, &disk));

@@ -48,6 +48,7 @@ impl StockRegistry {
             Command::new("python3").arg(script).arg(storage.path()),
             TIMEOUT,
         )?;
+
         let address = TcpListener::bind((host, 0))?.local_addr()?;
         let config = storage.path().join("registry.yml");
         let root = storage.path().display();
@@ -59,6 +60,7 @@ impl StockRegistry {
             text += &format!("auth: {{htpasswd: {{realm: tests, path: '{root}/htpasswd'}}}}\n");
         }
         fs::write(&config, text)?;
+
         let mut command = command_in("docker-registry", namespace);
         command
             .arg("serve")
@@ -66,11 +68,13 @@ impl StockRegistry {
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         let registry = process::spawn_long_lived(command)?;
+
         let started = Instant::now();
         while TcpStream::connect(address).is_err() {
             ensure!(started.elapsed() < TIMEOUT, "the registry does not start");
             std::thread::sleep(Duration::from_millis(20));
         }
+
         Ok(Self {
             port: address.port(),
             namespace: namespace.map(Path::to_path_buf),

@@ -107,6 +107,7 @@ fn choose(
             .filter(|it| it.has_source())
             .map(|it| (it, CoreOrigin::DebianSource)),
     ];
+
     let mut without_linker = None;
     for (compiler, origin) in candidates.into_iter().flatten() {
         let linker = if compiler.has_linker() {
@@ -118,6 +119,7 @@ fn choose(
             without_linker.get_or_insert(origin);
             continue;
         }
+
         return SearchOutcome::Found(Toolchain {
             origin,
             cargo: compiler.cargo.clone(),
@@ -278,6 +280,7 @@ fn compiler(cargo: &Path, rustc: &Path, environment: Environment) -> anyhow::Res
         process::output(&mut command, Deadline::after(RESPONSE_TIMEOUT))
     };
     let silent = || format!("cannot get the version and sysroot of {}", rustc.display());
+
     let output = ask(&["--version"])?;
     let version = output
         .stdout
@@ -288,6 +291,7 @@ fn compiler(cargo: &Path, rustc: &Path, environment: Environment) -> anyhow::Res
     let sysroot = Some(output.stdout.trim())
         .filter(|path| path.starts_with('/'))
         .with_context(silent)?;
+
     anyhow::ensure!(
         version_numbers(version).is_some_and(|version| version >= RUST_VERSION_MIN),
         "{} is {version}, older than {}.{}",

@@ -105,6 +105,7 @@ fn main() -> std::io::Result<()> {
         let bytes = std::fs::read(&file)?;
         let trace =
             AllocationTrace::new(bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes));
+
         println!(
             "\n{file}: {} calls, at most {} KiB in use",
             trace.recorded,
@@ -114,6 +115,7 @@ fn main() -> std::io::Result<()> {
             "{:24}{:>10}{:>10}{:>10}",
             "allocator", "median ns", "worst ns", "waste KiB"
         );
+
         let show = |name: &str, region: &mut dyn Region| {
             let Some(cost) = trace.measure_cost(region, || begun.elapsed().as_nanos() as u64)
             else {
@@ -123,9 +125,11 @@ fn main() -> std::io::Result<()> {
             let waste = (cost.touched_bytes - trace.peak_bytes) >> 10;
             println!("{name:24}{median:10.1}{:10}{waste:10}", cost.worst_ns);
         };
+
         for strategy in STRATEGIES {
             show(strategy.name, &mut *(strategy.manage)(&mut memory));
         }
+
         let start = memory.as_mut_ptr().cast::<u8>();
         // SAFETY: only one allocator uses the memory at a time.
         unsafe {
@@ -140,7 +144,9 @@ fn main() -> std::io::Result<()> {
             buddy.init(start as usize, REGION_BYTES);
             show("buddy_system_allocator", &mut buddy);
         }
+
         show("mimalloc", &mut mimalloc::MiMalloc);
+
         let mut tables = [0; BuddyAllocator::words_for(FRAMES.end)];
         let mut ours = BuddyAllocator::new(&mut tables);
         let mut peer = FrameAllocator::new();
@@ -149,5 +155,6 @@ fn main() -> std::io::Result<()> {
         show("buddy, in frames", &mut InFrames(ours));
         show("FrameAllocator", &mut InFrames(peer));
     }
+
     Ok(())
 }

@@ -143,6 +143,7 @@ impl Anchors {
         if self.pending.is_some_and(|(other, _)| other == anchor) {
             self.pending = None;
         }
+
         let record = AnchorRecord {
             number: self.next,
             anchor,
@@ -150,6 +151,7 @@ impl Anchors {
             result,
         };
         self.next += 1;
+
         let was_failing = core::mem::replace(&mut self.is_failing, result.is_err());
         // Consecutive failures share one record, so that they do not evict successful anchors.
         if was_failing && self.is_failing {
@@ -157,12 +159,14 @@ impl Anchors {
         } else {
             self.records.push(record);
         }
+
         if result.is_ok() {
             self.newest = Some(record);
         } else {
             self.failures += 1;
             self.retry_at = now + RETRY_AFTER;
         }
+
         (was_failing != self.is_failing).then_some(record)
     }
 

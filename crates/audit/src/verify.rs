@@ -214,10 +214,12 @@ impl ChainCheck {
             let mut later = (self.index + 1..).map_while(|index| source.number(index));
             later.any(|number| number == wanted)
         };
+
         let is_first = self.index == 0;
         if is_first && linked.entry.chain_hash(&self.at.hash) == *linked.hash {
             return ChainFinding::Base { entries: number };
         }
+
         if is_later(expected) {
             let is_in_range = (expected..source.head().entries).contains(&number);
             return if is_in_range && !is_later(number) {
@@ -229,6 +231,7 @@ impl ChainCheck {
                 self.inserted(linked)
             };
         }
+
         // The expected number does not occur: either this entry was renumbered, or the expected
         // one is missing.
         let next = source.number(self.index + 1);
@@ -236,6 +239,7 @@ impl ChainCheck {
         if is_in_position && !links_to_next(linked, source) {
             return ChainFinding::Changed { number: expected };
         }
+
         let numbers = (self.index..).map_while(|index| source.number(index));
         let known = expected + 1..source.head().entries;
         match numbers.filter(|number| known.contains(number)).min() {
@@ -425,6 +429,7 @@ impl AuditTrail {
                 next_slice_at: now,
             });
         }
+
         let is_waited_for = !verification.waiting.is_empty();
         let Some(run) = &mut verification.running else {
             return;
@@ -432,6 +437,7 @@ impl AuditTrail {
         if !is_waited_for && now < run.next_slice_at {
             return;
         }
+
         run.next_slice_at = now + PAUSE;
         run.slices += 1;
         for _ in 0..SLICE_ENTRIES {
@@ -508,6 +514,7 @@ impl AuditTrail {
         let is_match = |sealed: &SealedEntry| sealed.entry.number == number;
         let index = entries.iter().position(is_match);
         let index = index.ok_or("no entry with that number in memory; see audit tail")?;
+
         match tamper {
             TamperKind::Change | TamperKind::Rewrite => {
                 entries[index].entry.text = AuditText::new("nothing happened");
@@ -541,6 +548,7 @@ impl AuditTrail {
                 entries.insert(index, SealedEntry { entry, hash });
             }
         }
+
         self.verification.restart();
         Ok(())
     }

@@ -129,6 +129,7 @@ fn compare_all(
             hardware_bytes_per_s: hardware.filter(|_| is_offered),
         }
     };
+
     let gcm = Aes128Gcm::new(&[1; 16].into());
     let aes256 = Aes256::new(&[2; 32].into());
     let aes = compare("aes", offered.aes.is_some(), &|with, sample| {
@@ -137,19 +138,23 @@ fn compare_all(
             .apply_with(with, Direction::Encrypt, front.as_chunks_mut().0);
         aes256.apply_with(with, Direction::Decrypt, back.as_chunks_mut().0);
     });
+
     let ghash = compare("ghash", offered.ghash.is_some(), &|with, sample| {
         let hash = gcm.ghash_with(with, &[sample]);
         sample[..16].copy_from_slice(&hash.to_le_bytes());
     });
+
     let sha256 = compare("sha256", offered.sha256.is_some(), &|with, sample| {
         let mut state = digest::INITIAL_STATE;
         digest::compress_with(with, &mut state, sample.as_chunks().0);
         sample[..32].copy_from_slice(state.map(u32::to_le_bytes).as_flattened());
     });
+
     let crc32c = compare("crc32c", offered.crc32c.is_some(), &|with, sample| {
         let crc = crc32c::extend_with(with, 0, sample);
         sample[..4].copy_from_slice(&crc.to_le_bytes());
     });
+
     let chosen = Instructions {
         aes: offered.aes.filter(|_| aes.outcome == Outcome::Used),
         ghash: offered.ghash.filter(|_| ghash.outcome == Outcome::Used),

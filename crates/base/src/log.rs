@@ -327,6 +327,7 @@ impl LogRateLimiter {
             window_start: now,
             written: 1,
         };
+
         // Compare line numbers first: they differ more often than file names and are cheaper to compare.
         let is_same =
             |site: &LogSite| site.location.line() == location.line() && site.location == location;
@@ -341,6 +342,7 @@ impl LogRateLimiter {
             }
             return true;
         };
+
         if site.suppressed == 0 && site.is_expired(now) {
             *site = new;
             return true;
@@ -349,6 +351,7 @@ impl LogRateLimiter {
             site.written += 1;
             return true;
         }
+
         self.flooding += usize::from(site.suppressed == 0);
         site.suppressed += 1;
         self.suppressed += 1;

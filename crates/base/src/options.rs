@@ -68,6 +68,7 @@ pub fn parse_options<T>(
                 excerpt(word),
             )));
         };
+
         let value = match choice.expected {
             "" => Some(&""),
             _ if name.ends_with('=') => (!attached.is_empty()).then_some(&attached),
@@ -76,6 +77,7 @@ pub fn parse_options<T>(
         let name = choice.long_name();
         let value =
             value.ok_or_else(|| Failure::malformed(format_args!("{name} needs a value")))?;
+
         (choice.set)(settings, value).ok_or_else(|| {
             let value = excerpt(value);
             let expected = choice.expected;
@@ -84,6 +86,7 @@ pub fn parse_options<T>(
             ))
         })?;
     }
+
     Ok(())
 }
 

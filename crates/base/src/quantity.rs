@@ -58,6 +58,7 @@ impl Quantity {
             Some(rest) => (-1, rest),
             None => (1, text),
         };
+
         if let Some(digits) = text.strip_prefix("0x") {
             let number = u64::from_str_radix(digits, 16).ok()?;
             return Some(Self {
@@ -65,6 +66,7 @@ impl Quantity {
                 denominator: 1,
             });
         }
+
         let is_digit = |character: char| character.is_ascii_digit() || character == '.';
         let end = text.find(|character| !is_digit(character));
         let (number, name) = text.split_at(end.unwrap_or(text.len()));
@@ -72,12 +74,14 @@ impl Quantity {
         if whole.is_empty() || decimals.len() > DECIMALS_MAX {
             return None;
         }
+
         let scale = 10u64.pow(decimals.len() as u32);
         let decimals = match decimals {
             "" => 0,
             digits => digits.parse::<u64>().ok()?,
         };
         let mantissa = i128::from(whole.parse::<u64>().ok()?) * i128::from(scale);
+
         let (factor, divisor) = factor_of(name.trim(), unit)?;
         let numerator = (mantissa + i128::from(decimals)).checked_mul(i128::from(factor))?;
         Some(Self {

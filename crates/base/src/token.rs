@@ -199,6 +199,7 @@ mod tests {
     fn secrets_are_redacted_in_debug_output_and_settings() {
         let token = Token::parse("secret-secret").unwrap();
         assert_eq!(format!("{token:?}"), "(hidden)");
+
         let cases = [
             (
                 "debug=1 token=secret-secret ip=dhcp",
@@ -231,6 +232,7 @@ mod tests {
         for (given, shown) in cases {
             assert_eq!(redacted::<256>(given).as_str(), shown);
         }
+
         assert!(!redacted::<20>("token=secret-secret token=secret-secret").contains("secret"));
     }
 }

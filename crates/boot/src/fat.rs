@@ -30,6 +30,7 @@ impl RootFile {
         disk(0, sector)?;
         let first = u32::from_le_bytes(field(sector, SECOND_ENTRY_START_AT));
         let start = u64::from(first) * SECTOR_BYTES as u64;
+
         disk(start, sector)?;
         let [sector_bytes, reserved, root_entries, table_sectors] =
             [11, 14, 17, 22].map(|at| u64::from(u16::from_le_bytes(field(sector, at))));
@@ -37,15 +38,18 @@ impl RootFile {
         if !sector[54..].starts_with(b"FAT16") || cluster_bytes < SECTOR_BYTES {
             return Err(DAMAGED);
         }
+
         let table_offset = start + reserved * sector_bytes;
         let root_offset = table_offset + u64::from(sector[16]) * table_sectors * sector_bytes;
         let data_offset = root_offset + root_entries * ENTRY_BYTES as u64;
+
         let (stem, extension) = name.split_once('.').unwrap_or((name, ""));
         let is = |padded: &[u8], text: &str| {
             padded
                 .trim_ascii_end()
                 .eq_ignore_ascii_case(text.as_bytes())
         };
+
         for offset in (root_offset..data_offset).step_by(SECTOR_BYTES) {
             disk(offset, sector)?;
             for entry in sector.chunks(ENTRY_BYTES) {
@@ -66,6 +70,7 @@ impl RootFile {
                 }
             }
         }
+
         Err(LoadError::NotFound(name))
     }
 

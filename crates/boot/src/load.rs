@@ -89,11 +89,13 @@ pub fn load(
         Some(_) => config,
         None => crate::load_settings(firmware, config).unwrap_or(config),
     };
+
     let payload = Payload {
         kernel: &[],
         config,
     };
     payload.announce(firmware, "loading the kernel");
+
     let is_trusted = |package: &UpdatePackage, kernel: &[u8]| {
         let is_intact = package.digest == sha256(kernel);
         match manifest {
@@ -106,6 +108,7 @@ pub fn load(
     if let Some(kernel) = load_update(firmware, &is_trusted) {
         return Ok(Payload { kernel, config });
     }
+
     let kernel = firmware.read_file(KERNEL_FILE)?;
     if manifest.is_some_and(|it| it.kernel != sha256(kernel)) {
         return Err(LoadError::NotSigned(KERNEL_FILE));
@@ -133,6 +136,7 @@ fn load_update<F: Firmware>(
     firmware.read_disk(firmware.sector_bytes()?, header).ok()?;
     firmware.read_disk(STATE_OFFSET, sector).ok()?;
     let state = BootState::parse(header, sector)?;
+
     let record = |firmware: &mut F, trial: TrialState| {
         firmware.write_disk(STATE_OFFSET + TRIAL_AT as u64, &[trial as u8])
     };
@@ -152,16 +156,20 @@ fn load_update<F: Firmware>(
             slot.package.name()
         ));
     };
+
     if state.trial == TrialState::Pending {
         match record(firmware, TrialState::Started).and_then(|()| read(firmware, &state.new)) {
             Ok(kernel) => return Some(kernel),
             Err(error) => skip(firmware, &state.new, error),
         }
     }
+
+    // The new kernel could not be loaded, or an earlier boot started it and never confirmed it.
     if matches!(state.trial, TrialState::Pending | TrialState::Started) {
         // If this write fails, the next boot repeats it.
         let _ = record(firmware, TrialState::Failed);
     }
+
     let good = Some(&state.good).filter(|it| it.package.bytes > 0)?;
     read(firmware, good)
         .map_err(|error| skip(firmware, good, error))

@@ -42,10 +42,12 @@ impl<'a> ConfigFile<'a> {
             resources: BTreeMap::new(),
         };
         file.check_bounds(heap_bytes)?;
+
         let root = DeTable::parse(text).map_err(|error| {
             file.error_at(error.span().unwrap_or_default().start, error.message())
         });
         let mut root = root?.into_inner();
+
         // An empty file, as from a failed download, must not remove everything.
         let version = root.remove("version").ok_or_else(|| {
             file.error_at(0, format_args!("missing \"version = {FILE_VERSION}\""))
@@ -56,6 +58,7 @@ impl<'a> ConfigFile<'a> {
                 format_args!("unsupported version; expected {FILE_VERSION}"),
             ));
         }
+
         let nodes = root.remove("node");
         file.add_section(None, root)?;
         for (number, section) in nodes.map_or(Ok(DeTable::new()), |it| file.table(it))? {
@@ -65,6 +68,7 @@ impl<'a> ConfigFile<'a> {
             })?;
             file.add_section(Some(node), file.table(section)?)?;
         }
+
         Ok(file)
     }
 
@@ -114,6 +118,7 @@ impl<'a> ConfigFile<'a> {
         let mut brackets = 0_usize;
         let mut dots = 0;
         let mut needed = self.text.len() * HEAP_PER_BYTE;
+
         for token in toml_parser::Source::new(self.text).lex() {
             needed += HEAP_PER_TOKEN;
             match token.kind() {
@@ -131,10 +136,12 @@ impl<'a> ConfigFile<'a> {
                 TokenKind::Equals | TokenKind::Comma | TokenKind::Newline => dots = 0,
                 _ => {}
             }
+
             if brackets.max(dots) > DEPTH_MAX {
                 return Err(self.error_at(token.span().start(), "nested too deeply"));
             }
         }
+
         if needed > heap_bytes {
             Err("not enough free memory to read the file; see mem".into())
         } else {
@@ -158,6 +165,7 @@ impl<'a> ConfigFile<'a> {
                     format_args!("unknown kind \"{}\"; {hint}", excerpt(word.get_ref())),
                 ));
             };
+
             let kind = schema.kind.name;
             match (schema.kind.scope, node) {
                 (Scope::Node, None) => {

@@ -184,6 +184,7 @@ impl ConfigReplica {
     ) -> ConfigProposal {
         let number = self.revision + 1;
         let record = self.record(info, changes);
+
         let mut writes =
             Vec::from_iter(changes.iter().map(|ResourceChange { key, new, .. }| {
                 let field = format!("{}/{}/{}", key.node.unwrap_or(0), key.kind, key.name);
@@ -197,12 +198,14 @@ impl ConfigReplica {
             format!("history/{number}"),
             postcard::to_allocvec(&record).ok(),
         ));
+
         let dropped = if keeps_history {
             history::evict(&self.history, &record)
         } else {
             self.history.keys().copied().collect()
         };
         writes.extend(dropped.iter().map(|it| (format!("history/{it}"), None)));
+
         ConfigProposal {
             expected: (self.revision > 0).then(|| self.revision.to_string()),
             writes,

@@ -117,6 +117,7 @@ impl Configuration {
         };
         let before = claims_of(old);
         let after = claims_of(self);
+
         let mut capacities = SortedMap::new();
         for change in &changes {
             let key = &change.key;
@@ -128,10 +129,12 @@ impl Configuration {
                     capacities.insert(claim.table, claim.capacity);
                 }
             }
+
             if has_grown && key.visibility(schemas) != Visibility::Internal {
                 self.set_owner(key, user);
             }
         }
+
         let is_own = |key| self.owner(key).as_deref() == Some(user);
         let own = Vec::from_iter(after.keys().filter(|key| is_own(*key)));
         for (table, capacity) in capacities {

@@ -93,6 +93,7 @@ fn errors_name_their_line() {
         let error = ConfigFile::parse(&text, SCHEMAS, HEAP_BYTES).err().unwrap();
         assert!(error.text.starts_with(expected), "{body}: {}", error.text);
     }
+
     assert!(ConfigFile::parse("", SCHEMAS, HEAP_BYTES).is_err());
 }
 

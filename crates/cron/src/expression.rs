@@ -104,6 +104,7 @@ impl Expression {
                 "the schedule is longer than {TEXT_BYTES_MAX} bytes"
             ));
         }
+
         let text = match text {
             "@hourly" => "0 * * * *",
             "@daily" | "@midnight" => "0 0 * * *",
@@ -116,6 +117,7 @@ impl Expression {
         let [minute, hour, day, month, weekday] = fields[..] else {
             return Err("invalid schedule; expected \"MINUTE HOUR DAY MONTH WEEKDAY\" in quotes, or a name such as @daily".into());
         };
+
         let weekdays = WEEKDAY.parse(weekday)?;
         let expression = Self {
             minutes: MINUTE.parse(minute)?,
@@ -126,6 +128,7 @@ impl Expression {
             weekdays: weekdays | (weekdays >> 7),
             needs_both_days: day.starts_with('*') || weekday.starts_with('*'),
         };
+
         if expression.next_after(0).is_none() {
             return Err("the schedule is never due: none of its months has such a day".into());
         }

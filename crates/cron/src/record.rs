@@ -333,6 +333,7 @@ impl JobRecord {
             active.run.reason.clear();
             active.since_ms = time.store_ms;
         }
+
         let Some(ActiveRun { mut run, stop, .. }) = self.active.take_if(|_| has_ended) else {
             return;
         };
@@ -344,11 +345,13 @@ impl JobRecord {
             None if status.exit_code == Some(0) => RunResult::Succeeded,
             None => RunResult::Failed,
         };
+
         if has_started && !status.is_lost() {
             let times = status.finished_unix_ns.zip(run.started_unix_ns);
             run.duration_ns = times.and_then(|(end, start)| end.checked_sub(start));
             run.exit_code = status.exit_code;
         }
+
         if !status.error.is_empty() {
             run.set_reason(&status.error);
         } else if status.is_oom_killed {
@@ -356,6 +359,7 @@ impl JobRecord {
         } else if !has_started && run.reason.is_empty() {
             run.set_reason("it did not start");
         }
+
         self.count(run.result, 1, time);
         self.remember(run);
     }

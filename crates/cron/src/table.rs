@@ -105,12 +105,14 @@ impl JobTable {
         if let Some(name) = self.records.keys().find(|it| !self.jobs.contains_key(*it)) {
             update = update.require(name, self.unchanged(name)).delete(name);
         }
+
         let mut changes = 0;
         for (name, job) in &self.jobs {
             let old = self.records.get(name);
             if changes == CHANGES_MAX || old.is_some_and(|it| it.is_idle(job, time)) {
                 continue;
             }
+
             let mut record = old.cloned().unwrap_or_else(|| JobRecord::new(new_id()));
             if let Some(active) = &mut record.active {
                 let (status, has_ended) = if active.run.is_exec {
@@ -121,6 +123,7 @@ impl JobTable {
                 record.on_status(&status, has_ended, time);
             }
             record.step(job, time);
+
             if old != Some(&record) {
                 update = update
                     .require(name, self.unchanged(name))
@@ -128,6 +131,7 @@ impl JobTable {
                 changes += 1;
             }
         }
+
         update
     }
 
@@ -188,11 +192,13 @@ fn follow_container(
     let Some(retained) = planned(&state.plan, name, active.key) else {
         return (RunStatus::default(), false);
     };
+
     let run = &mut active.run;
     if retained.status.run > 0 {
         run.node = Some(retained.node);
         run.replica = Some(retained.id);
     }
+
     // Only the first reason is kept, because each change is a write.
     if run.result == RunResult::Pending && run.reason.is_empty() {
         match rollout_progress(state, name) {
@@ -201,6 +207,7 @@ fn follow_container(
             _ => {}
         }
     }
+
     (
         retained.status.clone(),
         state.has_ended(name, REQUEST_NUMBER),

@@ -37,6 +37,7 @@ fn due_times_follow_crontab_and_daylight_saving_time() {
         let mut time = tz::UtcDateTime::new(2027, 1, 1, 0, 0, 0, 0)
             .unwrap()
             .unix_time();
+
         for due in expected.split(' ') {
             time = calendar.next_after(time).unwrap();
             let text = calendar.format(time).unwrap().replace("2027-", "");

@@ -104,6 +104,7 @@ impl TokenBuffer {
         let mut state = LexerState::Normal;
         let mut characters = line[raw_start..].char_indices().peekable();
         let mut raw_end = line.len();
+
         while let Some((offset, character)) = characters.next() {
             let here = raw_start + offset;
             match (state, character) {
@@ -128,6 +129,7 @@ impl TokenBuffer {
                 _ => self.push_char(character),
             }
         }
+
         *at = raw_end;
         let raw = raw_start..raw_end;
         let text = text_start..self.text.len();
@@ -165,6 +167,7 @@ pub fn redact_environment(line: &str) -> Cow<'_, str> {
     if buffer.tokenize(line).is_err() {
         return format!("{before_values}={REDACTED}").into();
     }
+
     let mut shown = String::new();
     let mut copied = 0;
     let mut follows_option = false;
@@ -177,6 +180,7 @@ pub fn redact_environment(line: &str) -> Cow<'_, str> {
         let Token::Word { text, raw } = token else {
             continue;
         };
+
         let word = &buffer.text()[text.clone()];
         has_options_ended |= word == "--";
         let has_option = word.starts_with("--env=") || word.starts_with("-e=");
@@ -191,8 +195,10 @@ pub fn redact_environment(line: &str) -> Cow<'_, str> {
             shown.push_str(REDACTED);
             copied = raw.end;
         }
+
         follows_option = matches!(word, "--env" | "-e");
     }
+
     shown.push_str(&line[copied..]);
     shown.into()
 }

@@ -55,6 +55,7 @@ impl<'a> ParsedLine<'a> {
         } else {
             text
         };
+
         match scratch.tokenize(text)? {
             LexerState::Normal => {}
             LexerState::InQuote { quote, at } => {
@@ -69,6 +70,7 @@ impl<'a> ParsedLine<'a> {
                 });
             }
         }
+
         let mut line = Self::default();
         let source = Source {
             typed: text,
@@ -109,6 +111,7 @@ impl<'a> ParsedLine<'a> {
                 None => ParseError::NoCommand,
             });
         }
+
         let filters_start = self.filters.len();
         let has_flag = tokens.iter().any(|t| matches!(t, Token::JsonFlag { .. }));
         let mut format = has_flag.then_some(OutputFormat::Json);
@@ -125,6 +128,7 @@ impl<'a> ParsedLine<'a> {
                 return Err(ParseError::TooManyFilters);
             }
         }
+
         self.commands
             .push(Parts {
                 watch,
@@ -489,6 +493,7 @@ mod tests {
             (&many_commands, "too many commands in one line (at most 16)"),
             (&long, "line too long: 2000 bytes (at most 1024)"),
         ];
+
         for (line, expected) in cases {
             assert_eq!(error(line), expected, "{line}");
         }

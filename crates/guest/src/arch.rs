@@ -82,6 +82,7 @@ extern "C" fn begin(parameters: *const u8) -> ! {
             .init(HEAP_START as *mut u8, ARENA as usize - HEAP_START);
         let top: *const u64;
         asm!("mov {}, cr3", out(reg) top);
+
         // Map the devices, and the first GiB above them.
         for gib in [3, 4] {
             let directory = Direct::dma_alloc(1, BufferDirection::Both).0;
@@ -92,6 +93,7 @@ extern "C" fn begin(parameters: *const u8) -> ! {
                 .add(gib)
                 .write_volatile(directory | 3);
         }
+
         let segments = alloc::vec![0_u64, 0, 0x00af_9b00_0000_ffff, 0x00cf_9300_0000_ffff].leak();
         let gates = alloc::vec![0_u128; 256].leak();
         for (vector, handler) in [
@@ -104,6 +106,7 @@ extern "C" fn begin(parameters: *const u8) -> ! {
         }
         asm!("lgdt [{}]", in(reg) &TablePointer(31, segments.as_ptr() as u64));
         asm!("lidt [{}]", in(reg) &TablePointer(4095, gates.as_ptr() as u64));
+
         let number = |at: usize| parameters.add(at).cast::<u32>().read() as usize;
         // The third E820 entry covers the memory from 1 MiB to the devices.
         (
@@ -111,12 +114,14 @@ extern "C" fn begin(parameters: *const u8) -> ! {
             number(0x300) + (1 << 20),
         )
     };
+
     write_register(0x4b56_4d01, CLOCK | 1);
     write_register(0x832, 2 << 17 | u64::from(VECTOR));
     for pin in 4..12 {
         poke(IO_APIC, 0x10 + 2 * pin);
         poke(IO_APIC + 0x10, VECTOR);
     }
+
     write_port(SERIAL + 1, 1);
     crate::main(line.to_str().unwrap_or_default(), memory_bytes)
 }
@@ -228,9 +233,11 @@ pub fn swap_registers(value: u64) -> Vec<u64> {
             found.push(old);
         }};
     }
+
     let components = __cpuid_count(0xd, 0).eax;
     let has_avx_512 = components & 1 << 7 != 0;
     let has_keys = components & 1 << 9 != 0;
+
     // This happens only once, so that a lost XCR0 is noticed. PKRU works without its bit there.
     if __cpuid_count(1, 0).ecx & 1 << 27 == 0 {
         let cr4 = 1 << 5 | 1 << 9 | 1 << 18 | u64::from(has_keys) << 22;
@@ -239,6 +246,7 @@ pub fn swap_registers(value: u64) -> Vec<u64> {
             asm!("mov cr4, {}", "xsetbv", in(reg) cr4, in("eax") components & 0xff, in("ecx") 0, in("edx") 0)
         };
     }
+
     swap!(0, "mov rax, cr2; mov cr2, rsi");
     // QEMU 7.2 aborts if a guest writes CR8 while a virtual interrupt is pending, so take that interrupt first.
     swap!(0, "sti; mov rax, cr8; mov cr8, rsi; cli");
@@ -250,6 +258,7 @@ pub fn swap_registers(value: u64) -> Vec<u64> {
         0,
         "vextractf128 xmm0, ymm15, 1; movq rax, xmm0; movq xmm0, rsi; vinsertf128 ymm15, ymm15, xmm0, 1"
     );
+
     // SYSENTER_ESP, LSTAR, FS_BASE, KERNEL_GS_BASE and TSC_AUX.
     for register in [
         0x175_u32,
@@ -260,6 +269,7 @@ pub fn swap_registers(value: u64) -> Vec<u64> {
     ] {
         swap!(register, "rdmsr; xchg rax, rsi; wrmsr; xchg rax, rsi");
     }
+
     if has_keys {
         swap!(0, "rdpkru; xchg rax, rsi; wrpkru; xchg rax, rsi");
     }

@@ -76,18 +76,22 @@ impl Liar {
         ] {
             self.set(register, value);
         }
+
         (0..REQUESTS).for_each(|index| self.describe(index));
         poke(USED, 0);
         poke(OFFERED, REQUESTS << 16 | self.below(1 << 16));
         self.break_ring();
+
         self.set(0x44, 1);
         self.set(0x50, queue);
+
         // Occasionally reset the device while it is still processing requests.
         let end = now_us() + if self.below(16) == 0 { 0 } else { TIMEOUT_US };
         let is_broken = || peek(registers(self.slot) + STATUS) & NEEDS_RESET != 0;
         while peek(USED) >> 16 < REQUESTS && !is_broken() && now_us() < end {
             (0..8).for_each(|_| core::hint::spin_loop());
         }
+
         let seen = (peek(USED) >> 16).min(REQUESTS) + u32::from(is_broken());
         self.set(STATUS, 0);
         seen
@@ -105,6 +109,7 @@ impl Liar {
             poke(asked + 16, low << 16);
             poke(asked + 20, high << 16 | low >> 16);
         }
+
         let answered = if self.slot == BALLOON {
             ZEROS
         } else {
@@ -121,6 +126,7 @@ impl Liar {
                 poke(asked + offset, value);
             }
         }
+
         let words = [
             [
                 asked as u32,
@@ -133,8 +139,10 @@ impl Liar {
         for (word, value) in (0..).zip(words.as_flattened()) {
             poke(DESCRIPTORS + 32 * u64::from(index) + 4 * word, *value);
         }
+
         let pair = index / 2 * 4;
         poke(OFFERED + 4 + u64::from(pair), (pair + 2) << 16 | pair);
+
         if self.slot == BALLOON && index == 0 {
             // Overwrite data left by other devices, which the balloon could read as any page number.
             (1024..1280).for_each(|word| poke(ASKED + 4 * word, 4000));
@@ -147,6 +155,7 @@ impl Liar {
         let end = self.memory_bytes as u32;
         let far = self.pick(&[end - 1, end, 0xfeb0_0050, u32::MAX]);
         let word = self.pick(&WORDS);
+
         match self.below(12) {
             0 => poke(descriptor, far),
             1 => [0, 4]

@@ -30,6 +30,7 @@ fn main(command_line: &str, memory_bytes: usize) -> ! {
         .find_map(|word| word.strip_prefix("subnet=")?.parse().ok());
     let mut devices = Devices::new(subnet, memory_bytes);
     let mut line = String::new();
+
     say!("guest program runs");
     loop {
         while let Some(key) = arch::typed() {
@@ -37,6 +38,7 @@ fn main(command_line: &str, memory_bytes: usize) -> ! {
                 line.push(key.into());
                 continue;
             }
+
             let (command, number) = line.split_once(' ').unwrap_or((&line, ""));
             let number = number.parse().unwrap_or(0);
             let result = if command == "hostile" {
@@ -48,6 +50,7 @@ fn main(command_line: &str, memory_bytes: usize) -> ! {
             } else {
                 execute(&mut devices, command, number)
             };
+
             say!(
                 "{line}: {}.",
                 result.unwrap_or_else(|error| alloc::format!("{error:?}"))

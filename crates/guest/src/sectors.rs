@@ -51,7 +51,9 @@ pub fn check(rounds: usize) -> Result<usize> {
     let queue = VirtQueue::new(&mut registers, 0, false, false)?;
     registers.finish_init();
     let mut disk = BatchDriver(registers, queue);
+
     assert_eq!(disk.run(vec![request(GET_ID, 0, &[], 20)])?[..2], *b"0\0");
+
     let read_all = || vec![request(READ, FIRST, &[], COUNT * SECTOR_SIZE)];
     let mut model = disk.run(read_all())?;
     let mut right = 0;
@@ -70,11 +72,13 @@ pub fn check(rounds: usize) -> Result<usize> {
             sector += count + index % 2;
         }
         disk.run(batch)?;
+
         // Of these 20 sectors, only the whole block in the middle goes.
         let segment = [FIRST + 83, 20].map(usize::to_le_bytes);
         let discard = request(DISCARD, 0, segment.as_flattened(), 0);
         disk.run(vec![discard, request(FLUSH, 0, &[], 0)])?;
         model[89 * SECTOR_SIZE..97 * SECTOR_SIZE].fill(0);
+
         right += usize::from(disk.run(read_all())? == model);
     }
     Ok(right)

@@ -62,6 +62,7 @@ impl Kernel {
         let Some(Mapping::FixedAddress(direct_map)) = config.mappings.physical_memory else {
             return Err(DAMAGED);
         };
+
         let mut kernel = Self {
             entry: elf.ehdr.e_entry,
             root_table: allocate_array(firmware, 512, || 0)?.as_mut_ptr(),
@@ -72,6 +73,7 @@ impl Kernel {
             info: &mut allocate_array(firmware, 1, MaybeUninit::uninit)?[0],
             screen: None,
         };
+
         for segment in elf
             .segments()
             .ok_or(DAMAGED)?
@@ -81,8 +83,10 @@ impl Kernel {
             let bytes = elf.segment_data(&segment).map_err(|_| DAMAGED)?;
             kernel.map_segment(firmware, &segment, bytes)?;
         }
+
         kernel.map_direct(firmware, LOW_MEMORY)?;
         kernel.map_physical(firmware, 0, LOW_MEMORY)?;
+
         // The jump to the kernel must be executable, and UEFI may have put it above 4 GiB.
         let code = enter as *const () as u64;
         for frame in [code, code + PAGE_BYTES].map(|it| it - it % HUGE_PAGE_BYTES) {
@@ -196,6 +200,7 @@ impl Kernel {
             .then_some(ramdisk.as_ptr() as u64)
             .into();
         info.ramdisk_len = ramdisk.len() as u64;
+
         // SAFETY: `check_processor` found NX, and the new tables map `enter`, the stack and all that `info` points to.
         unsafe {
             // UEFI's exception handlers loop for ever. Without them, a kernel that faults before it has its own resets

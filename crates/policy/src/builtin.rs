@@ -66,6 +66,7 @@ pub(crate) fn contexts() -> impl Iterator<Item = SecurityContext> {
         capabilities: CapabilityBits::from_set(capabilities),
         is_trusted,
     };
+
     let [kernel, operator, api, visitor, load] = CONTEXT_NAMES;
     let all = CapabilitySet::ALL;
     let fixed = [
@@ -81,6 +82,7 @@ pub(crate) fn contexts() -> impl Iterator<Item = SecurityContext> {
         ),
         of(load, SensitivityLevel::Private, 900, DEVICES, false),
     ];
+
     fixed
         .into_iter()
         .chain((1..Tenant::STANDARD_COUNT).map(tenant))

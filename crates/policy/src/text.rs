@@ -97,6 +97,7 @@ impl Policy {
         let id = |index| field(words, index, crate::context::parse_id, InvalidUid);
         let name = |word: &str| is_valid_context_name(word).then(|| Name::truncated(word));
         let context = |index| field(words, index, name, NotAContextName);
+
         Ok(match (table, words.len()) {
             (PolicyTable::Rules, _) => {
                 let NewRule { rule, number } = parse_rule(words)?;

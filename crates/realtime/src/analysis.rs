@@ -226,6 +226,7 @@ impl Level {
             available: NEVER,
             is_required,
         };
+
         let mut below = horizon + 1;
         let mut min_slack = Some(NEVER);
         while check.is_passed()
@@ -237,15 +238,18 @@ impl Level {
             let work: Nanos = self.by_deadline().map(|it| demand(it, window)).sum();
             // Skip windows that are long enough to supply this demand: they cannot fail.
             below = self.time_for(work + blocking);
+
             if window.checked_sub(below) < min_slack {
                 min_slack = window.checked_sub(below);
                 check.needed = Some(below);
                 check.available = window;
                 check.blocking = blocking;
             }
+
             check.steps.push(window);
             check.needed = check.needed.filter(|_| check.steps.len() < STEPS_MAX);
         }
+
         (!check.steps.is_empty()).then_some(check)
     }
 

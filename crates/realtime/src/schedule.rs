@@ -123,11 +123,13 @@ impl Schedule {
         if now < self.idle_until {
             return (None, self.idle_until);
         }
+
         self.charge(now);
         let (rank, index, event) = self.update(now);
         if rank == Rank::NONE {
             self.idle_until = event;
         }
+
         if self.free_at > now
             && self
                 .all()
@@ -136,9 +138,11 @@ impl Schedule {
             // No task has reserved time left to use, so new tasks may start at once.
             self.free_at = now;
         }
+
         self.workers_pass = self.workers_pass.max(self.share_clock);
         self.running = Running::Unmetered;
         self.is_urgent = false;
+
         let others = ordinary.map_or(Rank::NONE, |band| Rank::new(band, self.workers_pass));
         if rank < others
             && let Some((runner, span)) = self.dispatch(index, now)
@@ -146,6 +150,7 @@ impl Schedule {
             self.is_urgent = rank < Rank::new(PriorityBand::Kernel, 0);
             return (Some(runner), event.min(now + span));
         }
+
         if others.is_in(PriorityBand::Share) && rank.is_in(PriorityBand::Share) {
             self.running = Running::Workers;
             self.share_clock = self.workers_pass;
@@ -217,11 +222,13 @@ impl Schedule {
             let members = self.all().filter(|it| it.spec.group == Some(index));
             chosen = members.min_by_key(|it| it.rank)?;
         }
+
         let wanted = chosen
             .spec
             .resource
             .filter(|_| chosen.claim == Claim::Wanted);
         let owner = wanted.and_then(|it| self.holder(it)).unwrap_or(chosen);
+
         // If the resource's holder has exhausted its budget, the waiting task pays for the holder's time.
         let payer = if owner.budget.left > 0 { owner } else { chosen };
         span = span.min(match payer.budget.left {
@@ -230,10 +237,12 @@ impl Schedule {
         });
         let payer = (!chosen.rank.is_in(PriorityBand::Background)).then_some(payer.index);
         let owner = owner.index;
+
         if chosen.rank.is_in(PriorityBand::Share) {
             self.share_clock = chosen.pass;
         }
         self.running = Running::Task { owner, payer };
+
         let task = self.task_mut(owner)?;
         if task.claim == Claim::Wanted {
             task.claim = Claim::Held;
@@ -244,6 +253,7 @@ impl Schedule {
                 .latency
                 .add(Duration::from_nanos(now.saturating_sub(at)));
         }
+
         let runner = match task.spec.resource {
             Some(Resource::Service(service)) if task.claim != Claim::None => service,
             _ => owner,

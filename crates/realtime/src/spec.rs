@@ -179,6 +179,7 @@ impl RealTimeSpec {
         let require = |is_met: bool, problem| if is_met { Ok(()) } else { Err(problem) };
         let is_server = self.algorithm.is_server();
         let is_cbs = self.algorithm == SchedulingAlgorithm::ConstantBandwidth;
+
         require(
             (PERIOD_MIN..=PERIOD_MAX).contains(&self.period),
             "--period must be from 100us to 1s",
@@ -191,6 +192,7 @@ impl RealTimeSpec {
             !self.has_budget() || (BUDGET_MIN..=self.deadline).contains(&self.budget),
             "--budget must be from 20us to the deadline",
         )?;
+
         require(
             !is_server || self.deadline == self.period,
             "cbs, sporadic and share take no --deadline",
@@ -207,6 +209,7 @@ impl RealTimeSpec {
             self.group.is_none() || !is_cbs && self.has_budget(),
             "cbs, share and services cannot be in a group",
         )?;
+
         let may_block = self.work == RealTimeWork::Periodic
             && self.group.is_none()
             && !is_server

@@ -133,6 +133,7 @@ impl Task {
             self.release(now);
         }
         let event = self.due().min(self.next_release);
+
         let since = match self.spec.work {
             RealTimeWork::Periodic => self
                 .job
@@ -145,10 +146,12 @@ impl Task {
             self.rank = Rank::NONE;
             return event;
         };
+
         if self.job.is_none() {
             self.watch_server(now, misses);
         }
         let refill = self.budget.serve(&self.spec, since, now);
+
         self.rank = if !self.spec.has_budget() {
             // Advance to the shared virtual time, so that a task gains no advantage from sleeping.
             self.pass = self.pass.max(share_clock);
@@ -160,6 +163,7 @@ impl Task {
         } else {
             Rank::NONE
         };
+
         event.min(refill)
     }
 

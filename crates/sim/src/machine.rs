@@ -161,6 +161,7 @@ impl SimMachine {
             missing: missing(&settings),
         };
         let inputs = inputs(&boot, &settings);
+
         Self {
             now: Instant::ZERO,
             shared_now: Arc::default(),

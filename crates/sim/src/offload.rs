@@ -26,6 +26,7 @@ pub fn apply(frame: &mut [u8], offload: Offload, send: &mut dyn FnMut(&[u8])) {
             let offset = usize::from(offset);
             let (headers, payload) = frame.split_at(usize::from(headers_bytes));
             let size = usize::from(segment_bytes).max(1);
+
             for (index, chunk) in payload.chunks(size).enumerate() {
                 let mut segment = [headers, chunk].concat();
                 let (link, tcp) = segment.split_at_mut(start);
@@ -35,6 +36,7 @@ pub fn apply(frame: &mut [u8], offload: Offload, send: &mut dyn FnMut(&[u8])) {
                     index,
                     tcp.len(),
                 );
+
                 let mut tcp = TcpPacket::new_unchecked(tcp);
                 tcp.set_seq_number(tcp.seq_number() + index * size);
                 if (index + 1) * size < payload.len() {
@@ -42,6 +44,7 @@ pub fn apply(frame: &mut [u8], offload: Offload, send: &mut dyn FnMut(&[u8])) {
                     tcp.set_psh(false);
                 }
                 tcp.set_checksum(sum.partial_sum());
+
                 complete(&mut segment, start, offset);
                 send(&segment);
             }

@@ -81,6 +81,7 @@ fn pack(workloads: &[(&str, Vec<Run>)]) -> Report {
     let columns =
         columns![requests strategy nodes bound packing_ratio decision_p50_ns decision_p99_ns];
     let mut table = report.table("packing", columns);
+
     for &(name, ref runs) in workloads {
         for strategy in PlacementStrategy::ALL {
             let mut nodes = 0;
@@ -95,11 +96,13 @@ fn pack(workloads: &[(&str, Vec<Run>)]) -> Report {
                     .cpu_percent
                     .div_ceil(NODE.cpu_percent)
                     .max(sum.memory_bytes.div_ceil(NODE.memory_bytes));
+
                 let enough = (min_nodes as u8..u8::MAX)
                     .find(|nodes| fits(&requests, *nodes, strategy, &mut times));
                 nodes += u64::from(enough.unwrap_or(u8::MAX));
                 bound += min_nodes;
             }
+
             times.sort();
             let [p50, p99] = [50, 99].map(|percent| times[times.len() * percent / 100]);
             let packing = Value::Ratio {
@@ -137,6 +140,7 @@ fn fits(
     for node in 1..=nodes {
         state.reports.entry(node).or_default().capacity = NODE;
     }
+
     for (id, needs) in (0..).zip(requests) {
         let service = &needs.group;
         let began = Instant::now();
@@ -150,6 +154,7 @@ fn fits(
             return false;
         };
         times.push(Duration::from_nanos(began.elapsed().as_nanos() as u64));
+
         let service = service.clone();
         let needs = needs.clone();
         state.plan.replicas.push(Replica {

@@ -26,24 +26,28 @@ pub fn sign_at(
     let day = &time[.."YYYYMMDD".len()];
     let scope = format!("{day}/a/s3/aws4_request");
     let date = format!("x-amz-date:{time}");
+
     let mut headers = [headers, &[&*date]].concat();
     headers.sort_unstable();
     let signed = Vec::from_iter(headers.iter().filter_map(|it| it.split(':').next())).join(";");
     let payload = headers
         .iter()
         .find_map(|it| it.strip_prefix("x-amz-content-sha256:"));
+
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let canonical = format!(
         "{method}\n{path}\n{query}\n{}\n\n{signed}\n{}",
         headers.join("\n"),
         payload.unwrap_or("UNSIGNED-PAYLOAD")
     );
+
     let digest = sha256(&[canonical.as_bytes()]);
     let key = scope.split('/').fold(format!("AWS4{secret}").into(), hmac);
     let signature = hmac(
         key,
         &format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", Hex(&digest)),
     );
+
     let headers = headers.join("\r\n");
     format!(
         "{method} {target} HTTP/1.1\r\n{headers}\r\nContent-Length: {length}\r\n\

@@ -97,6 +97,7 @@ fn the_container_that_uses_up_the_nodes_memory_is_paused_and_no_other() {
         rig::start_container(&mut world, name, &program).unwrap();
     }
     world.run_for(seconds(10));
+
     for _ in 0..600 {
         let cx = world.kernel(0).cx();
         let used: u64 = cx
@@ -108,6 +109,7 @@ fn the_container_that_uses_up_the_nodes_memory_is_paused_and_no_other() {
         world.machine(0).hardware.leaked_bytes = (249 << 20) + used;
         world.run_for(SECOND);
     }
+
     let containers = world.kernel(0).cx().get::<Containers>();
     let paused: Vec<_> = containers
         .table
@@ -134,11 +136,13 @@ fn a_reserve_keeps_new_containers_out_of_memory_that_will_be_needed() {
             &programs::leaking_program(0..1, 60_000).unwrap(),
         )
         .unwrap();
+
     // Leak 60 MiB per minute until 64 MiB are left.
     for second in 0..190 {
         world.machine(0).hardware.leaked_bytes = second << 20;
         world.run_for(SECOND);
     }
+
     let offered = |world: &mut World| {
         ResourceGauge::default()
             .capacity(world.kernel(0).cx())
@@ -150,11 +154,13 @@ fn a_reserve_keeps_new_containers_out_of_memory_that_will_be_needed() {
         offered(&mut world) < before,
         "the scheduler is offered the reserve"
     );
+
     let refused = world.exec(0, "containers run a.wasm --memory 1M").text;
     assert!(
         refused.contains("reserved for forecast growth"),
         "{refused}"
     );
+
     world.exec_ok(0, "predict reserve none; containers run a.wasm --memory 1M");
 }
 
@@ -192,20 +198,24 @@ fn forecasts_start_from_earlier_boots_and_warn_of_a_volume_that_fills_up() {
         &world.exec_ok(0, "predict space | match pool"),
         "too little history",
     );
+
     // The node runs for a few seconds a day.
     for day in 0..4 {
         for block in [2 * day, 2 * day + 1] {
             world.exec_ok(0, &format!("storage write ext4.db {} row", block * 4096));
         }
         world.run_for(seconds(2));
+
         world.feed(0, b"poweroff --force\n");
         let is_off = |world: &mut World| world.machine(0).power_actions.pop().is_some();
         assert!(world.run_until(seconds(30), is_off));
+
         let tomorrow = WallTime::EARLIEST_PLAUSIBLE + seconds((day + 1) * 24 * 3600);
         world.machine(0).settings.rtc = Some(tomorrow);
         world.power_cycle(0);
         world.run_for(seconds(3));
     }
+
     world.run_for(seconds(75));
     for (line, text) in [
         ("predict forecast memory_used_bytes", " 2h "),

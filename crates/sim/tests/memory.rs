@@ -122,12 +122,14 @@ fn exchanges(s3_secret: &str) -> Vec<Exchange> {
     const OK: &[u8] = b"HTTP/1.1 200";
     const SERVER_HELLO: &[u8] = b"\x16\x03\x03";
     const SSH_NEW_KEYS: &[u8] = b"\0\0\0\x0c\x0a\x15";
+
     let bearer = format!("Authorization: Bearer {TOKEN}\r\n");
     let padding = format!("Padding: {}\r\n", "x".repeat(6000));
     let upgrade = format!(
         "{bearer}Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
     );
+
     let value = "v".repeat(100_000);
     let image = wat::parse_str(format!(
         r#"(module (memory (export "memory") 2) (func (export "_start")) (data (i32.const 0) "{value}"))"#
@@ -136,6 +138,7 @@ fn exchanges(s3_secret: &str) -> Vec<Exchange> {
     let subscribe = ["SUBSCRIBE"]
         .into_iter()
         .chain(channels.iter().map(|it| &**it));
+
     let all: [(_, _, &[u8]); _] = [
         (22, ssh(), SSH_NEW_KEYS),
         (80, http("GET /", &padding, b""), OK),
@@ -160,6 +163,7 @@ fn exchanges(s3_secret: &str) -> Vec<Exchange> {
         (9000, s3("GET", "wrong", b""), b"HTTP/1.1 403"),
         (9100, http("GET /metrics", &bearer, b""), OK),
     ];
+
     let exchange = |(port, request, expected)| Exchange {
         port,
         request,
@@ -192,11 +196,13 @@ impl Testbed {
         };
         let mut world =
             World::with_formatted_disks(vec![machine(1), machine(2)], Duration::from_secs(3));
+
         let program = programs::compile("cgi").unwrap();
         for node in 0..2 {
             world.put_file(node, "cgi.wasm", &program).unwrap();
             world.exec_ok(node, "containers run cgi.wasm --port 8081 --handler cgi");
         }
+
         for line in [
             "mesh register web 10.77.0.2:8081",
             "lb create front 8080",
@@ -205,9 +211,11 @@ impl Testbed {
         ] {
             world.exec_ok(0, line);
         }
+
         let granted = world.exec_ok(0, "diststore keys create client");
         let exchanges = exchanges(granted.split_whitespace().last().unwrap());
         world.run_for(Duration::from_secs(5));
+
         let heap = world.machine(0).heap;
         heap.set_free_bytes(FREE_BYTES);
         let peer = Peer::on_lan(&lan, seed, 99);

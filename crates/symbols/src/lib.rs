@@ -241,12 +241,14 @@ impl<'a> Symbols<'a> {
         let mut here = FileLine::default();
         let mut before = FileLine::default();
         let mut is_known = false;
+
         for _ in 0..row_count {
             let step = record.varint()?;
             row_offset = row_offset.checked_add(step >> ROW_KIND_BITS)?;
             if row_offset > offset {
                 break;
             }
+
             let way = step & ((1 << ROW_KIND_BITS) - 1);
             match way {
                 ROW_SAME_FILE => here.move_by(record.zigzag()?)?,
@@ -265,6 +267,7 @@ impl<'a> Symbols<'a> {
             }
             is_known = way != ROW_NO_SOURCE;
         }
+
         let path = u32_at(
             self.files,
             (here.file as usize).checked_mul(FILE_ENTRY_BYTES)?,

@@ -11,6 +11,7 @@ fn golden() -> Vec<u8> {
     for word in [VERSION, 0, BASE as u32, (BASE >> 32) as u32, 2, 2, 6, 0] {
         blob.extend(word.to_le_bytes());
     }
+
     // The function table holds pairs of start and record offset. `boot` starts at 0x0 and `halt` at 0x100.
     for word in [0u32, 0, 0x100, 17] {
         blob.extend(word.to_le_bytes());
@@ -19,6 +20,7 @@ fn golden() -> Vec<u8> {
     for word in [10u32, 18] {
         blob.extend(word.to_le_bytes());
     }
+
     let records_at = blob.len();
     blob.extend([0xc0, 0x01, 0, 5]); // boot: 0xc0 bytes, name at 0, five rows
     blob.extend([0x02, 0, 10]); // +0: boot.rs:10
@@ -28,10 +30,12 @@ fn golden() -> Vec<u8> {
     blob.extend([0x15, 2]); // +0x88: boot.rs:9
     blob.extend([0x10, 5, 1, 0x03]); // halt: 0x10 bytes, name at 5, one row: no source
     let records_bytes = (blob.len() - records_at) as u32;
+
     for text in ["boot", "halt", "boot.rs", "idle.rs"] {
         blob.push(text.len() as u8);
         blob.extend(text.as_bytes());
     }
+
     let used_bytes = blob.len() as u32;
     blob[12..16].copy_from_slice(&used_bytes.to_le_bytes());
     blob[36..40].copy_from_slice(&records_bytes.to_le_bytes());
@@ -70,6 +74,7 @@ fn an_address_is_named_with_its_line() {
             "{address:#x}"
         );
     }
+
     assert_eq!(symbols.function_count(), 2);
     assert_eq!(symbols.row_count(), 6);
     assert_eq!(symbols.used_bytes(), blob.len());

@@ -27,6 +27,7 @@ impl MemberObserver {
         let own = new.node;
         let mut events = Vec::new();
         let mut add = |kind, node, text| events.push(TimelineEvent::of_node(kind, node, text));
+
         self.lost.retain(|it| new.members.contains(it));
         for &node in &new.members {
             let is_reachable = new.reachable.contains(&node);
@@ -46,6 +47,7 @@ impl MemberObserver {
                 );
             }
         }
+
         if let Some(term) = new.leader_term
             && new.leader_term != old.leader_term
             && new.members.len() > 1
@@ -56,6 +58,7 @@ impl MemberObserver {
                 format!("node {own} was elected leader for term {term}"),
             );
         }
+
         // A follower also sees old changes while it catches up.
         if old.leader_term.is_some() {
             for &node in new.members.iter().filter(|it| !old.members.contains(it)) {
@@ -73,6 +76,7 @@ impl MemberObserver {
                 );
             }
         }
+
         events
     }
 }

@@ -32,6 +32,7 @@ impl PlanObserver {
             return Vec::new();
         }
         self.number = state.plan.number;
+
         let mut events = self.rollbacks(state);
         let mut departed = core::mem::take(&mut self.replicas);
         let mut added = Vec::new();
@@ -45,6 +46,7 @@ impl PlanObserver {
                     has_successor: false,
                 }
             });
+
             if known.node != replica.node {
                 events.push(move_event(&known, replica, "migrated"));
                 known.node = replica.node;
@@ -54,6 +56,8 @@ impl PlanObserver {
             }
             self.replicas.insert(replica.id, known);
         }
+
+        // A new replica counts as the successor of one of the same service that needs one.
         for replica in added {
             let mut all = departed.values_mut().chain(self.replicas.values_mut());
             if let Some(old) = all.find(|it| it.needs_successor() && it.service == replica.service)
@@ -64,12 +68,15 @@ impl PlanObserver {
                 }
             }
         }
+
+        // A departed replica is remembered while its service is short of replicas, as a successor may follow.
         for (id, old) in departed {
             let placed = state.plan.staying_replicas(&old.service);
             if old.needs_successor() && placed.count() < state.wanted_running(&old.service) {
                 self.replicas.insert(id, old);
             }
         }
+
         events
     }
 

@@ -16,6 +16,7 @@ const SCALE_KEYS: [&str; 4] = ["replicas", "stopped", "numbers", "container"];
 pub fn revision_events(revision: &PendingRevision, schemas: &[Schema]) -> Vec<TimelineEvent> {
     let command = &revision.info.command;
     let user = Some(&revision.info.author).filter(|it| *it != "kernel");
+
     let mut events = Vec::<TimelineEvent>::new();
     for change in &revision.changes {
         let [old, new] = match change.key.visibility(schemas) {
@@ -28,6 +29,7 @@ pub fn revision_events(revision: &PendingRevision, schemas: &[Schema]) -> Vec<Ti
         if user.is_none() && resource["container"].is_object() {
             continue;
         }
+
         let mut event = if change.key.kind == "service" {
             service_event(&change.key.name, &old, &new, command)
         } else if let Some(event) = drain_event(&old, &new) {
@@ -36,6 +38,7 @@ pub fn revision_events(revision: &PendingRevision, schemas: &[Schema]) -> Vec<Ti
             resource_event(change)
         };
         event.project = project_of(resource);
+
         let is_sibling =
             |it: &&mut TimelineEvent| it.kind == event.kind && it.project == event.project;
         if event.kind == EventKind::Configured
@@ -47,6 +50,7 @@ pub fn revision_events(revision: &PendingRevision, schemas: &[Schema]) -> Vec<Ti
             events.push(event);
         }
     }
+
     for event in &mut events {
         event.text += &format!(" ({command})");
     }
@@ -104,6 +108,7 @@ fn service_event(name: &str, old: &Value, new: &Value, command: &str) -> Timelin
     let image = pinned.split('@').next().unwrap_or_default();
     let keys = changed_keys(old, new).join(", ");
     let is_new_run = old["container"]["run"] != new["container"]["run"];
+
     let (kind, text) = if old.is_null() {
         (EventKind::Deployed, format!("deployed {image} as {name}"))
     } else if new.is_null() {

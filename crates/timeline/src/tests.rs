@@ -216,6 +216,7 @@ fn a_lasting_problem_is_recorded_once_and_without_output() {
         failure: Some(crash.clone()),
     };
     let unplaced = "a replica of web cannot run: it fits on no node (node 1: the node is drained)";
+
     for (status, text) in [
         (
             Some(ReplicaStatus::Probing(probes)),
@@ -235,6 +236,7 @@ fn a_lasting_problem_is_recorded_once_and_without_output() {
             state.plan.replicas.clear();
             state.desired.drained.insert(1);
         }
+
         let mut observer = ProblemObserver::default();
         let events = [0, 5, 10]
             .map(|secs| observer.observe(Instant::ZERO + Duration::from_secs(secs), &state));

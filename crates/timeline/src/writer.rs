@@ -88,17 +88,20 @@ impl TimelineWriter {
             }
             _ => return,
         }
+
         event.truncate();
         self.recorded += 1;
         if event.kind.is_urgent() {
             self.urgent_through = self.recorded;
         }
+
         let unix_ns = self.distinct_time_ns(clock_ns);
         let record = TimelineRecord {
             unix_ns,
             node: node.unwrap_or(UNNUMBERED),
             event,
         };
+
         if self.recent.len() == RECENT_MAX {
             self.recent.remove(0);
         }

@@ -138,6 +138,7 @@ fn the_page_is_served_and_a_report_is_the_same_as_in_the_shell() {
     let mut server = HttpServer::boot("").unwrap();
     let help = server.get("/api/v1").unwrap();
     assert_eq!(help.status, 200, "{}", help.body);
+
     let page = server.get("/").unwrap();
     assert_eq!(page.status, 200);
     assert!(page.body.starts_with("<!doctype html>") && page.body.ends_with("</html>\n"));
@@ -145,6 +146,7 @@ fn the_page_is_served_and_a_report_is_the_same_as_in_the_shell() {
         assert!(page.body.contains(asset), "the page does not use {asset}");
         assert_eq!(server.get(asset).unwrap().status, 200, "{asset}");
     }
+
     server.watch(3).unwrap();
     for (command, path) in [
         ("help all", ""),
@@ -163,6 +165,7 @@ fn the_page_is_served_and_a_report_is_the_same_as_in_the_shell() {
         assert_eq!(shell["report"], web["report"], "{command}");
         assert_eq!(web["ok"], true, "{command}");
     }
+
     server.guest.check_health().unwrap();
 }
 
@@ -172,6 +175,7 @@ fn requests_are_authorised_and_the_token_never_leaks() {
     let good = format!("Authorization: Bearer {TOKEN}\r\n");
     let wrong = "Authorization: Bearer wrong-horse\r\n";
     let rule = "/firewall/add/deny/tcp/from/any/to/any/port/23";
+
     for (method, path, headers, status) in [
         ("GET", "/uptime", "", 200),
         ("HEAD", "/uptime", "", 200),
@@ -217,8 +221,10 @@ fn requests_are_authorised_and_the_token_never_leaks() {
         );
         assert!(!response.head.contains(TOKEN) && !response.body.contains(TOKEN));
     }
+
     let (_, listed) = server.guest.try_run("firewall list").unwrap();
     assert!(listed.contains("port 23"), "{listed}");
+
     for command in [
         "status all",
         "log",
@@ -231,6 +237,7 @@ fn requests_are_authorised_and_the_token_never_leaks() {
         let (_, output) = server.guest.try_run(command).unwrap();
         assert!(!output.contains(TOKEN), "{command}: {output}");
     }
+
     // The command responds before the kernel panics.
     server.guest.run("debug panic").unwrap();
     let report = PanicReport::wait(&mut server.guest.session, WITHIN).unwrap();
@@ -306,6 +313,7 @@ fn a_collector_misses_nothing(
         }
         Ok(collector.has_recovered().then_some(()))
     })?;
+
     server.guest.run("trace sampling 0")?;
     poll::until("all spans at the collector", WITHIN, || {
         let report = server.guest.run("trace export")?;
@@ -315,12 +323,14 @@ fn a_collector_misses_nothing(
             count("dropped")? == 0 && count("refused")? == 0,
             "{counted:?}"
         );
+
         let spans = collector.spans()?;
         let ids = spans
             .iter()
             .map(|span| &span.span_id)
             .collect::<BTreeSet<_>>();
         ensure!(ids.len() == spans.len(), "a span came twice");
+
         let status = server.guest.run("trace status")?;
         let ended = status.fields("tracing")?["spans_ended"].as_u64();
         let is_all = count("delivered")? == spans.len() as u64 && ended == Some(spans.len() as u64);
@@ -361,6 +371,7 @@ fn pprof_gets_bytes(server: &mut HttpServer) -> anyhow::Result<()> {
 fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
     let mut server = HttpServer::boot("").unwrap();
     let before = server.guest.limit_usage().unwrap();
+
     let began = Instant::now();
     let mut slow: Vec<TcpStream> = Vec::new();
     for _ in 0..SLOW_CLIENTS {
@@ -371,11 +382,13 @@ fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
         stream.set_nonblocking(true).unwrap();
         slow.push(stream);
     }
+
     let count = form::short_or_long(200, 1000);
     for _ in 0..count {
         assert_eq!(server.get("/").unwrap().status, 200);
     }
     pipelines(&server).unwrap();
+
     let mut cut = 0;
     poll::until("the slow ones cut off", WITHIN, || {
         let mut rest = Vec::new();
@@ -398,6 +411,7 @@ fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
         began.elapsed() >= Duration::from_secs(9),
         "cut off too early"
     );
+
     // Records of closed connections are retained for a minute by design; everything else must be released.
     poll::until("the pools as they were", WITHIN, || {
         let now = server.guest.limit_usage()?;

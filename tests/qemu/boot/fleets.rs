@@ -106,12 +106,14 @@ mod interop {
                 .memory_mib(form::TIGHT_MEMORY_MIB);
             let mut guest =
                 Guest::boot_plain(&config.setting(&format!("cloud={setting}"))).unwrap();
+
             let is_member = !guest
                 .try_run("cluster status")
                 .unwrap()
                 .1
                 .contains("boot with");
             assert_eq!(is_member, setting != "off");
+
             if is_member {
                 guest
                     .wait_until_reachable(&lab, IpAddr::V4(ADDRESS))

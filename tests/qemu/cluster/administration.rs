@@ -130,6 +130,7 @@ mod interop {
                 [user.alice]\nrole = "admin"\n[user.bob]\nrole = "reader"
                 [firewall]\nrules = ["deny in tcp port 23"]\n' > first.toml"#,
             )?;
+
             for (node, line) in [
                 (1, "as boot config apply - < first.toml"),
                 (2, "as boot user key add alice $(cat alice.pub)"),

@@ -22,6 +22,7 @@ fn start(scratch: &TempDir, switch: &Switch, index: usize, has_stick: bool) -> R
     } else {
         disk = disk.with_property("bootindex=1");
     }
+
     let mac = format!("52:54:00:00:01:0{index}");
     let card = Device::network("net0", switch.backend(index), &mac);
     let mut pc = QemuConfig::new(Boot::Uefi)
@@ -35,6 +36,7 @@ fn start(scratch: &TempDir, switch: &Switch, index: usize, has_stick: bool) -> R
             "-device",
             "usb-kbd,bus=keys.0",
         ]);
+
     if index == 0 {
         // The first QEMU also connects its DHCP server to the switch.
         let NetBackend::Stream(socket) = switch.backend(PCS) else {
@@ -49,12 +51,14 @@ fn start(scratch: &TempDir, switch: &Switch, index: usize, has_stick: bool) -> R
             .qemu_args(&["-netdev", "hubport,id=hub0,hubid=0,netdev=uplink"])
             .qemu_args(&["-netdev", "hubport,id=hub1,hubid=0,netdev=router"]);
     }
+
     let source = if has_stick {
         BootSource::prepare(&pc, &xtask::kernel::ensure_built(pc.build)?)?
     } else {
         BootSource::Installed
     };
     let mut machine = Machine::start(&pc, &source, Deadline::after(WITHIN))?;
+
     // The firmware stalls if nobody reads the serial line.
     let mut serial = machine.take_serial().context("no serial line")?;
     std::thread::spawn(move || std::io::copy(&mut serial, &mut std::io::sink()));

@@ -95,12 +95,14 @@ fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
     };
     let mut cluster = Cluster::boot(&plan)?;
     expect_all(&mut cluster, &[1, 2, 3], "joined")?;
+
     // A one-way link counts as down.
     cluster.cut_link(1, 2)?;
     expect_all(&mut cluster, &[1, 2], "gone")?;
     expect_all(&mut cluster, &[2, 3], "joined")?;
     cluster.switch().heal();
     expect_all(&mut cluster, &[1, 2, 3], "joined")?;
+
     // The message has several fragments, which the switch may drop. The longest has 55, and a busy host cannot carry
     // those within a message's lifetime.
     let line = format!(
@@ -114,6 +116,7 @@ fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
         ensure!(ping.ok || is_dropped, "{}", ping.output);
         Ok(ping.ok.then_some(()))
     })?;
+
     let leader = wait_for_leader(&mut cluster)?;
     cluster.crash(leader)?;
     expect_state(&mut cluster, leader % 3 + 1, leader, "gone")?;

@@ -131,6 +131,7 @@ mod interop {
             // A slow node may have missed writes, so wait until the store is healthy.
             self.expect_state(node, "healthy")?;
             self.cluster.crash(node)?;
+
             let disk = File::options()
                 .read(true)
                 .write(true)
@@ -141,6 +142,7 @@ mod interop {
                 .metadata()?
                 .len()
                 .min(pool + ((2 * self.mebibytes + 64) << 20));
+
             let mut start = [0; 128];
             let mut flipped = 0;
             // A new pool starts to allocate near its end, and then wraps around.
@@ -155,6 +157,7 @@ mod interop {
             }
             ensure!(flipped > 0, "the mark is not on the disk");
             println!("node {node}: flipped {flipped} bits");
+
             self.cluster.start(&[node])?;
             self.expect(node, "diststore get bulk/0", "marked object")
                 .map(drop)
@@ -270,6 +273,7 @@ mod interop {
     #[ignore = "it takes minutes"]
     fn objects_outlive_the_loss_of_each_disk_in_turn() -> Result<()> {
         let mut site = Site::with_objects(4, 12)?;
+
         // Corrupt the block map pages, which makes all of the node's data unreadable.
         site.flip(4, b"RMAP")?;
         let id = site.expect(4, "log error", "storage system delete diststore diststore-")?;
@@ -284,6 +288,7 @@ mod interop {
         site.ask(4, "storage system delete history rayos.history --force")?;
         site.expect(4, "diststore nodes", "[4,\"up\"")?;
         site.expect_state(4, "healthy")?;
+
         for node in 1..=3 {
             site.cluster.crash(node)?;
             blank(&site.disks, node, site.mebibytes)?;
@@ -294,10 +299,12 @@ mod interop {
                 site.ask(4, "diststore rebalance")?;
                 site.expect_state(4, "healthy")?;
             }
+
             site.cluster.start(&[node])?;
             site.expect(node, "diststore nodes", &format!("[{node},\"up\""))?;
             site.expect_state(node, "healthy")?;
         }
+
         site.client(1, "verify")
     }
 
@@ -344,11 +351,13 @@ echo load is over
         plan.machine = plan.machine.memory_mib(768);
         let disks = disks_with_fio(&plan)?;
         let mut site = Site::boot(plan, disks, 60)?;
+
         site.ask(1, "storage create disk --type distributed --size 16M")?;
         site.ask(1, "vm create one kernel=vmlinuz initrd=initrd mem=384 disk=disk 'cmdline=console=ttyS0 quiet cryptomgr.notests'")?;
         site.ask(1, "vm start one")?;
         site.expect(1, "vm logs one", "/ #")?;
         site.ask(1, "vm type one '/load &'")?;
+
         let write_more = |site: &mut Site| {
             let written = |site: &mut Site| {
                 site.ask(1, "diststore status")?
@@ -366,6 +375,7 @@ echo load is over
                 )
             })
         };
+
         // While node 3 is down, every majority must include node 2, which missed writes earlier.
         for node in [2, 3] {
             write_more(&mut site)?;
@@ -374,9 +384,11 @@ echo load is over
             site.cluster.start(&[node])?;
             site.expect_state(1, "healthy")?;
         }
+
         site.ask(1, "vm type one 'touch /stop'")?;
         site.expect(1, "vm logs one", "load is over")?;
         let logs = site.cluster.run(1, "vm logs one --tail 200")?.output;
+
         let rounds = logs.split("fio ").skip(1).map(|round| {
             round
                 .split([' ', '"'])

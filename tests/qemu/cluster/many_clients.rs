@@ -111,6 +111,7 @@ fn send_burst(clients: usize) -> anyhow::Result<Vec<Duration>> {
         let connected: anyhow::Result<Vec<_>> = connected.collect();
         barrier.wait();
         let mut connected = connected?;
+
         let began = Instant::now();
         for (stream, sent) in &mut connected {
             stream.write_all(&SET[*sent..])?;
@@ -121,6 +122,7 @@ fn send_burst(clients: usize) -> anyhow::Result<Vec<Duration>> {
         });
         latencies.collect()
     };
+
     thread::scope(|scope| {
         let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(run_clients)).collect();
         let latencies = threads

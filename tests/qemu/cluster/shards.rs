@@ -130,12 +130,14 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
         workload: Workload::default(),
         is_over: AtomicBool::new(false),
     };
+
     rig.start(cluster, &[])?;
     poll::until("a first write", WITHIN, || {
         Ok(rig
             .connect(0)
             .and_then(|mut it| poll_once(Workload::prepare(&mut it))?))
     })?;
+
     let result = thread::scope(|scope| {
         for client in 0..if form::is_long_run() {
             CLIENTS_LONG
@@ -148,6 +150,7 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
         rig.is_over.store(true, Relaxed);
         result
     });
+
     for node in cluster.node_numbers().filter(|_| result.is_err()) {
         let answer = cluster.run(node, "shard list; shard nodes; shard status; dtxn status");
         println!(
@@ -156,6 +159,7 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
         );
     }
     result?;
+
     poll::until("the last reads", WITHIN, || {
         Ok(rig
             .connect(0)
@@ -220,6 +224,7 @@ mod interop {
         let lab = Lab::new()?;
         let mut node = boot_in(&lab, 2)?;
         let _other = boot_in(&lab, 3)?;
+
         let redis_cli = |line: &str| {
             lab.try_run(
                 "redis-cli",
@@ -235,15 +240,18 @@ mod interop {
             })
             .with_context(|| format!("{:?}", redis_cli(line)))
         };
+
         run_admin(&mut node, "shard resize 2")?;
         expect("cluster keyslot {foo}bar", "12182")?;
         expect("mset foo one bar two", "OK")?;
         expect("get foo", "one")?;
+
         let root = lab.scratch_dir().path().join("ca.pem");
         std::fs::write(&root, node.run_within("tls authority", WITHIN)?.output)?;
         let tls = format!("-p 6380 --tls --cacert {}", root.display());
         expect(&format!("{tls} get foo"), "one")?;
         expect(&format!("{tls} client list"), "laddr=10.77.0.2:6380")?;
+
         // Write more than the log's capacity to one shard while the other shards are idle.
         let mut client =
             lab.in_namespace(|| Ok(redis::Client::open("redis://10.77.0.2")?.get_connection()?))?;
@@ -255,6 +263,7 @@ mod interop {
         for _ in 0..125 {
             query(|| pipeline.query::<()>(&mut client))?;
         }
+
         run_admin(&mut node, "shard redirect on")?;
         expect("get foo", "MOVED 12182 10.77.0.3:6379")?;
         expect("-c set foo three", "OK")?;

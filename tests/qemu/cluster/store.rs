@@ -283,6 +283,7 @@ fn a_full_store_rejects_writes_and_its_node_keeps_running() -> anyhow::Result<()
     let mut cluster = Cluster::boot(&plan)?;
     let rig = Rig::new("password-of-a-small-node".to_string());
     rig.refresh_ports(&mut cluster)?;
+
     let mut client = poll::until("a write", TIMEOUT, || {
         let mut client = rig.connect(0);
         let is_written = client
@@ -291,6 +292,7 @@ fn a_full_store_rejects_writes_and_its_node_keeps_running() -> anyhow::Result<()
         Ok(client.filter(|_| is_written))
     })?;
     run(cluster.session(1)?, "backup target add local backups")?;
+
     for _ in 0..form::short_or_long(1, 3) {
         let error = (0..1000).find_map(|number| {
             query(|| client.set::<_, _, ()>(format!("long:{number}"), "x".repeat(100_000))).err()
@@ -298,6 +300,7 @@ fn a_full_store_rejects_writes_and_its_node_keeps_running() -> anyhow::Result<()
         let error = error.context("the store is never full")?;
         let error: RedisError = error.downcast()?;
         ensure!(error.code() == Some("OOM"), "{error}");
+
         let keys: usize = query(|| redis::cmd("DBSIZE").query(&mut client))?;
         run(cluster.session(1)?, "backup create local")?;
         poll::until("a restore", TIMEOUT, || {
@@ -308,6 +311,7 @@ fn a_full_store_rejects_writes_and_its_node_keeps_running() -> anyhow::Result<()
         ensure!(restored == keys, "{restored} of {keys} keys");
         query(|| redis::cmd("FLUSHALL").query::<()>(&mut client))?;
     }
+
     cluster.crash(1)?;
     cluster.start(&[1])?;
     Ok(())

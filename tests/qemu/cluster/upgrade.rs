@@ -86,6 +86,7 @@ fn fill(cluster: &mut Cluster) -> Result<()> {
             ),
         )?;
     }
+
     for line in [
         "kv set old data",
         "diststore start",
@@ -97,6 +98,7 @@ fn fill(cluster: &mut Cluster) -> Result<()> {
         client::run(cluster.session(1)?, line)?;
     }
     expect(cluster, 1, "diststore put pics/cat meow", "stored")?;
+
     for line in [
         "put note.txt oldfile",
         "user create alice --role operator",
@@ -137,6 +139,7 @@ fn check(cluster: &mut Cluster, authority: &str) -> Result<()> {
         }
         curl(cluster, node, 8000, "/", &["-H", "Host: web"])?;
     }
+
     for (line, part) in [
         ("ssh keys", "me@home"),
         ("user list", "alice"),
@@ -212,9 +215,11 @@ fn an_old_cluster_keeps_its_data_and_settings_at_every_step() -> Result<()> {
     let old = old_kernel()?;
     plan.machine = plan.machine.qemu_args(&["-kernel", &old.to_string_lossy()]);
     let cluster = &mut Cluster::boot(&plan)?;
+
     fill(cluster)?;
     let authority = client::run(cluster.session(1)?, "tls authority")?;
     check(cluster, &authority)?;
+
     for node in [2, 1, 3] {
         expect(cluster, node, "version", OLD_COMMIT)?;
         cluster.crash(node)?;
@@ -223,15 +228,18 @@ fn an_old_cluster_keeps_its_data_and_settings_at_every_step() -> Result<()> {
             .devices
             .retain(|it| it != "-kernel" && old.as_os_str() != it.as_str());
         cluster.start(&[node])?;
+
         let version = client::run(cluster.session(node)?, "version")?;
         ensure!(!version.contains(OLD_COMMIT), "{version}");
         check(cluster, &authority)?;
     }
+
     let answer = client::run(
         cluster.session(1)?,
         "config save all.toml; config apply all.toml",
     )?;
     ensure!(answer.contains("no changes"), "{answer}");
+
     expect(cluster, 2, "cluster rotate-key", "replaced")?;
     (1..=3).try_for_each(|node| cluster.crash(node))?;
     cluster.start(&[1, 2, 3])?;

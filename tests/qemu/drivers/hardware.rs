@@ -77,11 +77,13 @@ fn reset_and_unplug_under_load(scratch: &TempDir, model: HardwareModel) -> Resul
     fs::write(&path, vec![0x5a; 40 << 20])?;
     let mut guest = Guest::boot_plain(&QemuConfig::new(Boot::Pvh).with_device(device.clone()))?;
     guest.wait_for_output("device list", "disk0")?;
+
     guest.run("disk zero disk0 1 81918 --force")?;
     let mut wanted = vec![0; 40 << 20];
     wanted[..512].fill(0x5a);
     wanted[(40 << 20) - 512..].fill(0x5a);
     ensure!(fs::read(&path)? == wanted, "other sectors were zeroed");
+
     let erase = if [HardwareModel::NVME, HardwareModel::SATA].contains(&model) {
         "discard"
     } else {
@@ -90,8 +92,10 @@ fn reset_and_unplug_under_load(scratch: &TempDir, model: HardwareModel) -> Resul
     for sector in [0, 81912] {
         guest.run(&format!("disk {erase} disk0 {sector} 8 --force"))?;
     }
+
     guest.format_first_disk()?;
     guest.run("put kept.txt from before")?;
+
     let devices = guest.run("device list")?;
     let controller = devices.column("attached", "controller")?[0]
         .as_str()
@@ -99,12 +103,14 @@ fn reset_and_unplug_under_load(scratch: &TempDir, model: HardwareModel) -> Resul
     guest.run("device load start 1 block 2MB --seconds 60")?;
     guest.run(&format!("device reset {controller}"))?;
     guest.run("disk read disk0 0")?;
+
     // QEMU cannot unplug a SATA disk, and the SCSI bus is not rescanned.
     if [HardwareModel::NVME, HardwareModel::USB].contains(&model) {
         unplug_disk(&mut guest)?;
         guest.wait_for_output("ls", "no disk is formatted")?;
         guest.plug(&device)?;
     }
+
     guest.wait_for_output("cat kept.txt", "from before")?;
     has_no_errors(&mut guest)?;
     press_power_button(guest)?;
@@ -133,20 +139,24 @@ fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> R
             "-device",
             "virtio-net-device,netdev=n,bus=virtio-mmio-bus.1",
         ]);
+
     // The third slot is empty.
     for slot in 0..3 {
         let address = 0xfeb0_0000u32 + 512 * slot;
         let line = 16 + slot;
         config = config.setting(&format!("virtio_mmio.device=512@{address:#x}:{line}"));
     }
+
     let mut guest = Guest::boot_plain(&config)?;
     guest.wait_for_output("log warn", "no virtio device at 0xfeb00400")?;
     guest.wait_for_output("status all", "10.0.2.15")?;
+
     guest.format_first_disk()?;
     guest.run("put kept.txt from before")?;
     guest.run("device reset mmio0")?;
     guest.run("put second.txt from afterwards")?;
     guest.wait_for_output("cat kept.txt", "from before")?;
+
     let stats = guest.run("device stats")?;
     let interrupts = stats.column("devices", "interrupts")?;
     ensure!(
@@ -373,6 +383,7 @@ mod interop {
         kernel[at..at + 6].copy_from_slice(b"UPDATE");
         let good = update::sign_package(&kernel, &Bundle::default(), "good", &UPDATE_KEY)?;
         let foreign = update::sign_package(&kernel, &Bundle::default(), "foreign", &[8; 32])?;
+
         for (package, answer) in [
             (&foreign[..9000], "not signed"),
             (&good[..9000], "damaged"),
@@ -381,10 +392,12 @@ mod interop {
             let output = offer(&mut guest, package.to_vec())?;
             ensure!(output.contains(answer), "{output}");
         }
+
         // Each reboot in this test is a power cut.
         drop(guest);
         let mut guest = boot_installed(pc)?;
         guest.wait_for_output("log info", "good is ready")?;
+
         // Zero the entry point in the ELF header.
         kernel[24..32].fill(0);
         let output = offer(
@@ -392,11 +405,13 @@ mod interop {
             update::sign_package(&kernel, &Bundle::default(), "bad", &UPDATE_KEY)?,
         )?;
         ensure!(output.contains("reboot to try it"), "{output}");
+
         drop(guest);
         let crash = boot_installed(pc)
             .err()
             .context("the bad kernel was not tried")?;
         ensure!(crash.to_string().contains("reset the machine"), "{crash:#}");
+
         let mut guest = boot_installed(pc)?;
         guest.wait_for_output("update status", "rolled back")?;
         guest.wait_for_output("storage status", "\"ready\"")?;

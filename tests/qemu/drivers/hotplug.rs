@@ -138,12 +138,14 @@ fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
     let mut guest = Guest::boot_in(&lab, &lab.machine_with_nic(device.clone())).unwrap();
     let card = find_bus_address(&mut guest, "name", "eth0").unwrap();
     let mut stream = host::connect(&lab, ADDRESS, 7).unwrap();
+
     let mut free = None;
     let rounds = if form::is_long_run() { 20 } else { 3 };
     for round in 0..rounds {
         // Leaves frames queued in the stack, waiting for a neighbour that does not exist.
         let (is_answered, _) = guest.try_run("net ping 10.77.0.200 --count 1").unwrap();
         assert!(!is_answered);
+
         if round % 5 == 2 {
             guest.unplug("net0").unwrap();
             guest.plug(&device).unwrap();
@@ -152,11 +154,13 @@ fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
         }
         guest.wait_until_reachable(&lab, ADDRESS).unwrap();
         host::check_echo(&lab, ADDRESS, b"after a reset").unwrap();
+
         // Connections outlive the card.
         let mut received = [0; 5];
         stream.write_all(b"still").unwrap();
         stream.read_exact(&mut received).unwrap();
         assert_eq!(&received, b"still");
+
         let now = free_memory(&mut guest).unwrap();
         // The first round includes one-off allocations.
         let first = *free.get_or_insert(now);
@@ -165,6 +169,7 @@ fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
             "round {round}: {first} bytes were free, now {now}"
         );
     }
+
     guest.check_health().unwrap();
 }
 

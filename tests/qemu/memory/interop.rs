@@ -136,6 +136,7 @@ fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
             .cores(2)
             .qemu_args(&numa.split(' ').collect::<Vec<_>>())
     })?;
+
     let unused_low = |node: &mut ContainerNode| -> Result<u64> {
         let low = node.guest.run("mem numa | where node=0")?;
         let bytes =
@@ -143,6 +144,7 @@ fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
         ensure!((bytes("unused_bytes")?..=104 << 20).contains(&bytes("usable_bytes")?));
         bytes("unused_bytes")
     };
+
     let before = unused_low(&mut node)?;
     start(&mut node, 0, 8, "10")?;
     expect_round(&mut node, 1, 8)?;
@@ -153,6 +155,7 @@ fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
             .number("pages of workloads", "remote")?
             == 0
     );
+
     start(&mut node, 1, before >> 20, "10")?;
     expect_round(&mut node, 2, 1)?;
     ensure!(
@@ -161,6 +164,7 @@ fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
             .number("pages of workloads", "remote")?
             > 0
     );
+
     node.guest.check_health()
 }
 

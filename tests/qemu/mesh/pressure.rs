@@ -40,6 +40,7 @@ fn a_small_node_full_of_containers_survives_floods_on_all_ports() -> anyhow::Res
     let program = rayos_sim::programs::compile("web").map_err(anyhow::Error::msg)?;
     let (port, _) = lab.in_namespace(|| serve_once_at(HOST, program))?;
     guest.run(&format!("containers pull http://{HOST}:{port}/ web"))?;
+
     let options = format!(
         "--replicas 2 --memory 128K --expose 80 --env A={}",
         "x".repeat(700)
@@ -55,6 +56,7 @@ fn a_small_node_full_of_containers_survives_floods_on_all_ports() -> anyhow::Res
         let running = guest.run("containers | where state=running")?;
         Ok((running.column("containers", "name")?.len() >= 20).then_some(()))
     })?;
+
     let half_record = b"\x16\x03\x01\x40\0".as_slice();
     let half_headers =
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\x3e\x80\x01\0\0\0\0\x01";
@@ -70,6 +72,7 @@ fn a_small_node_full_of_containers_survives_floods_on_all_ports() -> anyhow::Res
             "the heap has run out"
         );
     }
+
     guest.check_health()
 }
 
@@ -125,6 +128,7 @@ fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     guest.run("lb create game 7000/udp --timeout 10m")?;
     guest.run(&format!("lb add game {HOST}:7001"))?;
     guest.run(&format!("lb add game {HOST}:7002"))?;
+
     lab.in_namespace(|| {
         let bind = |port| -> anyhow::Result<UdpSocket> {
             let socket = UdpSocket::bind((HOST, port))?;
@@ -132,6 +136,7 @@ fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
             Ok(socket)
         };
         let servers = [bind(7001)?, bind(7002)?];
+
         let send = |port: u16| -> anyhow::Result<_> {
             let client = bind(port)?;
             let mut bytes = [0; 2];
@@ -141,10 +146,12 @@ fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
             ensure!(bytes == port.to_be_bytes(), "client {port} sent {bytes:?}");
             Ok((client, flow))
         };
+
         // Open all flows before any server answers. After that, a new flow would time out unless answered within 2 s.
         for port in 20_000..20_300 {
             send(port)?;
         }
+
         // The node retains only the newest 256 flows.
         for port in 20_044..20_300 {
             let (client, flow) = send(port)?;
@@ -157,6 +164,7 @@ fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         }
         Ok(())
     })?;
+
     guest.run("lb delete game")?;
     guest.run("lb create game 7000/udp")?;
     let sockets = guest.run("limits | where name=UDP_SOCKETS_MAX")?;

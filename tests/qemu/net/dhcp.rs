@@ -118,6 +118,7 @@ fn dnsmasq_options_are_applied_and_commands_reach_the_server() {
     ];
     let mut dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &options).unwrap();
     let mut guest = Guest::boot_plain(&lab.machine()).unwrap();
+
     let address = leased(&mut guest, LEASED_WITHIN);
     assert!(is_in_pool(address));
     for (key, value) in [
@@ -131,6 +132,7 @@ fn dnsmasq_options_are_applied_and_commands_reach_the_server() {
         assert_eq!(client(&mut guest, key).unwrap(), value, "{key}");
     }
     guest.wait_until_reachable(&lab, address.into()).unwrap();
+
     for (command, message) in [
         ("dhcp inform", "DHCPINFORM(bridge0)"),
         ("dhcp release", "DHCPRELEASE(bridge0)"),
@@ -140,6 +142,7 @@ fn dnsmasq_options_are_applied_and_commands_reach_the_server() {
         dhcp.server.wait_for_log(&logged, LOGGED_WITHIN).unwrap();
     }
     assert_eq!(client(&mut guest, "state").unwrap(), "released");
+
     guest.run("dhcp renew").unwrap();
     assert_eq!(leased(&mut guest, LEASED_WITHIN), address);
 }

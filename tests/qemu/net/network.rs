@@ -158,6 +158,7 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
     let count = form::short_or_long(200, 1000);
     let lab = Lab::new().unwrap();
     let mut guest = Guest::boot_in(&lab, &lab.machine()).unwrap();
+
     // The first connection triggers one-off allocations.
     host::check_echo(&lab, ADDRESS, b"first").unwrap();
     let mut before = guest.limit_usage().unwrap();
@@ -166,6 +167,7 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
         before.retain(|(name, _)| !LINGERING_LIMITS.contains(&name.as_str()));
         before.extend(LINGERING_LIMITS.map(|name| (name.to_string(), u64::MAX)));
     }
+
     for number in 0..count {
         match number % 4 {
             0 => host::check_echo(&lab, ADDRESS, b"hello").unwrap(),
@@ -179,6 +181,7 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
             }
         }
     }
+
     let served = poll::until("all connections to be accepted", REPLY_WITHIN, || {
         let report = guest.run("net services")?;
         let counts = report.column("services", "connections")?;
@@ -187,6 +190,7 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
     })
     .unwrap();
     assert_eq!(served, count + 1);
+
     guest
         .wait_for_baseline_usage(&before, EXPIRED_WITHIN)
         .unwrap();
@@ -210,6 +214,7 @@ fn hostile_frame(prng: &mut Prng) -> Vec<u8> {
         .split(':')
         .map(|byte| u8::from_str_radix(byte, 16).unwrap())
         .collect();
+
     let mut frame = Vec::new();
     match prng.below(4) {
         0 => frame.extend([0xff; 6]),
@@ -219,6 +224,7 @@ fn hostile_frame(prng: &mut Prng) -> Vec<u8> {
     frame.extend([0x52, 0x54, 0, 0, 0, 9]);
     let kind: [u8; 2] = [[8, 0], [8, 6], [0x86, 0xdd], [0x81, 0]][prng.below(4) as usize];
     frame.extend(kind);
+
     let length = prng.below(200) as usize;
     let mut payload: Vec<u8> = (0..length).map(|_| prng.next_u64() as u8).collect();
     let start: &[u8] = match kind {
@@ -229,18 +235,21 @@ fn hostile_frame(prng: &mut Prng) -> Vec<u8> {
         [0x86, 0xdd] => &[0x60, 0, 0, 0, 0, 40, 6, 64],
         _ => &[],
     };
+
     // Keep most of the header valid, so that the frame gets deep into the parser.
     for (byte, right) in payload.iter_mut().zip(start) {
         if !prng.one_in(12) {
             *byte = *right;
         }
     }
+
     if kind == [8, 0] && payload.len() >= 20 && !prng.one_in(4) {
         payload[9] = [1, 6, 17, 2][prng.below(4) as usize];
         payload[10..12].fill(0);
         let sum = checksum(&payload[..20]);
         payload[10..12].copy_from_slice(&sum.to_be_bytes());
     }
+
     frame.extend(payload);
     frame
 }

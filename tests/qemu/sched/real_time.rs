@@ -163,6 +163,7 @@ fn ordinary_threads_leave_an_isolated_core_and_come_back() -> Result<()> {
             Ok((threads.cell("threads", "name", "watchdog", "core")? == core).then_some(()))
         })
     };
+
     guest.run("selftest preemption --seconds 2")?;
     for _ in 0..20 {
         for line in [
@@ -174,6 +175,7 @@ fn ordinary_threads_leave_an_isolated_core_and_come_back() -> Result<()> {
             guest.run(&format!("rt {line}"))?;
         }
     }
+
     guest.run("rt isolate 1")?;
     guest.run("rt create full --budget 10ms --run forever")?;
     ensure!(
@@ -183,9 +185,11 @@ fn ordinary_threads_leave_an_isolated_core_and_come_back() -> Result<()> {
             > 0
     );
     expect_watchdog(&mut guest, 0)?;
+
     guest.run("rt delete full")?;
     guest.run("rt isolate 1 off")?;
     expect_watchdog(&mut guest, 1)?;
+
     ensure!(guest.run("selftest")?.number("self test", "failed")? == 0);
     Ok(())
 }
@@ -224,6 +228,7 @@ fn only_the_reads_of_a_real_time_tenant_are_in_the_real_time_class() -> Result<(
     let mut guest = Guest::boot_plain(&config(1).with_device(Device::disk(image)))?;
     ensure!(guest.run("io policy")?.column("disks", "scheduler")? == ["mq-deadline"]);
     guest.run("rt create reader --tenant 1 --budget 1ms")?;
+
     for (tenant, is_real_time) in [(2, false), (1, true)] {
         guest.run(&format!("cap standing tenant-{tenant} disk_r"))?;
         guest.run(&format!(
@@ -236,6 +241,7 @@ fn only_the_reads_of_a_real_time_tenant_are_in_the_real_time_class() -> Result<(
                 .filter(|it| *it >= 50))
         })?;
         guest.run(&format!("device load stop {tenant}"))?;
+
         let stats = guest.run("io stats")?;
         let urgent = stats.cell("latency", "kind", "real-time", "count");
         let urgent = urgent.ok().and_then(|it| it.as_u64());

@@ -197,17 +197,20 @@ fn display_memory_input_queue_and_disk_space_are_capped_by_quotas() {
     for (tenant, capability) in [(3, "GPU"), (4, "INPUT"), (5, "DISK_R"), (6, "CONSOLE_W")] {
         allow(&mut guest, tenant, capability);
     }
+
     for load in ["3 gpu 100", "4 input 100", "5 block 4MB", "6 console 100"] {
         guest
             .run(&format!("device load start {load} --seconds {SECONDS}"))
             .unwrap();
     }
+
     for (tenant, name, done) in [(3, "gpu-memory", 8), (4, "input-queue", 5)] {
         let load = stop_when(&mut guest, tenant, |it| it.denied > 50);
         let (used, denied) = quota(&mut guest, tenant, name);
         assert_eq!((load.done, used), (done, Value::from(0)), "{name}");
         assert_eq!(denied, load.denied, "{load:?}");
     }
+
     poll::until("a read beyond the space", ENDED_WITHIN, || {
         Ok((quota(&mut guest, 5, "block-space").1 > 0).then_some(()))
     })
@@ -216,6 +219,7 @@ fn display_memory_input_queue_and_disk_space_are_capped_by_quotas() {
     assert_eq!(reader.failed, 0, "{reader:?}");
     // The first mebibyte may be read, and no more.
     assert_eq!(reader.bytes, 1 << 20);
+
     // Console writes are recorded but never denied.
     let lines = stop_when(&mut guest, 6, |it| it.done > 50);
     assert_eq!(lines.denied, 0, "{lines:?}");

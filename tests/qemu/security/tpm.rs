@@ -210,11 +210,13 @@ fn without_a_tpm_every_interface_reports_not_attested() {
         .with_device(network)
         .setting("api=open");
     let mut session = Session::boot(&config).unwrap();
+
     let table = session.run("tpm status").unwrap().output;
     assert!(table.contains(UNATTESTED), "{table}");
     let json = session.run("tpm status | json").unwrap().output;
     let report = Report::parse(&json).unwrap();
     assert_eq!(report.fields("tpm").unwrap()["state"], UNATTESTED);
+
     let web = status_by_http(&mut session, &config).unwrap();
     let text = format!("\"state\":\"{UNATTESTED}\"");
     assert!(
@@ -222,6 +224,7 @@ fn without_a_tpm_every_interface_reports_not_attested() {
         "{web}"
     );
     drop(session);
+
     for (setting, interface) in [("tpm=off", Some(TpmInterface::Tis)), ("log=info", None)] {
         let state = TempDir::new().unwrap();
         let mut config = QemuConfig::new(Boot::Pvh).setting(setting);
@@ -229,12 +232,14 @@ fn without_a_tpm_every_interface_reports_not_attested() {
             config = config.tpm(interface, state.path());
         }
         let mut session = report::boot(&config).unwrap();
+
         let report = Report::query(&mut session, "tpm status").unwrap();
         assert_eq!(
             report.fields("tpm").unwrap()["state"],
             UNATTESTED,
             "{setting}"
         );
+
         let answer = session.run("tpm quote 00").unwrap();
         assert!(
             !answer.ok && answer.output.contains("TPM"),

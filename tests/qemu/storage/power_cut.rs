@@ -169,6 +169,7 @@ fn run_cuts(
     };
     // One run covers both layers that transform sectors.
     prepare(&disk, sector_bytes == 4096)?;
+
     let mut prng = Prng::new(seed);
     let mut state = StorageState::default();
     let mut running = None;
@@ -178,6 +179,7 @@ fn run_cuts(
         wait_until_ready(&mut guest).with_context(context)?;
         reconcile(&mut guest, &mut state, running.as_ref()).with_context(context)?;
         check_integrity(&mut guest).with_context(context)?;
+
         if cut < cuts {
             let uncut = cut % UNCUT_OPERATIONS_BELOW;
             running = Some(
@@ -186,6 +188,7 @@ fn run_cuts(
         }
         // Dropping the guest kills QEMU.
     }
+
     let acknowledged = state.operation_count();
     ensure!(
         acknowledged > cuts,

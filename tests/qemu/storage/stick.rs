@@ -115,6 +115,7 @@ mod interop {
             .with_model(HardwareModel::NVME)
             .with_sector_bytes(4096);
         let mut guest = Guest::boot_plain(&pc(&stick(&scratch, "boot.log")?).with_device(disk))?;
+
         guest.wait_for_output("storage format disk0", "run: ")?;
         let plan = guest.wait_for_output("install disk0", "run: ")?;
         let command = plan
@@ -129,10 +130,12 @@ mod interop {
         ] {
             ensure!(output.contains(wanted), "{output}");
         }
+
         guest.wait_for_output("update status", "as installed")?;
         guest.wait_for_output("storage status", "\"ready\"")?;
         ensure!(guest.run("storage status")?.number("pool", "size_bytes")? > 17 << 30);
         drop(guest);
+
         // The first partition is the copy of the stick's.
         let copy = ExchangePartition::in_image(&image)?;
         copy.check_table()?;

@@ -276,6 +276,7 @@ fn the_documented_dependencies_match_the_manifests() {
     let folders = ". crates/allocators crates/compiler crates/guest crates/init crates/loader crates/sim \
         crates/fuzz crates/symbols crates/tls xtask xtask/attest xtask/bench xtask/lint xtask/symbols xtask/verify \
         tests tests/loom";
+
     for folder in folders.split(' ') {
         let manifest = std::fs::read_to_string(workspace::root().join(folder).join("Cargo.toml"));
         let used = external_crates(&manifest.unwrap());
@@ -286,6 +287,7 @@ fn the_documented_dependencies_match_the_manifests() {
         };
         let rows = rows(&page, &format!("## {title}"));
         let listed: BTreeSet<String> = rows.iter().map(|row| row[0].clone()).collect();
+
         for name in used.symmetric_difference(&listed) {
             let mismatch = if used.contains(name) {
                 "in its Cargo.toml and not in docs/contributing/dependencies.md"
@@ -300,6 +302,7 @@ fn the_documented_dependencies_match_the_manifests() {
                 .map(|row| format!("{folder}: {} has no reason", row[0])),
         );
     }
+
     assert_no_problems(problems);
 }
 

@@ -32,6 +32,7 @@ impl TreeCopy {
         for name in COPIED {
             files_below(&workspace::root().join(name), &mut wanted);
         }
+
         let mut retained: HashSet<PathBuf> = changes
             .iter()
             .map(|(path, _)| copy.root.join(path))
@@ -46,9 +47,12 @@ impl TreeCopy {
                 retained.insert(target);
             }
         }
+
         for (path, text) in changes {
             write_if_new(&copy.root.join(path), text.as_bytes());
         }
+
+        // Files that an earlier run left in the folder are removed.
         let mut present = Vec::new();
         files_below(&copy.root, &mut present);
         for path in present.iter().filter(|path| !retained.contains(*path)) {

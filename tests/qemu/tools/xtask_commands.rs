@@ -92,6 +92,7 @@ fn a_settings_file_is_passed_and_the_command_line_overrides_it() {
         assert!(output.stdout.contains("unknown key"), "{output:?}");
         assert!(output.stderr.contains("panic: "), "{output:?}");
     }
+
     std::fs::write(&settings, [0xff; 9000]).unwrap();
     let settings = settings.to_str().unwrap();
     let output = exec(&[
@@ -155,6 +156,7 @@ fn exec_ends_with_0_when_the_last_command_ends_the_machine_as_it_should() {
 fn exec_with_json_prints_one_document_per_command_including_errors() {
     let output = exec(&["--json", "version", "echo one; echo two", "no-such-command"]);
     assert_exit_code(&output, 1);
+
     let documents: Vec<_> = output
         .stdout
         .lines()
@@ -169,6 +171,7 @@ fn exec_with_json_prints_one_document_per_command_including_errors() {
             )
         })
         .collect();
+
     let expected = [
         ("version", true),
         ("echo one", true),

@@ -23,12 +23,14 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
         fs::write(&file, module)?;
         files.push(file);
     }
+
     let mut node = ContainerNode::boot(engine, &files)?;
     node.run_container(
         "cgi",
         "cgi",
         &format!("--port {PORT} --handler cgi --health /"),
     )?;
+
     for hostile::HostileProgram { name, reason, .. } in hostile::all() {
         node.run_container(name, name, hostile::CONTAINER_OPTIONS)?;
         let ending = node.wait_for_exit(name)?;
@@ -40,6 +42,7 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
             log.contains(&format!("{name}: ")) && log.contains(reason),
             "{name}: {log}"
         );
+
         // The handler traps if its memory contains leftover data.
         let page = node.curl(PORT, "/", &["-d", name])?;
         ensure!(
@@ -47,6 +50,7 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
             "{page}"
         );
     }
+
     for (body, status) in [("!", 502), ("+", 502), (&"a".repeat(50_000), 200)] {
         let response = node.curl(PORT, "/", &["-i", "-d", body])?;
         ensure!(
@@ -88,6 +92,7 @@ mod interop {
             "cgi",
             &programs::compile("cgi").map_err(anyhow::Error::msg)?,
         )?;
+
         // Invalid modules cannot be stored as images or compiled.
         let all = rounds.iter().zip(hostile::mutated_programs());
         let valid: Vec<_> = all
@@ -98,12 +103,14 @@ mod interop {
             for (round, bytes) in batch {
                 codes.push(compile_module(&scratch, &format!("m{round}"), bytes)?);
             }
+
             let mut node = ContainerNode::boot_with(
                 "native",
                 &xtask::compile::trust_setting_for_all(&codes),
                 &[codes[0].path.clone()],
             )?;
             node.run_container("cgi", "cgi", &format!("--port {PORT} --handler cgi"))?;
+
             for ((round, _), code) in batch.iter().zip(&codes[1..]) {
                 let outcome = run_mutant(&mut node, &format!("m{round}"), &fs::read(&code.path)?)?;
                 *outcomes.entry(outcome).or_default() += 1;
@@ -112,6 +119,7 @@ mod interop {
             node.guest.check_health()?;
             println!("up to mutant {}: {outcomes:?}", batch[batch.len() - 1].0);
         }
+
         ensure!(outcomes.contains_key("failed"));
         Ok(())
     }

@@ -91,6 +91,7 @@ impl ContainerNode {
             .setting(&format!("token={TOKEN}"))
             .with_device(Device::disk(disk));
         let config = change(config);
+
         let mut guest = Guest::boot(&config)?;
         guest.format_first_disk()?;
         guest.wait_until_reachable(&lab, GUEST.into())?;
@@ -100,6 +101,7 @@ impl ContainerNode {
             config,
             engine,
         };
+
         for file in files {
             let path = format!("/images/{}", file.file_stem().context("no name")?.display());
             let output = node.curl(

@@ -51,12 +51,14 @@ impl DhcpServer {
         ]
         .map(String::from)
         .to_vec();
+
         arguments.push(format!("--interface={BRIDGE}"));
         arguments.push(format!(
             "--dhcp-range={POOL_FIRST},{POOL_LAST},255.255.255.0,{lease_seconds}"
         ));
         arguments.push(format!("--dhcp-leasefile={}", leases.display()));
         arguments.extend(extra.iter().map(|option| option.to_string()));
+
         let mut server = Server::start(lab, "dnsmasq", "dnsmasq", arguments)?;
         server.wait_for_log("DHCP, sockets bound", READY_WITHIN)?;
         Ok(DhcpServer { server, leases })

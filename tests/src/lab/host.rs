@@ -60,11 +60,13 @@ pub fn ping(lab: &Lab, address: IpAddr, size: usize, timeout: Duration) -> anyho
         IpAddr::V4(_) => (AddressFamily::INET, ipproto::ICMP, 8, 0, 20),
         IpAddr::V6(_) => (AddressFamily::INET6, ipproto::ICMPV6, 128, 129, 0),
     };
+
     let mut request = vec![request_type, 0, 0, 0, 0, 1, 0, 1];
     request.extend((0..size).map(|index| index as u8));
     // Linux overwrites the checksum of ICMPv6.
     let sum = checksum(&request);
     request[2..4].copy_from_slice(&sum.to_be_bytes());
+
     let socket = lab.in_namespace(|| {
         Ok(rustix::net::socket(
             family,
@@ -76,6 +78,7 @@ pub fn ping(lab: &Lab, address: IpAddr, size: usize, timeout: Duration) -> anyho
     socket.set_read_timeout(Some(timeout))?;
     socket.connect((address, 0))?;
     socket.send(&request)?;
+
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let length = socket.recv(&mut buffer).context("no echo reply")?;

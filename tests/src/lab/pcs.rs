@@ -158,6 +158,7 @@ impl Site {
             .with_device(disk.with_property("bootindex=1"))
             .allow_reboot();
         let mut machine = Machine::start(&config, source, Deadline::after(WITHIN))?;
+
         let serial = machine.take_serial().context("no serial line")?;
         let (sender, answers) = channel();
         let mut output = serial.try_clone()?;
@@ -168,6 +169,7 @@ impl Site {
         };
         // The firmware stalls if nobody reads the serial line, and a PC may reboot at any time.
         std::thread::spawn(move || std::io::copy(&mut output, &mut sink));
+
         let mut pc = Pc {
             number,
             machine,

@@ -68,6 +68,7 @@ impl Wire {
         };
         let guest = bind("wire-guest")?;
         let host = bind("wire-host")?;
+
         let counters = Arc::new(Counters::default());
         let should_stop = Arc::new(AtomicBool::new(false));
         let to_guest = guest.try_clone()?;
@@ -89,6 +90,7 @@ impl Wire {
             let should_stop = should_stop.clone();
             std::thread::spawn(move || forwarder.run(&should_stop))
         });
+
         Ok(Wire {
             directory: directory.to_path_buf(),
             counters,
@@ -183,6 +185,7 @@ impl Forwarder {
             self.counters.lost.fetch_add(1, Ordering::Relaxed);
             return;
         }
+
         if self.happens(impairments.corrupted) {
             self.counters.corrupted.fetch_add(1, Ordering::Relaxed);
             let bit = self.prng.below(frame.len() as u64 * 8) as usize;
@@ -194,6 +197,7 @@ impl Forwarder {
         } else {
             1
         };
+
         for _ in 0..copies {
             let mut delay = impairments.delay;
             if self.happens(impairments.held_back) {
@@ -204,6 +208,7 @@ impl Forwarder {
                 self.deliver(frame);
                 continue;
             }
+
             self.count += 1;
             let due = Instant::now() + delay;
             self.held.insert((due, self.count), frame.to_vec());
@@ -238,6 +243,7 @@ mod tests {
         let host = UnixDatagram::bind(scratch.path().join("qemu-host")).unwrap();
         let guest = UnixDatagram::bind(scratch.path().join("qemu-guest")).unwrap();
         guest.set_nonblocking(true).unwrap();
+
         let sender = std::thread::spawn({
             let wire_end = scratch.path().join("wire-host");
             move || {
@@ -246,6 +252,7 @@ mod tests {
                 }
             }
         });
+
         let mut received = Vec::new();
         let mut frame = [0; 2];
         let mut receive = || {
@@ -254,6 +261,7 @@ mod tests {
             }
             received.len()
         };
+
         let counters = wire.counters.clone();
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as usize;
         let deadline = Deadline::after(SEND_WITHIN);
@@ -261,6 +269,7 @@ mod tests {
             assert!(!deadline.is_expired(), "frames are missing: {counters:?}");
             std::thread::yield_now();
         }
+
         sender.join().unwrap();
         drop(wire);
         receive();

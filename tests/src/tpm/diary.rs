@@ -50,6 +50,7 @@ pub fn read(path: &Path) -> anyhow::Result<PcrBanks> {
         if number(response, 6)? != 0 {
             continue;
         }
+
         match number(command, 6)? {
             STARTUP => registers = PcrBanks::fresh(),
             PCR_EXTEND => {
@@ -57,6 +58,7 @@ pub fn read(path: &Path) -> anyhow::Result<PcrBanks> {
                 let mut at = 18 + usize::try_from(number(command, 14)?)?;
                 let count = number(command, at)?;
                 at += 4;
+
                 for _ in 0..count {
                     let kind = command.get(at..at + 2).context("a digest is cut")?;
                     let kind = u16::from_be_bytes(kind.try_into()?);
@@ -75,6 +77,7 @@ pub fn read(path: &Path) -> anyhow::Result<PcrBanks> {
             _ => {}
         }
     }
+
     ensure!(extensions > 0, "nothing was extended");
     Ok(registers)
 }

@@ -60,12 +60,14 @@ pub fn evidence(
         let data = format!("rayos {name} {text}");
         measure(&tools, &mut log, register, EV_IPL, data.as_bytes())?;
     }
+
     tools.run(KEY)?;
     tools.run("tpm2_readpublic -Q -c ak.ctx -o ak.pub")?;
     let nonce_digits = hex(nonce);
     tools.run(&format!(
         "tpm2_quote -Q -c ak.ctx -l {QUOTED} -q {nonce_digits} -m message -s signature -g sha256"
     ))?;
+
     let registers = read_pcrs(&tools, Bank::Sha256)?;
     let registers = registers.into_iter().take(16).enumerate();
     let registers = registers.map(|(number, value)| {

@@ -29,6 +29,7 @@ pub fn check_tampering_detected(evidence: &Evidence) -> anyhow::Result<usize> {
         Ok(tools::check_quote(&files, &evidence.nonce)?.success)
     };
     ensure!(is_accepted(evidence)?, "it is refused as it is");
+
     let bits = form::select_cases(vec![0], || (0..8).collect());
     let mut changes = 0;
     for (name, part) in PARTS {
@@ -40,6 +41,7 @@ pub fn check_tampering_detected(evidence: &Evidence) -> anyhow::Result<usize> {
                 // Vary the bit from byte to byte, so that a short run covers all bit positions.
                 let bit = (bit + at) % 8;
                 *part(&mut changed)[at] ^= 1 << bit;
+
                 let is_accepted = is_accepted(&changed)
                     .with_context(|| format!("bit {bit} of byte {at} of the {name}"))?;
                 ensure!(

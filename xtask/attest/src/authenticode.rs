@@ -29,6 +29,7 @@ pub fn hashed_parts(program: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
         let slice = program.get(from..to);
         slice.with_context(|| format!("the program has no bytes {from} to {to}"))
     };
+
     ensure!(program.starts_with(b"MZ"), "it is no program for UEFI");
     let pe = number(0x3c)?;
     ensure!(
@@ -39,6 +40,7 @@ pub fn hashed_parts(program: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
     ensure!(sections <= SECTIONS_MAX, "it has {sections} sections");
     let optional = pe + 24;
     ensure!(short(optional)? == PE32_PLUS, "it is no 64-bit program");
+
     let headers = number(optional + HEADERS_SIZE_AT)?;
     let checksum = optional + CHECKSUM_AT;
     let certificates = optional + DIRECTORIES_AT + CERTIFICATES * 8;
@@ -46,11 +48,13 @@ pub fn hashed_parts(program: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
         count if count > CERTIFICATES => number(certificates + 4)?,
         _ => 0,
     };
+
     let mut hashed_parts = vec![
         slice(0, checksum)?,
         slice(checksum + 4, certificates)?,
         slice(certificates + 8, headers)?,
     ];
+
     let table = optional + usize::from(short(pe + 20)?);
     let mut extents = Vec::new();
     for index in 0..usize::from(sections) {
@@ -58,11 +62,13 @@ pub fn hashed_parts(program: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
         extents.push((number(entry + 20)?, number(entry + 16)?));
     }
     extents.sort_unstable();
+
     let mut hashed = headers;
     for (at, bytes) in extents.into_iter().filter(|(_, bytes)| *bytes > 0) {
         hashed_parts.push(slice(at, at.saturating_add(bytes))?);
         hashed += bytes;
     }
+
     // Data after the sections is hashed too, up to the signatures.
     let end = program
         .len()

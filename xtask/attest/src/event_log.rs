@@ -123,6 +123,7 @@ fn header(reader: &mut WireReader<'_>) -> anyhow::Result<Vec<Algorithm>> {
         "the first event is not of the kind that describes a log"
     );
     reader.bytes(Bank::Sha1.digest_len())?;
+
     let mut data = WireReader::over(event_data(reader)?);
     ensure!(
         data.bytes(16)? == SPECIFICATION,
@@ -135,6 +136,7 @@ fn header(reader: &mut WireReader<'_>) -> anyhow::Result<Vec<Algorithm>> {
         (1..=ALGORITHMS_MAX).contains(&count),
         "it names {count} algorithms"
     );
+
     let mut algorithms: Vec<Algorithm> = Vec::new();
     for _ in 0..count {
         let number = data.u16()?;
@@ -155,6 +157,7 @@ fn header(reader: &mut WireReader<'_>) -> anyhow::Result<Vec<Algorithm>> {
             digest_bytes,
         });
     }
+
     let vendor_bytes = data.u8()?;
     data.bytes(usize::from(vendor_bytes))?;
     ensure!(data.is_empty(), "there are bytes behind the vendor's");
@@ -171,6 +174,7 @@ fn event<'a>(reader: &mut WireReader<'a>, algorithms: &[Algorithm]) -> anyhow::R
         "{count} digests where the header names {}",
         algorithms.len()
     );
+
     let mut digests: Vec<(Bank, &[u8])> = Vec::new();
     for _ in 0..count {
         let number = reader.u16()?;
@@ -187,6 +191,7 @@ fn event<'a>(reader: &mut WireReader<'a>, algorithms: &[Algorithm]) -> anyhow::R
             digests.push((bank, digest));
         }
     }
+
     Ok(Event {
         pcr,
         kind,

@@ -71,12 +71,14 @@ impl GoldenValues {
                 measured,
             });
         };
+
         let kernel = fs::read(&inputs.kernel)
             .with_context(|| format!("cannot read the kernel {}", inputs.kernel.display()))?;
         let kernel = kernel_digests::from_elf(&kernel)?;
         for (name, part) in [("kernel-code", kernel.code), ("kernel-data", kernel.data)] {
             add(name, 8, segments(&part.digest, part.bytes));
         }
+
         let (command_line, ramdisk) = match inputs.boot {
             Boot::Pvh => {
                 let initrd = match &inputs.initrd {
@@ -98,10 +100,12 @@ impl GoldenValues {
             4,
             content(redacted(&command_line).as_bytes()),
         );
+
         // The file's settings come first; the last occurrence of a key wins.
         let file = ramdisk.as_deref().map(std::str::from_utf8);
         let file = file.and_then(Result::ok).unwrap_or_default();
         add("token", 4, token(&format!("{file}\n{command_line}")));
+
         let ramdisk = match ramdisk {
             None => "none".to_string(),
             Some(bytes) => match std::str::from_utf8(&bytes) {
@@ -110,6 +114,7 @@ impl GoldenValues {
             },
         };
         add("ramdisk", 9, ramdisk);
+
         if inputs.boot == Boot::Uefi {
             expected.extend(of_uefi_image(inputs)?);
         }

@@ -234,6 +234,7 @@ fn compare(log: &EventLog<'_>, expected: &ExpectedMeasurement) -> MeasurementRes
         .iter()
         .filter(|event| is_about(event, expected))
         .collect();
+
     let verdict = match (events.as_slice(), &expected.measured) {
         ([], _) => Verdict::Missing {
             expected: expected_text(expected),
@@ -272,6 +273,7 @@ fn compare(log: &EventLog<'_>, expected: &ExpectedMeasurement) -> MeasurementRes
             count: several.len(),
         },
     };
+
     MeasurementResult {
         name: expected.name.to_string(),
         pcr: expected.pcr,

@@ -144,6 +144,7 @@ pub fn attest_with(
         bail!(UserError(problem));
     }
     let machine = change(machine);
+
     let built = kernel::ensure_built(BuildProfile::Release)?;
     let golden = GoldenValues::from_inputs(&BootInputs {
         boot: options.boot,
@@ -155,11 +156,13 @@ pub fn attest_with(
         Some(out) => out.clone(),
         None => workspace::cache_root().join("attest"),
     };
+
     let kernel = options.kernel.as_ref().unwrap_or(&built);
     let deadline = || Deadline::after(Duration::from_secs(options.timeout));
     let mut session = boot(&machine, kernel, deadline())?;
     let evidence = Evidence::fetch(&mut session, &nonce, deadline())?;
     drop(session);
+
     let files = evidence.write(&out)?;
     golden::write(&golden, &out)?;
     let judgement = Appraisal::from_evidence(&evidence, &files, &golden)?;

@@ -49,14 +49,17 @@ impl<'a> Quote<'a> {
             "the message was not made inside a TPM"
         );
         ensure!(reader.u16()? == ATTEST_QUOTE, "the message is not a quote");
+
         tpm2b(&mut reader).context("the signer's name")?;
         let nonce = tpm2b(&mut reader).context("the nonce")?;
+
         // Skip the TPM's clock.
         reader.u64()?;
         reader.bytes(8)?; // resetCount and restartCount
         // Skip the clock's `safe` flag and the firmware version.
         reader.u8()?;
         reader.u64()?;
+
         let count = reader.u32()?;
         ensure!(
             count <= SELECTIONS_MAX,
@@ -75,6 +78,7 @@ impl<'a> Quote<'a> {
             let is_set = |register: &usize| bits[register / 8] & 1 << (register % 8) != 0;
             selection.push((bank, (0..bits.len() * 8).filter(is_set).collect()));
         }
+
         let digest = tpm2b(&mut reader).context("the registers' digest")?;
         ensure!(reader.is_empty(), "there are bytes behind the quote");
         Ok(Quote {
@@ -114,6 +118,7 @@ impl AttestationKey {
         let mut outer = Reader::over(public);
         let mut reader = Reader::over(tpm2b(&mut outer)?);
         ensure!(outer.is_empty(), "there are bytes behind the key");
+
         ensure!(
             reader.u16()? == ALGORITHM_ECC,
             "the key is not on an elliptic curve"
@@ -121,6 +126,7 @@ impl AttestationKey {
         reader.u16().context("the name's algorithm")?;
         let attributes = reader.u32()?;
         tpm2b(&mut reader).context("the key's policy")?;
+
         ensure!(
             reader.u16()? == ALGORITHM_NULL,
             "a key that signs needs no cipher"
@@ -140,6 +146,7 @@ impl AttestationKey {
             reader.u16()? == ALGORITHM_NULL,
             "a key that signs derives nothing"
         );
+
         let point = [coordinate(&mut reader)?, coordinate(&mut reader)?];
         ensure!(reader.is_empty(), "there are bytes behind the key's point");
         Ok(AttestationKey { attributes, point })

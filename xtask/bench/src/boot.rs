@@ -32,6 +32,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     std::fs::write(&rayos, stripped)?;
     let guest = linux::Guest::prepare()?;
     let clock_khz = measure_clock_khz()?;
+
     let comparisons = BOARDS.iter().map(|(platform, name, ratio_max)| Comparison {
         conditions: name.to_string(),
         ours: until(
@@ -49,6 +50,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         unit: Unit::Time,
         promise: RatioTarget::AtMost(*ratio_max),
     });
+
     Ok(Bench {
         name: "boot",
         notes: vec![

@@ -54,6 +54,7 @@ impl GuestShape {
             }
             prepare(&path)?;
         }
+
         let mut plan = ClusterConfig::new(nodes);
         plan.machine = plan
             .machine
@@ -61,6 +62,7 @@ impl GuestShape {
             .memory_mib(self.memory_mib)
             .setting(settings);
         plan.disks = Some(directory.path().to_path_buf());
+
         let disks = Disks {
             _images: images,
             directory,

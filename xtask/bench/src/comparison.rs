@@ -93,6 +93,7 @@ impl Bench {
             .iter()
             .map(|_| Default::default())
             .collect();
+
         for run in 1..=runs {
             for (comparison, results) in self.comparisons.iter_mut().zip(&mut collected) {
                 for (contender, result) in [&mut comparison.ours, &mut comparison.peer]
@@ -118,6 +119,7 @@ impl Bench {
                 }
             }
         }
+
         let outcomes =
             self.comparisons
                 .into_iter()
@@ -201,6 +203,7 @@ impl Outcome {
                 .collect();
             document
         };
+
         let mut document = json!({
             "conditions": self.conditions,
             "ratio": self.ratio(),
@@ -271,6 +274,7 @@ impl Results {
                 ]);
             }
         }
+
         let mut text = format!(
             "bench {} on {}\n\n{table}\n",
             self.name,
@@ -279,6 +283,7 @@ impl Results {
         self.notes
             .iter()
             .for_each(|note| text.push_str(&format!("{note}\n")));
+
         text.push_str("\ncommand lines:\n");
         let mut seen: Vec<&str> = Vec::new();
         for outcome in &self.outcomes {

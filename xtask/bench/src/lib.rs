@@ -136,10 +136,12 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Volume => volume::bench(),
         Name::Work => work::bench(options.against.as_deref().unwrap_or_default())?,
     };
+
     if let Some(text) = &options.only {
         bench.comparisons.retain(|it| it.conditions.contains(text));
         anyhow::ensure!(!bench.comparisons.is_empty(), "no load contains {text:?}");
     }
+
     let results = bench.run(options.runs)?;
     if options.json {
         println!("{}", results.as_json());

@@ -75,6 +75,7 @@ struct Host {
 
 pub fn bench() -> anyhow::Result<Bench> {
     let [ours, peer] = [Host::boot(true)?, Host::boot(false)?].map(|it| Rc::new(RefCell::new(it)));
+
     let rate = (Unit::BytesPerSecond, RatioTarget::AtLeast(1.0));
     let loads = [
         (
@@ -92,6 +93,7 @@ pub fn bench() -> anyhow::Result<Bench> {
             (Unit::Time, RatioTarget::Nothing),
         ),
     ];
+
     let [machines @ .., compute] = loads.map(|(conditions, load, (unit, promise))| {
         let contender = |name: &str, host: Rc<RefCell<Host>>| {
             Contender::new(name, move || host.borrow_mut().measure(load))
@@ -104,11 +106,13 @@ pub fn bench() -> anyhow::Result<Bench> {
             promise,
         }
     });
+
     let machine = |load| {
         let host = ours.clone();
         Contender::new("virtual machine", move || host.borrow_mut().measure(load))
     };
     let transfers = linux_containers::transfers(MIB, machine(Load::Send), machine(Load::Receive))?;
+
     let mut comparisons = Vec::from(machines);
     comparisons.extend(transfers);
     // The virtual machine ends after this load.
@@ -116,6 +120,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     comparisons.push(second_container()?);
     comparisons.push(linux_containers::idle_memory());
     comparisons.push(linux_containers::busy_threads()?);
+
     Ok(Bench {
         name: "guest",
         notes: vec![
@@ -135,6 +140,7 @@ fn second_container() -> anyhow::Result<Comparison> {
     let run_both = move || {
         // Capturing only its port would end the registry.
         let registry = &registry;
+
         let scratch = TempDir::new()?;
         let image = scratch.path().join("disk.img");
         fs::File::create(&image)?.set_len(DISK_BYTES)?;
@@ -147,6 +153,7 @@ fn second_container() -> anyhow::Result<Comparison> {
                 .with_device(Device::disk(image)),
         )?;
         node.format_disk()?;
+
         let (port, _) = serve_once(fs::read(container_runtime::build()?)?)?;
         let mut time = |action: &str| {
             let begun = Instant::now();
@@ -156,12 +163,14 @@ fn second_container() -> anyhow::Result<Comparison> {
                 node.command_line().into(),
             ))
         };
+
         time(&format!("pull http://10.0.2.2:{port}/linux-runtime"))?;
         time(&format!("registry set 10.0.2.2:{}", registry.port))?;
         result.set(Some(time("run nginx:1 --name first")?));
         time("pause first")?;
         time("run nginx:1 --name second")
     };
+
     Ok(Comparison {
         conditions: "start of an nginx container".into(),
         ours: Contender::new("the second", run_both),
@@ -180,6 +189,7 @@ impl Host {
         let image = scratch.path().join("disk.img");
         let root = scratch.path().join("root");
         guest::write_files(GuestOs::Debian, &root)?;
+
         let config = machine_config(&namespace)
             .memory_mib(768)
             .with_device(Device::disk(image.clone()));
@@ -205,6 +215,7 @@ impl Host {
             Guest::boot_linux(config, &linux.kernel, &linux.initramfs, "monitor waits")?
         };
         machine.pause()?;
+
         // Only `TcpStream` has timeout setters; the timeouts also apply to `accept` and to accepted sockets.
         let socket = TcpStream::from(OwnedFd::from(
             namespace.run_inside(|| TcpListener::bind((HOST, PORT)))??,
@@ -270,10 +281,12 @@ impl Host {
             }
             Load::Compute => "awk 'BEGIN { for (i = 0; i < 50000; i++) sum += i }'".into(),
         };
+
         let shell = self.shell.as_mut().context("the guest has not started")?;
         shell
             .get_mut()
             .write_all(format!("{command} 2>/dev/null; echo $?\n").as_bytes())?;
+
         let moved = match load {
             Load::Receive => io::copy(
                 &mut io::repeat(1).take(MIB << 20),
@@ -282,6 +295,7 @@ impl Host {
             Load::Send => io::copy(&mut self.listener.accept()?.0, &mut io::sink())?,
             _ => MIB << 20,
         };
+
         let mut status = String::new();
         shell.read_line(&mut status)?;
         ensure!(

@@ -125,6 +125,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     let image = Image::create_in_cache("mesh.img", DISK_MIB)?;
     let rayos = share(Proxy::boot(Some(image), boot_rayos)?);
     let linux = share(Proxy::boot(None, boot_linux)?);
+
     let tcp = [("HAProxy", CONNECTIONS)];
     let http = [("HAProxy", REQUESTS), ("nginx", REQUESTS_OF_NGINX)];
     let https = [("HAProxy", TLS), ("nginx", TLS_OF_NGINX)];
@@ -156,6 +157,7 @@ pub fn bench() -> anyhow::Result<Bench> {
             comparisons.extend(compare(passed_on, scenario, &ours, &peer, values));
         }
     }
+
     Ok(Bench {
         name: "mesh",
         notes: vec![format!(

@@ -75,6 +75,7 @@ fn chart(page: &str) -> anyhow::Result<String> {
     for line in split(page)?.1 {
         benches.entry(bench_of(line)).or_default().push(line);
     }
+
     let bottom = ROW_HEIGHT * (benches.len() + 2);
     let labels = bottom + 16;
     let height = bottom + 28;
@@ -83,12 +84,14 @@ fn chart(page: &str) -> anyhow::Result<String> {
         "<rect width='100%' height='100%' fill='white'/>".into(),
         "<text x='10' y='20'>How many times better than its peer RayOS is, in an emulator. Squares miss their target.</text>".into(),
     ];
+
     for power in AXIS[0]..=AXIS[1] {
         let factor = 2_f64.powi(power);
         let x = x_of(factor);
         let color = if power == 0 { "black" } else { "#ddd" };
         svg.push(format!("<path d='M{x} 34V{bottom}' stroke='{color}'/><text x='{x}' y='{labels}' text-anchor='middle'>{factor}</text>"));
     }
+
     for (row, (bench, lines)) in (2..).zip(benches) {
         let y = row * ROW_HEIGHT;
         svg.push(format!(
@@ -103,6 +106,7 @@ fn chart(page: &str) -> anyhow::Result<String> {
             });
         }
     }
+
     Ok(svg.join("\n") + "\n</svg>\n")
 }
 

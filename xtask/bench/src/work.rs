@@ -130,6 +130,7 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
         other.is_file(),
         "there is no kernel {against:?}; settings have the form KEY=VALUE"
     );
+
     let mut comparisons = Vec::new();
     let mut notes = vec![
         "QEMU counts the instructions of the first core, which runs the control loop. The guest that is not measured stands still.".to_string(),
@@ -142,6 +143,7 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
             notes.push("The other kernel has no store.".to_string());
             continue;
         }
+
         let loads = LOADS.iter().filter(|load| load.on == kind);
         comparisons.extend(loads.map(|load| Comparison {
             conditions: load.conditions.to_string(),
@@ -150,6 +152,7 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
             unit: Unit::InstructionsPer(load.unit),
             promise: load.promise,
         }));
+
         if kind == Kind::Store {
             comparisons.extend([&HTTPS, &SET].map(|load| Comparison {
                 conditions: format!(
@@ -161,6 +164,7 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
                 unit: Unit::InstructionsPer(load.unit),
                 promise: WITH_IDLE_CONNECTIONS,
             }));
+
             let ours = boot(Kind::Objects, &kernel, "", "ours-s3")?;
             let peer = boot(Kind::Objects, &other, settings, "peer-s3")?;
             let ours = object_contender("this kernel", ours)?;
@@ -174,6 +178,7 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
             }));
         }
     }
+
     Ok(Bench {
         name: "work",
         notes,

@@ -15,10 +15,12 @@ pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
         .iter()
         .map(|it| format!("crates/{it}/src/"))
         .collect();
+
     for source in &tree.sources {
         if !source.is_rust() || !folders.iter().any(|it| source.path.starts_with(it)) {
             continue;
         }
+
         let first = source.line(1);
         let columns = first.chars().count();
         let problem = match first.strip_prefix("//! ") {

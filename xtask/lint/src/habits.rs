@@ -29,18 +29,21 @@ fn check_source(source: &SourceFile) -> Vec<Finding> {
                 advice,
             ));
         };
+
         if token.is_test && source.path != POLLING_HELPER && is_sleep(source, at) {
             add(
                 "a test that sleeps",
                 "wait for the condition itself, with a deadline (`poll::until` in tests/src/poll.rs)",
             );
         }
+
         if matches_at(tokens, at, &["#", "[", "ignore", "]"]) {
             add(
                 "a test that is ignored without a reason",
                 "remove it, or say why: `#[ignore = \"...\"]`",
             );
         }
+
         if matches_at(tokens, at, &["env", "!", "("])
             && tokens[at + 3].text == "\"CARGO_MANIFEST_DIR\""
         {
@@ -49,6 +52,7 @@ fn check_source(source: &SourceFile) -> Vec<Finding> {
                 "copies of the checkout would use the original's files; use `workspace::root()`, or in tests a path relative to the package",
             );
         }
+
         for level in ["allow", "expect"] {
             if is_in_attribute(source, at)
                 && matches_at(tokens, at, &[level, "("])

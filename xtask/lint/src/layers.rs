@@ -39,6 +39,7 @@ pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
         .iter()
         .flat_map(|(_, source)| macro_names(&source.tokens))
         .collect::<BTreeSet<_>>();
+
     let mut findings = Vec::new();
     for (path, source) in kernel {
         let module = paths::module_of(path);
@@ -49,6 +50,7 @@ pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
             findings.extend(only_declares(source));
             continue;
         }
+
         let Some(layer) = layer_of(owner) else {
             findings.push(Finding::new(
                 NAME,
@@ -59,10 +61,12 @@ pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
             ));
             continue;
         };
+
         for used in paths::used_paths(&source.tokens, &module) {
             findings.extend(check_use(source, owner, layer, &used, &macros));
         }
     }
+
     // Report a `use` statement only once, even if it imports several names.
     findings.dedup();
     Ok(findings)
@@ -84,6 +88,7 @@ fn check_use(
     let finding = |problem: String, advice| {
         Some(Finding::new(NAME, &source.path, used.line, problem, advice))
     };
+
     let target = used.segments.first().map_or("*", String::as_str);
     if target == owner || macros.contains(target) {
         return None;
@@ -94,10 +99,12 @@ fn check_use(
             "import it from the module that defines it, or add a new module to LAYERS in xtask/lint/src/layers.rs",
         );
     };
+
     // Only the modules of the top layer may use each other.
     if target_layer < layer || layer == LAYERS.len() - 1 {
         return None;
     }
+
     if target_layer == layer {
         return finding(
             format!(

@@ -76,6 +76,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     };
     let chosen = RULES.into_iter().filter(is_chosen).collect::<Vec<_>>();
     let tree = SourceTree::read(&workspace::root())?;
+
     let mut output = io::stdout().lock();
     let mut finding_count = 0;
     for (name, check) in &chosen {
@@ -85,6 +86,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         }
         finding_count += findings.len();
     }
+
     let findings = if finding_count == 1 {
         "finding"
     } else {
@@ -97,6 +99,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         "{finding_count} {findings} of {rule_count} {rules} in {} files",
         tree.sources.len()
     )?;
+
     Ok(match finding_count {
         0 => Outcome::Success,
         _ => Outcome::Failure,

@@ -35,6 +35,7 @@ fn check_source(source: &SourceFile) -> Vec<Finding> {
         let mut add = |problem: String, advice| {
             findings.push(Finding::new(NAME, &source.path, index + 1, problem, advice));
         };
+
         for (one, two) in DIRECTORIES {
             let directory = [one, two].concat();
             if names_directory(line, &directory) {
@@ -44,6 +45,7 @@ fn check_source(source: &SourceFile) -> Vec<Finding> {
                 );
             }
         }
+
         for (one, two) in MIRRORS {
             let mirror = [one, two].concat();
             if line.to_ascii_lowercase().contains(&mirror) {
@@ -53,6 +55,7 @@ fn check_source(source: &SourceFile) -> Vec<Finding> {
                 );
             }
         }
+
         if source.path.ends_with("Cargo.lock") && is_foreign_source(line) {
             add(
                 "a package that does not come from crates.io".to_owned(),

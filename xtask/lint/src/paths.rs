@@ -28,6 +28,7 @@ pub fn used_paths(tokens: &[Token], file_module: &[String]) -> Vec<UsedPath> {
     let mut depth = 0;
     let mut module_depths = Vec::new();
     let mut at = 0;
+
     while let Some(token) = tokens.get(at) {
         let mut next = at + 1;
         match (token.kind, token.text.as_str()) {
@@ -97,6 +98,7 @@ fn read_tree(tokens: &[Token], at: usize, prefix: Vec<String>, used: &mut Vec<Us
     let Some(token) = tokens.get(at) else {
         return at;
     };
+
     let mut emit = |segments| {
         used.push(UsedPath {
             line: token.line,
@@ -104,6 +106,7 @@ fn read_tree(tokens: &[Token], at: usize, prefix: Vec<String>, used: &mut Vec<Us
         });
     };
     let has_more = matches_at(tokens, at + 1, &[":", ":"]);
+
     match (token.kind, token.text.as_str()) {
         (TokenKind::Open, "{") => {
             let end = group_end(tokens, at);

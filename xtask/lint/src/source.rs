@@ -44,6 +44,7 @@ impl SourceTree {
             "git ls-files failed: {}",
             String::from_utf8_lossy(&output.stderr).trim()
         );
+
         let mut sources = Vec::new();
         for path in String::from_utf8_lossy(&output.stdout).split_terminator('\0') {
             // Skips uncommitted deletions and binary files.
@@ -51,6 +52,7 @@ impl SourceTree {
                 sources.push(SourceFile::new(path, text));
             }
         }
+
         sources.sort_by(|one, other| one.path.cmp(&other.path));
         // A file with a conflict is listed once for each side.
         sources.dedup_by(|one, other| one.path == other.path);

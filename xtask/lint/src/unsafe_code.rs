@@ -27,6 +27,7 @@ pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
             if token.kind != TokenKind::Word || token.text != "unsafe" {
                 continue;
             }
+
             let finding = |problem: &str, advice: &str| {
                 Finding::new(NAME, &source.path, token.line, problem, advice)
             };

@@ -96,6 +96,7 @@ impl Console {
         {
             self.cluster.run(node, &format!("width {}", size.ws_col))?;
         }
+
         // A container may have to wait until the compiler is built.
         let answer = if line.contains("containers ") && !line.contains(" logs ") {
             self.cluster
@@ -105,6 +106,7 @@ impl Console {
             self.cluster.run(node, line)?
         };
         show(&answer.output);
+
         // QEMU ends when its guest resets.
         if answer.ok && line.starts_with("reboot") && answer.output.ends_with("rebooting\n") {
             self.cluster
@@ -113,6 +115,7 @@ impl Console {
             self.cluster.start(&[node])?;
             self.width = None;
         }
+
         Ok(if answer.ok {
             LineOutcome::Succeeded
         } else {
@@ -127,6 +130,7 @@ impl Console {
     ) -> anyhow::Result<LineOutcome> {
         // The directive may restart a node.
         self.width = None;
+
         let switch = self.cluster.switch();
         let mut faults = switch.faults();
         match act {
@@ -174,6 +178,7 @@ impl Console {
             Directive::Help => show(HELP),
             Directive::Quit => return Ok(LineOutcome::Quit),
         }
+
         Ok(LineOutcome::Succeeded)
     }
 }

@@ -153,15 +153,18 @@ fn run_console(
             .write_all(text.as_bytes())
             .and_then(|()| io::stdout().flush());
     };
+
     if is_interactive {
         eprintln!("! help shows what else this console takes");
         show(&format!("node {}> ", console.at));
     }
+
     for line in input.lines() {
         let line = line.context("reading the input")?;
         if !is_interactive && !line.trim().is_empty() {
             show(&format!("node {}> {line}\n", console.at));
         }
+
         let verdict = console.execute(&line, &mut show).unwrap_or_else(|error| {
             show(&format!("error: {error:#}\n"));
             LineOutcome::Failed
@@ -171,6 +174,7 @@ fn run_console(
             LineOutcome::Failed if !is_interactive => outcome = Outcome::Failure,
             LineOutcome::Failed | LineOutcome::Succeeded => {}
         }
+
         if is_interactive {
             show(&format!("node {}> ", console.at));
         }

@@ -96,6 +96,7 @@ impl ClusterConfig {
         // Each node has a directory, so that it finds its own disk again.
         let directory = disks.join(format!("node{node}"));
         let disk = persistent_disk::lock_unused_image_with_size(&directory, self.disk_bytes)?;
+
         let address = |port: u8| format!("52:54:00:52:{port:02x}:{node:02x}");
         let lan = switch.backend(usize::from(node - 1));
         let mut config = self
@@ -107,6 +108,7 @@ impl ClusterConfig {
             .with_device(Device::new("entropy0", DeviceKind::Entropy))
             .setting(&format!("node={node}"));
         config.held.push(disk.lock);
+
         if self.has_tpm {
             let state = disks.join(format!("node{node}/tpm"));
             fs::create_dir_all(&state)
@@ -116,6 +118,7 @@ impl ClusterConfig {
         if !config.has_setting("cluster-key") && self.keyless_node != Some(node) {
             config = config.setting("cluster-key=xtask-cluster-0123456789abcdef0123");
         }
+
         let own = self.own_settings.iter().filter(|(of, _)| *of == node);
         Ok(Node {
             config: own.fold(config, |config, (_, setting)| config.setting(setting)),

@@ -103,6 +103,7 @@ fn answer(mut stream: TcpStream, secret: [u8; 32]) -> Result<()> {
     let (head, module) = read_message(BufReader::new(&stream))?;
     // Unlike a POST, a web page cannot send this to another origin.
     ensure!(head.starts_with("PUT "));
+
     let (sender, receiver) = channel();
     thread::spawn(move || {
         sender.send(match head.split(['/', ' ']).nth(2).unwrap_or_default() {
@@ -110,6 +111,7 @@ fn answer(mut stream: TcpStream, secret: [u8; 32]) -> Result<()> {
             name => signed_file(name, &secret),
         })
     });
+
     let result = loop {
         match receiver.recv_timeout(KEEPALIVE_INTERVAL) {
             Err(RecvTimeoutError::Timeout) => {
@@ -118,6 +120,7 @@ fn answer(mut stream: TcpStream, secret: [u8; 32]) -> Result<()> {
             result => break result?,
         }
     };
+
     let (status, body) = match result {
         Ok(code) => ("200 OK", code),
         Err(error) => {
@@ -127,6 +130,7 @@ fn answer(mut stream: TcpStream, secret: [u8; 32]) -> Result<()> {
             ("422 Unprocessable Content", line.into_bytes())
         }
     };
+
     let head = format!(
         "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n",
         body.len()

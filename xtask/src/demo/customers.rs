@@ -87,6 +87,7 @@ pub fn with_load<T>(
         .iter()
         .filter_map(|port| start_wrk(*port))
         .collect::<Result<Vec<_>, _>>()?;
+
     let is_over = AtomicBool::new(false);
     let client = |port: u16| {
         let services = SERVICES
@@ -97,6 +98,7 @@ pub fn with_load<T>(
             .map(|service| http_get(port, service))
             .collect::<Vec<_>>()
     };
+
     thread::scope(|scope| {
         let clients: Vec<_> = ports
             .iter()
@@ -104,6 +106,7 @@ pub fn with_load<T>(
             .collect();
         let result = work();
         is_over.store(true, Ordering::Relaxed);
+
         let mut tally = RequestStats::default();
         for wrk in wrks {
             tally.add_wrk(wrk)?;

@@ -165,6 +165,7 @@ impl Demo {
         let leader = self.leader()?;
         self.at = leader % 3 + 1;
         self.run("monitor add node-down cluster_nodes_gone > 0 quiet 1s")?;
+
         let killed = Instant::now();
         let (took, tally) = customers::with_load(&self.mesh_ports(Some(leader)), || {
             self.cluster.crash(leader)?;
@@ -175,11 +176,13 @@ impl Demo {
         println!(
             "killed node {leader}, the leader; its containers ran elsewhere after {took:.1?}: {tally}"
         );
+
         self.wait_until("the alert fires", Self::is_alerting)?;
         println!(
             "the alert node-down was firing after {:.1?}",
             killed.elapsed()
         );
+
         let restarted = Instant::now();
         self.cluster.start(&[leader])?;
         self.wait_until("the alert resolves", |demo| Ok(!demo.is_alerting()?))?;
@@ -187,6 +190,7 @@ impl Demo {
             "restarted node {leader}; the alert resolved after {:.1?}",
             restarted.elapsed()
         );
+
         self.wait_until("all nodes report", |demo| {
             Ok(demo
                 .query_rows("schedule nodes")?

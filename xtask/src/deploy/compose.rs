@@ -94,6 +94,7 @@ fn upload_file(
         }
         return Ok(());
     }
+
     let path = project.directory.join(name);
     let metadata = fs::metadata(&path)?;
     let digest = if metadata.is_dir() {
@@ -101,11 +102,13 @@ fn upload_file(
     } else {
         sha256(&path)?
     };
+
     let deployed = manifest.get(name);
     // Somebody else may have replaced the Compose file, and this one is to be applied.
     if deployed == Some(&digest) && name != project.file_name {
         return Ok(());
     }
+
     let keeps_existing = deployed.is_none() && role == FileRole::Mounted;
     let mode = metadata.mode() & 0o7777;
     url += &format!(
@@ -113,11 +116,13 @@ fn upload_file(
         metadata.uid(),
         metadata.gid()
     );
+
     let report = if metadata.is_dir() {
         node.request(&url, &EMPTY_BODY)?
     } else {
         put_file(node, &url, &path)?
     };
+
     eprintln!("{}", report.text());
     manifest.insert(name.into(), digest);
     Ok(())

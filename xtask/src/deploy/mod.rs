@@ -55,6 +55,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let path = std::fs::canonicalize(path).with_context(|| format!("cannot read {path}"))?;
     let name = service_name(&path, run_options);
     let node = Node::find(options.to.as_deref())?;
+
     let mut purposes = vec![Purpose::Deploy];
     if path
         .extension()
@@ -64,6 +65,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         compose::deploy(&node, &path, run_options)?;
         return Ok(Outcome::Success.into());
     }
+
     purposes.extend(examples::purpose(&path));
     doctor::ensure_installed(&purposes)?;
     let scratch = TempDir::new()?;
@@ -72,6 +74,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     } else {
         examples::build(&path.to_string_lossy(), scratch.path())?
     };
+
     node.format_blank_disk()?;
     // A service pins its digest, so one tag serves all versions, and old ones expire.
     let upload = ["--upload-file", &program.to_string_lossy()];
@@ -80,6 +83,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         node.request(&format!("images/{name}"), &upload)?.text()
     );
     drop(scratch);
+
     roll_out(&node, &name, run_options)?;
     if !options.detach {
         follow_log(&node, &name)?;
@@ -104,6 +108,7 @@ fn roll_out(node: &Node, name: &str, run_options: &[&str]) -> anyhow::Result<()>
         .run("schedule/run", &[&[name], run_options].concat())?
         .text();
     eprintln!("{answer}");
+
     // An update may be the fix for replicas that are failing.
     let is_outdated = |replica: &Value| {
         answer.starts_with("updating")
@@ -111,6 +116,7 @@ fn roll_out(node: &Node, name: &str, run_options: &[&str]) -> anyhow::Result<()>
                 .rows("containers")
                 .any(|it| it["name"] == replica["name"])
     };
+
     let mut states = BTreeMap::new();
     let [mut deadline, mut placement] = [TIMEOUT, PLACEMENT_TIMEOUT].map(Deadline::after);
     loop {
@@ -124,6 +130,7 @@ fn roll_out(node: &Node, name: &str, run_options: &[&str]) -> anyhow::Result<()>
                 [deadline, placement] = [TIMEOUT, PLACEMENT_TIMEOUT].map(Deadline::after);
             }
         }
+
         let service = &report.block("service")["fields"];
         let state = text(&service["state"]);
         if ["running", "stopped", "completed"].contains(&state) {
@@ -135,6 +142,7 @@ fn roll_out(node: &Node, name: &str, run_options: &[&str]) -> anyhow::Result<()>
                 node.run("schedule/crashes", &[name])?.text()
             );
         }
+
         let is_settled = replicas.iter().all(|it| it["state"] == "ready");
         if placement.is_expired()
             && is_settled
@@ -149,6 +157,7 @@ fn roll_out(node: &Node, name: &str, run_options: &[&str]) -> anyhow::Result<()>
             !deadline.is_expired(),
             "{name} is still {state}; see schedule show {name}"
         );
+
         sleep(ROLLOUT_INTERVAL);
     }
 }
@@ -227,6 +236,7 @@ impl Node {
                 )));
             }
         };
+
         let token = Some(token).filter(|it| !it.is_empty());
         let missing = || {
             UserError(format!(

@@ -35,6 +35,7 @@ impl LocalProject {
         let text = fs::read_to_string(path).with_context(|| format!("cannot read {file_name}"))?;
         let mut input = ComposeInput::new(&text, Some(default_name(directory)));
         input.profiles = profiles;
+
         let mut files = BTreeMap::from([(file_name.clone(), FileRole::Input)]);
         let (model, errors) = loop {
             let names = match load(&input) {
@@ -57,6 +58,7 @@ impl LocalProject {
             "{file_name}:\n{}",
             errors.messages().join("\n")
         );
+
         for mount in model.services.iter().flat_map(|it| &it.volumes) {
             let MountSource::Bind(source) = &mount.value.source else {
                 continue;
@@ -73,6 +75,7 @@ impl LocalProject {
                 );
             }
         }
+
         let name = model.name.unwrap_or_default().value.to_ascii_lowercase();
         Ok(Self {
             name,

@@ -121,6 +121,7 @@ impl InstallPlan {
         if consent == Consent::Ask {
             confirm("Continue?")?;
         }
+
         for step in std::mem::take(&mut self.rustup) {
             if let Err(error) = rustup(&step.arguments) {
                 self.fall_back(&step.fallback_packages, error, consent)?;
@@ -129,6 +130,7 @@ impl InstallPlan {
         if !self.packages.is_empty() {
             self.install_packages(system)?;
         }
+
         for arguments in &self.crates {
             let mut cargo = workspace::cargo();
             cargo.args(["install", "--locked"]);
@@ -139,6 +141,7 @@ impl InstallPlan {
                 Deadline::after(INSTALL_TIMEOUT),
             )?;
         }
+
         for package in &self.conda {
             let name = package.split_once('=').map_or(*package, |(name, _)| name);
             let mut create = Command::new("micromamba");
@@ -146,6 +149,7 @@ impl InstallPlan {
             create.arg(workspace::cache_root().join(name));
             process::checked_output(&mut create, INSTALL_TIMEOUT)?;
         }
+
         if self.wants_linux_kernel {
             linux::fetch_kernel()?;
         }

@@ -64,6 +64,7 @@ pub fn compare(image: &Path, device: &Path, mut progress: impl FnMut(u64)) -> an
     let mut source = open_image(image)?;
     let mut target =
         open_uncached(device).with_context(|| format!("cannot read {}", device.display()))?;
+
     let mut expected = Chunk::new();
     let mut found = Chunk::new();
     let mut compared = 0;
@@ -72,12 +73,14 @@ pub fn compare(image: &Path, device: &Path, mut progress: impl FnMut(u64)) -> an
         if count == 0 {
             return Ok(());
         }
+
         let available = read_full(&mut target, found.whole()).with_context(|| {
             format!(
                 "cannot read back from {}; it may be broken or unplugged",
                 device.display()
             )
         })?;
+
         let pairs = expected.whole()[..count]
             .iter()
             .zip(&found.whole()[..available]);
@@ -91,6 +94,7 @@ pub fn compare(image: &Path, device: &Path, mut progress: impl FnMut(u64)) -> an
                 compared + equal as u64
             );
         }
+
         compared += count as u64;
         progress(compared);
     }

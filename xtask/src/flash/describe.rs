@@ -48,6 +48,7 @@ fn from_entry(path: &Path, entry: &Path, mounts: &str, swaps: &str) -> anyhow::R
         text.parse()
             .with_context(|| format!("{}/{file} is not a number: {text}", entry.display()))
     };
+
     let is_partition = entry.join("partition").exists();
     let kind = if is_partition {
         BlockDeviceKind::Partition {
@@ -58,6 +59,7 @@ fn from_entry(path: &Path, entry: &Path, mounts: &str, swaps: &str) -> anyhow::R
     } else {
         BlockDeviceKind::Disk
     };
+
     Ok(Device {
         path: path.to_path_buf(),
         model: model(entry),
@@ -97,6 +99,7 @@ fn uses(entry: &Path, mounts: &str, swaps: &str) -> anyhow::Result<Vec<DeviceUse
         }
     }
     parts.sort();
+
     let mut uses = Vec::new();
     for part in &parts {
         let name = name_of(part);
@@ -110,6 +113,7 @@ fn uses(entry: &Path, mounts: &str, swaps: &str) -> anyhow::Result<Vec<DeviceUse
                 on,
             });
         }
+
         if swaps
             .lines()
             .skip(1)
@@ -117,6 +121,7 @@ fn uses(entry: &Path, mounts: &str, swaps: &str) -> anyhow::Result<Vec<DeviceUse
         {
             uses.push(DeviceUse::Swap { part: name.clone() });
         }
+
         for holder in fs::read_dir(part.join("holders"))
             .into_iter()
             .flatten()

@@ -69,6 +69,7 @@ pub fn flash(
         .len();
     let device = check(device, size, loop_is_allowed)?;
     confirm(&device, answers, screen)?;
+
     let mut shown_percent = None;
     let mut progress = |step: &'static str, bytes: u64| {
         let percent = bytes * 100 / size.max(1);
@@ -80,6 +81,7 @@ pub fn flash(
     };
     copy::write(image, &device.path, |bytes| progress("writing", bytes))?;
     copy::compare(image, &device.path, |bytes| progress("comparing", bytes))?;
+
     writeln!(
         screen,
         "\rdone: {} holds RayOS, and reads back as it was written.\n\

@@ -112,10 +112,12 @@ pub fn fat_volume(nodes: &[Node<'_>]) -> Vec<u8> {
     let mut root = entry(LABEL, ATTR_VOLUME_ID, 0, 0);
     root.extend(nodes.iter().flat_map(|it| clusters.add(it, 0)));
     root.resize(ROOT_ENTRIES * 32, 0);
+
     let bytes = (clusters.data.len() + (1 << 20))
         .next_multiple_of(1 << 20)
         .max(VOLUME_BYTES_MIN);
     let table_bytes = (bytes / CLUSTER_BYTES * 2).next_multiple_of(CLUSTER_BYTES);
+
     let mut volume = vec![0; bytes];
     let mut put = |at: usize, field: &[u8]| volume[at..][..field.len()].copy_from_slice(field);
     for (at, width, value) in [
@@ -135,9 +137,11 @@ pub fn fat_volume(nodes: &[Node<'_>]) -> Vec<u8> {
     ] {
         put(at, &value.to_le_bytes()[..width]);
     }
+
     put(0, b"\xeb\x3c\x90MSWIN4.1");
     put(VOLUME_ID_AT, &sha256(&clusters.data)[..4]);
     put(43, format!("{LABEL:11}FAT16   ").as_bytes());
+
     let mut table: Vec<u8> = clusters
         .table
         .into_iter()

@@ -104,6 +104,7 @@ pub fn command(options: &Options) -> Result<ExitCode> {
         contents.bundle.no_compiler = true;
         contents.bundle.no_linux = true;
     }
+
     let mut purposes = contents.purposes();
     if options.iso {
         purposes.push(Purpose::Iso);
@@ -112,6 +113,7 @@ pub fn command(options: &Options) -> Result<ExitCode> {
         purposes.push(Purpose::Qcow2);
     }
     doctor::ensure_installed(&purposes)?;
+
     let outputs = if options.qcow2 {
         let file = target.join("rayos.qcow2");
         build_qcow2(contents.build()?, &file)?;
@@ -127,6 +129,7 @@ pub fn command(options: &Options) -> Result<ExitCode> {
             files.write_disk(Firmware::Uefi, &target)?,
         ]
     };
+
     outputs.iter().for_each(|it| println!("{}", it.display()));
     Ok(Outcome::Success.into())
 }

@@ -254,6 +254,7 @@ impl QemuConfig {
         ]);
         arguments.add(["-cpu", &self.processor, "-smp", &self.cores.to_string()]);
         arguments.add(["-m", &format!("{}M", self.memory_mib)]);
+
         match self.display {
             Display::Absent => arguments.add(["-display", "none"]),
             Display::Card => arguments.add(["-vga", "std", "-display", "none"]),
@@ -265,6 +266,7 @@ impl QemuConfig {
                 arguments.add(["-display", "gtk"]);
             }
         }
+
         if !self.restarts {
             arguments.add(["-no-reboot"]);
         }

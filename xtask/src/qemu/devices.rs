@@ -166,6 +166,7 @@ impl Device {
             DeviceKind::Entropy => vec![("rng", backend)],
             DeviceKind::Display | DeviceKind::Keyboard | DeviceKind::Console => Vec::new(),
         };
+
         let bus = match self.controller() {
             Some(_) => format!("{}-controller.0", self.name),
             None => self.bus(platform),
@@ -211,6 +212,7 @@ impl Device {
     pub fn arguments(&self, platform: Platform, number: usize, scratch: &Path) -> Vec<OsString> {
         let mut arguments = Arguments::default();
         self.add_backend(scratch, &mut arguments);
+
         if platform == Platform::Q35 {
             let port = self.bus(platform);
             let number = number + 1;
@@ -225,11 +227,13 @@ impl Device {
                 &format!("{controller},id={name}-controller,bus={bus}"),
             ]);
         }
+
         let mut device = self.driver().to_string();
         for (key, value) in self.all_properties(platform) {
             device.push_str(&format!(",{key}={value}"));
         }
         arguments.add(["-device", &device]);
+
         if self.role == DeviceKind::Console {
             let line = format!(
                 "virtconsole,id={0}-line,bus={0}.0,chardev={1}",

@@ -93,6 +93,7 @@ impl Swtpm {
                 "{PROGRAM} is not installed; `cargo xtask doctor --install --for tpm` installs it"
             )));
         };
+
         fs::create_dir_all(state).with_context(|| format!("cannot create {}", state.display()))?;
         let scratch = TempDir::new().context("cannot create a temporary directory")?;
         let commands = scratch.path().join("tpm");
@@ -101,6 +102,7 @@ impl Swtpm {
         let ready = scratch.path().join("ready");
         let stderr =
             File::create(scratch.path().join("stderr")).context("cannot store swtpm's messages")?;
+
         let mut arguments = Arguments::default();
         arguments.add(["socket", "--tpm2", "--tpmstate", &option("dir=", state)?]);
         arguments.add(["--ctrl", &option("type=unixio,path=", &control)?]);
@@ -113,6 +115,7 @@ impl Swtpm {
             arguments.add(["--server", &option("type=unixio,path=", &commands)?]);
             arguments.add(["--flags", "not-need-init,startup-clear"]);
         }
+
         let mut command = process::bound_command(&program);
         command
             .args(&arguments.0)
@@ -120,6 +123,7 @@ impl Swtpm {
             .stdout(Stdio::null())
             .stderr(stderr);
         let child = process::spawn_long_lived(command).context("cannot start swtpm")?;
+
         let mut swtpm = Swtpm {
             child,
             control,

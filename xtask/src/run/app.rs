@@ -41,11 +41,13 @@ pub fn run(
 ) -> anyhow::Result<Outcome> {
     let bytes = fs::read(program).with_context(|| format!("cannot read {}", program.display()))?;
     let command = command_line(ports, arguments)?;
+
     let size_mib = u32::try_from(bytes.len() >> 20)?;
     let mut options = options.clone();
     options
         .mem
         .get_or_insert(MEMORY_MIB.0 + MEMORY_MIB.1 * size_mib);
+
     // Use a blank disk unless the user gave one.
     let blank = match &options.disk {
         Some(_) => None,
@@ -54,22 +56,26 @@ pub fn run(
     options.disk = options
         .disk
         .or(blank.as_ref().map(|disk| disk.image.clone()));
+
     let mut config = compiler.attach(options.machine_with_devices()?)?;
     if bytes.starts_with(NATIVE) {
         config = config.setting(&compile::trust_setting("native", &bytes));
     }
+
     let mut session = Session::boot(&config)?;
     let machine = session.machine().context("there is no machine")?;
     for port in ports {
         let near = forward::open_preferred(machine, &config, *port, *port)?;
         eprintln!("port: {near}");
     }
+
     prepare_disk(&mut session)?;
     let (port, _) = serve_once(bytes)?;
     ask(
         &mut session,
         &format!("containers pull http://10.0.2.2:{port}/ {NAME}"),
     )?;
+
     // A persistent disk may still have the container from an earlier run.
     session.run(&format!("containers stop {NAME}"))?;
     session.run(&format!("containers delete {NAME}"))?;
@@ -79,6 +85,7 @@ pub fn run(
         let mut stdout = std::io::stdout().lock();
         let _ = stdout.write_all(chunk).and_then(|()| stdout.flush());
     })?;
+
     let state = ask(&mut session, &format!("containers show {NAME} | json"))?;
     let state: Value = serde_json::from_str(&state)?;
     match state["report"][0]["fields"]["exit_reason"].as_str() {

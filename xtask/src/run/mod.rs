@@ -74,6 +74,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         purposes.push(Purpose::Window);
     }
     doctor::ensure_installed(&purposes)?;
+
     if let Some(program) = &options.app {
         let ports = &options.forward;
         let arguments = &options.arguments;
@@ -86,6 +87,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         )?
         .into());
     }
+
     let mut config = match &options.guest {
         Some(directory) => with_guest(options.config.clone(), directory)?,
         None => options.config.machine_with_devices()?,
@@ -101,6 +103,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     if let Some(file) = &options.ssh {
         config = config.setting(&ssh::authorized_key_setting(file.as_deref())?);
     }
+
     if options.gdb {
         config.build = BuildProfile::Gdb;
     }
@@ -116,8 +119,10 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
             kernel.display()
         );
     }
+
     let payload = BootSource::prepare(&config, &kernel)?;
     let mut machine = Machine::start(&config, &payload, Deadline::after(START_TIMEOUT))?;
+
     let forwards = open_ports(options, &mut machine, &config)?;
     let host_port = |guest_port: u16| {
         let forward = forwards.iter().find(|it| it.guest_port == guest_port);
@@ -125,12 +130,14 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     };
     let ports = host_port(80).zip(host_port(forward::DOCKER_PORT));
     let _announcement = Announcement::new(&config, ports.into_iter())?;
+
     if options.config.verbose {
         print_machine_details(&machine, &config);
     }
     if std::io::stdin().is_terminal() {
         eprintln!("press Ctrl-A x to quit, Ctrl-A a to send Ctrl-A");
     }
+
     let waits_for_prompt = !config.has_setting("shell") && !options.gdb;
     Ok(proxy::attach_terminal(machine, waits_for_prompt)?.into())
 }
@@ -144,12 +151,14 @@ fn open_ports(
     for port in &options.forward {
         forwards.push(forward::open_preferred(machine, config, *port, *port)?);
     }
+
     if options.ssh.is_some() {
         let (host, guest) = ssh::PORTS;
         let forward = forward::open_preferred(machine, config, host, guest)?;
         eprintln!("{}", ssh::login_hint(forward.host_port));
         forwards.push(forward);
     }
+
     if options.vms {
         // QEMU leases 16 addresses, and the node has the first.
         for host in 16..=30 {
@@ -157,6 +166,7 @@ fn open_ports(
         }
         eprintln!("log in to a virtual machine at 10.0.2.NN with: ssh -p 220NN USER@127.0.0.1");
     }
+
     if !forwards.is_empty() {
         let port = forward::DOCKER_PORT;
         forwards.push(forward::open_preferred(machine, config, port, port)?);

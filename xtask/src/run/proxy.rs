@@ -172,6 +172,7 @@ pub fn attach_terminal(mut machine: Machine, waits_for_prompt: bool) -> anyhow::
         .take_serial()
         .context("the machine's serial line is in use")?;
     serial.set_nonblocking(true)?;
+
     let signals = signals()?;
     let stdin = io::stdin();
     let raw_mode = RawMode::enter(&stdin)?;
@@ -181,9 +182,11 @@ pub fn attach_terminal(mut machine: Machine, waits_for_prompt: bool) -> anyhow::
         Some(_) if waits_for_prompt => Some(resizes()?),
         _ => None,
     };
+
     let is_scripted = raw_mode.is_none();
     let end = relay(&serial, &stdin, &signals, resized.as_deref(), &mut traffic);
     drop(raw_mode);
+
     match end? {
         End::Machine => {
             let ending = machine.wait(Deadline::after(END_TIMEOUT))?;

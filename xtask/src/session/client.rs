@@ -116,12 +116,14 @@ impl Session {
                 "a line for the shell cannot contain a line break".to_string(),
             ));
         }
+
         let deadline = Deadline::after(timeout);
         self.expect_ready(deadline, timeout)?;
         self.is_ready = false;
         self.line
             .send(format!("{line}\n").as_bytes(), deadline)
             .map_err(|failure| self.end(failure))?;
+
         loop {
             let waiting_for = format!("answer to \"{line}\"");
             match self.next_event(deadline, &waiting_for, timeout, on_data)? {
@@ -190,6 +192,7 @@ impl Session {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
+
         loop {
             match self.events.pop_front() {
                 Some(Event::Panic(report)) => {
@@ -202,6 +205,7 @@ impl Session {
                 Some(event) => return Ok(event),
                 None => {}
             }
+
             match self.line.receive(deadline)? {
                 Received::Bytes(bytes) => {
                     self.events

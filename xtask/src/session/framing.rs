@@ -46,6 +46,7 @@ impl Decoder {
             self.state = State::Report(Vec::new());
             return None;
         }
+
         match &mut self.state {
             State::Log => match byte {
                 ENQ => return Some(Event::Ready),

@@ -63,6 +63,7 @@ impl Selection {
                 filterset: "all()".to_string(),
             });
         }
+
         let mut packages = Vec::new();
         let mut terms = Vec::new();
         for filter in filters {
@@ -71,6 +72,7 @@ impl Selection {
                 terms.push(format!("package({filter})"));
                 continue;
             }
+
             let is_area = AREA_ROOTS
                 .iter()
                 .any(|it| has_module(&root.join(it), filter));
@@ -85,6 +87,7 @@ impl Selection {
                     has_module(&root.join(directory), filter)
                 }
             };
+
             let before = packages.len();
             let found = candidates
                 .clone()
@@ -95,6 +98,7 @@ impl Selection {
                 packages.push(format!("rayos-{filter}"));
                 terms.push(format!("package(rayos-{filter})"));
             }
+
             if packages.len() == before {
                 bail!(UserError(format!("no test matches \"{filter}\"")));
             }
@@ -104,6 +108,7 @@ impl Selection {
                 format!("test(~{filter})")
             });
         }
+
         packages.sort_unstable();
         packages.dedup();
         Ok(Selection {
@@ -196,6 +201,7 @@ mod tests {
                 .map(|it| root.join(it))
                 .collect::<Vec<_>>()
         };
+
         let crates = fs::read_dir(root.join("crates"))
             .unwrap()
             .map(|it| it.unwrap().path());

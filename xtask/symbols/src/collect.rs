@@ -50,6 +50,7 @@ pub fn collect(object: &object::File<'_>, root: &Path) -> anyhow::Result<Program
         !functions.is_empty(),
         "no symbol table; link it without stripping"
     );
+
     let endian = if object.is_little_endian() {
         gimli::RunTimeEndian::Little
     } else {
@@ -63,6 +64,7 @@ pub fn collect(object: &object::File<'_>, root: &Path) -> anyhow::Result<Program
         Ok(gimli::EndianSlice::new(data, endian))
     })?;
     let context = Context::from_dwarf(dwarf).context("cannot read its debug information")?;
+
     let mut files = Files {
         root: root.into(),
         ..Files::default()

@@ -57,6 +57,7 @@ fn push_record(
     push_varint(records, narrow(function.size_bytes)?);
     push_varint(records, strings.offset(&function.name)?);
     push_varint(records, narrow(function.rows.len() as u64)?);
+
     let mut address = function.address;
     // The latest line in the current source file, and in the previously used file.
     let mut here = None::<Line>;
@@ -68,6 +69,7 @@ fn push_record(
             push_varint(records, distance | ROW_NO_SOURCE);
             continue;
         };
+
         match (here, before) {
             (Some(last), _) if last.file == line.file => {
                 push_varint(records, distance | ROW_SAME_FILE);

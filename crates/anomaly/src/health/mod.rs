@@ -62,16 +62,19 @@ impl Health {
                 self.refused += 1;
                 continue;
             }
+
             let index = known.unwrap_or_else(|| {
                 self.watches.push(SignalTracker::new(key));
                 self.watches.len() - 1
             });
+
             let watch = &mut self.watches[index];
             let was_warning = watch.is_warning();
             watch.push(now, measure);
             if watch.is_warning() != was_warning {
                 notify(watch);
             }
+
             if watch.is_warning() && !was_warning {
                 self.counters.warnings += 1;
                 let warning = HealthWarning {
@@ -83,8 +86,11 @@ impl Health {
                 push_bounded(&mut self.history, WARNINGS_MAX, warning);
             }
         }
+
+        // A signal without a reading in this sample is no longer tracked.
         self.watches.retain(|it| it.read_at == now);
         self.counters.warnings_active = self.warnings().count();
+
         for warning in self.history.iter_mut().filter(|it| it.ended.is_none()) {
             let watch = self
                 .watches

@@ -154,6 +154,7 @@ impl StoredTrailCheck {
             }
             Some(_) => {}
         }
+
         if bytes.texts[3] == Verb::Join.name() && boot > 0 {
             let named = self
                 .before
@@ -162,6 +163,7 @@ impl StoredTrailCheck {
                 return Err(StoredTrailFinding::JoinMismatch { boot });
             }
         }
+
         self.entries += 1;
         let entries = number.saturating_add(1);
         self.at = Some(TrailPosition {

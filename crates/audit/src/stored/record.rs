@@ -144,6 +144,7 @@ mod tests {
             TrailEvent::boot_phase("kept", format_args!("what was done")),
         );
         let sealed = trail.chain().iter().next().expect("an entry");
+
         let bytes = encode_entry(sealed);
         let Some(TrailRecord::Entry {
             hash,
@@ -160,6 +161,7 @@ mod tests {
             (parsed.texts[3], parsed.texts[4], parsed.texts[6]),
             ("boot", "kept", "what was done")
         );
+
         let from = TrailPosition {
             boot: 3,
             link: trail.head(),
@@ -173,6 +175,7 @@ mod tests {
             );
             (0..bytes.len()).for_each(|cut| assert_eq!(TrailRecord::parse(&bytes[..cut]), None));
         }
+
         (0..bytes.len()).for_each(|cut| assert_eq!(TrailRecord::parse(&bytes[..cut]), None));
     }
 }

@@ -12,11 +12,13 @@ fn a_filter_finds_what_a_naive_one_finds() {
     let mut random = Prng::new(1);
     let trail = random_trail(&mut random, 400);
     let now = at(400_000);
+
     for _ in 0..300 {
         let kind = pick(&mut random, Kind::ALL);
         let level = pick(&mut random, Level::ALL);
         let outcome = pick(&mut random, Outcome::ALL);
         let minutes = random.below(8);
+
         let mut clauses = Vec::new();
         let mut naive: Vec<Predicate> = Vec::new();
         if random.one_in(2) {
@@ -45,6 +47,7 @@ fn a_filter_finds_what_a_naive_one_finds() {
                 lower(entry.object.as_str()) || lower(entry.text.as_str())
             }));
         }
+
         let clauses: Vec<&str> = clauses.iter().map(String::as_str).collect();
         let filter = AuditFilter::parse(&clauses).expect("these are clauses");
         for sealed in trail.chain().iter() {
@@ -85,9 +88,11 @@ fn an_anchor_is_due_after_half_the_ring_after_an_hour_or_on_demand() {
     let mut random = Prng::new(3);
     let mut trail = random_trail(&mut random, 5);
     assert_eq!(trail.take_due_anchor(at(hour - 1)), None);
+
     let anchor = trail.take_due_anchor(at(hour)).expect("an hour is over");
     assert_eq!((anchor.entries, anchor.head), (5, trail.head().hash));
     assert_eq!(trail.take_due_anchor(at(hour)), None, "one is on its way");
+
     trail.on_anchored(at(hour), anchor, Ok(AnchoredIn::Tpm));
     assert_eq!(trail.head().entries, 5, "what went well is no news");
     assert_eq!(
@@ -95,11 +100,13 @@ fn an_anchor_is_due_after_half_the_ring_after_an_hour_or_on_demand() {
         None,
         "nothing was done since"
     );
+
     trail.append(
         at(9 * hour),
         TrailEvent::boot_phase("more", format_args!("")),
     );
     assert!(trail.take_due_anchor(at(9 * hour)).is_some());
+
     let mut trail = random_trail(&mut random, ANCHOR_ENTRIES - 1);
     assert_eq!(trail.take_due_anchor(at(5)), None);
     trail.append(at(6), TrailEvent::boot_phase("the last", format_args!("")));
@@ -107,6 +114,7 @@ fn an_anchor_is_due_after_half_the_ring_after_an_hour_or_on_demand() {
         trail.take_due_anchor(at(6)).map(|anchor| anchor.entries),
         Some(ANCHOR_ENTRIES)
     );
+
     let mut trail = random_trail(&mut random, 2);
     trail.request_anchor();
     assert!(trail.take_due_anchor(at(7)).is_some());
@@ -167,6 +175,7 @@ fn verification_runs_in_slices_and_reports_its_finding() {
     let (ticks, error) = run_verification(&mut trail, at(10_000_000));
     assert_eq!(error, None);
     assert!((100..200).contains(&ticks), "{ticks}");
+
     for (how, named) in [
         (TamperKind::Change, "entry 5000 was modified"),
         (TamperKind::Drop, "entry 5000 is missing"),
@@ -181,11 +190,13 @@ fn verification_runs_in_slices_and_reports_its_finding() {
     ] {
         let mut trail = random_trail(&mut random, 8000);
         trail.tamper(how, 5000).expect("it is kept");
+
         let (_, error) = run_verification(&mut trail, at(10_000_000));
         assert_eq!(
             error,
             Some(alloc::format!("the audit trail is broken: {named}"))
         );
+
         let newest = trail.chain().iter().last().expect("it is not empty").entry;
         assert_eq!(
             (newest.level, newest.text.as_str()),
@@ -224,12 +235,14 @@ fn a_rebuilt_chain_does_not_match_an_anchor() {
     trail.request_anchor();
     let anchor = trail.take_due_anchor(at(60_000)).expect("it was asked for");
     trail.on_anchored(at(60_000), anchor, Ok(AnchoredIn::Tpm));
+
     assert_eq!(run_verification(&mut trail, at(70_000)).1, None);
     let intact = trail
         .verification()
         .last_result()
         .and_then(|last| last.result.ok());
     assert_eq!(intact.map(|intact| intact.anchors), Some(1));
+
     // An attacker who can write the kernel's memory removes an entry.
     let entries: Vec<AuditEntry> = trail.chain().iter().map(|sealed| sealed.entry).collect();
     let mut forged = AuditTrail::default();
@@ -243,6 +256,7 @@ fn a_rebuilt_chain_does_not_match_an_anchor() {
     );
     trail.chain = forged.chain;
     assert_eq!(verify(trail.chain()), Ok(50));
+
     let (_, error) = run_verification(&mut trail, at(90_000));
     let named = "anchor 0 does not match the first 50 entries";
     assert_eq!(

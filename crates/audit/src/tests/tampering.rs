@@ -97,6 +97,7 @@ fn changes(entry: &AuditEntry, random: &mut Prng) -> Vec<AuditEntry> {
             changed.push(copy);
         }
     };
+
     for bit in 0..64 {
         add(&|entry| entry.number ^= 1 << bit);
         add(&|entry| entry.at = Instant::from_nanos(entry.at.as_nanos() ^ 1 << bit));
@@ -104,6 +105,7 @@ fn changes(entry: &AuditEntry, random: &mut Prng) -> Vec<AuditEntry> {
     for bit in 0..32 {
         add(&|entry| entry.times ^= 1 << bit);
     }
+
     Level::ALL
         .iter()
         .for_each(|level| add(&|entry| entry.level = *level));
@@ -119,12 +121,14 @@ fn changes(entry: &AuditEntry, random: &mut Prng) -> Vec<AuditEntry> {
     Subject::all()
         .filter(|it| it.is_standard())
         .for_each(|subject| add(&|entry| entry.subject = subject));
+
     for text in single_edits(entry.object.as_str(), random) {
         add(&|entry| entry.object = AuditObject::new(&text));
     }
     for text in single_edits(entry.text.as_str(), random) {
         add(&|entry| entry.text = AuditText::new(&text));
     }
+
     // Move the boundary between object and text; their concatenation stays the same.
     let both = alloc::format!("{}{}", entry.object, entry.text);
     for (at, _) in both.char_indices() {
@@ -133,6 +137,7 @@ fn changes(entry: &AuditEntry, random: &mut Prng) -> Vec<AuditEntry> {
             entry.text = AuditText::new(&both[at..]);
         });
     }
+
     changed
 }
 

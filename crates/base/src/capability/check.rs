@@ -136,12 +136,14 @@ impl Grants {
         if !self.policy_limit(subject).contains(capability) {
             return Err(CapabilityDenial::Policy);
         }
+
         if self.standing_capabilities(subject).contains(capability) {
             return Ok(AccessBasis::Standing);
         }
         if !self.cache.may_hold(subject, capability) {
             return Err(CapabilityDenial::NotHeld);
         }
+
         let rights = || {
             let rights = self.rights.iter();
             rights.filter(|right| right.covers(subject, capability) && right.expires_at > now)
@@ -150,6 +152,7 @@ impl Grants {
         if let Some(right) = unconstrained.next() {
             return Ok(AccessBasis::Right(right.number));
         }
+
         let mut nearest = CapabilityDenial::NotHeld;
         for right in rights() {
             match self.check_chain(now, right, request) {

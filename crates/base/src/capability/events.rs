@@ -87,6 +87,7 @@ impl CapabilityEventLog {
         } else {
             CapabilityEventKind::CheckFail
         };
+
         let key = (subject.index(), capability.index(), usize::from(has_passed));
         let newest = self.newest[key.0][key.1][key.2];
         let number = newest.checked_sub(1 + self.dropped);
@@ -99,6 +100,7 @@ impl CapabilityEventLog {
             self.counts[kind as usize] += 1;
             return;
         }
+
         self.push(CapabilityEvent {
             at,
             kind,

@@ -178,6 +178,7 @@ impl Grants {
         capabilities: CapabilitySet,
     ) -> Result<(), GrantError> {
         self.expire_rights(now);
+
         let index = subject.index();
         let before = self.standing[index];
         let added = capabilities.without(before);
@@ -185,8 +186,10 @@ impl Grants {
         if removed.contains(Capability::Administer) && self.is_last_administrator(subject) {
             return self.count_if_refused(Err(GrantError::LastAdministrator));
         }
+
         self.standing[index] = capabilities;
         self.track_subject(subject);
+
         for (kind, changed) in [
             (CapabilityEventKind::Grant, added),
             (CapabilityEventKind::Revoke, removed),
@@ -203,6 +206,7 @@ impl Grants {
                 });
             }
         }
+
         if before != capabilities {
             self.recompute();
         }
@@ -358,11 +362,13 @@ impl Grants {
         self.rights.check_capacity(source).map_err(|_| full)?;
         let conditions = self.conditions.add(&request.constraints);
         let conditions = conditions.map_err(|_| GrantError::ConstraintsFull)?;
+
         let parent = source.and_then(|source| self.rights.find(source));
         let (hops, parent) = match parent {
             None => (0, Constraints::NONE),
             Some(right) => (right.hops + 1, right.effective),
         };
+
         let number = self.next_number;
         self.next_number += 1;
         self.track_subject(request.to);
@@ -379,6 +385,7 @@ impl Grants {
             effective: request.constraints.within(parent),
             conditions,
         });
+
         self.events.push(CapabilityEvent {
             at: now,
             kind,
@@ -388,6 +395,7 @@ impl Grants {
             by: Some(by),
             count: 1,
         });
+
         self.recompute();
         Ok(number)
     }

@@ -464,6 +464,7 @@ impl Report {
         let mut rows = 0;
         let mut cells = 0;
         let mut text = 0;
+
         for block in &mut self.blocks {
             let old = block.first_row..block.first_row + block.row_count;
             self.rows[old.clone()].sort_unstable();
@@ -485,6 +486,7 @@ impl Report {
                 }
             }
         }
+
         bytes.truncate(text);
         self.rows.truncate(rows);
         self.cells.truncate(cells);

@@ -9,6 +9,7 @@ fn a_map_behaves_like_a_b_tree() {
     let mut prng = Prng::new(1);
     let mut map = SortedMap::new();
     let mut model = BTreeMap::new();
+
     for value in 0..20_000_u64 {
         let key = prng.below(100);
         let keys = key..key + prng.below(10);
@@ -34,11 +35,13 @@ fn a_map_behaves_like_a_b_tree() {
             }
             _ => assert_eq!(map.insert(key, value), model.insert(key, value)),
         }
+
         assert_eq!(map.get(&key), model.get(&key));
         assert!(map.iter().eq(&model));
         assert!(map.range(..=key).rev().eq(model.range(..=key).rev()));
         assert!(map.range(keys.clone()).eq(model.range(keys)));
     }
+
     assert_eq!(format!("{map:?}"), format!("{model:?}"));
 }
 

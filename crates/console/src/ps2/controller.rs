@@ -127,14 +127,17 @@ impl<P: Ps2Ports> Ps2Controller<P> {
         if self.ports.read_status() == NO_CONTROLLER {
             return Err(Ps2Error::Missing);
         }
+
         self.command(DISABLE_KEYBOARD)?;
         self.command(DISABLE_MOUSE)?;
         self.flush()?;
+
         let found = self.query(READ_CONFIGURATION)?;
         match self.query(SELF_TEST)? {
             SELF_TEST_PASSED => {}
             answer => return Err(Ps2Error::SelfTest(answer)),
         }
+
         // The self-test resets some controllers, so the whole configuration is written again.
         let quiet = (found & !(KEYBOARD_INTERRUPT | MOUSE_INTERRUPT | KEYBOARD_CLOCK_OFF))
             | MOUSE_CLOCK_OFF
@@ -144,12 +147,15 @@ impl<P: Ps2Ports> Ps2Controller<P> {
             PORT_TEST_PASSED => {}
             answer => return Err(Ps2Error::PortTest(answer)),
         }
+
         self.command(ENABLE_KEYBOARD)?;
         let has_keyboard = self.start_keyboard()?;
+
         // A controller that cannot translate scan codes clears the translation bit.
         let configuration = self.query(READ_CONFIGURATION)?;
         self.flush()?;
         self.configure(configuration | KEYBOARD_INTERRUPT)?;
+
         let is_translated = configuration & TRANSLATE != 0;
         Ok(Ps2Info {
             scancodes: if is_translated {

@@ -69,9 +69,11 @@ fn arms(character: char) -> Option<(Arms, Stroke)> {
         ([false, true, false, false], "╶", "╺", ""),
         ([false, false, false, true], "╷", "╻", ""),
     ];
+
     if !('\u{2500}'..='\u{257f}').contains(&character) {
         return None;
     }
+
     const STROKES: [Stroke; 3] = [Stroke::Light, Stroke::Heavy, Stroke::Double];
     for (arms, light, heavy, double) in &SHAPES {
         for (characters, stroke) in [light, heavy, double].into_iter().zip(STROKES) {
@@ -176,6 +178,7 @@ fn draw_arrow(character: char, canvas: &mut Canvas<'_>) -> bool {
         '↑' => (false, true),
         _ => return false,
     };
+
     let thickness = (canvas.width / 8).max(1);
     let (middle_x, middle_y) = middle(canvas, thickness);
     let length = canvas.width - 1;
@@ -184,6 +187,7 @@ fn draw_arrow(character: char, canvas: &mut Canvas<'_>) -> bool {
     } else {
         (middle_y.saturating_sub(length / 2), middle_x)
     };
+
     // Draws column by column towards the tip; the height is twice the remaining distance.
     for step in 0..length {
         let left = length - 1 - step;

@@ -74,6 +74,7 @@ impl Font {
         let width = self.glyph_width();
         let height = self.glyph_height();
         let pixels = &mut buffer[..width * height];
+
         if !self.draw_letter(character, pixels) {
             pixels.fill(0);
             let mut canvas = Canvas {
@@ -89,6 +90,7 @@ impl Font {
         } else if is_bold {
             embolden(pixels, width);
         }
+
         if is_underlined {
             let line = height - height / 8;
             pixels[line * width..(line + 1) * width].fill(255);

@@ -280,17 +280,20 @@ pub(crate) fn reflow(
     // The index of the cursor's line, where 0 is the oldest line.
     let mut cursor_line = 0;
     let mut new_column = 0;
+
     let oldest = -(old.history() as isize);
     for down in oldest..=last_used_row(old, cursor.0) {
         if down > oldest {
             pen.end_line();
         }
+
         let cells = old.line_cells(down);
         let mut length = used_length(cells);
         if down == cursor_row {
             // The cursor's cell counts as used.
             length = length.max(cursor_column + 1).min(cells.len());
         }
+
         for (column, cell) in cells[..length].iter().enumerate() {
             pen.put(*cell);
             if down == cursor_row && column == cursor_column {
@@ -299,6 +302,7 @@ pub(crate) fn reflow(
             }
         }
     }
+
     let row = cursor_line.saturating_sub(pen.scrolled);
     (pen.grid, (row, new_column))
 }

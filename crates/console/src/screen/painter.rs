@@ -220,6 +220,7 @@ impl<M: AsMut<[u8]>> Painter<M> {
             cell.is_underlined(),
             &mut buffer,
         );
+
         let scale = self.font.scale();
         let bytes_per_pixel = self.framebuffer.geometry().bytes_per_pixel;
         let mut run = [0; GLYPH_WIDTH_MAX * SCALE_MAX * PIXEL_BYTES_MAX];
@@ -232,12 +233,14 @@ impl<M: AsMut<[u8]>> Painter<M> {
                 3 => self.shades.expand::<3>(line, scale, &mut run),
                 _ => self.shades.expand::<4>(line, scale, &mut run),
             }
+
             let length = line.len() * scale * bytes_per_pixel;
             for _ in 0..scale {
                 self.framebuffer.write_run(x, line_y, &run[..length]);
                 line_y += 1;
             }
         }
+
         let width = self.font.cell_width();
         let height = self.font.cell_height();
         self.mark_dirty(x, y, width, height);

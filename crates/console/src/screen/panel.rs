@@ -64,6 +64,7 @@ impl Panel {
                 Some(character) => character,
                 None => ' ',
             };
+
             let column = column + index;
             let Some(shown) = self.shown.get_mut(row * painter.columns() + column) else {
                 continue;
@@ -72,6 +73,7 @@ impl Panel {
             if is_same_blank || *shown == (character, colour) {
                 continue;
             }
+
             *shown = (character, colour);
             let width = painter.font.cell_width();
             let height = painter.font.cell_height();

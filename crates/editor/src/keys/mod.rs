@@ -270,6 +270,7 @@ impl Sequence {
         if self.is_unsupported || self.numbers_seen > 2 || self.length > SEQUENCE_BYTES_MAX {
             return None;
         }
+
         let [first, second] = self.numbers;
         // `ESC[1;5C`, or `ESC[5C` from old terminals. The modifier is 1 plus a mask of Shift (1), Alt (2) and Control
         // (4).
@@ -279,6 +280,7 @@ impl Sequence {
             first
         };
         let is_word = self.is_alt || (modifier.wrapping_sub(1) & 6 != 0 && modifier > 1);
+
         let key = match last {
             b'A' => Key::Up,
             b'B' => Key::Down,

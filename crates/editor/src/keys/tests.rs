@@ -51,11 +51,13 @@ fn common_sequences_decode_to_their_keys() {
         (&["\x1b[201~"], Key::PasteEnd),
         (&["\x08", "\x7f"], Key::Backspace),
     ];
+
     for (sequences, key) in cases {
         for sequence in sequences {
             assert_eq!(keys(sequence.as_bytes()), [key], "{sequence:?}");
         }
     }
+
     assert_eq!(
         keys(b"\x1bb\x1bF\x1b\x7f"),
         [Key::Alt('b'), Key::Alt('F'), Key::Alt('\x7f')]

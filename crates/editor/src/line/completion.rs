@@ -122,6 +122,7 @@ fn find_target<'s>(before: &str, scratch: &'s mut TokenBuffer) -> Option<Complet
     if matches!(ending, LexerState::InBackslash { .. }) {
         return None;
     }
+
     let text = scratch.text();
     let mut tokens = scratch.tokens();
     let mut typed = before.len()..before.len();
@@ -133,6 +134,7 @@ fn find_target<'s>(before: &str, scratch: &'s mut TokenBuffer) -> Option<Complet
         prefix = &text[word.clone()];
         tokens = others;
     }
+
     let mut command = Words::new();
     let mut filter = None;
     for token in tokens {
@@ -149,6 +151,7 @@ fn find_target<'s>(before: &str, scratch: &'s mut TokenBuffer) -> Option<Complet
             }
         }
     }
+
     Some(CompletionTarget {
         typed,
         prefix,
@@ -343,6 +346,7 @@ mod tests {
             ),
             ("mem pools|limit ", Nothing, "mem pools|limit "),
         ];
+
         for (line, completion, expected) in cases {
             let mut buffer = LineBuffer::default();
             buffer.set(line);

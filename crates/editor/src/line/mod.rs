@@ -332,6 +332,7 @@ impl LineEditor {
         if !self.is_editing {
             self.begin_line();
         }
+
         let had_rung = core::mem::take(&mut self.has_rung);
         let old_len = self.buffer.text().len();
         let old_refused = self.refused_characters;
@@ -340,12 +341,14 @@ impl LineEditor {
             _ if self.paste.is_some() => self.on_pasted_key(key, writer),
             _ => self.on_typed_key(key, complete, writer),
         };
+
         if self.has_rung && !had_rung {
             writer.bell();
         }
         if self.buffer.text().len() < old_len {
             self.is_overlong = false;
         }
+
         // Skip the redraw for a dropped character, so that a megabyte of excess input is not redrawn byte by byte.
         let is_unchanged =
             self.refused_characters > old_refused && self.buffer.text().len() == old_len;
@@ -365,6 +368,7 @@ impl LineEditor {
         if self.search.is_some() && !self.on_search_key(key) {
             return None;
         }
+
         match key {
             Key::Char(character) => self.insert(character),
             Key::Enter => return Some(self.end_line(writer)),

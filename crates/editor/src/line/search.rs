@@ -45,6 +45,7 @@ impl LineEditor {
         let Some(search) = &mut self.search else {
             return true;
         };
+
         let from = match key {
             Key::Char(character) => {
                 let mut bytes = [0; 4];
@@ -75,6 +76,7 @@ impl LineEditor {
                 return true;
             }
         };
+
         self.find(from);
         false
     }

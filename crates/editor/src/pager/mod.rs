@@ -90,11 +90,13 @@ impl Pager {
         {
             return PagerOutcome::Continue;
         }
+
         self.hide_status(writer);
         if self.search_input.is_some() {
             self.on_search_key(key, report, writer);
             return PagerOutcome::Continue;
         }
+
         let top = self.lines.number.saturating_sub(self.rows);
         match key {
             // A paste also quits the pager, so that the text goes to the prompt.

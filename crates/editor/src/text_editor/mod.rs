@@ -139,6 +139,7 @@ impl TextEditor {
         self.message.clear();
         let was_warned = core::mem::take(&mut self.is_warned);
         let column = self.column.take();
+
         match key {
             Key::Control('s') => return EditorAction::Save,
             Key::Control('q' | 'x') if was_warned || !self.is_changed => return EditorAction::Quit,
@@ -164,6 +165,7 @@ impl TextEditor {
             Key::End | Key::Control('e') => self.cursor = self.line_end(self.cursor),
             _ => {}
         }
+
         // Scroll up now, not in `draw`: an edit before `top` would invalidate that offset.
         if self.cursor < self.top {
             self.top = self.line_start(self.cursor);
@@ -274,6 +276,7 @@ impl TextEditor {
     pub fn draw(&mut self, writer: &mut TerminalWriter<'_>) -> bool {
         self.scroll();
         self.shown.resize(self.rows() + 1, None);
+
         let mut start = Some(self.top);
         for index in 0..=self.rows() {
             let is_status = index == self.rows();
@@ -290,6 +293,7 @@ impl TextEditor {
             if self.shown[index].as_ref() == Some(&row) {
                 continue;
             }
+
             move_cursor(index, 0, writer);
             writer.write_text(if is_status { REVERSE } else { "" });
             writer.write_text(&row);
@@ -298,6 +302,7 @@ impl TextEditor {
             self.shown[index] = Some(row);
             return true;
         }
+
         let (row, cell) = self.cursor_position();
         move_cursor(row, cell, writer);
         false

@@ -109,12 +109,14 @@ fn raft_node(input: &[u8]) -> Option<()> {
     let mut log = LogModel::default();
     let mut now = Instant::ZERO;
     let mut raft = Raft::new(RaftRecovery::default(), start, now, log.durable()).ok()?;
+
     let member = |number| Member {
         node: NodeId(number),
         identity: number.into(),
     };
     raft.bootstrap(&[1, 2, 3].map(member)).ok()?;
     let founded = raft.status().commit;
+
     for message in messages(input) {
         let commit = raft.status().commit;
         // The sender's identity starts at the third byte.
@@ -122,13 +124,16 @@ fn raft_node(input: &[u8]) -> Option<()> {
             Some(from) => _ = raft.receive(now, NodeId(2 + from % 2), message),
             None => now = now + Duration::from_secs(1),
         }
+
         raft.persist(&mut |parts| Some(log.append(&parts.concat())));
         log.flush(log.last_lsn());
         raft.step(now, log.durable());
         while raft.next_message().is_some() {}
         while raft.next_committed().is_some() {}
+
         assert!(raft.status().commit >= commit);
     }
+
     (raft.status().commit > founded).then_some(())
 }
 

@@ -111,12 +111,14 @@ fn file_system(input: &[u8]) -> Option<()> {
     let sectors = &mut Disk::new(input);
     let geometry = &FatGeometry::parse(sectors.get(0), SECTORS).ok()?;
     let fat = &mut rayos_fat::FatVolume { sectors, geometry };
+
     let overwritable = rayos_fat::overwritable_sectors(fat, "a", 128).unwrap_or_default();
     assert!(
         overwritable
             .iter()
             .all(|it| (geometry.data_first..SECTORS).contains(it))
     );
+
     let mut walks = vec![rayos_fat::DirectoryWalk::new(geometry.root_cluster())];
     let mut has_data = false;
     // The loop is bounded, because directories may form a cycle.
@@ -126,11 +128,13 @@ fn file_system(input: &[u8]) -> Option<()> {
             walks.pop();
             continue;
         };
+
         std::hint::black_box(item.name.to_string());
         if item.is_directory {
             walks.push(rayos_fat::DirectoryWalk::new(item.first));
             continue;
         }
+
         let mut reading = rayos_fat::FatReader::new(item.first, item.size);
         for _ in 0..16 {
             if !reading.is_done() {
@@ -138,6 +142,7 @@ fn file_system(input: &[u8]) -> Option<()> {
             }
         }
     }
+
     has_data.then_some(())
 }
 

@@ -96,16 +96,19 @@ fn vm_disk(input: &[u8]) -> Option<()> {
     let mut transport = GuestTransport::default();
     let mut memory = GuestMemory::new(2 << 20).ok()?;
     memory.write(0, input)?;
+
     for (register, value) in [(0x38, 8), (0x80, 0x20), (0xa0, 0x1000), (0x44, 1)] {
         transport.write(register, value);
     }
     transport.driver_features = u64::MAX;
+
     let mut disk = vec![0; 64 * BLOCK_BYTES];
     let mut outcome = None;
     for _ in 0..8 {
         let Some(chain) = transport.pop_available(0, &memory) else {
             break;
         };
+
         let completed = transport.counts.requests;
         let mut parts = RequestPart::split(chain, 0, 64, &mut transport, &mut memory);
         while let Some(part) = parts.pop() {
@@ -114,6 +117,7 @@ fn vm_disk(input: &[u8]) -> Option<()> {
             let block = part.blocks().start as usize;
             let blocks = part.blocks().count();
             assert!(blocks <= VOLUME_REQUEST_BLOCKS_MAX || operation == VolumeOperation::Discard);
+
             let data = &mut disk[block * BLOCK_BYTES..][..blocks * BLOCK_BYTES];
             if let VolumeOperation::Write { .. } = operation {
                 part.fill(&memory, data);
@@ -121,6 +125,7 @@ fn vm_disk(input: &[u8]) -> Option<()> {
             parts.extend(part.on_transferred(Some(&*data), &mut transport, &mut memory));
             outcome = Some(());
         }
+
         assert_eq!(transport.counts.requests, completed + 1);
     }
     outcome

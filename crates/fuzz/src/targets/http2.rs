@@ -63,6 +63,7 @@ fn run(input: &[u8], is_server: bool) -> Option<()> {
     let mut tcp = MemoryStreams::default();
     let mut application = Application::default();
     let mut now = Instant::ZERO;
+
     tcp.window = 1 << 16;
     let peer = if is_server {
         let peer = tcp.dial(SERVER.port);
@@ -77,15 +78,18 @@ fn run(input: &[u8], is_server: bool) -> Option<()> {
         }
         tcp.accept(SERVER.port)?
     };
+
     for message in messages(input).chain([&[][..]; 2]) {
         match (message.len() as u32).checked_sub(6) {
             Some(length) => _ = tcp.write(peer, &length.to_be_bytes()[1..]),
             None => now = now + Duration::from_secs(4),
         }
         tcp.write(peer, message);
+
         http2.wake_all();
         application.step(&mut http2.layer_over(now, &mut tcp));
         tcp.take_received(peer);
     }
+
     application.has_received.then_some(())
 }

@@ -99,14 +99,17 @@ fn frames(input: &[u8]) -> Option<()> {
         lan: None,
         services: config.services,
     });
+
     let segment = Segment::new(0);
     let mut port = OnePort(segment.add_port("eth0"));
     let mut peer = segment.add_port("peer");
     let addresses = [port.0.hardware_address(), peer.hardware_address()];
+
     let mut handlers = DeviceHandlers::new();
     let mut now = Instant::ZERO;
     let mut initial_sequence = 0;
     let mut has_replied = false;
+
     // Advance time first, so that the node can finish probing its addresses.
     for message in [&[][..]; 6].into_iter().chain(messages(input).take(64)) {
         if let Some((ether_type, packet)) = message.split_at_checked(2) {
@@ -114,12 +117,14 @@ fn frames(input: &[u8]) -> Option<()> {
             fix_up_packet(&mut packet, initial_sequence);
             peer.send(&[addresses.as_flattened(), ether_type, &packet].concat());
         }
+
         let step = Duration::from_millis(if message.is_empty() { 1000 } else { 1 });
         now = now + step;
         port.0.advance(now);
         network.receive(now, &mut port, &mut handlers);
         network.step(now, &mut port, &mut handlers);
         network.transmit(now, &mut port, &mut handlers);
+
         now = now + step;
         peer.advance(now);
         has_replied = false;
@@ -135,6 +140,7 @@ fn frames(input: &[u8]) -> Option<()> {
             has_replied |= frame.starts_with(&addresses[1]) && !is_reset;
         }
     }
+
     has_replied.then_some(())
 }
 
@@ -165,6 +171,7 @@ pub fn fix_up_packet(packet: &mut [u8], initial_sequence: u32) -> Option<()> {
             field.copy_from_slice(&value.to_be_bytes());
         }
     };
+
     let (protocol, start, [source, destination]) = transport(packet)?;
     let (header, payload) = packet.split_at_mut(start);
     if source.is_ipv4() {
@@ -174,12 +181,14 @@ pub fn fix_up_packet(packet: &mut [u8], initial_sequence: u32) -> Option<()> {
     } else {
         fill(header, 4, payload.len() as u16);
     }
+
     if protocol == TCP {
         let ack = payload.get_mut(8..)?.first_chunk_mut()?;
         *ack = initial_sequence
             .wrapping_add(u32::from_be_bytes(*ack))
             .to_be_bytes();
     }
+
     let pseudo_header =
         InternetChecksum::pseudo_header(source, destination, protocol, payload.len());
     let (mut sum, at) = match protocol {

@@ -81,6 +81,7 @@ impl Cluster {
         let now_ms = self.now_ms;
         let taken = session.step(bytes, &node(&self.leader, now_ms), clients);
         *bytes = &bytes[taken..];
+
         let need = session.take_action();
         let is_busy = need.is_some();
         match need {
@@ -110,6 +111,7 @@ impl Cluster {
                 session.on_executed(executed, &node(&self.leader, now_ms), clients);
             }
         }
+
         let sent = session.output().len();
         self.has_replied |= sent > 0;
         self.has_failed |= session.output().starts_with(b"-");
@@ -174,6 +176,7 @@ fn request(line: &str, free_bytes: &mut usize) -> Option<Vec<u8>> {
     let table = || COMMAND_GROUPS.iter().flat_map(|group| group.commands);
     let command =
         find_command(name).or_else(|| table().nth(crc32c(name) as usize % table().count()))?;
+
     let mut body = String::new();
     let mut count = 0;
     let mut push = |word: &str| {
@@ -183,6 +186,7 @@ fn request(line: &str, free_bytes: &mut usize) -> Option<Vec<u8>> {
         count += 1;
         Some(count)
     };
+
     let mut pushed = push(command.name)?;
     for word in words {
         let repetition = word.rfind(['*', '#', '^']).and_then(|at| {
@@ -201,9 +205,11 @@ fn request(line: &str, free_bytes: &mut usize) -> Option<Vec<u8>> {
             _ => push(word),
         }?;
     }
+
     while pushed < u32::from(command.arity.unsigned_abs()) {
         pushed = push("1")?;
     }
+
     Some(format!("*{count}\r\n{body}").into())
 }
 

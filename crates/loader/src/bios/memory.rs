@@ -28,6 +28,7 @@ impl Memory {
             if reply.has_carry() || reply.eax != SMAP {
                 break;
             }
+
             let start = real_mode.number(0, 8);
             let region = MemoryRegion {
                 start,
@@ -39,11 +40,13 @@ impl Memory {
             };
             let too_long = LoadError::Unsupported("the BIOS's memory map is too long");
             regions.push(region).map_err(|_| too_long)?;
+
             continuation = reply.ebx;
             if continuation == 0 {
                 break;
             }
         }
+
         let (source, free) = (0..regions.len())
             .filter_map(|index| Some((index, free_part(&regions, index)?)))
             .max_by_key(|(_, free)| free.end - free.start)

@@ -41,6 +41,7 @@ fn describe(
 ) -> Option<(u64, FrameBufferInfo)> {
     real_mode.buffer()[..256].fill(0);
     call(real_mode, MODE_INFO, 0, mode.into())?;
+
     let mut field = |at, bytes| real_mode.number(at, bytes) as usize;
     let width = field(18, 2);
     let height = field(20, 2);
@@ -50,6 +51,7 @@ fn describe(
         _ => field(16, 2),
     };
     let address = field(40, 4) as u64;
+
     let is_usable = field(0, 2) & ATTRIBUTES == ATTRIBUTES
         && field(27, 1) == DIRECT_COLOUR
         && matches!(bytes_per_pixel, 3 | 4)
@@ -57,6 +59,7 @@ fn describe(
         && address != 0
         && width <= WIDTH_MAX
         && height <= HEIGHT_MAX;
+
     let info = is_usable.then(|| FrameBufferInfo {
         byte_len: line_bytes * height,
         width,

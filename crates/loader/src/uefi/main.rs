@@ -61,6 +61,7 @@ extern "efiapi" fn main(image: Handle, table: *const SystemTable) -> Status {
 fn start_kernel() -> Result<core::convert::Infallible, LoadError> {
     // The firmware would reset after five minutes, which a remote console's virtual CD can take. Not all have a watchdog.
     let _ = boot::set_watchdog_timer(0, 0x1_0000, None);
+
     let source = &mut Source::find().ok_or(LoadError::NotFound("the boot device"))?;
     let manifest = Manifest::parse(&MANIFEST);
     let payload = rayos_boot::load(source, manifest)?;
@@ -70,19 +71,23 @@ fn start_kernel() -> Result<core::convert::Infallible, LoadError> {
             "the kernel and the settings are as signed; Secure Boot is {state}"
         ));
     }
+
     tpm::measure_kernel(payload.kernel);
     let mut kernel = Kernel::map(source, payload.kernel)?;
+
     // Not every graphics output has a monitor, but the firmware's console does.
     let console = find_map::<Output, _>(frame_buffer);
     match console.or_else(|| find_map::<GraphicsOutput, _>(frame_buffer)) {
         Some(screen) => kernel.set_screen(source, screen)?,
         None => print(format_args!("{NO_SCREEN}")),
     }
+
     let acpi_root =
         config_table(ConfigTableEntry::ACPI2_GUID).or(config_table(ConfigTableEntry::ACPI_GUID));
     let ramdisk = tpm::handover(payload.config, manifest.is_some()).write(source)?;
     let count = map_acpi_tables(&mut kernel, source)?;
     let regions = allocate_array(source, count + SPARE_REGIONS, MemoryRegion::empty)?;
+
     payload.announce(source, "leaving the firmware, and starting the kernel");
     // SAFETY: no protocol is open, and no boot service is called from here on.
     let map = unsafe { boot::exit_boot_services(None) };

@@ -99,6 +99,7 @@ impl Source {
             .ok_or(LoadError::Unsupported(
                 "network boot needs an IPv4 server that names the boot file",
             ))?;
+
         let address = server.address.into();
         let not_found = LoadError::NotFound(name);
         self.print(format_args!("fetching {name} from {}", server.address));
@@ -108,6 +109,7 @@ impl Source {
             let path = CStr8::from_bytes_with_nul(path.as_bytes()).map_err(|_| not_found)?;
             self.download(pxe, &address, path, name)
         };
+
         if name == CONFIG_FILE && Manifest::parse(&MANIFEST).is_none() {
             let [a, b, c, d, e, f] = server.client_mac;
             let own = fetch(format_args!(
@@ -137,16 +139,19 @@ impl Source {
             Err(error) if error.status() == Status::UNSUPPORTED => None,
             other => Some(other.map_err(convert)? as usize),
         };
+
         let size_max = if name == CONFIG_FILE {
             CONFIG_BYTES_MAX
         } else {
             KERNEL_BYTES_MAX
         };
         let contents = self.allocate(size.unwrap_or(size_max))?;
+
         // iPXE, the option ROM of most virtual machines, tells the size neither before nor after the transfer. It shows
         // in the buffer, because neither UTF-8 nor the kernel's trailer ends with this byte.
         contents.fill(0xff);
         tftp_read(pxe, *server, path, contents).map_err(convert)?;
+
         let written = contents
             .iter()
             .rposition(|it| *it != 0xff)

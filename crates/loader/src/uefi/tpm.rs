@@ -71,6 +71,7 @@ fn event_log<'a>(tcg: &mut Tcg) -> Option<(&'a [u8], bool)> {
     if status != Status::SUCCESS || start == 0 {
         return None;
     }
+
     let end = tcg
         .get_event_log_v2()
         .ok()?

@@ -234,6 +234,7 @@ impl AlertEvaluator {
                     .into_iter()
                     .for_each(|it| it.sample = Some(RawSample::MISSING));
             }
+
             let own = self.series.iter_mut().filter(|it| it.rule == watch.number);
             for series in own {
                 let ended = series.firing().copied();
@@ -249,10 +250,12 @@ impl AlertEvaluator {
                     notify(&event(series, &firing, change), &watch.rule);
                 }
             }
+
             watch.total = None;
             watch.is_measured = false;
             watch.evaluated_at = Some(now);
         }
+
         self.series.retain(|it| !it.is_stale());
         self.evaluated_at = Some(now);
     }
@@ -351,9 +354,11 @@ fn find_or_add<'s>(
     if let Some(index) = known {
         return all.get_mut(index);
     }
+
     if sample.is_some_and(|sample| !needs_series(&watch.rule, sample)) {
         return None;
     }
+
     let mut series = AlertSeries {
         rule: number,
         labels,
@@ -368,6 +373,7 @@ fn find_or_add<'s>(
             total: None,
         });
     }
+
     if all.check_capacity().is_err() {
         let index = series_to_evict(all, number)?;
         all.remove(index);
@@ -460,6 +466,7 @@ impl AlertSeries {
             sample,
             total,
         });
+
         let (is_breached, is_recovered) = match &rule.condition {
             AlertCondition::Absent => (current.is_some(), current.is_none()),
             AlertCondition::Beyond(bound) => {
@@ -472,6 +479,7 @@ impl AlertSeries {
             }
         };
         self.previous = current.filter(|it| breaches_alone(rule, &it.sample).is_none());
+
         if let AlertPhase::Firing(firing) = &mut self.phase {
             if firing.has_recovered(now, rule, is_recovered) {
                 self.phase = AlertPhase::Inactive;
@@ -480,6 +488,7 @@ impl AlertSeries {
             let escalates = !is_silent && firing.maybe_escalate(now, rule);
             return escalates.then_some(AlertTransition::Escalated);
         }
+
         self.maybe_fire(now, rule, is_breached)
     }
 
@@ -622,6 +631,7 @@ impl RuleMetrics {
         let (AlertCondition::Beyond(bound), Some(sample)) = (&rule.condition, self.measured) else {
             return None;
         };
+
         let name = &rule.measurement;
         let unit = sample.unit;
         if let ThresholdScale::FractionOf(total) = &bound.scale {
@@ -633,6 +643,7 @@ impl RuleMetrics {
                 "{name} {unit}, and {total} {other}: their units must match"
             )));
         }
+
         // The rate of a histogram is its number of events per second.
         let unit = match bound.scale {
             ThresholdScale::PerSecond if sample.is_histogram() => Unit::Plain,
@@ -646,6 +657,7 @@ impl RuleMetrics {
             (_, Unit::Plain) => is_zero,
             _ => false,
         };
+
         let example = match unit {
             Unit::Bytes => "64MiB",
             Unit::Duration(_) => "20ms",

@@ -176,12 +176,14 @@ impl fmt::Display for AlertReading {
             ("KiB", 1 << 10),
             ("B", 1),
         ];
+
         let of = u128::from(self.of);
         let to = u128::from(self.to);
         let suffix = match self.unit {
             Unit::BytesPerSecond | Unit::PerSecond => "/s",
             _ => "",
         };
+
         let tenths = |of: u128, to: u128| (of * 10 + to / 2) / to;
         let (tenths, unit) = match self.unit {
             Unit::Ratio => (tenths(of * 100, to), "%"),
@@ -194,6 +196,7 @@ impl fmt::Display for AlertReading {
             }
             _ => (tenths(of, to), ""),
         };
+
         write!(f, "{}", tenths / 10)?;
         if tenths % 10 > 0 {
             write!(f, ".{}", tenths % 10)?;

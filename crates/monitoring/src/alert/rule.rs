@@ -87,6 +87,7 @@ impl AlertRule {
         if text.is_truncated() {
             return Err("a rule has at most 160 characters");
         }
+
         let (name, text) = text.split_once(' ').unwrap_or((&text, ""));
         let mut tokens = text.split(' ').peekable();
         let (measurement, label) = parse_measurement(tokens.next().unwrap_or_default())?;
@@ -97,6 +98,7 @@ impl AlertRule {
             }
             _ => return Err("use MEASUREMENT < LIMIT, MEASUREMENT > LIMIT or MEASUREMENT absent"),
         };
+
         let mut rule = Self {
             name: parse_name(name)?,
             text: Text::truncated(text),

@@ -125,6 +125,7 @@ fn a_ratio_uses_the_total_with_the_same_label() {
         ("used", two, Value::Gauge(91)),
     ]);
     assert_eq!(events, ["firing warning 91% limit=ONE"]);
+
     let mut rig = Rig::new(&["r free < 10% of total"]);
     let total = ("total", &[] as Labels<'_>, Value::Gauge(1000));
     assert_eq!(
@@ -135,6 +136,7 @@ fn a_ratio_uses_the_total_with_the_same_label() {
         rig.evaluate(&[total, ("free", &[], Value::Gauge(99))]),
         ["firing warning 9.9%"]
     );
+
     // Without a denominator there is no ratio.
     let mut rig = Rig::new(&["r free < 10% of total"]);
     assert_eq!(rig.evaluate(&[("free", &[], Value::Gauge(0))]), NOTHING);
@@ -290,6 +292,7 @@ fn a_full_table_counts_rejections_and_keeps_working() {
             .map(move |it| ("a", &it[..], Value::Gauge(level)))
     };
     let mut rig = Rig::new(&["r a > 5 quiet 0s"]);
+
     assert_eq!(
         rig.evaluate(&measurements(9).collect::<Vec<_>>()).len(),
         ALERT_SERIES_MAX
@@ -297,10 +300,12 @@ fn a_full_table_counts_rejections_and_keeps_working() {
     let mut usages = Vec::new();
     rig.watcher.visit_usages(&mut |usage| usages.push(*usage));
     assert_eq!(usages[1].refused, Some(9));
+
     assert_eq!(
         rig.evaluate(&measurements(1).collect::<Vec<_>>()).len(),
         ALERT_SERIES_MAX
     );
+
     for index in 1..ALERT_RULES_MAX {
         rig.add(&format!("r{index} a > 5"));
     }
@@ -310,6 +315,7 @@ fn a_full_table_counts_rejections_and_keeps_working() {
             .add(more, RuleOrigin::Added, &mut |_, _| {})
             .is_err()
     );
+
     // Replacing a rule needs no free slot.
     rig.add("r7 a > 6");
 }

@@ -40,6 +40,7 @@ impl Chart {
             points: Vec::new(),
         }));
         let mut parts: Vec<Vec<Summary>> = vec![Vec::new(); Metric::ALL.len()];
+
         for index in 0..point_count {
             let settled = query.settled_slices(index);
             for row in nodes.iter().filter_map(|rows| rows.get(index)) {
@@ -50,6 +51,7 @@ impl Chart {
                     parts[metric as usize].push(summary);
                 });
             }
+
             for (series, parts) in series.iter_mut().zip(&mut parts) {
                 if let Some(point) = Point::over_nodes(series.metric, parts) {
                     series.points.resize(point_count, None);
@@ -58,6 +60,7 @@ impl Chart {
                 parts.clear();
             }
         }
+
         series.retain(|it| !it.points.is_empty());
         Self {
             start_ns: query.start_ns(),
@@ -83,11 +86,13 @@ impl Chart {
             .value("until", WallTime::from_nanos(end_ns).text().as_str())
             .count("step_ns", self.step_ns)
             .value("series", self.series.len());
+
         for unit in MetricUnit::ALL {
             for series in self.series.iter().filter(|it| it.metric.unit() == unit) {
                 series.report_summary(report);
             }
         }
+
         let mut table = report.data_table(
             "points",
             columns![series unit scale start_unix_ms step_ms values],
@@ -100,6 +105,7 @@ impl Chart {
                 report.data_table("more", columns![skip]).row(cells![index]);
                 return;
             }
+
             let unit = series.metric.unit();
             table.row(cells! {
                 series.metric.name(), unit.name(), unit.scale(),
@@ -141,6 +147,7 @@ impl ChartSeries {
             }
             MetricUnit::Count => report.continue_table("levels", summary_columns!("")),
         };
+
         let scale = unit.scale();
         let shown = |stored: u64| {
             if scale == 1 {
@@ -151,6 +158,7 @@ impl ChartSeries {
                 to: scale,
             }
         };
+
         let last = self
             .points
             .iter()

@@ -55,6 +55,7 @@ impl MetricQuery {
             0 => before(HOUR),
             since_ns => since_ns.max(before(TIERS[COARSEST].retention_secs)),
         };
+
         let length_secs = until_ns.saturating_sub(since_ns) / NANOS_PER_SEC;
         let age_secs = now_ns.saturating_sub(since_ns) / NANOS_PER_SEC;
         let by_length = TIERS
@@ -62,6 +63,7 @@ impl MetricQuery {
             .position(|it| length_secs / it.step_secs + 2 <= POINTS_MAX);
         // If no tier is that old, the clock may be wrong.
         let by_age = TIERS.iter().position(|it| age_secs <= it.retention_secs);
+
         Self {
             groups: Some(vec![NODE_GROUP.into()]),
             subject: TOTAL.into(),
@@ -166,6 +168,7 @@ pub async fn read_rows(host: &mut dyn ArchiveHost, query: &MetricQuery) -> NodeR
         Some(selected) => selected.contains(group),
         None => group != NODE_GROUP,
     });
+
     let step_secs = TIERS[query.tier()].step_secs;
     let count = query.point_count();
     let mut scan = Scan {
@@ -175,10 +178,12 @@ pub async fn read_rows(host: &mut dyn ArchiveHost, query: &MetricQuery) -> NodeR
             .map(|index| Row::new(query.time_of(index), step_secs))
             .collect(),
     };
+
     for group in &groups {
         scan.read_group(host, group).await;
         scan.read_trimmed(host, group).await;
     }
+
     scan.rows
         .into_iter()
         .map(|row| row.to_chunk(0).bytes)
@@ -206,6 +211,7 @@ impl Scan<'_> {
                 self.add(&row.to_chunk(0), 0, range);
             }
         });
+
         let last_tier = self.query.tier();
         for tier in 0..=last_tier {
             let consolidated = if tier < last_tier {
@@ -216,6 +222,7 @@ impl Scan<'_> {
             if consolidated == watermarks[tier] {
                 continue;
             }
+
             let mut cursor = Cursor::new(&stream_name(name, tier), range, Direction::Backward);
             while let Some(chunk) = host.next_chunk(&mut cursor).await {
                 let sequence = sequence_of(&chunk).unwrap_or(0);

@@ -299,6 +299,7 @@ fn check_year(projects: usize, services: usize) {
         (Metric::ServiceRestarts, 1),
         (Metric::ServiceNetwork, 1 << 20),
     ];
+
     let end = START + 420 * DAY;
     while node.unix_secs < end {
         let left_secs = end - node.unix_secs;
@@ -320,6 +321,7 @@ fn check_year(projects: usize, services: usize) {
             });
         }
     }
+
     let used_bytes = node.bed.used_bytes();
     let costs = [HOUR, 8 * HOUR, DAY, 7 * DAY, 30 * DAY, 365 * DAY].map(|secs| {
         let before = node.bed.read_bytes;
@@ -330,6 +332,7 @@ fn check_year(projects: usize, services: usize) {
         );
         node.bed.read_bytes - before
     });
+
     println!("{used_bytes} bytes used; the ranges read {costs:?}");
     assert!(used_bytes <= (services + projects) as u64 * BYTES_PER_SERVICE);
     // A long range also reads the last segment of each finer tier.

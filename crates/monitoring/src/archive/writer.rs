@@ -92,6 +92,7 @@ async fn consolidate(host: &mut dyn ArchiveHost, group: &str, tier: usize, now_n
     if watermarks[finer] == watermarks[tier] {
         return;
     }
+
     // Newest first, so a full row prefers the series that still exist.
     let mut cursor = Cursor::new(
         &stream_name(group, finer),
@@ -104,6 +105,7 @@ async fn consolidate(host: &mut dyn ArchiveHost, group: &str, tier: usize, now_n
         if sequence <= watermarks[tier] || rows.len() == BACKLOG_ROWS_MAX {
             break;
         }
+
         let later_ns = rows.last().map_or(now_ns, |(_, row)| row.span.since_ns);
         if !is_same_step(tier, chunk.first_ns, later_ns) {
             rows.push((sequence, Row::new(chunk.first_ns, TIERS[tier].step_secs)));
@@ -112,10 +114,12 @@ async fn consolidate(host: &mut dyn ArchiveHost, group: &str, tier: usize, now_n
             row.add_finer(&chunk, TIERS[finer].step_secs);
         }
     }
+
     // The watermark would pass the rows that the disk has not returned.
     if cursor.has_gap() {
         return;
     }
+
     host.access(&mut |archive, store| {
         let delay = archive.flush_delay();
         let Some(watermarks) = archive
@@ -125,6 +129,7 @@ async fn consolidate(host: &mut dyn ArchiveHost, group: &str, tier: usize, now_n
         else {
             return;
         };
+
         for (sequence, row) in rows.iter().rev() {
             if !maybe_append(store, group, tier, &row.to_chunk(*sequence), delay) {
                 break;

@@ -152,6 +152,7 @@ impl LogReader {
             query.range.since_ns = query.range.since_ns.max(start.earliest_ns(end));
             query.range.until_ns = query.range.until_ns.min(start.latest_ns(end));
         }
+
         let mut streams = query.source.streams(store);
         streams.retain(|it| {
             query.tail != Some(0)
@@ -159,6 +160,7 @@ impl LogReader {
                     .range
                     .overlaps(TimeRange::new(it.first_ns, it.last_ns))
         });
+
         Self {
             page: LogPage::new(&query),
             query,
@@ -272,6 +274,7 @@ impl LogReader {
         let Some((header, mut records)) = decode_chunk(&chunk.bytes) else {
             return;
         };
+
         let is_forward = scan.direction == Direction::Forward;
         let is_oldest = chunk.first_ns == scan.stream.first_ns;
         let follows_eviction =
@@ -279,6 +282,7 @@ impl LogReader {
         if is_forward {
             scan.next_index = header.index.saturating_add(1);
         }
+
         let is_after = |it: LogSnapshot| header.boot == it.boot && header.epoch >= it.epoch;
         if is_after(self.end) {
             scan.has_ended = is_forward;
@@ -288,6 +292,7 @@ impl LogReader {
         if scan.first_boot.is_some() || !self.start.is_none_or(is_after) {
             return;
         }
+
         scan.boot = header.boot;
         if (header.follows_gap || follows_eviction)
             && let Some(&Record {
@@ -304,6 +309,7 @@ impl LogReader {
                 },
             );
         }
+
         if !is_forward {
             records.reverse();
         }

@@ -127,12 +127,14 @@ impl LogWriter {
             return;
         };
         self.is_line_overdue = false;
+
         if self.next_time_ns.saturating_sub(time_ns) > CLOCK_STEP_NS {
             self.seal();
         } else {
             time_ns = time_ns.max(self.next_time_ns);
         }
         self.next_time_ns = time_ns.saturating_add(bytes.len() as u64);
+
         let chunk = self.open.get_or_insert_with(|| BufferedChunk {
             header: ChunkHeader::default(),
             span: TimeRange::new(time_ns, time_ns),
@@ -150,6 +152,7 @@ impl LogWriter {
             &mut chunk.records,
         );
         chunk.records.extend_from_slice(&bytes);
+
         if chunk.records.len() >= CHUNK_BYTES {
             self.seal();
         }

@@ -111,6 +111,7 @@ pub fn calibrate(
     measure_by_rtc: fn() -> Option<u64>,
 ) -> bool {
     const PLAUSIBLE_HZ: core::ops::Range<u64> = 1_000_000..100_000_000_000;
+
     kvmclock::enable();
     let sources: [(&str, &dyn Fn() -> Option<u64>); 6] = [
         ("kvmclock", &kvmclock::hz),
@@ -120,11 +121,13 @@ pub fn calibrate(
         ("pit", &measure_by_pit),
         ("rtc", &measure_by_rtc),
     ];
+
     let mut rates = sources
         .into_iter()
         .filter_map(|(name, hz)| Some((name, hz()?)));
     let found = rates.find(|(_, hz)| PLAUSIBLE_HZ.contains(hz));
     let (source, hz) = found.unwrap_or(("assumed", 1_000_000_000));
+
     let nanos_per_tick = SCALED_SECOND / hz;
     let elapsed = to_nanos(ticks().saturating_sub(zero().load(Relaxed)), nanos_per_tick);
     RATE.call_once(|| Rate {

@@ -72,6 +72,7 @@ macro_rules! aes_loop {
 
 fn aes(round_keys: &[Block], direction: Direction, blocks: &mut [Block]) {
     invariant!(round_keys.len() > 2, "too few round keys");
+
     let lowest = round_keys.as_ptr();
     let highest = lowest.wrapping_add(round_keys.len() - 1);
     for chunk in blocks.chunks_mut(CHUNK_BYTES / size_of::<Block>()) {
@@ -89,6 +90,7 @@ fn aes(round_keys: &[Block], direction: Direction, blocks: &mut [Block]) {
                 )
             };
         }
+
         // SAFETY: `offered` has found AES-NI. The code reads the round keys from one end to the other, with at least
         // one in between, and writes only `chunk`.
         unsafe {
@@ -108,6 +110,7 @@ fn ghash(key: &GhashKey, state: &mut u128, blocks: &[Block]) {
     const REVERSE_BYTES: u128 = 0x0001_0203_0405_0607_0809_0a0b_0c0d_0e0f;
     /// The terms x^127 + x^126 + x^121 of POLYVAL's polynomial, divided by x^64.
     const POLYNOMIAL: u64 = 0xc2 << 56;
+
     for chunk in blocks.chunks(CHUNK_BYTES / size_of::<Block>()) {
         // SAFETY: `offered` has found PCLMULQDQ and SSSE3. `chunk` is not empty, and no group is longer than its rest
         // or than `key`. The code writes only `state`.
@@ -166,9 +169,11 @@ static SHA256_ROUND_CONSTANTS: [u32; 64] = [
 
 fn sha256(state: &mut [u32; 8], blocks: &[[u8; 64]]) {
     const SWAP_BYTES: u128 = 0x0c0d_0e0f_0809_0a0b_0405_0607_0001_0203;
+
     let [a, b, c, d, e, f, g, h] = *state;
     // The order that `sha256rnds2` expects.
     let mut words = [f, e, b, a, h, g, d, c];
+
     for chunk in blocks.chunks(CHUNK_BYTES / 64) {
         // SAFETY: `offered` has found SHA-NI and SSSE3. The code reads constants and `chunk`, which is not empty, and
         // writes only `words`.
@@ -203,6 +208,7 @@ fn sha256(state: &mut [u32; 8], blocks: &[[u8; 64]]) {
             );
         }
     }
+
     let [f, e, b, a, h, g, d, c] = words;
     *state = [a, b, c, d, e, f, g, h];
 }

@@ -59,6 +59,7 @@ pub fn load(core: usize, tops: [u64; EXCEPTION_STACK_COUNT]) {
             segments: Once::new(),
         }
     });
+
     let (table, [code, data, task]) = tables.segments.call_once(|| {
         let mut table = GlobalDescriptorTable::new();
         let code = table.append(Descriptor::kernel_code_segment());
@@ -66,6 +67,7 @@ pub fn load(core: usize, tops: [u64; EXCEPTION_STACK_COUNT]) {
         let task = table.append(Descriptor::tss_segment(&tables.task));
         (table, [code, data, task])
     });
+
     table.load();
     // SAFETY: the selectors are those of the table just loaded, which is static.
     // GS keeps its base, since only CS, SS, DS and ES are written.

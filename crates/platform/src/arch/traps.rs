@@ -243,6 +243,7 @@ pub fn enter_stub(vector: u8) -> bool {
     let stub = stubs as *const () as u64 + u64::from(vector) * STUB_BYTES as u64;
     let local = core_local::current();
     local.seen_error.store(u64::MAX, Relaxed);
+
     // SAFETY: the pushed frame is what `iretq` expects; the dispatcher resumes at the label because the exception is
     // expected; the stub preserves every register that the block does not declare.
     unsafe {
@@ -273,6 +274,7 @@ pub fn enter_stub(vector: u8) -> bool {
             stub = in(reg) stub,
         );
     }
+
     let wanted = if has_error_code(vector) { 0x5a } else { 0 };
     local.seen_error.load(Relaxed) == wanted
 }

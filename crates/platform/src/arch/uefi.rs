@@ -91,10 +91,12 @@ impl UefiRuntime {
         let name: Vec<u16> = name.encode_utf16().chain([0]).collect();
         let vendor = GLOBAL_VARIABLE.as_ptr();
         let arguments = [name.as_ptr() as u64, vendor as u64, attributes, size, data];
+
         CALL_LOCK.with(|_| {
             if HAS_CRASHED.load(Relaxed) {
                 return Err(UefiError::Crashed);
             }
+
             let mut registers = SavedVectorRegisters::empty();
             registers.save();
             vector_registers::reset_control();
@@ -109,6 +111,7 @@ impl UefiRuntime {
             };
             // SAFETY: they were saved above.
             unsafe { registers.restore() };
+
             if HAS_CRASHED.load(Relaxed) {
                 return Err(UefiError::Crashed);
             }

@@ -41,6 +41,7 @@ pub fn fill_view(view: &mut MemoryView) {
             ranges: Vec::new(),
             mappings: Vec::new(),
         };
+
         for range in memory.ranges.iter() {
             let row = MemoryRangeView {
                 start: range.start,
@@ -63,6 +64,7 @@ fn add_mappings(memory: &Memory, view: &mut MemoryView) {
         is_executable: false,
         page_bytes,
     };
+
     let segments = image::segments().map(|segment| MappingView {
         name: segment.name,
         start: segment.start,
@@ -71,6 +73,7 @@ fn add_mappings(memory: &Memory, view: &mut MemoryView) {
         is_executable: segment.protection == PageProtection::Execute,
         page_bytes: PAGE_BYTES,
     });
+
     let stacks_bytes = memory.frames.allocated_bytes(FramePurpose::Stacks);
     let heap_page_bytes = if heap::extent_bytes() as u64 == HUGE_PAGE_BYTES {
         HUGE_PAGE_BYTES
@@ -88,6 +91,7 @@ fn add_mappings(memory: &Memory, view: &mut MemoryView) {
             PAGE_BYTES,
         ),
     ];
+
     for row in areas.into_iter().chain(segments) {
         // Cannot fail: the list has room for every row.
         let _ = view.mappings.push(row);

@@ -287,6 +287,7 @@ pub fn translate(address: u64) -> Option<Translation> {
     let mut table = root.start_address().as_u64();
     let mut is_writable = true;
     let mut is_executable = true;
+
     for level in (1..=4).rev() {
         // SAFETY: the tables in use are mapped in the direct map; entries are
         // words that are read whole.
@@ -295,8 +296,10 @@ pub fn translate(address: u64) -> Option<Translation> {
         if !flags.contains(Flags::PRESENT) {
             return None;
         }
+
         is_writable &= flags.contains(Flags::WRITABLE);
         is_executable &= !flags.contains(Flags::NO_EXECUTE);
+
         let bytes = PAGE_BYTES << (9 * (level - 1));
         if level == 1 || flags.contains(Flags::HUGE_PAGE) {
             let offset = address % bytes;
@@ -309,6 +312,7 @@ pub fn translate(address: u64) -> Option<Translation> {
                 bytes_left: bytes - offset,
             });
         }
+
         table = entry.addr().as_u64();
     }
     None
@@ -366,12 +370,14 @@ pub fn map_direct(
             } else {
                 PageProtection::Write
             };
+
             let mut bounds = read_only.iter().flat_map(|it| [it.start, it.end]);
             if fits_huge && bounds.all(|it| it <= page || huge_end <= it) {
                 space.map_huge(frames, to_direct(page), page, protection)?;
                 page = huge_end;
                 continue;
             }
+
             space.map(frames, to_direct(page), page, protection)?;
             page += PAGE_BYTES;
         }

@@ -67,6 +67,7 @@ fn kind_of(memory: &Memory, address: u64) -> AddressKind {
     if let Some(segment) = segment {
         return AddressKind::Segment(segment.name);
     }
+
     match address {
         0..PAGE_BYTES => AddressKind::Null,
         _ if is_stack => match memory.slots.find(address) {

@@ -133,6 +133,7 @@ impl GuestMemory {
         let end = if high.is_empty() { low.end } else { high.end };
         let [pointers, directories, table_count] =
             [39, 30, 21].map(|bits| (end as usize).div_ceil(1 << bits));
+
         let directories_offset = (1 + pointers) * PAGE_BYTES;
         let upper_levels = SharedMemory::allocate(directories_offset + directories * PAGE_BYTES)
             .map_err(|_| NO_MEMORY)?;
@@ -141,6 +142,7 @@ impl GuestMemory {
             return Err(NO_MEMORY);
         }
         tables.resize_with(table_count, || None);
+
         let levels = [
             (0, PAGE_BYTES, pointers),
             (PAGE_BYTES, directories_offset, directories),
@@ -151,6 +153,7 @@ impl GuestMemory {
                 upper_levels.write_u64(table + 8 * index, address | READABLE | WRITABLE);
             }
         }
+
         Ok(Self {
             page_count: count,
             retired: Arc::default(),
@@ -500,6 +503,7 @@ impl GuestMemory {
         let start =
             (from as usize / ENTRIES..self.tables.len()).find(|it| self.tables[*it].is_some());
         let start = (start.unwrap_or(self.tables.len()) * ENTRIES).max(from as usize);
+
         for index in start..self.tables.len() * ENTRIES {
             if (index - start) as u64 == SCANNED_MAX
                 || batch.len() == mode.batch_size() / BATCH_DIVISOR
@@ -510,6 +514,7 @@ impl GuestMemory {
             if self.unshared_frame(index).is_none() {
                 continue;
             }
+
             swept.scanned += 1;
             let (entry, is_selected) = match (mode, self.entry(index)) {
                 (SweepMode::Compress { age, .. }, entry) if entry & PINNED == 0 => {
@@ -517,6 +522,7 @@ impl GuestMemory {
                 }
                 (_, entry) => (entry, mode == SweepMode::Compact),
             };
+
             self.set_entry(
                 index,
                 if is_selected {
@@ -528,6 +534,7 @@ impl GuestMemory {
             batch.extend(is_selected.then_some((index, entry)));
         }
         self.flush();
+
         let mut compressor = match mode {
             SweepMode::Compress { level, .. } => Some(Compressor::new(level)),
             SweepMode::Compact => None,
@@ -544,6 +551,7 @@ impl GuestMemory {
                 self.map(index, entry & (READABLE | WRITABLE));
             }
         }
+
         swept
     }
 
@@ -585,6 +593,7 @@ impl GuestMemory {
                 }
                 break;
             }
+
             let mode = SweepMode::Compress {
                 level: CompressionLevel::Fast,
                 age: u64::from(laps < 3 && steps < COLD_STEPS_MAX),
@@ -594,6 +603,7 @@ impl GuestMemory {
             self.clock_hand = next.unwrap_or(0);
             laps += u32::from(next.is_none());
         }
+
         let page = Page::allocate()?;
         if let GuestPage::Compressed(stored) = self.page(index) {
             // SAFETY: the page is new.

@@ -62,8 +62,10 @@ impl Lease {
                 guard,
             },
         };
+
         let mut lease = Self(area, spares);
         lease.resize(bytes)?;
+
         // Another core may have remapped these addresses since the current time slice began.
         sync_tlb();
         if is_cleared {

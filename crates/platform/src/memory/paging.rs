@@ -92,9 +92,11 @@ pub(super) fn sweep(mode: SweepMode, from: u64) -> SweepProgress {
     // of the entry that the frame address does not use.
     let number = BATCHES.fetch_add(1, SeqCst);
     let ticket = (number & 0x3ff) << 2 | number >> 10 << 52;
+
     let highest = with(|memory| memory.frames.highest_free(None))
         .flatten()
         .unwrap_or(0);
+
     let mut pages = PROGRAMS_BASE + from..STACKS_BASE;
     let mut swept = SweepProgress::default();
     let mut batch = Vec::<_, BATCH_MAX>::new();
@@ -106,6 +108,7 @@ pub(super) fn sweep(mode: SweepMode, from: u64) -> SweepProgress {
         if old & (PRESENT | MOVABLE) != PRESENT | MOVABLE {
             continue;
         }
+
         swept.scanned += 1;
         let (updated, is_selected) = match mode {
             SweepMode::Compress { age, .. } => age_entry(old, age),
@@ -120,11 +123,13 @@ pub(super) fn sweep(mode: SweepMode, from: u64) -> SweepProgress {
             let _ = batch.push((entry, new));
         }
     }
+
     swept.next = (!pages.is_empty()).then_some(pages.start - PROGRAMS_BASE);
     // A core sets the accessed bit again only after a TLB flush.
     if swept.scanned > 0 {
         cores::flush_tlbs();
     }
+
     let mut compressor = match mode {
         SweepMode::Compress { level, .. } => Some(Compressor::new(level)),
         SweepMode::Compact => None,
@@ -142,6 +147,7 @@ fn maybe_evict(entry: &AtomicU64, migrating: u64, compressor: Option<&mut Compre
     if entry.load(SeqCst) != migrating {
         return false;
     }
+
     let new = match compressor {
         Some(compressor) => compressor
             .store(&page)
@@ -156,6 +162,7 @@ fn maybe_evict(entry: &AtomicU64, migrating: u64, compressor: Option<&mut Compre
                 higher | RESTORED
             }),
     };
+
     match new {
         Ok(new) => {
             let is_done = maybe_replace(entry, migrating, new);

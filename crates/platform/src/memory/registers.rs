@@ -129,6 +129,7 @@ impl MmioMappings {
             .filter(|end| bytes > 0 && *end <= physical_end());
         let end = end.ok_or(MemoryError::NoRegisters(physical))?;
         let length = end.next_multiple_of(PAGE_BYTES) - first;
+
         let known = self.ranges.iter().find(|known| {
             known.physical <= first
                 && first + length <= known.physical + known.bytes
@@ -137,6 +138,7 @@ impl MmioMappings {
         if let Some(known) = known {
             return Ok(known.address + (physical - known.physical));
         }
+
         let is_huge =
             first.is_multiple_of(HUGE_PAGE_BYTES) && length.is_multiple_of(HUGE_PAGE_BYTES);
         let address = if is_huge {
@@ -154,6 +156,7 @@ impl MmioMappings {
         self.ranges
             .push(mapped)
             .map_err(|_| MemoryError::TableFull("device ranges"))?;
+
         let step = if is_huge { HUGE_PAGE_BYTES } else { PAGE_BYTES };
         for offset in (0..length).step_by(step as usize) {
             let page = address + offset;
@@ -164,6 +167,7 @@ impl MmioMappings {
                 space.map(frames, page, frame, protection)?
             }
         }
+
         // An unmapped page separates two devices.
         self.next = address + length + PAGE_BYTES;
         Ok(address + (physical - first))

@@ -64,6 +64,7 @@ fn start_frames(ranges: &[MemoryRange]) -> Result<FrameAllocator, MemoryError> {
     const EARLY_MAP_END: u64 = 4 << 30;
     let count = FrameAllocator::words_for(memory_end(ranges));
     let bytes = (count * size_of::<u64>()) as u64;
+
     let image = image_frames();
     let usable = || ranges.iter().filter(|it| it.kind == RangeKind::Usable);
     let bitmap = usable()
@@ -78,6 +79,7 @@ fn start_frames(ranges: &[MemoryRange]) -> Result<FrameAllocator, MemoryError> {
         })
         .find(|(start, end)| start + bytes <= *end)
         .ok_or(MemoryError::NoUsableMemory)?;
+
     // SAFETY: the range is usable memory, mapped by the entry's direct map, outside
     // the image; it is marked as taken below, before anything else is handed out.
     let words = unsafe { core::slice::from_raw_parts_mut(to_direct(bitmap.0) as *mut u64, count) };
@@ -85,6 +87,7 @@ fn start_frames(ranges: &[MemoryRange]) -> Result<FrameAllocator, MemoryError> {
     for range in usable() {
         frames.add_range(range.start, range.end);
     }
+
     frames.take_range(0, LOW_MEMORY_END, FramePurpose::Other);
     frames.take_range(bitmap.0, bitmap.0 + bytes, FramePurpose::Other);
     frames.take_range(image.0, image.1, FramePurpose::Image);

@@ -19,6 +19,7 @@ fn after_every_change_the_serial_console_can_still_change_the_policy() {
             let digest = *policy.digest();
             let version = policy.version();
             let epoch = policy.epoch();
+
             let change = any_change(&mut prng, &policy);
             let result = policy.apply(change);
             lock_outs += u64::from(result == Err(PolicyError::LocksOut));
@@ -27,6 +28,7 @@ fn after_every_change_the_serial_console_can_still_change_the_policy() {
                 assert_eq!(*policy.digest(), digest);
                 assert_eq!((policy.version(), policy.epoch()), (version, epoch));
             }
+
             for name in [
                 "security.rule.add",
                 "security.rule.remove",
@@ -38,6 +40,7 @@ fn after_every_change_the_serial_console_can_still_change_the_policy() {
             }
         }
     }
+
     assert!(lock_outs > 30, "{lock_outs}");
 }
 
@@ -51,6 +54,7 @@ fn each_way_to_lock_everybody_out_is_refused_and_undone() {
         refused += 1;
         assert_eq!(policy.counts().refused_lock_outs, refused);
     };
+
     for line in [
         "deny * * *",
         "deny operator administer command:security*",
@@ -60,8 +64,10 @@ fn each_way_to_lock_everybody_out_is_refused_and_undone() {
         let result = add_rule(&mut policy, line, Some(2));
         refuse(&mut policy, result);
     }
+
     let result = policy.apply(PolicyChange::RemoveRule { number: 2 });
     refuse(&mut policy, result);
+
     let result = set_label(
         &mut policy,
         "command:security",
@@ -70,6 +76,7 @@ fn each_way_to_lock_everybody_out_is_refused_and_undone() {
         "rwx------",
     );
     refuse(&mut policy, result);
+
     add_rule(
         &mut policy,
         "deny operator administer command:security.label.set",
@@ -78,10 +85,12 @@ fn each_way_to_lock_everybody_out_is_refused_and_undone() {
     .unwrap();
     let result = policy.apply(PolicyChange::MoveRule { number: 8, to: 1 });
     refuse(&mut policy, result);
+
     policy
         .apply(PolicyChange::RemoveRule { number: 8 })
         .unwrap();
     assert_eq!(dump(&policy), before);
+
     // The same rule is harmless after the operators' rule.
     add_rule(&mut policy, "deny * * *", Some(4)).unwrap();
 }
@@ -110,6 +119,7 @@ fn every_table_is_full_at_its_limit_counts_it_and_takes_more_after_a_removal() {
             to: Name::truncated("load"),
         },
     };
+
     let removal = |table: PolicyTable, number: usize| match table {
         PolicyTable::Rules => PolicyChange::RemoveRule { number },
         PolicyTable::Contexts => PolicyChange::RemoveContext {
@@ -123,6 +133,7 @@ fn every_table_is_full_at_its_limit_counts_it_and_takes_more_after_a_removal() {
             object: object(&format!("file:f{number}")),
         },
     };
+
     let limits = [
         ("POLICY_RULES_MAX", POLICY_RULES_MAX),
         ("POLICY_CONTEXTS_MAX", POLICY_CONTEXTS_MAX),
@@ -135,15 +146,18 @@ fn every_table_is_full_at_its_limit_counts_it_and_takes_more_after_a_removal() {
         for number in shipped..limit {
             policy.apply(change(table, number)).unwrap();
         }
+
         let refused = policy.apply(change(table, limit));
         assert_eq!(refused, Err(PolicyError::Full(table)));
         let usage = policy.usages()[table as usize];
         assert_eq!((usage.name, usage.capacity), (name, limit as u64));
         assert_eq!((used(&policy), usage.refused), (limit, Some(1)));
+
         // An existing label can be changed even if the table is full.
         if table == PolicyTable::Labels {
             policy.apply(change(table, limit - 1)).unwrap();
         }
+
         policy.apply(removal(table, limit - 1)).unwrap();
         policy.apply(change(table, limit)).unwrap();
     }
@@ -165,6 +179,7 @@ fn invalid_changes_return_specific_errors() {
             assert_eq!(policy.apply(change), Err(PolicyError::NoSuchRule));
         }
     }
+
     let cases = [
         ("", PolicyError::NotAContextName),
         ("1st", PolicyError::NotAContextName),
@@ -178,9 +193,11 @@ fn invalid_changes_return_specific_errors() {
         let change = PolicyChange::CreateContext(new_context(name, SensitivityLevel::Public, 7, 0));
         assert_eq!(policy.apply(change), Err(expected), "{name}");
     }
+
     let name = Name::truncated("nobody");
     let change = PolicyChange::RemoveContext { name };
     assert_eq!(policy.apply(change), Err(PolicyError::NoSuchContext));
+
     let object = object("file:none");
     let change = PolicyChange::RemoveLabel { object };
     assert_eq!(policy.apply(change), Err(PolicyError::NoSuchLabel));

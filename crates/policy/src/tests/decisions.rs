@@ -129,9 +129,11 @@ fn the_first_stage_that_denies_is_the_one_of_the_decision() {
             let id = pick(&mut prng, &contexts);
             let verb = pick(&mut prng, &Verb::ALL);
             let object = any_object(&mut prng);
+
             let why = policy.explain(id, verb, &object.as_object()).unwrap();
             let decision = policy.check_in(id, verb, &object.as_object());
             assert_eq!(why.decision, decision);
+
             let effect = why.rule.map(|index| policy.rules()[index].rule.effect);
             let expected = match (why.levels, effect) {
                 (Err(reason), _) => Some(reason),
@@ -141,6 +143,7 @@ fn the_first_stage_that_denies_is_the_one_of_the_decision() {
                 _ if !why.may_hold => why.needs.map(DecisionReason::Capability),
                 _ => None,
             };
+
             assert_eq!(decision.is_allowed(), expected.is_none());
             if let Some(reason) = expected {
                 assert_eq!(decision.reason, reason);
@@ -151,6 +154,7 @@ fn the_first_stage_that_denies_is_the_one_of_the_decision() {
             }
         }
     }
+
     assert!(stages.iter().all(|count| *count > 100), "{stages:?}");
 }
 

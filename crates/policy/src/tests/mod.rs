@@ -171,6 +171,7 @@ pub(crate) fn any_change(prng: &mut Prng, policy: &Policy) -> PolicyChange {
     let rules = policy.rules().len() as u64;
     let number = |prng: &mut Prng| prng.below(rules + 2) as usize;
     let name = |prng: &mut Prng| Name::truncated(pick(prng, &CONTEXTS));
+
     match prng.below(14) {
         0..=3 => PolicyChange::AddRule {
             rule: any_rule(prng),

@@ -89,6 +89,7 @@ fn errors_quote_the_invalid_argument() {
             "{line}"
         );
     }
+
     for line in [
         "deny A",
         "deny **",
@@ -142,6 +143,7 @@ fn random_lines_round_trip_or_are_rejected() {
         "99999999999999999999",
         "=",
     ];
+
     let mut prng = Prng::new(42);
     let mut read = 0;
     for _ in 0..200_000 {
@@ -156,6 +158,7 @@ fn random_lines_round_trip_or_are_rejected() {
                 line.push(' ');
             }
         }
+
         let words = words(&line);
         complete_rule(&words, &mut |_| {});
         match parse_rule(&words) {
@@ -166,6 +169,7 @@ fn random_lines_round_trip_or_are_rejected() {
             Err(error) => assert!(!error.to_string().is_empty()),
         }
     }
+
     assert!((10_000..190_000).contains(&read), "{read}");
 }
 
@@ -182,6 +186,7 @@ fn random_objects_owners_and_modes_round_trip_or_are_rejected() {
                 &[*byte, b':', b'r', b'w', b'x', b'-', b'7', b'0'],
             );
         }
+
         let word = String::from_utf8_lossy(&bytes[..length]);
         if let Some(object) = ObjectName::parse(&word) {
             assert_eq!(ObjectName::parse(&object.to_string()), Some(object));
@@ -193,6 +198,7 @@ fn random_objects_owners_and_modes_round_trip_or_are_rejected() {
             assert_eq!(PermissionMode::parse(&mode.to_string()), Some(mode));
         }
     }
+
     for bits in 0..=0o777 {
         let mode = PermissionMode::from_bits(bits);
         assert_eq!(PermissionMode::parse(&mode.to_string()), Some(mode));

@@ -80,6 +80,7 @@ fn evaluate(
     let deny = |reason: &str| ("deny".to_string(), reason.to_string());
     let (class, name) = object.split_once(':').unwrap();
     let (level, owner, mode) = label_of(policy, class, object);
+
     let own = rank(context.level.name());
     let object_rank = rank(&level);
     let writes = matches!(verb, "write" | "create" | "delete" | "administer");
@@ -92,6 +93,7 @@ fn evaluate(
     } else if writes && own > object_rank && !context.is_trusted {
         return deny("no write down");
     }
+
     let lines = policy.rules().iter().map(|entry| entry.rule.to_string());
     let first = lines.enumerate().find(|(_, line)| {
         let words: Vec<&str> = line.split(' ').collect();
@@ -105,6 +107,7 @@ fn evaluate(
     if effect == "deny" {
         return deny(&format!("rule {index}"));
     }
+
     let (party, triple) = if context.owner.uid == owner.uid {
         ("owner", &mode[..3])
     } else if context.owner.gid == owner.gid {
@@ -120,6 +123,7 @@ fn evaluate(
     if !triple.contains(letter) {
         return deny(&format!("mode {party}"));
     }
+
     match needed(verb, class, name) {
         Some(needed) if context.capabilities.0 & 1 << needed.index() == 0 => {
             deny(&format!("capability {}", needed.name()))
@@ -151,6 +155,7 @@ fn a_slow_evaluator_decides_the_same_for_the_same_reason() {
             let context = policy.context(id).unwrap();
             let verb = pick(&mut prng, &Verb::ALL);
             let object = any_object(&mut prng);
+
             let decision = policy.check_in(id, verb, &object.as_object());
             let expected = evaluate(&policy, context, verb.name(), &object.to_string());
             assert_eq!(
@@ -160,11 +165,13 @@ fn a_slow_evaluator_decides_the_same_for_the_same_reason() {
                 context.name,
                 dump(&policy)
             );
+
             let kind = expected.1.split(' ').next().unwrap().to_string();
             *reached.entry(format!("{} {kind}", expected.0)).or_default() += 1;
             checks += 1;
         }
     }
+
     assert!(checks >= 100_000);
     for kind in [
         "allow rule",
@@ -200,6 +207,7 @@ fn the_mask_agrees_with_the_mandatory_stages() {
         (Capability::ConsoleWrite, &[Verb::Write], "device:console"),
         (Capability::Audit, &[Verb::Read], "log:audit"),
     ];
+
     let mut differing = 0;
     for _ in 0..400 {
         let policy = any_policy(&mut prng, 40);
@@ -207,6 +215,7 @@ fn the_mask_agrees_with_the_mandatory_stages() {
             let subject = subject(who);
             let mask = policy.mandatory_mask(subject);
             let audited = policy.audited_mask(subject);
+
             for (capability, verbs, name) in operations {
                 let object = object(name);
                 let checked = verbs.iter().map(|verb| {
@@ -216,6 +225,7 @@ fn the_mask_agrees_with_the_mandatory_stages() {
                     (why.levels.is_ok(), rule)
                 });
                 let checked: Vec<_> = checked.collect();
+
                 let is_allowed = checked
                     .iter()
                     .all(|(levels, rule)| *levels && rule.is_some_and(Effect::allows));
@@ -226,5 +236,6 @@ fn the_mask_agrees_with_the_mandatory_stages() {
             }
         }
     }
+
     assert!(differing > 1_000);
 }

@@ -83,12 +83,14 @@ fn the_time_of_a_check_is_measured() {
         ),
         ("long, alike", filled(long), long(999), "none"),
     ];
+
     for (names, policy, name, meets) in cases {
         let object = Object::device(&name);
         let id = policy.context_of(tenant);
         let context = policy.context(id).unwrap();
         let expected = (meets == "last").then_some(POLICY_RULES_MAX - 1);
         assert_eq!(policy.check(tenant, Verb::Read, &object).rule, expected);
+
         let check = nanos(|| {
             black_box(policy.check(black_box(tenant), Verb::Read, black_box(&object)));
         });
@@ -102,6 +104,7 @@ fn the_time_of_a_check_is_measured() {
         });
         std::println!("{POLICY_RULES_MAX:>5}  {names:<20}  {meets:<5}  {check:>8}  {reading:>10}");
     }
+
     let policy = Policy::default();
     let object = Object::device("network");
     let check = nanos(|| {
@@ -111,6 +114,7 @@ fn the_time_of_a_check_is_measured() {
         black_box(policy.mandatory_mask(black_box(tenant)));
     });
     std::println!("    7  shipped: a check takes {check} ns, a mask {mask} ns");
+
     let change = time_of_a_change();
     std::println!("  256  a change with every table full takes {change} us");
 }

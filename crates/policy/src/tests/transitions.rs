@@ -34,6 +34,7 @@ fn no_transition_gains_anything() {
     ] {
         create(&mut policy, new_context(name, level, 7, bits)).unwrap();
     }
+
     let cases = [
         ("tenant-1", "same", Ok(())),
         ("tenant-1", "less", Ok(())),

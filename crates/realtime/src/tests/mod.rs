@@ -66,6 +66,7 @@ impl Core {
             schedule.insert(Box::new(Task::new(index, *spec, None)), start);
             schedule.set_awake(index, true, 0);
         }
+
         let wake_state = |it: &RealTimeSpec| {
             (
                 if it.work == RealTimeWork::Tenant {
@@ -121,6 +122,7 @@ impl Core {
         let spec = self.specs[index];
         let schedule = &mut self.schedule;
         let step = self.steps[index];
+
         if let Step::Request(goal) | Step::Release(goal) | Step::Finish(goal) = step {
             let left = schedule
                 .cpu_time(index, self.now)
@@ -131,6 +133,7 @@ impl Core {
             }
             self.now += left;
         }
+
         self.steps[index] = match step {
             Step::Begin if spec.work == RealTimeWork::Service => {
                 Step::Release(schedule.receive_message(index).unwrap())

@@ -70,6 +70,7 @@ fn a_set_is_refused_exactly_if_it_misses_for_any_seed() {
                 spec.period += u64::from(algorithm == RateMonotonic) * index as u64;
                 spec.deadline -= prng.below(spec.deadline - spec.budget);
             }
+
             let misses = Core::new(&specs, 0).run(2 * HYPERPERIOD).misses;
             assert_eq!(
                 is_admitted(&specs, 0),
@@ -79,6 +80,7 @@ fn a_set_is_refused_exactly_if_it_misses_for_any_seed() {
             verdicts[usize::from(misses.is_empty())] += 1;
         }
     }
+
     let has_both = verdicts.iter().flat_map(|it| it.1).all(|count| count > 50);
     assert!(has_both || chosen_seed().is_some(), "{verdicts:?}");
 }
@@ -127,6 +129,7 @@ fn guarantees_hold_in_any_mix_whatever_other_tasks_do_for_any_seed() {
                 specs.pop();
             }
         }
+
         let ordinary = Some(PriorityBand::Kernel).filter(|_| seed % 2 == 0);
         let core = Core {
             ordinary,
@@ -137,6 +140,7 @@ fn guarantees_hold_in_any_mix_whatever_other_tasks_do_for_any_seed() {
             ordinary.is_none() || core.ordinary_ran >= RESERVE,
             "seed {seed}"
         );
+
         let checks = checks(&specs, 0);
         for (index, spec) in specs.iter().enumerate() {
             if spec.strictness != Strictness::Soft && spec.run <= spec.budget {

@@ -91,6 +91,7 @@ fn score(training: Range<u64>, scored: Range<u64>) -> String {
         ("attack", "detected", ATTACKS),
         ("honest use", "flagged", BENIGN_CASES),
     ];
+
     let [detected, false_positives] = tables.map(|(title, verb, cases)| {
         text += &row([title, "training", verb, "after", "response", ""]);
         let mut sum = 0;
@@ -99,6 +100,7 @@ fn score(training: Range<u64>, scored: Range<u64>) -> String {
                 0 => "-".into(),
                 _ => format!("{}/{tried}", case.flagged(training.clone()).len()),
             };
+
             let mut flagged = case.flagged(scored.clone());
             flagged.sort_by_key(|it| it.after);
             sum += flagged.len();
@@ -106,6 +108,7 @@ fn score(training: Range<u64>, scored: Range<u64>) -> String {
                 .iter()
                 .map(|it| it.took)
                 .fold(slowest, Duration::max);
+
             let median = flagged.get(flagged.len() / 2);
             let after = median.map_or("-".into(), |it| {
                 format!("{:.1} s", it.after.as_millis() as f64 / 1e3)
@@ -119,9 +122,11 @@ fn score(training: Range<u64>, scored: Range<u64>) -> String {
             let response = median.map_or("-", |it| it.response.name());
             text += &row([case.name, &trained, &count, &after, response, &note]);
         }
+
         text.push('\n');
         (sum, cases.len() * runs)
     });
+
     let is_met = detected.0 * 100 >= detected.1 * DETECTION_GOAL_PERCENT;
     let verdict = |is_met| match (runs, is_met) {
         (1, _) => "too few runs to tell; use --long",
@@ -132,14 +137,17 @@ fn score(training: Range<u64>, scored: Range<u64>) -> String {
         let percent = count as f64 * 100.0 / all as f64;
         format!("{count} of {all}, {percent:.1} %")
     };
+
     let goal = format!("at least {DETECTION_GOAL_PERCENT} %: {}", verdict(is_met));
     text += &format!("attacks detected: {} (goal {goal})\n", share(detected));
+
     let is_met = false_positives.0 * 100 < false_positives.1 * FALSE_GOAL_PERCENT;
     let goal = format!("below {FALSE_GOAL_PERCENT} %: {}", verdict(is_met));
     text += &format!(
         "false positives: {} (goal {goal})\n",
         share(false_positives)
     );
+
     let micros = slowest.as_micros();
     text + &format!(
         "from evidence to response: at most {micros} us of simulated time, in which a tick takes 1 us\n"

@@ -159,6 +159,7 @@ impl<'a> Invocation<'a> {
             options: Options::new(Duration::from_secs(120)),
             option_args: Vec::new(),
         };
+
         let mut args = args.iter().copied();
         while let Some(option) = args.next() {
             if option == "--trace" {
@@ -166,6 +167,7 @@ impl<'a> Invocation<'a> {
                 parsed.option_args.push(option);
                 continue;
             }
+
             let value = args.next().unwrap_or_default();
             match option {
                 "--seed" => parsed.first_seed = Some(parse_number(value)?),
@@ -180,6 +182,7 @@ impl<'a> Invocation<'a> {
                 }
             }
         }
+
         Ok(parsed)
     }
 
@@ -195,6 +198,7 @@ impl<'a> Invocation<'a> {
             if self.search_time.is_some_and(|time| start.elapsed() >= time) {
                 break;
             }
+
             let seed = first.wrapping_add(offset);
             let mut child = Command::new(&program);
             child.args(["chaos", "--seed"]).arg(seed.to_string());
@@ -203,6 +207,7 @@ impl<'a> Invocation<'a> {
                 passed += 1;
                 continue;
             }
+
             failed.push(seed);
             if status.code() != Some(i32::from(FINDING_EXIT_CODE)) {
                 println!(
@@ -211,6 +216,7 @@ impl<'a> Invocation<'a> {
                 );
             }
         }
+
         let seconds = start.elapsed().as_secs();
         println!(
             "seeds from {first}, in {seconds} s: {passed} passed, {} failed {failed:?}",

@@ -62,6 +62,7 @@ impl fmt::Display for Outcome {
             "{verdict}; {} nodes; simulated/host seconds:",
             self.nodes
         )?;
+
         for phase in &self.phases {
             let simulated = phase.simulated.as_millis() / 1000;
             write!(
@@ -71,6 +72,7 @@ impl fmt::Display for Outcome {
                 phase.host.as_secs_f64()
             )?;
         }
+
         for (workload, counts) in &self.counts {
             let counts = Vec::from_iter(
                 counts
@@ -82,6 +84,7 @@ impl fmt::Display for Outcome {
         for level in &self.levels {
             write!(f, "; {level}")?;
         }
+
         for Finding {
             at,
             check,

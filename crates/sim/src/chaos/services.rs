@@ -185,6 +185,7 @@ impl Services {
         let version = self.next_version();
         let service = sim.pick(&ALL);
         let standalone = sim.pick(&STANDALONE);
+
         let (event, line) = match sim.below(12) {
             0 => return apply_project(sim, node, &version).await,
             1 => ("removals", format!("schedule delete {standalone}")),
@@ -209,6 +210,7 @@ impl Services {
                 )
             }
         };
+
         sim.exec(node, &line).await?;
         sim.count(event);
         Ok(())

@@ -400,6 +400,7 @@ impl Clients {
     async fn submit(&self, sim: &Sim, boot: Boot, request: Request) -> Result<Vec<u8>, String> {
         let title = format!("machine {}: {request:?}", boot.node);
         sim.trace(&title);
+
         let fill = |buffer: &mut [u8]| {
             for (block, stamp) in buffer.chunks_mut(BLOCK_BYTES).zip(&request.stamps) {
                 block.as_chunks_mut::<8>().0.fill(stamp.to_le_bytes());
@@ -417,6 +418,7 @@ impl Clients {
         });
         let completion = submitted.map_err(|error| format!("{title}: {error}"))?;
         sim.world().wake(boot.node);
+
         let poll = || {
             let polled = self.with_client(sim, boot, |_, _| match completion.try_recv() {
                 None => Ok(None),

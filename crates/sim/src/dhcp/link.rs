@@ -68,6 +68,7 @@ impl Link {
                 DhcpIdentity::new(hardware_address, [2, 0, 0, 0, 1, 0], index as u32, "sim");
             all.push(DhcpClient::new(identity, prng.next_u64()));
         }
+
         let mut link = Self {
             now: Instant::from_nanos(1),
             prng,
@@ -80,6 +81,7 @@ impl Link {
             queue: BTreeMap::new(),
             events: 0,
         };
+
         for index in 0..clients {
             link.step_client(
                 index,
@@ -412,6 +414,7 @@ impl ClientChecker {
         self.sent.push((now, repr.clone()));
         let is_unaddressed = repr.client_address.is_unspecified();
         assert_eq!(source, repr.client_address, "source and ciaddr differ");
+
         match repr.kind {
             DhcpMessageType::Discover => {
                 assert!(is_unaddressed && destination.is_broadcast());
@@ -451,6 +454,7 @@ impl ClientChecker {
         let kind = repr.kind;
         let transaction = repr.transaction;
         let mut times = 1;
+
         match &self.last_search {
             Some(last) if (last.kind, last.transaction) == (kind, transaction) => {
                 let wait = now.since(last.at);
@@ -473,6 +477,7 @@ impl ClientChecker {
                 "a request before any discover"
             ),
         }
+
         self.last_search = Some(Sent {
             kind,
             transaction,

@@ -139,6 +139,7 @@ impl DhcpServer {
             self.bindings.remove(&request.client_id[..]);
             return None;
         }
+
         let is_selecting = request.server.is_some();
         let is_known = self.bindings.contains_key(&request.client_id[..]);
         let wanted = request.requested_address.unwrap_or(request.client_address);
@@ -147,6 +148,7 @@ impl DhcpServer {
             Some(Fault::NakStorm) => return Some(self.nak(request)),
             _ => {}
         }
+
         if !is_known
             && !is_selecting
             && self.is_mine(wanted)
@@ -158,6 +160,7 @@ impl DhcpServer {
             self.bindings
                 .insert(request.client_id.to_vec(), Binding { address, until });
         }
+
         let Some(binding) = self.bindings.get(&request.client_id[..]) else {
             // The address may belong to another server. In that case, this server must not reply (RFC 2131, 4.3.2).
             return if self.is_mine(wanted) {
@@ -170,10 +173,12 @@ impl DhcpServer {
         if address != wanted {
             return Some(self.nak(request));
         }
+
         if self.fault == Some(Fault::AcksOtherAddress) && is_selecting {
             self.bindings.remove(&request.client_id[..]);
             address = self.free(now, request, Some(wanted))?;
         }
+
         let until = Some(now + Duration::from_secs(self.lease_seconds.into()));
         self.bindings
             .insert(request.client_id.to_vec(), Binding { address, until });
@@ -333,6 +338,7 @@ impl Fault {
             Self::IgnoresRenewals,
             Self::RouterOutside,
         ];
+
         all.extend(Self::LEASES);
         all.extend(
             [

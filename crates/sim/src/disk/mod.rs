@@ -188,12 +188,14 @@ impl SimDisk {
         if !self.is_in_range(request) {
             return Err(DiskError::OutOfRange { sector });
         }
+
         self.boundaries += u64::from(request.operation != DiskOperation::Read);
         self.requests += 1;
         if let Some(sector) = self.failing_sector(request) {
             self.view.failed += 1;
             return Err(DiskError::Device { sector });
         }
+
         let is_write = request.operation == DiskOperation::Write;
         let mut happens = |one_in: u64| is_write && one_in > 0 && self.prng.one_in(one_in);
         if happens(self.faults.lost_one_in) {

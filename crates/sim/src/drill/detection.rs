@@ -110,6 +110,7 @@ pub fn measure_detection(report: &mut Report, runs: u64) -> Result<(), String> {
                 .for_each(|it| it.add_run(fault, &record));
         }
     }
+
     let columns =
         columns![signal failures recall_ratio precision_ratio median_lead_ns false_alarms goal];
     let mut table = report.table(
@@ -128,6 +129,7 @@ pub fn measure_detection(report: &mut Report, runs: u64) -> Result<(), String> {
             lead.map(|it| Duration::from_secs(*it)), it.false_alarms, super::verdict(is_met)
         });
     }
+
     let mut table = report.table(
         "benign runs",
         columns![curve runs time_ns false_alarms a_day],
@@ -146,6 +148,7 @@ pub fn train() -> Result<String, String> {
          //! A feature at its maximum adds its weight, divided by 100, to the log-odds of a failure.\n\n\
          use super::watch::FeatureWeights;\n",
     );
+
     for (name, family) in [
         ("FILLING", ModelFamily::Filling),
         ("DEGRADING", ModelFamily::Degrading),
@@ -166,6 +169,7 @@ pub fn train() -> Result<String, String> {
                 );
             }
         }
+
         let count = examples.len();
         let failing = examples.iter().filter(|it| it.1).count();
         // Writing to a string cannot fail.

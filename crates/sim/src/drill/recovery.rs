@@ -57,6 +57,7 @@ pub fn measure_recovery(report: &mut Report, runs: u64) -> Result<(), String> {
         add(&mut curable, if is_curable { sums } else { [0; 4] });
         rows.push((name, sums));
     }
+
     let benign = GRADUAL_FAULTS
         .into_iter()
         .flat_map(|it| (1..runs / 3).step_by(2).map(move |run| plan_run(it, run)));
@@ -65,6 +66,7 @@ pub fn measure_recovery(report: &mut Report, runs: u64) -> Result<(), String> {
         ("all", all),
         ("benign runs", compare_recovery(benign)?),
     ]);
+
     let columns = columns![fault runs failed_without failed_with attempts averted_ratio goal];
     let mut table = report.table(
         "recovery with recover=all; the goal is 90% averted",

@@ -170,11 +170,13 @@ pub fn run(plan: DrillPlan) -> Result<DrillRecord, String> {
         DrillFault::HungDisk => HANG_SECONDS,
         fault => OVERTIME_SECONDS * u64::from(fault.runs_out()),
     };
+
     let mut samples = 0;
     while record.seconds < rig.curve.duration_seconds() + overtime && !record.has_failed {
         record.has_failed = !rig.inject(record.seconds)?;
         record.seconds += 1;
         rig.run_until(began + Duration::from_secs(record.seconds));
+
         let own = foresight(&mut rig.world);
         let is_new = std::mem::replace(&mut samples, own.predictor.counters.samples) != samples;
         let mut watches = own.health.watches.iter();
@@ -183,6 +185,7 @@ pub fn run(plan: DrillPlan) -> Result<DrillRecord, String> {
             .features
             .extend(watch.and_then(|it| Some((record.seconds, it.trend.features()?))));
     }
+
     record.has_failed |= plan.form.is_failing() && !plan.fault.runs_out() && !rig.is_cured();
     let own = foresight(&mut rig.world);
     let warnings = own.health.history.iter();
@@ -204,6 +207,7 @@ impl Rig {
         let mut prng = Prng::new(seed);
         let is_hard = fault.signal().family() == Some(ModelFamily::Filling);
         let curve = SeverityCurve::random(plan.form, is_hard, &mut prng);
+
         let segment = Segment::new(seed);
         let cable = (fault == DrillFault::PacketLoss).then_some(&segment);
         let mut world = boot_node(
@@ -212,6 +216,7 @@ impl Rig {
             cable,
             fault.runs_out(),
         );
+
         // Let the node observe its memory while it is all free, as it does after a real boot.
         world.run_for(Duration::from_secs(5));
         if fault == DrillFault::ContainerLeak {
@@ -220,6 +225,7 @@ impl Rig {
                 programs::leaking_program((0..=curve.duration_seconds()).map(pages), 1000)?;
             start_container(&mut world, "grow", &program)?;
         }
+
         Ok(Self {
             echo_clients: cable.map(|segment| EchoClients::new(segment, seed, 8 + prng.below(8))),
             readers: DiskReaders::new(5 + prng.below(25)),
@@ -251,6 +257,7 @@ impl Rig {
         };
         let noise = self.noise();
         let mut faults = DiskFaults::default();
+
         match self.plan.fault {
             DrillFault::ContainerLeak => {
                 // A crashed program stays down for a second, so it is enough to check for crashes while the program is
@@ -298,6 +305,7 @@ impl Rig {
                 });
             }
         }
+
         self.world.machine(0).disks[0].set_faults(faults);
         self.readers.read(&mut self.world);
         Ok(true)
@@ -310,16 +318,19 @@ impl Rig {
             .ok_or("the files are not mounted")?
             .total_bytes();
         let wanted = (level * (total / self.file_bytes + 1) as f64 + 1e-6) as u64;
+
         while self.file_count > wanted {
             self.file_count -= 1;
             self.world
                 .exec_ok(0, &format!("rm p{}.bin", self.file_count));
         }
+
         while self.file_count < wanted {
             let number = self.file_count;
             let is_image = self.plan.fault == DrillFault::Images;
             self.file_count += 1;
             let path = format!("p{}.bin", if is_image { 0 } else { number });
+
             let is_written = self
                 .world
                 .put_file(
@@ -472,6 +483,7 @@ impl DiskReaders {
                 .drain(..)
                 .filter_map(|done| done.request.data),
         );
+
         for number in 0..self.count {
             let fresh = || Buffer::new(vec![0; SECTOR_BYTES].leak(), 0);
             let request = IoRequest {

@@ -16,11 +16,13 @@ pub fn replay(text: &str, per_day: usize, windows: &str) -> Result<Report, Strin
         .filter_map(number)
         .map(|it| (it * 1000.0) as u64)
         .collect();
+
     let windows = windows
         .split_terminator(',')
         .map(window)
         .collect::<Option<Vec<_>>>();
     let windows = windows.ok_or("anomalies are ranges of samples, such as 10-20,50-60")?;
+
     // Forecast two hours ahead with a daily season, as the kernel's long-term forecasts do.
     let lengths = SeriesLengths {
         horizon: per_day / 12,
@@ -33,12 +35,14 @@ pub fn replay(text: &str, per_day: usize, windows: &str) -> Result<Report, Strin
             lengths.retained - 1
         ));
     }
+
     let mut forecaster = Forecaster::new(lengths);
     let mut errors = [0; 3];
     let mut sum = 0;
     let mut alarms = Vec::new();
     for (at, value) in values.iter().enumerate() {
         alarms.extend(forecaster.push(*value, 0).map(|_| at));
+
         let then = at + lengths.horizon;
         if let (Some(outcome), Some(forecast), true) =
             (values.get(then), forecaster.forecast(), at >= per_day)
@@ -53,6 +57,7 @@ pub fn replay(text: &str, per_day: usize, windows: &str) -> Result<Report, Strin
             }
         }
     }
+
     let [own, now, day] = errors.map(|of| Value::Ratio { of, to: sum });
     let (of, to) = forecaster.covered;
     let mut report = Report::new();
@@ -64,6 +69,7 @@ pub fn replay(text: &str, per_day: usize, windows: &str) -> Result<Report, Strin
         .value("error_as_a_day_ago_ratio", day)
         .value("covered_ratio", Value::Ratio { of, to })
         .value("anomalies", alarms.len());
+
     if !windows.is_empty() {
         let found = windows
             .iter()

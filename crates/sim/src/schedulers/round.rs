@@ -166,11 +166,13 @@ impl Round {
                 start
             }
         };
+
         let operation = if self.prng.below(8) < stream.writes {
             DiskOperation::Write
         } else {
             DiskOperation::Read
         };
+
         IoRequest {
             disk: 0,
             tag: IoTag {
@@ -193,15 +195,18 @@ impl Round {
             // The round is over, so ignore any other requests that complete at the same instant.
             return;
         }
+
         let index = request.tag.number as usize % STREAMS_MAX;
         let arrived = Instant::from_nanos(request.tag.number >> STREAM_BITS);
         let bytes = request.sectors * SECTOR_BYTES as u64;
         let stream = &self.setting.workload.streams()[index];
+
         let state = &mut self.states[index];
         state.in_flight -= 1;
         if stream.think_time > Duration::ZERO {
             state.next_at = self.now + stream.think_time;
         }
+
         if arrived >= Instant::ZERO + self.setting.workload.warm_up_time() {
             let latencies = if stream.is_timed {
                 &mut self.latencies
@@ -210,6 +215,7 @@ impl Round {
             };
             latencies.add(self.now.since(arrived));
         }
+
         let outcome = &mut self.outcome;
         outcome.requests += 1;
         outcome.bytes += bytes;

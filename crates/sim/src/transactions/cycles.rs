@@ -100,14 +100,18 @@ fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
             }
         }
     }
+
     reads.sort_by_key(|(_, list, _)| list.len());
     let longest: BTreeMap<_, _> = reads.iter().map(|(key, list, _)| (*key, *list)).collect();
+
     let mut edges = Vec::new();
     let mut seen = BTreeSet::new();
     let mut order = |from: (usize, usize), to: (usize, usize), kind| {
         edges.extend((from.0 != to.0).then_some((from.0, to.0, kind)));
         require(from.0 != to.0 || from < to, Anomaly::Internal)
     };
+
+    // The longest list that was read from a key gives the order of its writes.
     for (key, list) in &longest {
         let mut before = None;
         for value in *list {
@@ -122,6 +126,8 @@ fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
             }
         }
     }
+
+    // A read follows the last write that it saw, and precedes the first write that it missed.
     for (key, list, reader) in reads {
         require(longest[&key].starts_with(list), Anomaly::Diverged)?;
         if let Some(last) = list.last() {
@@ -131,6 +137,8 @@ fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
             order(reader, writers[&(key, *next)], Anomaly::AntiDependencyCycle)?;
         }
     }
+
+    // Every write of a transaction that took effect must have been read.
     for writer in writers.values() {
         let has_run = is_committed(writer.0)
             || seen
@@ -139,6 +147,7 @@ fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
                 .is_some();
         require(!has_run || seen.contains(writer), Anomaly::Lost)?;
     }
+
     Ok(edges)
 }
 

@@ -108,6 +108,7 @@ impl Workload {
         let a = prng.below(ACCOUNTS);
         let b = prng.below(ACCOUNTS);
         let amount = prng.below(100);
+
         match prng.below(20) {
             0..5 => self.run(connection, self.steps(1, prng)).await,
             5..9 => self.run(connection, self.steps(2 + a % 3, prng)).await,
@@ -224,6 +225,7 @@ impl Workload {
         self.seen().register_operations += 1;
         let register = self.seen().register_operations / OPERATIONS_A_REGISTER;
         let called = self.tick();
+
         let key = format!("{register}:register");
         let value = |reply: Reply| reply.text().parse().unwrap_or(0);
         let (get, set) = match register % 3 {
@@ -233,6 +235,7 @@ impl Workload {
             ),
             _ => (format!("GET {key}"), format!("SET {key} {called}")),
         };
+
         let (action, answer) = match kind {
             0 => {
                 let read = value(self.ask_valid(connection, &get).await?);
@@ -267,6 +270,7 @@ impl Workload {
                 )
             }
         };
+
         let returned = answer.map(|answer| (self.tick(), answer));
         self.seen()
             .registers

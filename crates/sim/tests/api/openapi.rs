@@ -51,6 +51,7 @@ fn every_action_that_works_over_http_is_one_operation() {
                 ids.insert(operation["operationId"].as_str().unwrap()),
                 "{path}"
             );
+
             let mut names = BTreeSet::new();
             for parameter in operation["parameters"].as_array().unwrap() {
                 let name = parameter["name"].as_str().unwrap();
@@ -63,9 +64,11 @@ fn every_action_that_works_over_http_is_one_operation() {
                     "{path}"
                 );
             }
+
             requests.insert(format!("{method} {}", path.split("/{").next().unwrap()));
         }
     }
+
     for command in commands() {
         for action in command.actions {
             let name = FullCommandName { command, action }.to_string();
@@ -79,6 +82,7 @@ fn every_action_that_works_over_http_is_one_operation() {
             );
         }
     }
+
     let sampling = &document["paths"]["/api/v1/trace/sampling/{percent}"]["post"];
     assert_eq!(
         sampling["parameters"][0]["schema"],

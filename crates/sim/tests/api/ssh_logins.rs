@@ -104,11 +104,13 @@ impl Client {
         let none = b"none";
         let lists = strings(&[kex, ED25519, CIPHER, CIPHER, b"", b"", none, none, b"", b""]);
         let offer = [&[20; 17][..], &lists, &[0; 5]].concat();
+
         // With the base point as our public key, the shared secret is the server's public key.
         let ours = [&[9][..], &[0; 31]].concat();
         lab.send(self.stream, [VERSION, b"\r\n"].concat());
         self.send(lab, &[&offer]);
         self.send(lab, &[&[30], &strings(&[&ours])]);
+
         let received = lab.receive(self.stream);
         let rest = received.strip_prefix(b"SSH-2.0-RayOS\r\n");
         let mut rest = rest.expect("the connection was refused");
@@ -116,6 +118,7 @@ impl Client {
         let mut reply = &take_payload(&mut rest)[1..];
         let host = take_string(&mut reply);
         let theirs = take_string(&mut reply);
+
         let mut secret = [&[0], theirs].concat();
         while secret[0] == 0 && secret[1] < 0x80 {
             secret.remove(0);
@@ -123,6 +126,7 @@ impl Client {
         let secret = strings(&[&secret]);
         let greetings = strings(&[VERSION, b"SSH-2.0-RayOS", &offer, their_offer]);
         let session = sha256(&[&greetings, &strings(&[host, &ours, theirs]), &secret]);
+
         self.send(lab, &[&[21]]);
         let derive = |letters: [&[u8]; 2]| {
             let [nonce, key] = letters.map(|it| sha256(&[&secret, &session, it, &session]));

@@ -126,10 +126,12 @@ fn an_s3_key_has_the_rights_of_its_user() {
         change(lab, "diststore keys create laptop --user ann"),
     );
     assert!(!lab.run("config export").contains(&key.1));
+
     expect_s3(lab, key, "GET", "/", "<Buckets><Bucket><Name>notes");
     for path in ["/hidden", "/hidden/first", "//hidden/first"] {
         expect_s3(lab, key, "GET", path, "AccessDenied");
     }
+
     for (bucket, expected) in [("notes", "200 OK"), ("%68idden", "AccessDenied")] {
         expect(
             lab,
@@ -138,12 +140,15 @@ fn an_s3_key_has_the_rights_of_its_user() {
             expected,
         );
     }
+
     let upload = lab.request(0, 9000, &signed_head("PUT", key, "1"));
     assert!(lab.socket(upload).may_recv());
     change(lab, "user set ann --role reader");
     assert!(!lab.socket(upload).may_recv());
+
     expect_s3(lab, key, "DELETE", "/notes/a", "AccessDenied");
     expect_s3(lab, key, "GET", "/notes/a", "200 OK");
+
     change(lab, "user delete ann");
     change(lab, "user create ann");
     expect_s3(lab, key, "GET", "/notes/a", "InvalidAccessKeyId");
@@ -158,10 +163,12 @@ fn a_container_s_credential_is_limited_hidden_and_ends_with_it() {
             .put_file(0, &format!("{name}.wasm"), &program)
             .unwrap();
     }
+
     lab.run(
         "schedule run web.wasm --memory 512K --expose 80 --node 1 --key-prefix a: --bucket notes",
     );
     lab.wait_ms(2000);
+
     let table = &lab.world.kernel(0).cx().get::<Containers>().table;
     let credential = table
         .find_scheduled("web-1")
@@ -173,11 +180,14 @@ fn a_container_s_credential_is_limited_hidden_and_ends_with_it() {
     for line in ["config export", "containers show web-1"] {
         assert!(!lab.run(line).contains(&key.1));
     }
+
     let request = format!("AUTH {} {}\r\nINCR a:1\r\nGET b\r\n", key.0, key.1);
     let client = expect(lab, 6379, &request, "+OK\r\n:1\r\n-NOPERM");
+
     change(lab, "user create ann");
     expect_s3(lab, key, "PUT", "/notes/a", "200 OK");
     expect_s3(lab, key, "PUT", "/other", "AccessDenied");
+
     for (name, target, is_reached) in [
         ("a", "s3 9000", true),
         ("b", "s3 6379", false),
@@ -190,6 +200,7 @@ fn a_container_s_credential_is_limited_hidden_and_ends_with_it() {
         let output = lab.run(&format!("containers logs {name}"));
         assert_eq!(!output.trim().is_empty(), is_reached, "{target}: {output}");
     }
+
     change(lab, "schedule delete web");
     lab.wait_ms(2000);
     assert!(!lab.socket(client).may_recv());

@@ -401,6 +401,7 @@ fn two_nodes_never_hold_the_address() {
             machine.clock_percent = 100 + 10 * prng.below(3);
             machine.seed = prng.next_u64();
         }
+
         let mut site = Site::new(machines, lan, IPV4);
         let mut last = 0;
         for _ in 0..10 {
@@ -409,6 +410,7 @@ fn two_nodes_never_hold_the_address() {
             if prng.one_in(2) {
                 site.lan.heal();
             }
+
             match prng.below(6) {
                 0 => site.isolate(last),
                 1 => site.lan.cut(last, any),
@@ -417,6 +419,7 @@ fn two_nodes_never_hold_the_address() {
                 4 => site.world.pause(any, length),
                 _ => site.world.power_cycle(any),
             }
+
             for _ in 0..=prng.below(4) {
                 watch(&mut site, SECOND, seed);
             }
@@ -427,10 +430,12 @@ fn two_nodes_never_hold_the_address() {
                 moves += 1;
             }
         }
+
         site.lan.heal();
         let span = Duration::from_secs(30);
         let is_held = site.world.run_until(span, |it| holders(it).len() == 1);
         assert!(is_held, "seed {seed}");
     }
+
     assert!(moves > 4, "the faults moved the address only {moves} times");
 }

@@ -206,6 +206,7 @@ fn a_run_that_goes_wrong_is_an_alert() {
     world
         .put_file(0, "hello.wasm", &programs::compile("hello").unwrap())
         .unwrap();
+
     let cases = [
         (
             "broken",
@@ -224,6 +225,7 @@ fn a_run_that_goes_wrong_is_an_alert() {
             "missed",
         ),
     ];
+
     for (job, options, _) in cases {
         world.exec_ok(
             0,
@@ -231,6 +233,7 @@ fn a_run_that_goes_wrong_is_an_alert() {
         );
     }
     wait(world, 25);
+
     for (job, _, result) in cases {
         assert_eq!(total(world, job, result), 1, "{job}");
         assert_contains(&world.exec_ok(0, "monitor alerts | match job-failed"), job);
@@ -239,11 +242,13 @@ fn a_run_that_goes_wrong_is_an_alert() {
             &format!("job {job} has failed"),
         );
     }
+
     let timeline = world.exec_ok(0, "cluster timeline");
     assert_contains(&timeline, "run 1 failed: exit code 3");
     assert!(!timeline.contains(" failed on node"), "{timeline}");
     let problems = world.exec(0, "status problems | json").text;
     assert_eq!(problems.matches("missed a run").count(), cases.len());
+
     let containers = world.kernel(0).cx().get::<Containers>();
     assert_eq!(containers.table.programs().count(), 2);
 }

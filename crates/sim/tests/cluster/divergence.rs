@@ -120,6 +120,7 @@ fn a_replica_that_differs_serves_no_read_after_a_reboot_either() {
     let mut world = cluster_with(3, |_, _| {});
     assert_eq!(redis(&mut world, 0, "SET a right"), "+OK");
     wait(&mut world, 1);
+
     let node = (0..3)
         .find(|node| !replica(&mut world, *node, 0).is_leader())
         .unwrap();
@@ -134,8 +135,10 @@ fn a_replica_that_differs_serves_no_read_after_a_reboot_either() {
             .latest_snapshot()
             .is_some()
     );
+
     skip_to_next_pass(&mut world, 3);
     run_until_found(&mut world, node, 0);
+
     // The others cannot repair it before it reboots.
     for other in (0..3).filter(|other| *other != node) {
         world.pause(other, Duration::from_secs(2));
@@ -143,11 +146,13 @@ fn a_replica_that_differs_serves_no_read_after_a_reboot_either() {
     world.run_for(Duration::from_millis(100));
     world.power_cycle(node);
     wait(&mut world, 1);
+
     assert_contains(
         &world.exec(node, "status all").text,
         "differs from the majority",
     );
     assert!(!database(&mut world, node).is_running());
+
     wait(&mut world, 4);
     assert_eq!(redis(&mut world, node, "GET a"), "$5\r\nright");
     assert_equal(&mut world, 0);

@@ -92,6 +92,7 @@ fn a_failed_join_reports_its_reason() {
         let answer = error_of(&mut world, machine, &line);
         assert!(answer.contains(reason), "{line}: {answer}");
     }
+
     // A revoked token.
     let line = world.exec_ok(0, "raft add");
     let tokens = world.exec_ok(1, "raft tokens");
@@ -99,6 +100,7 @@ fn a_failed_join_reports_its_reason() {
     world.exec_ok(1, "backup target add local backups");
     world.exec_ok(1, "backup create local");
     world.exec_ok(1, &format!("raft tokens delete {id}"));
+
     // Neither a client nor a restore can make the revoked token valid again.
     world.exec_ok(1, "backup restore local --force");
     world.exec_ok(1, &format!("kv set rayos:join:{id} good"));

@@ -28,11 +28,13 @@ fn cluster(founders: usize, spares: &[u8]) -> World {
         // The log of a smaller disk has room for only one more shard.
         machine.disks = vec![DiskSettings::ssd(128)];
     }
+
     let mut world = World::new(machines);
     (founders..founders + spares.len()).for_each(|node| world.crash(node));
     world.run_for(SECOND);
     (0..founders).for_each(|node| world.format_disk(node, "disk0"));
     wait_for(&mut world, 0, "cluster keys", "node key", founders - 1);
+
     for line in [
         "shard resize 2",
         "kv set bar lower",
@@ -45,6 +47,7 @@ fn cluster(founders: usize, spares: &[u8]) -> World {
     ] {
         world.exec_ok(1, line);
     }
+
     wait_for(
         &mut world,
         0,
@@ -273,6 +276,7 @@ fn a_volume_that_the_survivor_lacks_is_reported_and_fails_to_read() {
 #[test]
 fn a_survivor_keeps_a_log_that_is_damaged_before_the_rescue_and_is_rescued_again() {
     let mut world = cluster(3, &[]);
+
     // Fill the log until it is compacted, so that no snapshot behind the damage replaces the records before it.
     let snapshot = |world: &mut World| world.exec_ok(0, "raft status | where key=last_index");
     let before = snapshot(&mut world);
@@ -283,26 +287,32 @@ fn a_survivor_keeps_a_log_that_is_damaged_before_the_rescue_and_is_rescued_again
         world.exec_ok(0, &format!("storage resize shared --size {size}M"));
     }
     world.run_for(SECOND);
+
     world.exec_ok(0, "kv set b doomed-value");
     rescue(&mut world, &[1, 2], 0);
+
     // The catalog forgets this volume, but the pool keeps its image.
     let create = "storage create late --type distributed --size 1M";
     world.exec_ok(0, create);
     world.exec_ok(0, "storage write late 0 secret");
     world.exec_ok(0, "storage write shared 128K first");
+
     super::admission::lose_records(&mut world, 0, "raft", b"doomed-value");
     wait_for(&mut world, 0, "status problems", "cluster rescue", 1);
     rescue(&mut world, &[], 0);
     assert_has_everything(&mut world, 0);
+
     world.exec_ok(0, "storage write shared 128K second");
     let block = world.exec_ok(0, "storage read shared 128K --count 16");
     assert_contains(&block, "second");
+
     world.exec_ok(0, create);
     assert!(
         !world
             .exec_ok(0, "storage read late 0 --count 6")
             .contains("secret")
     );
+
     world.restart(1);
     wait_for(&mut world, 1, "status problems", "from before a rescue", 1);
 }

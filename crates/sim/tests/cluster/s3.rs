@@ -122,6 +122,7 @@ fn a_repeated_completion_succeeds_and_never_brings_back_a_replaced_object() {
     let etag = "9dd4e461268c8034f5c8564e155c67a6";
     let part = format!("PUT /notes/a?partNumber=1&uploadId={id}");
     expect(lab, key, &part, &[], "x", etag);
+
     let complete = &format!("POST /notes/a?uploadId={id}");
     let parts = &format!("<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>");
     for _ in 0..2 {
@@ -134,6 +135,7 @@ fn a_repeated_completion_succeeds_and_never_brings_back_a_replaced_object() {
             "-1\"</ETag>",
         );
     }
+
     expect(
         lab,
         key,
@@ -142,6 +144,7 @@ fn a_repeated_completion_succeeds_and_never_brings_back_a_replaced_object() {
         &parts.replace("9dd4", "0000"),
         "NoSuchUpload",
     );
+
     expect(lab, key, "PUT /notes/a", &[], "newer", "200 OK");
     expect(lab, key, complete, &[], parts, "NoSuchUpload");
     expect(lab, key, "GET /notes/a", &[], "", "newer");

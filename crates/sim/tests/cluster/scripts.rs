@@ -116,6 +116,7 @@ fn a_users_endless_scripts_wait_for_their_turn_and_can_be_killed_while_others_wo
     let bob = create_limited_user(lab, "bob");
     let crowd = [(); 12].map(|()| expect(lab, 6379, &ann, "+OK"));
     let [other, killer] = [&bob, &ann].map(|login| expect(lab, 6379, login, "+OK"));
+
     let script =
         |number| format!("EVAL \"redis.call('incr', 'ann:n') while true do end --{number}\" 0\r\n");
     let ask = |lab: &mut Lab, client, request: &str| {
@@ -128,7 +129,9 @@ fn a_users_endless_scripts_wait_for_their_turn_and_can_be_killed_while_others_wo
         }
         String::from_utf8(lab.receive(client)).unwrap()
     };
+
     assert_contains(&ask(lab, killer, &script(99)), "too much work");
+
     for (number, client) in crowd.into_iter().enumerate() {
         lab.send(client, script(number));
     }
@@ -138,6 +141,7 @@ fn a_users_endless_scripts_wait_for_their_turn_and_can_be_killed_while_others_wo
     let expected = "-NOTBUSY No scripts in execution right now.\r\n:1\r\n";
     assert_eq!(ask(lab, other, ""), expected);
     assert_eq!(redis(&mut lab.world, 0, "SET admin 1"), "+OK");
+
     let replies = crowd.map(|client| ask(lab, client, ""));
     let count = |text| replies.iter().filter(|it| it.contains(text)).count();
     assert!(count("Script killed") >= 6, "{replies:?}");

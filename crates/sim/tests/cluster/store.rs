@@ -63,6 +63,7 @@ fn a_command_waits_only_for_the_network_and_for_one_write_and_flush() {
         delay: Duration::from_micros(HOP_US),
         ..Faults::default()
     });
+
     let mut machines = Settings::founding_nodes(&lan, 3, "");
     for machine in &mut machines {
         let model = DiskSettings::default().model;
@@ -72,6 +73,7 @@ fn a_command_waits_only_for_the_network_and_for_one_write_and_flush() {
         }];
     }
     let mut world = World::with_formatted_disks(machines, Duration::from_secs(10));
+
     for node in 0..3 {
         // A follower needs another round trip, to the leader.
         let hops = if database(&mut world, node).is_leader() {
@@ -87,6 +89,7 @@ fn a_command_waits_only_for_the_network_and_for_one_write_and_flush() {
             };
             let mut times: Vec<_> = (0..21).map(time).collect();
             times.sort_unstable();
+
             let floor = hops * HOP_US + requests * DISK_US;
             assert!(
                 times[10] < floor + 100,

@@ -50,6 +50,7 @@ impl Load {
             world.format_disk(0, "disk0");
             world.run_for(Duration::from_secs(1));
         }
+
         let mut load = Self {
             port,
             world,
@@ -59,6 +60,7 @@ impl Load {
             answered: 0,
             lost: Vec::new(),
         };
+
         let add = match port {
             MESH_PORT => {
                 load.command("mesh routes add all --path / --to web");
@@ -87,6 +89,7 @@ impl Load {
                 let client = Client::new(now, self.port, &mut self.peer);
                 self.clients.push(client);
             }
+
             let peer = &mut self.peer;
             let clients = &mut self.clients;
             self.world.run_with_host(peer, ROUND, |world, peer| {
@@ -96,15 +99,18 @@ impl Load {
                 });
                 false
             });
+
             for socket in self.closing.drain(..) {
                 self.peer.remove(socket);
             }
+
             let now = self.world.now();
             for mut client in std::mem::take(&mut self.clients) {
                 if !client.is_done(now, &mut self.peer) {
                     self.clients.push(client);
                     continue;
                 }
+
                 self.peer.socket(client.socket).close();
                 self.closing.push(client.socket);
                 if client.answer.starts_with(b"HTTP/1.1 200 ") {

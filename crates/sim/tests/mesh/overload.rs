@@ -18,10 +18,12 @@ fn served_beside_uploads(port: u16, host: usize, count: usize, bytes: usize) -> 
     lab.run("mesh set web --check none");
     lab.run("lb create web 8080 --check none");
     lab.run("lb add web 10.77.0.102:80");
+
     let response = format!("HTTP/1.1 200 OK\r\nContent-Length: 2000\r\n\r\n{:2000}", "");
     let mut servers: Vec<_> = (0..count + 150).map(|_| lab.listen(SERVER, 80)).collect();
     let mut uploads = Vec::new();
     let mut clients = Vec::new();
+
     // Run long enough for a SYN to be retransmitted: the node drops SYNs until an upload is old enough to evict.
     for round in 0..80 {
         uploads.retain(|(stream, _)| lab.socket(*stream).is_open());
@@ -31,6 +33,7 @@ fn served_beside_uploads(port: u16, host: usize, count: usize, bytes: usize) -> 
         if round >= 40 && clients.len() < CLIENTS {
             clients.push((lab.dial(host, port), Some(GET)));
         }
+
         for (stream, head) in uploads.iter_mut().chain(&mut clients) {
             if let Some(head) = head.take_if(|_| lab.socket(*stream).may_send()) {
                 lab.send(*stream, head);
@@ -39,6 +42,7 @@ fn served_beside_uploads(port: u16, host: usize, count: usize, bytes: usize) -> 
         for (stream, _) in uploads.iter().skip(round % 5).step_by(5) {
             lab.send(*stream, vec![b'x'; bytes]);
         }
+
         servers.retain(|server| {
             let request = lab.receive(*server);
             if request.starts_with(b"GET") {
@@ -46,12 +50,14 @@ fn served_beside_uploads(port: u16, host: usize, count: usize, bytes: usize) -> 
             }
             !request.starts_with(b"POST")
         });
+
         lab.wait_ms(100);
         let queued = clients.iter().map(|it| lab.socket(it.0).recv_queue());
         if queued.sum::<usize>() == CLIENTS * response.len() {
             break;
         }
     }
+
     let received = clients.iter().map(|(stream, _)| lab.receive(*stream));
     received.filter(|it| it == response.as_bytes()).count()
 }

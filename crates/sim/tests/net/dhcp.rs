@@ -304,6 +304,7 @@ fn absurd_leases_and_addresses_are_refused_and_counted_by_kind() {
     ] {
         let mut link = one(17, Some(fault));
         link.run_for(MINUTE);
+
         assert_eq!(crate::net::dhcp::address(&link, 0), None, "{fault:?}");
         let view = link.clients[0].view();
         let met = view.errors.count_of(flaw) + view.errors.count_of(DhcpError::Transaction);

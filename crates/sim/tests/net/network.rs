@@ -111,6 +111,7 @@ fn each_connection_failure_is_reported_promptly_with_its_own_error() {
         let output = ask(&mut world, 0, &format!("net fetch http://{url}/"), seconds);
         assert!(output.contains(error), "{url}: {output}");
     }
+
     let output = ask(&mut world, 0, "net ping a.test", 1);
     assert!(output.contains("could not resolve host a.test"), "{output}");
     let output = ask(&mut world, 0, "net ping localhost --count 2", 3);
@@ -151,12 +152,15 @@ fn a_bad_wire_costs_replies_and_breaks_nothing() {
             ..Faults::default()
         });
         let mut world = world(&segment, 2);
+
         let output = ask(&mut world, 0, "net ping 10.77.0.2 --count 30", 90);
         let count: u32 = field(&output, "received").parse().unwrap();
         assert!((8..=30).contains(&count), "seed {seed}: {output}");
+
         segment.set_faults(Faults::default());
         let output = ask(&mut world, 0, "net ping 10.77.0.2 --count 4", 90);
         assert_eq!(field(&output, "received"), "4", "seed {seed}: {output}");
+
         for node in 0..2 {
             assert_eq!(
                 world.machine(node).ports[0].outstanding_frames(),

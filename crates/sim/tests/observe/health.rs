@@ -554,14 +554,17 @@ fn a_node_that_loads_its_data_says_so_in_every_protocol() {
     site.start_s3("diststore start --replicas 1");
     let token = create_user(&mut site.lab, "al", "--role admin", 1);
     site.lab.wait_ms(1000);
+
     site.lab.world.power_cycle(0);
     let is_loading = site.lab.world.run_until(Duration::from_secs(5), |world| {
         let database: &Database = world.kernel(0).cx().get();
         database.check_running().is_ok()
     });
     assert!(is_loading);
+
     site.slow_down(0, POOL, 3);
     site.lab.wait_ms(500);
+
     // This request waits, because the load might be short.
     assert_contains(&site.lab.world.exec(0, "kv get key0").text, "LOADING");
     for request in ["GET key0\r\n", "SET a 1\r\n", "PING\r\n"] {
@@ -570,16 +573,19 @@ fn a_node_that_loads_its_data_says_so_in_every_protocol() {
     }
     assert_contains(&site.request(6379, "INFO persistence\r\n"), "loading:1");
     assert_contains(&site.s3("GET", "/notes/a", ""), "503");
+
     let request = http("POST /api/v1/kv/get/key0", &token, "Content-Length: 0\r\n");
     let response = site.request(80, &request);
     for part in ["HTTP/1.1 503 ", "\r\nRetry-After: 1\r\n", "LOADING"] {
         assert_contains(&response, part);
     }
+
     let answer = site.lab.world.exec(0, "diststore get notes/a");
     assert_contains(&answer.text, "LOADING");
     for command in ["status", "raft status"] {
         assert_contains(&site.lab.run(command), "loading its data: ");
     }
+
     site.slow_down(0, POOL, 0);
     site.lab.wait_ms(5000);
     assert_eq!(site.request(6379, "STRLEN key0\r\n"), ":262144\r\n");

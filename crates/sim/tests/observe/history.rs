@@ -103,15 +103,19 @@ fn a_shutdown_keeps_the_open_rows_of_services_volumes_and_routes() {
     world.exec_ok(0, "mesh register web 127.0.0.1:8081");
     world.exec_ok(0, "mesh routes add all --path / --to web");
     world.run_for(Duration::from_secs(2));
+
     world.exec(0, "net fetch http://web.mesh:8000/");
     world.run_for(Duration::from_secs(2));
+
     world.feed(0, b"poweroff --force\n");
     let is_off = |world: &mut World| !world.machine(0).power_actions.is_empty();
     assert!(world.run_until(Duration::from_secs(30), is_off));
+
     world.crash(0);
     world.run_for(Duration::from_secs(30));
     world.restart(0);
     world.run_for(Duration::from_secs(2));
+
     assert_eq!(
         peak(&mut world, 0, "service_ready --service bound --until 25s"),
         1

@@ -122,6 +122,7 @@ fn an_operator_leaves_a_part_of_each_table_to_the_others() {
     lab.run("schedule run hello.wasm --name first --replicas 0");
     let mut greedy = Operator::create(lab, "greedy", "", 1);
     let mut other = Operator::create(lab, "other", "", 2);
+
     for (create, delete) in [
         (
             "network create n# --subnet 10.#.0.0/24",
@@ -138,17 +139,21 @@ fn an_operator_leaves_a_part_of_each_table_to_the_others() {
         let line = |text: &str, number: usize| text.replace('#', &number.to_string());
         let refusal = (12..).find_map(|number| greedy.run(lab, &line(create, number)).err());
         assert_contains(&refusal.unwrap(), REFUSAL);
+
         other.run(lab, &line(create, 10)).unwrap();
         lab.run(&line(create, 11));
+
         // What the admin deletes and creates again is no longer charged to the operator.
         lab.run(&line(delete, 12));
         lab.run(&line(create, 12));
         other.run(lab, &line(delete, 10)).unwrap();
+
         for number in 13.. {
             if greedy.run(lab, &line(delete, number)).is_err() {
                 break;
             }
         }
+
         let status = lab.run("config status");
         assert!(!status.contains("user-"), "{status}");
     }

@@ -135,6 +135,7 @@ fn a_user_has_a_share_of_the_connections_until_they_close_or_are_revoked() {
 fn concurrent_changes_queue() {
     let world = &mut boot().world;
     world.exec_ok(0, "user create al");
+
     let edits = Rc::new(Cell::new(0));
     let mut results = Vec::new();
     for index in 0..15 {
@@ -151,10 +152,12 @@ fn concurrent_changes_queue() {
             Ok(())
         }));
     }
+
     world.wake(0);
     world.run_until(CONFIGURE_TIMEOUT, |_| {
         results.iter().all(|it| it.is_ready())
     });
+
     assert!(
         results
             .iter()
@@ -205,6 +208,7 @@ fn a_reader_changes_nothing_and_sees_no_environment() {
     let id = run_two_projects(&mut lab);
     let mut lines = requests_for(&id, OPERATIONS);
     lines.extend(OTHER_OPERATIONS.split(", ").map(String::from));
+
     let token = create_user(&mut lab, "al", "", 1);
     let mut reader = connect(&mut lab, &token);
     let details = reader.expect(
@@ -214,6 +218,7 @@ fn a_reader_changes_nothing_and_sees_no_environment() {
         200,
     );
     assert!(!details.to_string().contains("hidden"));
+
     let world = &mut lab.world;
     let body = r#"{"Image":"a","Labels":{"auth":"hidden"},"HostConfig":{"Memory":1048576}}"#;
     DockerClient::connect(world, 0).expect(world, "POST /containers/create?name=proxy", body, 201);
@@ -221,19 +226,23 @@ fn a_reader_changes_nothing_and_sees_no_environment() {
         let text = reader.expect(world, line, "", 200).to_string();
         assert!(text.contains("proxy") && !text.contains("hidden"), "{text}");
     }
+
     let mut events = connect(&mut lab, &token);
     events.send(&mut lab.world, "GET /events?since=1", b"");
     events.wait_for(&mut lab.world, "proxy");
     assert!(!String::from_utf8_lossy(&events.received).contains("hidden"));
+
     let token = create_user(&mut lab, "bo", "--role operator --bucket pics", 2);
     let mut without_projects = connect(&mut lab, &token);
     for line in lines {
         reader.expect(&mut lab.world, &line, "", 403);
         without_projects.expect(&mut lab.world, &line, "", 403);
     }
+
     let stat = format!("HEAD /containers/{id}/archive?path=/");
     reader.send(&mut lab.world, &stat, b"");
     reader.wait_for(&mut lab.world, "HTTP/1.1 403");
+
     assert_contains(
         &lab.run("audit filter subject=user-al --json"),
         "docker POST /networks",

@@ -41,6 +41,7 @@ pub fn sample(command: &Command, action: &Action) -> String {
     if !action.name.is_empty() {
         line = format!("{line} {}", action.name);
     }
+
     let whole = match line.as_str() {
         "firewall test" => Some("in tcp from 1.2.3.4 to 10.0.2.15 port 23"),
         "security check" => Some("serial look command:help"),
@@ -55,6 +56,7 @@ pub fn sample(command: &Command, action: &Action) -> String {
     if let Some(args) = whole {
         return format!("{line} {args}");
     }
+
     for argument in action
         .arguments
         .iter()
@@ -104,6 +106,7 @@ fn without_a_capability_only_read_only_commands_run() {
     let mut rig = Rig::new();
     assert!(rig.ask("cap standing serial none").has_succeeded);
     let before = rig.policy();
+
     let mut refused = 0;
     let mut allowed = 0;
     for (command, action) in actions() {
@@ -117,6 +120,7 @@ fn without_a_capability_only_read_only_commands_run() {
             allowed += 1;
             continue;
         }
+
         assert!(!answer.has_succeeded, "{line}: {}", answer.text);
         // The error names the first missing capability.
         let missing = Capability::ALL
@@ -127,6 +131,7 @@ fn without_a_capability_only_read_only_commands_run() {
         assert!(answer.text.contains(&reason), "{line}: {}", answer.text);
         refused += 1;
     }
+
     assert!(
         refused > 40 && allowed > 40,
         "{refused} refused, {allowed} looked"
@@ -155,6 +160,7 @@ fn every_mutating_action_needs_a_capability() {
 fn every_read_only_command_succeeds_without_capabilities() {
     let mut rig = Rig::new();
     rig.ask("cap standing serial none");
+
     // `watch` is interactive, and the other commands here show things that this machine lacks.
     let absent = [
         "watch",
@@ -177,6 +183,7 @@ fn every_read_only_command_succeeds_without_capabilities() {
         "diststore",
         "vm stats",
     ];
+
     for (command, action) in
         actions().filter(|(_, action)| action.access.required_capabilities().is_empty())
     {

@@ -262,6 +262,7 @@ fn a_disabled_tpm_is_not_touched() {
 fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
     let mut rig = Rig::with_tpm();
     rig.ask("version");
+
     let refused = (0_u32..).find(|number| {
         if number % 16 == 0 {
             rig.maybe_ask("", Duration::from_millis(30));
@@ -274,19 +275,23 @@ fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
             .is_err()
     });
     assert!(refused > Some(6_000), "{refused:?}");
+
     assert!(rig.is_attested());
     assert!(rig.ask("tpm log --from 5000").text.contains("5255"));
+
     // Use up the rest of the log: pending measurements had reserved more space than they needed.
     for _ in 0..16 {
         rig.maybe_ask("echo one; audit anchor", Duration::from_millis(400));
     }
     let refused = rig.ask("limits | where refused>0").text;
     assert!(refused.contains("EVENT_LOG_BYTES_MAX"), "{refused}");
+
     let launched = rig.ask("device load start 1 console 1 --seconds 1");
     assert!(!launched.has_succeeded);
     assert!(launched.text.contains("log is full"), "{}", launched.text);
     // The log still matches the registers.
     assert!(rig.ask("tpm verify").has_succeeded);
+
     // A policy change that cannot be measured counts as one refusal. The policy then differs from the stored one.
     assert!(rig.ask("tpm nv store").has_succeeded);
     let before = rig.number("tpm status", "refused");
@@ -294,6 +299,7 @@ fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
     for _ in 0..10 {
         rig.maybe_ask("version", Duration::from_millis(100));
     }
+
     assert_eq!(rig.number("tpm status", "refused"), before + 1);
     assert!(!rig.is_attested());
     assert_contains(&rig.ask("tpm nv load | match active").text, "no");

@@ -166,6 +166,7 @@ fn a_power_cut_in_an_import_leaves_the_old_contents() {
         .put_file(0, "image", &vec![b'i'; 1 << 20])
         .unwrap();
     lab.run("storage create disk --type block --size 2M; storage write disk 0 head; storage write disk 1M tail");
+
     lab.world.feed(0, b"vm import image disk\n");
     let is_unpacking = lab.world.run_until(TIMEOUT, |world| {
         let mut written = 0;
@@ -178,6 +179,7 @@ fn a_power_cut_in_an_import_leaves_the_old_contents() {
         written == 2
     });
     assert!(is_unpacking);
+
     // Whatever is written so far becomes durable.
     let storage = lab.world.kernel(0).cx().get_mut::<Storage>();
     let generation = storage.volumes.durable_generation();
@@ -186,8 +188,10 @@ fn a_power_cut_in_an_import_leaves_the_old_contents() {
         let volumes = &world.kernel(0).cx().get::<Storage>().volumes;
         volumes.durable_generation() > generation
     }));
+
     lab.world.power_cycle(0);
     assert_contains(&lab.run("storage read disk 0 --count 4"), "head");
+
     lab.run("vm import image disk");
     lab.world.power_cycle(0);
     assert_contains(&lab.run("storage read disk 0 --count 4"), "iiii");
@@ -238,6 +242,7 @@ fn plant(lab: &mut Lab) {
         };
         run_as(lab, owner, write);
     }
+
     let volume = planted_volume(VolumeOwner::Containers);
     let snapshot = VolumeChange::Snapshot {
         volume,
@@ -249,10 +254,12 @@ fn plant(lab: &mut Lab) {
         VolumeOwner::Containers,
         VolumeCommand::Change(snapshot),
     );
+
     lab.run("mkdir tls; mkdir images; mkdir backups; mkdir archive");
     for path in FILES {
         lab.world.put_file(0, path, &marked_block()).unwrap();
     }
+
     let database = lab.world.kernel(0).cx().get_mut::<Database>();
     let update = database.update_table(TableUpdate::new(TABLE).put("field", TABLE_MARKER));
     lab.world.wake(0);
@@ -345,6 +352,7 @@ fn attempts() -> Vec<Attempts> {
             }
             line
         };
+
         let harmless = line_with_name_at(None);
         let positions =
             (0..action.arguments.len()).filter(|index| is_text(&action.arguments[*index]));
@@ -355,6 +363,7 @@ fn attempts() -> Vec<Attempts> {
                 by_option.push(format!("{harmless} {} {NAME}", option.long_name()));
             }
         }
+
         if !by_argument.is_empty() || !by_option.is_empty() {
             all.push(Attempts {
                 harmless,
@@ -477,10 +486,12 @@ impl Attack {
             attack.check(&format!("SFTP {kind} {}", subject.escape_ascii()), &answer);
             answer
         };
+
         let mut paths = vec!["/volumes/own".to_string()];
         for name in &self.names {
             paths.extend([format!("/volumes/{name}"), name.clone()]);
         }
+
         let mut has_read = false;
         for path in paths {
             // Open for reading and read, then open for writing and write, at offset 0.
@@ -499,9 +510,11 @@ impl Attack {
                     send(self, 4, handle, &[]);
                 }
             }
+
             send(self, 18, path.as_bytes(), &strings(&[b"apps/moved"]));
             send(self, 13, path.as_bytes(), &[]);
         }
+
         assert_eq!(has_read, user.name == "operator");
     }
 
@@ -587,6 +600,7 @@ impl Attack {
             &operator.token,
             operator.ssh_key,
         );
+
         let mut exported = 0;
         for name in self.names.clone() {
             for line in [
@@ -605,6 +619,7 @@ impl Attack {
             }
         }
         assert!(exported > 0);
+
         let program = programs::compile("sleep").unwrap();
         self.lab
             .world
@@ -615,6 +630,7 @@ impl Attack {
             line += &format!(" --key-prefix {name} --bucket {name}");
         }
         self.lab.run(&line);
+
         self.by_credential("spy");
         self.lab.run("containers stop spy; containers delete spy");
         self.lab.run("exit");

@@ -34,6 +34,7 @@ fn an_operator_leaves_space_in_the_pool_to_the_others() {
     let lab = &mut boot();
     let mut greedy = Operator::create(lab, "greedy", "", 1);
     let mut other = Operator::create(lab, "other", "", 2);
+
     let program = programs::compile("web").unwrap();
     lab.world.put_file(0, "apps/web.wasm", &program).unwrap();
     let run = "containers run apps/web.wasm --name web -d --expose 80 --volume data:/data";
@@ -41,6 +42,7 @@ fn an_operator_leaves_space_in_the_pool_to_the_others() {
     lab.world
         .put_file(0, "apps/image", &vec![1; 512 << 10])
         .unwrap();
+
     greedy
         .run(lab, "storage create sparse --type block --size 1000G")
         .unwrap();
@@ -52,12 +54,15 @@ fn an_operator_leaves_space_in_the_pool_to_the_others() {
         &repeat(lab, &mut greedy, "storage write sparse #G x"),
         REFUSAL,
     );
+
     // A file system reports that it is full, and stays mounted.
     let answer = lab.world.exec(0, "containers volumes import data apps");
     assert_contains(&answer.text, "is full");
     assert_contains(&lab.run("containers list"), "running");
+
     other.run(lab, "vm import apps/image other").unwrap();
     lab.run("vm import apps/image admin");
+
     lab.world.power_cycle(0);
     lab.wait_ms(3000);
     assert_contains(&lab.run("status"), "user greedy has no space left");
@@ -71,10 +76,12 @@ fn the_volumes_of_an_operators_workloads_are_charged_to_the_operator() {
     let program = programs::compile("web").unwrap();
     lab.world.put_file(0, "apps/web.wasm", &program).unwrap();
     lab.run("diststore start --replicas 1");
+
     assert_contains(
         &repeat(lab, &mut greedy, "storage create v# --type block --size 1M"),
         REFUSAL,
     );
+
     let late = greedy.run(
         lab,
         "containers run apps/web.wasm --name late -d --volume late:/data",
@@ -84,9 +91,11 @@ fn the_volumes_of_an_operators_workloads_are_charged_to_the_operator() {
     greedy.run(lab, create).unwrap();
     let exec = greedy.run(lab, "containers exec idle");
     assert_contains(&exec.unwrap_err(), "share of the volumes");
+
     other
         .run(lab, "storage create other --type block --size 1M")
         .unwrap();
+
     assert_contains(
         &repeat(
             lab,
@@ -95,6 +104,7 @@ fn the_volumes_of_an_operators_workloads_are_charged_to_the_operator() {
         ),
         REFUSAL,
     );
+
     greedy
         .run(
             lab,
@@ -103,6 +113,7 @@ fn the_volumes_of_an_operators_workloads_are_charged_to_the_operator() {
         .unwrap();
     lab.wait_ms(2000);
     assert_contains(&lab.run("log warn"), "volumes and snapshots would exceed");
+
     other
         .run(lab, "storage create others --type distributed --size 1M")
         .unwrap();
@@ -111,6 +122,7 @@ fn the_volumes_of_an_operators_workloads_are_charged_to_the_operator() {
         .unwrap();
     let huge = other.run(lab, "storage resize others --size 100G");
     assert_contains(&huge.unwrap_err(), REFUSAL);
+
     lab.run("storage create admins --type distributed --size 1M");
     let foreign = greedy.run(lab, "storage resize admins --size 100G");
     assert_contains(&foreign.unwrap_err(), "not yours");

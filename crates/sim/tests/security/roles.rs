@@ -179,12 +179,14 @@ fn sftp_and_the_other_routes_follow_the_roles() {
         (14, &[0; 4]),
         (18, b"\0\0\0\x01b"),
     ];
+
     let paths = [
         ("apps/a", 5, "admin, operator"),
         ("apps/../tls/key.pem", 5, "admin"),
         ("/projects/shop/a", 4, "admin, operator"),
         ("/volumes/data/a", 4, "admin, operator"),
     ];
+
     let routes = [
         ("PUT /images/web", "admin, operator"),
         ("PUT /secrets/web", "admin, operator"),
@@ -194,6 +196,7 @@ fn sftp_and_the_other_routes_follow_the_roles() {
         ("GET /metrics", "admin, operator, limited, reader"),
         ("GET /live", "admin, operator, limited, reader"),
     ];
+
     for user in ["admin", "operator", "limited", "reader"] {
         let (mut lab, token) = boot(user);
         let mut client = open_sftp(&mut lab, 2);
@@ -207,6 +210,7 @@ fn sftp_and_the_other_routes_follow_the_roles() {
                 assert_eq!(found, Some(has(users, user)), "{user}: {kind} {path}");
             }
         }
+
         for (route, users) in routes {
             let request = http(route, &token, "Content-Length: 1\r\n") + "x";
             let found = decision(&mut lab, user, |lab| _ = lab.request(0, 80, &request));

@@ -70,6 +70,7 @@ fn a_users_commands_fill_no_table() {
     } = Site::boot();
     let lab = &mut lab;
     lab.run("mkdir apps; put apps/a text; storage create data --type block --size 1M; storage write data 0 text");
+
     // The host accepts no connection, answers no ping, and the disk is silent.
     lab.world.machine(0).disks[0].set_mode(DiskMode::Silent);
     for (limit, line) in [
@@ -83,16 +84,19 @@ fn a_users_commands_fill_no_table() {
             client.open(lab, channel, b"exec", &[line.as_bytes()]);
         }
         assert_eq!(used(lab, limit), 5, "{limit}");
+
         let refusal = greedy.run(lab, Way::Http, line);
         assert_contains(&refusal, "HTTP/1.1 503 ");
         assert_contains(&refusal, REFUSAL);
         assert_contains(&greedy.run(lab, Way::Http, "uptime"), "200 OK");
+
         let sessions = [&other, &admin].map(|user| {
             let mut client = log_in(lab, user.ssh_key, 0);
             client.open(lab, 0, b"exec", &[line.as_bytes()]);
             client.stream
         });
         assert_eq!(used(lab, limit), 7, "{limit}");
+
         for stream in sessions.into_iter().chain([client.stream]) {
             lab.socket(stream).abort();
         }
@@ -211,7 +215,9 @@ fn a_user_who_floods_the_audit_trail_is_refused_and_adds_nothing() {
             .filter(|it| it.entry.subject == subject)
             .count()
     };
+
     let mut ssh = Session::open(lab, Way::Ssh, &greedy.token, greedy.ssh_key);
+
     // Most of the flood is planted, which is faster.
     let now = lab.world.kernel(0).cx().now();
     for _ in 0..5380 {
@@ -219,28 +225,34 @@ fn a_user_who_floods_the_audit_trail_is_refused_and_adds_nothing() {
             .audit
             .append(now, TrailEvent::line_entered(subject, "df"));
     }
+
     assert_contains(&greedy.run(lab, Way::Http, "df"), "200 OK");
     for _ in 0..4 {
         ssh.send(lab, "df");
     }
+
     let before = entries(lab);
     assert_contains(&String::from_utf8_lossy(&ssh.send(lab, "df")), REFUSAL);
     for line in ["df", "reboot"] {
         assert_contains(&greedy.run(lab, Way::Http, line), "HTTP/1.1 503 ");
     }
     assert_contains(&greedy.run(lab, Way::Http, "uptime"), "200 OK");
+
     let login = log_in(lab, greedy.ssh_key, 0).stream;
     drain(lab, login);
     assert!(!lab.socket(login).may_recv());
     assert_eq!(entries(lab), before);
+
     assert_contains(
         &lab.run("status problems"),
         "no share left of the audit trail",
     );
     assert_contains(&lab.run("audit filter --verb shut-out"), "user-greedy");
+
     for user in [other, admin] {
         assert_contains(&user.run(lab, Way::Http, "df"), "200 OK");
     }
+
     security(lab).audit_share_window = Duration::from_millis(500);
     assert_contains(&greedy.run(lab, Way::Http, "df"), "200 OK");
 }

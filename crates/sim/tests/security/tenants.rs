@@ -162,6 +162,7 @@ impl World {
             loads: Loads::default(),
         };
         world.run(Duration::from_millis(1), |_| {});
+
         for tenant in [FLOODING, MODEST] {
             world.allow(tenant);
             let now = world.now;
@@ -172,6 +173,7 @@ impl World {
                 .add_tenant_interface(now, 0, tenant, port, handlers);
             added.unwrap();
         }
+
         // Wait for duplicate address detection.
         world.run(Duration::from_secs(3), |_| {});
         world
@@ -297,6 +299,7 @@ fn a_port_restricted_grant_allows_those_ports_and_portless_traffic() {
         let grants = world.handlers.grants_mut();
         grants.grant(world.now, Subject::KERNEL, &request).unwrap()
     };
+
     grant(&mut world, 10);
     let now = world.now;
     let handlers = &mut world.handlers;
@@ -305,6 +308,7 @@ fn a_port_restricted_grant_allows_those_ports_and_portless_traffic() {
         .network
         .add_tenant_interface(now, 0, tenant, port, handlers);
     added.unwrap();
+
     // Let neighbour and router solicitations finish first, as they have no port.
     world.run(Duration::from_secs(3), |_| {});
     let send = |world: &mut World| {
@@ -314,9 +318,11 @@ fn a_port_restricted_grant_allows_those_ports_and_portless_traffic() {
     };
     let refused = send(&mut world);
     assert!(refused.done == 0 && refused.denied > 1_000 && refused.failed == 0);
+
     let number = grant(&mut world, 9);
     let sent = send(&mut world);
     assert!(sent.done > 1_000 && sent.denied == 0, "{sent:?}");
+
     let grants = world.handlers.grants_mut();
     grants.revoke(world.now, Subject::KERNEL, number).unwrap();
     let refused = send(&mut world);
@@ -394,6 +400,7 @@ fn receiving_at_ten_times_the_quota_does_not_slow_the_next_tenant() {
         let per_s = [flood * QUOTA, HALF];
         let mut owed = [0; 2];
         let mut received = [0; 2];
+
         world.run(Duration::from_secs(SECONDS), |world| {
             for ((owed, frame), per_s) in owed.iter_mut().zip(&frames).zip(per_s) {
                 *owed += per_s * TICK.as_micros() / 1_000_000;
@@ -406,11 +413,13 @@ fn receiving_at_ten_times_the_quota_does_not_slow_the_next_tenant() {
                 *bytes += world.take_all(socket);
             }
         });
+
         let denied = world.handlers.counts(FLOODING, DeviceClass::Network).denied;
         assert_eq!(denied > 0, flood > 0);
         assert!(received[0] <= QUOTA * SECONDS + QUOTA / 4);
         received[1]
     };
+
     let alone = received_beside(0);
     let beside = received_beside(10);
     assert!(alone >= HALF * SECONDS * 9 / 10, "{alone}");
@@ -460,6 +469,7 @@ fn reading_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant()
             let memory = Box::leak(vec![0; READ_BYTES as usize].into());
             world.loads.add_buffer(Buffer::new(memory, 0));
         }
+
         for tenant in [FLOODING, MODEST] {
             let now = world.now;
             let handlers = &mut world.handlers;
@@ -473,6 +483,7 @@ fn reading_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant()
                 flood * 500 * READ_BYTES,
             );
         }
+
         world.run(Duration::from_secs(SECONDS + 1), |world| {
             disk.0.advance(world.now);
             let now = world.now;
@@ -484,20 +495,24 @@ fn reading_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant()
             world.loads.step_disks(now, handlers, &mut queues);
             queues.dispatch(now, &mut disk);
         });
+
         if flood > 0 {
             let view = world.load_of(FLOODING);
             assert!(view.denied > view.done, "{view:?}");
             assert_eq!(view.failed, 0, "{view:?}");
             assert!(view.done.abs_diff(500 * SECONDS) <= 15, "{view:?}");
         }
+
         let mut quotas = world.handlers.quotas(FLOODING);
         let requests = quotas.find(|quota| quota.resource == Resource::BlockRequests);
         assert_eq!(requests.unwrap().used, Some(0));
         assert_eq!(world.loads.usage().used, Some(0));
+
         let view = world.load_of(MODEST);
         assert_eq!((view.denied, view.failed), (0, 0));
         view.bytes
     };
+
     let alone = read_beside(0);
     let beside = read_beside(10);
     assert!(alone >= 250 * READ_BYTES * SECONDS * 98 / 100, "{alone}");

@@ -143,11 +143,13 @@ fn fails_and_stalls_from_the_configured_command() {
         let good = results.iter().filter(|result| result.is_ok()).count() as u64;
         assert_eq!(good, from.saturating_sub(5));
     }
+
     let mut rig = Rig::new(TpmSettings {
         stalls_from: Some(6),
         ..TpmSettings::default()
     });
     assert!(rig.ask(TpmJob::Random { bytes: 8 }).is_ok());
+
     let before = rig.now;
     let stalled = rig.ask(TpmJob::Random { bytes: 8 });
     let waited_for = "answer";
@@ -156,6 +158,7 @@ fn fails_and_stalls_from_the_configured_command() {
         Err(TpmError::Fault(TpmFault::TimedOut { waited_for }))
     );
     assert!(rig.now.since(before) >= Duration::from_millis(5000));
+
     rig.tpm.settings_mut().stalls_from = None;
     assert!(rig.ask(TpmJob::Random { bytes: 8 }).is_ok());
 }

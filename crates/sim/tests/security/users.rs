@@ -38,10 +38,12 @@ fn a_change_on_another_node_ends_exactly_the_sessions_that_it_concerns() {
     let mut lab = Lab::boot(&[&settings[0], &settings[1]]);
     lab.run("raft create");
     lab.wait_ms(8000);
+
     let root = create_user(&mut lab, "root", "--role admin", 1);
     lab.run("user console-login on");
     lab.wait_ms(500);
     lab.world.exec_ok(1, &root);
+
     let changes = [
         ("user create other", true, true),
         ("user token delete al ID", true, false),
@@ -55,16 +57,19 @@ fn a_change_on_another_node_ends_exactly_the_sessions_that_it_concerns() {
         let token = create_user(&mut lab, "al", "--role operator", 2);
         lab.run("exit");
         lab.run(&token);
+
         let by_key = [log_in(&mut lab, 2, 1).stream, open_sftp(&mut lab, 2).stream];
         let by_token = [
             open_terminal(&mut lab, &token),
             lab.request(0, 80, &http("GET /live", &token, "")),
         ];
+
         let id = String::from(SecretHash::of(token.as_bytes()));
         let key = fingerprint(2);
         lab.world
             .exec_ok(1, &change.replace("ID", &id[..8]).replace("KEY", &key));
         lab.wait_ms(500);
+
         assert_eq!(
             by_key.map(|it| is_open(&mut lab, it)),
             [keeps_key; 2],
@@ -80,6 +85,7 @@ fn a_change_on_another_node_ends_exactly_the_sessions_that_it_concerns() {
             keeps_token,
             "{change}"
         );
+
         lab.world.exec_ok(1, "user delete al");
     }
 }
@@ -128,6 +134,7 @@ fn an_operator_works_but_reaches_no_file_of_the_system() {
     let mut lab = Lab::boot(&["node=1 founders=1 cluster-key=0123456789abcdef0123456789abcdef"]);
     create_user(&mut lab, "root", "--role admin", 1);
     let token = create_user(&mut lab, "op", "--role operator", 2);
+
     lab.world
         .put_file(0, "a.wasm", &rayos_sim::programs::compile("hello").unwrap())
         .unwrap();
@@ -138,13 +145,16 @@ fn an_operator_works_but_reaches_no_file_of_the_system() {
     }
     lab.run("schedule run sleep.wasm --name served --node 1 --memory 128K -v open:/x");
     lab.wait_ms(1000);
+
     lab.run("user console-login on");
     lab.run(&token);
+
     // The gate lets this pass, because a program may be anywhere.
     expect_error(&mut lab, "containers pull one/hidden", "permission denied");
     lab.run("containers create a.wasm -m 128K -v one:/x");
     lab.run("mkdir apps; put apps/c.yml \"{services: {b: {image: a, mem_limit: 128K, volumes: ['two:/x']}}, volumes: {two: {external: true}}}\"");
     lab.run("containers apply apps/c.yml; storage create fs.three --type block --size 1G");
+
     lab.run("schedule set served --env A=1");
     let config = lab.world.kernel(0).cx().config.current();
     assert!(
@@ -152,17 +162,21 @@ fn an_operator_works_but_reaches_no_file_of_the_system() {
             .iter()
             .any(|(_, json)| json.contains("open:/x:noimport"))
     );
+
     lab.run("schedule set served --volume four:/x");
     lab.wait_ms(15_000);
+
     // The containers' configuration remembers what they may import.
     lab.world.power_cycle(0);
     lab.wait_ms(1000);
     lab.run(&token);
     lab.run("containers exec a");
+
     for name in ["one", "two", "three", "four", "open"] {
         let files = lab.run(&format!("containers volumes show {name}"));
         assert_eq!(files.contains("hidden"), name == "open", "{name}");
     }
+
     expect_error(&mut lab, "net fetch http://10.77.0.1/ -o x", "DISK_W");
 }
 

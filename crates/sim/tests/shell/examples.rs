@@ -47,6 +47,7 @@ fn every_command_has_examples_that_work() {
         if NEED_HARDWARE.contains(&command.name) {
             continue;
         }
+
         let mut world = boot(if NEED_CLUSTER.contains(&command.name) {
             3
         } else {
@@ -66,6 +67,7 @@ fn every_command_has_examples_that_work() {
                 "vm" => example.contains("--image") && answer.text.contains("in the simulator"),
                 _ => false,
             };
+
             if !answer.has_succeeded && !is_excused {
                 failures.push(format!("{example}: {}", answer.text));
             }
@@ -74,6 +76,7 @@ fn every_command_has_examples_that_work() {
             }
         }
     }
+
     assert!(failures.is_empty(), "{failures:#?}");
 }
 

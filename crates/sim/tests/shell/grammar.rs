@@ -81,6 +81,7 @@ fn lint(command: &Command, action: &Action) -> Option<&'static str> {
     let is_mismatched = |pair: &(&str, &str)| {
         pair.1 == verb && !has_sibling(pair.0) && OPPOSITES.iter().any(|it| has_sibling(it.0))
     };
+
     let positional = || action.arguments.iter().filter(|it| it.is_positional());
     let table = action.option_table();
     let named = action
@@ -89,6 +90,7 @@ fn lint(command: &Command, action: &Action) -> Option<&'static str> {
         .map(|it| it.option)
         .filter(|it| !it.is_empty());
     let mut options = named.chain(table.iter().map(|it| it.long_name()));
+
     // The subcommands of these two are the names of tests.
     let needs_verb = action.run.is_mutating() && !has("debug selftest", command.name);
     let rules = [
@@ -105,6 +107,7 @@ fn lint(command: &Command, action: &Action) -> Option<&'static str> {
         (action.arguments.iter().enumerate().all(|(index, it)| it.is_repeated || it.index_in(action) == index), "arguments have different names"),
         (table.is_empty() || !action.has_named_arguments(), "use either named() or options_of!"),
     ];
+
     rules.into_iter().find(|it| !it.0).map(|it| it.1)
 }
 

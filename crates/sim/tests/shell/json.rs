@@ -81,6 +81,7 @@ fn any_report_renders_the_same_valid_line_in_any_chunk_size() {
                 .value("n_us", any_value(&mut prng));
             report.text("t").line(text.as_str());
         }
+
         for face in [
             RenderMode::Json,
             RenderMode::Text { columns: Some(40) },
@@ -92,6 +93,7 @@ fn any_report_renders_the_same_valid_line_in_any_chunk_size() {
             let is_clean = |byte: &u8| *byte >= b' ' || *byte == b'\n';
             assert!(whole.iter().all(is_clean), "a control byte got through");
         }
+
         let line = render(&report, RenderMode::Json, || 1 << 20);
         let parsed: serde_json::Value = serde_json::from_slice(&line).unwrap();
         assert_eq!(parsed["command"], report.command());

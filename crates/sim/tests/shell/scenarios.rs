@@ -10,6 +10,7 @@ fn every_scenario_gets_its_answers() {
     let is_rewrite = std::env::var_os("RAYOS_REWRITE").is_some_and(|value| value == "1");
     let chosen = std::env::var("RAYOS_SCENARIO").unwrap_or_default();
     let mut failures = Vec::new();
+
     let files = scenario::files(Path::new("../..")).unwrap();
     let is_chosen = |path: &PathBuf| {
         chosen
@@ -20,6 +21,7 @@ fn every_scenario_gets_its_answers() {
         files.iter().any(is_chosen),
         "no scenario matches {chosen:?}"
     );
+
     for path in files.into_iter().filter(is_chosen) {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let text = std::fs::read_to_string(&path).unwrap();
@@ -33,6 +35,7 @@ fn every_scenario_gets_its_answers() {
         if scenario.only == Some(TargetKind::Qemu) {
             continue;
         }
+
         let outcome = scenario.run(&mut SimTarget::for_scenario(&scenario));
         if is_rewrite && outcome.rewritten != text {
             std::fs::write(&path, outcome.rewritten).unwrap();
@@ -40,5 +43,6 @@ fn every_scenario_gets_its_answers() {
             failures.extend(outcome.failures);
         }
     }
+
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }

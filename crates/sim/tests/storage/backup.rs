@@ -192,6 +192,7 @@ fn a_wrong_key_or_a_flipped_bit_is_detected_before_data_is_replaced() {
         0,
         "kv set a old; storage create disk --type block --size 1M; backup create local; kv set a new",
     );
+
     run(
         world,
         0,
@@ -203,6 +204,7 @@ fn a_wrong_key_or_a_flipped_bit_is_detected_before_data_is_replaced() {
         "wrong key",
     );
     assert_fails(world, "backup target add second backups", "wrong key");
+
     // The longest encrypted file of the exchange partition is the chunk. It begins with its version.
     let files = sectors(world, 0).filter(|it| (2048..18432).contains(&it.0) && it.1[0] == 5);
     let sector = files
@@ -212,6 +214,7 @@ fn a_wrong_key_or_a_flipped_bit_is_detected_before_data_is_replaced() {
     world.machine(0).disks[0].tamper(sector, |it| it[50] ^= 1);
     world.power_cycle(0);
     world.run_for(SECOND);
+
     assert_fails(world, "backup verify local", "is damaged");
     assert_fails(world, "backup restore local --force", "is damaged");
     assert_eq!(run(world, 0, "kv get a"), "new\n");
@@ -225,10 +228,12 @@ fn a_power_cut_during_a_backup_or_a_restore_loses_no_backup() {
         0,
         "kv set a b; storage create things --type object --size 1M; storage keys put things a saved",
     );
+
     for line in ["backup create local", "backup restore local --force"] {
         let start = world.machine(0).disks[0].mutation_count();
         run(world, 0, line);
         let writes = world.machine(0).disks[0].mutation_count() - start;
+
         for step in 1..6 {
             let at = world.machine(0).disks[0].mutation_count() + writes * step / 8;
             world.feed(0, format!("{line}\n").as_bytes());
@@ -245,6 +250,7 @@ fn a_power_cut_during_a_backup_or_a_restore_loses_no_backup() {
             );
         }
     }
+
     assert!(
         !run(
             world,
@@ -516,11 +522,13 @@ fn a_volume_that_is_unavailable_keeps_its_last_state_and_stops_no_other() {
         run(world, node, &format!("storage write {name} 0 old"));
     }
     run(world, 0, "backup create local; storage write here 0 new");
+
     world.crash(1);
     world.run_for(Duration::from_secs(5));
     let answer = world.try_exec(0, "backup create local", Duration::from_secs(300));
     assert_contains(&answer.unwrap().text, "left out: volume away");
     assert_contains(&run(world, 0, "status all"), "left out volume away");
+
     for (name, text) in [("away", "old"), ("here", "new")] {
         run(
             world,
@@ -672,6 +680,7 @@ fn a_project_with_too_many_volumes_for_one_snapshot_is_backed_up() {
         0,
         "diststore start --replicas 1; backup target add local backups",
     );
+
     for service in 0..11 {
         let mut line =
             format!("schedule run hello.wasm -d --replicas 0 --name shop-{service} --project shop");
@@ -686,11 +695,13 @@ fn a_project_with_too_many_volumes_for_one_snapshot_is_backed_up() {
         }
         run(world, 0, &line);
     }
+
     assert_fails(
         world,
         "storage snapshot project:shop monday",
         "at most 32 volumes",
     );
+
     let answer = run(world, 0, "backup create local");
     assert_contains(&answer, "33 distributed volumes");
     assert_contains(

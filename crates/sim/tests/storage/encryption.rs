@@ -95,17 +95,20 @@ fn markers_are_on_a_plain_disk_but_not_on_an_encrypted_one() {
             &[64],
         );
         node.wait(1);
+
         // It waits in memory for the pool.
         let store = &mut node.0.kernel(0).cx().get_mut::<Chunks>().store;
         store
             .append("logs/a/b", 1, 1, b"marker-log", Duration::ZERO)
             .unwrap();
+
         if is_encrypted {
             node.0.encrypt_disk(0, FORMAT);
         } else {
             node.0.format_disk(0, "disk0");
         }
         node.wait(5);
+
         node.0.put_file(0, "secret", b"marker-secret").unwrap();
         for command in [
             "containers secrets create password secret",
@@ -119,6 +122,7 @@ fn markers_are_on_a_plain_disk_but_not_on_an_encrypted_one() {
             node.0.exec_ok(0, command);
         }
         node.wait(3);
+
         // The operator's own file is the one copy that may be found.
         let image = node.image(0).replacen("marker-secret", "", 1);
         for kind in ["key", "value", "block", "name", "object", "net", "log"] {
@@ -128,6 +132,7 @@ fn markers_are_on_a_plain_disk_but_not_on_an_encrypted_one() {
                 "{kind}"
             );
         }
+
         // Secrets are stored in Base64.
         let forms = ["marker-secret", "bWFya2VyLXNlY3Jl"];
         assert_eq!(forms.iter().any(|it| image.contains(it)), !is_encrypted);

@@ -160,6 +160,7 @@ fn cut_with_containers(is_encrypted: bool) {
         let file = format!("{name}.wasm");
         rig.world.put_file(0, &file, &program).expect("a file");
     }
+
     for command in [
         "containers run web.wasm --name kept --port 8081 --restart always --memory 512K",
         "containers run web:latest --name once --port 8082 --memory 512K",
@@ -172,10 +173,12 @@ fn cut_with_containers(is_encrypted: bool) {
         rig.ask(command);
     }
     rig.world.run_for(Duration::from_secs(1));
+
     let disk = rig.world.machine(0).disks[0].clone_after_power_cut(1);
     let mut later = Rig::new(Some(disk));
     later.wait_for_pool();
     later.world.run_for(Duration::from_secs(1));
+
     let list = later.ask("containers list");
     assert_eq!(
         column(&list, "name"),
@@ -186,12 +189,14 @@ fn cut_with_containers(is_encrypted: bool) {
         states,
         ["running", "stopped", "stopped", "exited", "exited"]
     );
+
     let page = later.ask("net fetch http://127.0.0.1:8081/").to_string();
     assert!(page.contains("hello"), "{page}");
     let options = column(&later.ask("containers show done"), "value");
     assert_eq!(options, ["done", "A=1", "on-failure"]);
     let counted = later.ask("containers exec count");
     assert_eq!(lines(&counted).collect::<Vec<_>>(), ["2"]);
+
     later.ask("containers start once");
     assert_eq!(column(&later.ask("containers"), "state")[1], "running");
 }
@@ -215,6 +220,7 @@ fn cut_at_every_write(is_encrypted: bool, operations: usize) {
         for _ in 0..operations {
             let operation = state.random_operation(&mut prng);
             rig.type_in(&operation.command());
+
             let answer = loop {
                 let before = rig.boundaries();
                 let mut is_over = false;
@@ -230,6 +236,7 @@ fn cut_at_every_write(is_encrypted: bool, operations: usize) {
                     check_cut(&mut rig, prng.next_u64(), &state, &operation);
                 }
             };
+
             assert!(
                 answer.has_succeeded,
                 "{}: {}",
@@ -240,5 +247,6 @@ fn cut_at_every_write(is_encrypted: bool, operations: usize) {
         }
         assert!(state.matches(&rig.read()));
     }
+
     assert!(cuts > 5 * operations, "only {cuts} writes were cut");
 }

@@ -193,12 +193,14 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
         let mut expected = BTreeMap::from([("first".to_string(), "of one disk".to_string())]);
         let puts = 2 + prng.below(12);
         let running = put_random(&mut rig, &mut prng, &mut expected, puts);
+
         let alone = (seed % 2) as usize;
         let mut other = None;
         rig.boot_with(|mut disks| {
             other = Some(disks.remove(1 - alone));
             disks
         });
+
         // The pool must not start by itself: the missing disk was in sync when last seen, so it may hold newer data.
         rig.until("waiting");
         assert!(!rig.0.exec(0, "storage keys get bag first").has_succeeded);
@@ -211,6 +213,7 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
                 expected.insert(key, value);
             }
         }
+
         let more = put_random(&mut rig, &mut prng, &mut expected, 4);
         // This disk is now known to be the newest, so the pool starts by itself.
         rig.boot_with(|disks| disks);
@@ -221,6 +224,7 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
         {
             expected.insert(key, value);
         }
+
         // Reattach the other disk. It must be resynchronised whichever disk is listed first.
         rig.boot_with(|mut disks| {
             disks.extend(other.take());
@@ -231,6 +235,7 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
         });
         rig.until("ready");
         rig.check(&expected, None);
+
         // The resynchronised disk now holds everything too.
         let keeps = if seed % 3 == 0 { 0 } else { 1 };
         rig.boot_with(|mut disks| vec![disks.remove(keeps)]);
@@ -296,6 +301,7 @@ fn a_disk_that_dies_costs_nothing_that_was_acknowledged_for_any_seed() {
         let mut prng = Prng::new(seed);
         let mut expected = BTreeMap::new();
         put_acknowledged(&mut rig, &mut prng, &mut expected, 4);
+
         let dies = (seed % 2) as usize;
         let faults = DiskFaults {
             dying_after: 20 + prng.below(60),
@@ -311,6 +317,7 @@ fn a_disk_that_dies_costs_nothing_that_was_acknowledged_for_any_seed() {
                 expected.remove(&key);
             }
         }
+
         rig.boot_with(|mut disks| {
             disks[dies].set_faults(DiskFaults::default());
             vec![disks.remove(1 - dies)]
@@ -330,6 +337,7 @@ fn corruption_on_one_disk_is_masked_and_repaired_by_a_scrub() {
         rig.ask_ok(&format!("storage keys put bag k{key} value-{key}"));
     }
     rig.quiesce();
+
     for rotten in [0, 1] {
         rig.until("ready");
         // Corrupt every used sector of the pool, except its header.
@@ -342,18 +350,21 @@ fn corruption_on_one_disk_is_masked_and_repaired_by_a_scrub() {
                 machine.disks[rotten].tamper(sector as u64, |bytes| bytes[9] ^= 1);
             }
         }
+
         rig.boot_with(|disks| disks);
         rig.until("ready");
         for key in 0..8 {
             let found = rig.get(&format!("k{key}")).expect("the other disk has it");
             assert!(found.contains(&format!("value-{key}")), "{found}");
         }
+
         rig.ask_ok("storage scrub");
         rig.0.run_for(Duration::from_secs(20));
         let status = rig.ask_ok("storage status");
         assert!(status.contains("ended"), "{status}");
         rig.until("ready");
     }
+
     // The second disk was corrupted last, and is now intact on its own.
     rig.boot_with(|mut disks| vec![disks.remove(1)]);
     rig.ask_ok("storage degraded");

@@ -252,6 +252,7 @@ fn replicas_catch_up_on_writes_snapshots_and_rollbacks_for_any_seed() {
         world.exec_ok(0, "storage create db --type distributed --size 100G");
         let mut texts = OFFSETS.map(|_| String::from("......"));
         let mut snapshots = Vec::new();
+
         for round in 0..4 {
             let away = prng.below(3) as usize;
             let writer = (away + 1 + prng.below(2) as usize) % 3;
@@ -261,6 +262,7 @@ fn replicas_catch_up_on_writes_snapshots_and_rollbacks_for_any_seed() {
             }
             world.run_for(Duration::from_secs(4));
             world.exec_ok(writer, "diststore attach db");
+
             for step in 0..4 {
                 let at = prng.below(OFFSETS.len() as u64) as usize;
                 texts[at] = format!("text{round}{step}");
@@ -273,14 +275,17 @@ fn replicas_catch_up_on_writes_snapshots_and_rollbacks_for_any_seed() {
                     snapshots.push(texts.clone());
                 }
             }
+
             if prng.one_in(3) {
                 world.exec_ok(writer, &format!("storage restore db s{round}"));
                 texts = snapshots[round].clone();
             }
+
             world.restart(away);
             // The next failure may come in the middle of the resync.
             world.run_for(Duration::from_millis(prng.below(2000)));
         }
+
         world.run_for(Duration::from_secs(4));
         assert_replicas_hold(world, "db", &texts);
         for (round, texts) in snapshots.iter().enumerate() {

@@ -38,12 +38,14 @@ fn a_disk_of_another_version_is_reported_and_untouched_until_it_is_formatted() {
         0,
         "storage create db --size 1M; storage read db 0 --count 5",
     );
+
     for (name, version) in [("RayOS log", 1), ("RayOS log v99", 99)] {
         world.crash(0);
         rename_log_partition(&mut world, 0, name);
         let before = world.machine(0).disks[0].sectors_mut().to_vec();
         world.restart(0);
         world.run_for(SECOND);
+
         let reason = format!("format version {version}, but this kernel reads only");
         for command in ["status", "storage status"] {
             assert_contains(&world.exec(0, command).text, &reason);
@@ -53,9 +55,11 @@ fn a_disk_of_another_version_is_reported_and_untouched_until_it_is_formatted() {
         for command in ["storage read db 0 --count 5", "put file text", "kv set a 1"] {
             assert!(!world.exec(0, command).has_succeeded, "{command}");
         }
+
         world.run_for(SECOND);
         assert!(world.machine(0).disks[0].sectors_mut() == before);
     }
+
     world.format_disk(0, "disk0");
     world.exec_ok(0, "storage create db --size 1M");
 }

@@ -30,6 +30,7 @@ fn serve(clients: u64) -> Outcome {
         served_ms: None,
         dropped: 0,
     };
+
     for step in 0..5000 / STEP_MS {
         let now = Instant::ZERO + Duration::from_millis(step * STEP_MS);
         if step < clients {
@@ -37,9 +38,11 @@ fn serve(clients: u64) -> Outcome {
             queue.push(Request { slot, arrived: now });
             last_slot = Some(slot);
         }
+
         let order = connections.make_way(now, !queue.is_empty());
         let broken = running.extract_if(.., |slot| connections.get(*slot).unwrap().is_broken);
         outcome.dropped += broken.count();
+
         let is_next =
             |request: &Request| order.is_next(request.arrived, queue.iter().map(|it| it.arrived));
         if running.len() < INSTANCES
@@ -53,6 +56,7 @@ fn serve(clients: u64) -> Outcome {
             }
         }
     }
+
     outcome
 }
 

@@ -61,6 +61,7 @@ impl Suite {
         let context = &mut store;
         context.set_fuel(FUEL)?;
         linker.allow_shadowing(true);
+
         let memory = Memory::new(&mut *context, MemoryType::new(1, Some(2)))?;
         linker.define("spectest", "memory", memory)?;
         let none = Ref::default_for_ty(RefType::Func);
@@ -70,6 +71,7 @@ impl Suite {
             none,
         )?;
         linker.define("spectest", "table", table)?;
+
         for (name, value) in [
             ("global_i32", Val::I32(666)),
             ("global_i64", Val::I64(666)),
@@ -79,6 +81,7 @@ impl Suite {
             let global = Global::new(&mut *context, value, Mutability::Const);
             linker.define("spectest", name, global)?;
         }
+
         linker.func_wrap("spectest", "print", || ())?;
         linker.func_wrap("spectest", "print_i32", |_: i32| ())?;
         linker.func_wrap("spectest", "print_i64", |_: i64| ())?;
@@ -86,6 +89,7 @@ impl Suite {
         linker.func_wrap("spectest", "print_f64", |_: F64| ())?;
         linker.func_wrap("spectest", "print_i32_f32", |_: i32, _: F32| ())?;
         linker.func_wrap("spectest", "print_f64_f64", |_: F64, _: F64| ())?;
+
         Ok(Self {
             linker,
             store,

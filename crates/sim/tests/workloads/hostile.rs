@@ -122,6 +122,7 @@ fn no_arguments_make_a_function_of_wasi_panic() {
         !7,
         !0,
     ];
+
     let mut prng = Prng::new(2);
     let mut value = || match prng.below(8) {
         0 => EDGES[prng.below(8) as usize],
@@ -129,6 +130,7 @@ fn no_arguments_make_a_function_of_wasi_panic() {
         2 | 3 => prng.below(2),
         _ => prng.below(9),
     };
+
     let mut faults = 0;
     let mut successes = 0;
     for _ in 0..100 {
@@ -136,6 +138,7 @@ fn no_arguments_make_a_function_of_wasi_panic() {
         wasi.connections.open_incoming(0);
         let words = (0..BYTES / 4).flat_map(|_| (value() as u32).to_le_bytes());
         let mut memory: Vec<u8> = words.collect();
+
         for import in IMPORTS.iter().cycle().take(5_000) {
             // Keep paths mostly valid and descriptor 4 open.
             memory[..8].copy_from_slice(b"ab/a/../");
@@ -143,12 +146,14 @@ fn no_arguments_make_a_function_of_wasi_panic() {
             if ["fd_close", "fd_renumber"].contains(&import.name) && values[..2].contains(&4) {
                 continue;
             }
+
             let arguments = WasiArguments::new(values.into_iter());
             let outcome = (import.function)(&mut wasi, &mut memory, &arguments);
             faults += usize::from(outcome == Err(Errno::Fault.into()));
             successes += usize::from(outcome.is_ok());
         }
     }
+
     println!("{faults} calls had bad pointers, {successes} succeeded");
     assert!(faults > 10_000 && successes > 10_000);
 }

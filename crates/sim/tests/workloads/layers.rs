@@ -73,6 +73,7 @@ impl Hub {
     fn answer(&mut self, request: &str) -> (String, Vec<u8>) {
         let path = request.split(' ').nth(1).unwrap();
         let name = path.rsplit('/').next().unwrap();
+
         if path == "/token?service=hub&scope=repository:app:pull" {
             // The login `a:c`.
             if request.contains("Authorization: Basic YTpj") {
@@ -89,6 +90,7 @@ impl Hub {
         } else if path.starts_with("/cdn/") {
             assert!(!request.contains("Authorization"), "{request}");
             self.cdn_requests.push(name.into());
+
             let Some((_, range)) = request.split_once("Range: bytes=") else {
                 return ("200 OK".into(), self.files[name].clone());
             };
@@ -649,6 +651,7 @@ fn the_image_names_of_a_limited_user_mean_nothing_to_others() {
     assert_contains(&hub.pull(world, "1"), "stored");
     let ann = &mut limited_client(world);
     let admin = &mut DockerClient::connect(world, 0);
+
     assert_eq!(ann.expect(world, "GET /images/json", "", 200), json!([]));
     ann.expect(world, "DELETE /images/app:1?force=1", "", 404);
     ann.expect(
@@ -657,6 +660,7 @@ fn the_image_names_of_a_limited_user_mean_nothing_to_others() {
         "",
         404,
     );
+
     let root = String::from_utf8(tar_entry("evil", b"evil")).unwrap();
     let imported = ann.expect(
         world,
@@ -669,6 +673,7 @@ fn the_image_names_of_a_limited_user_mean_nothing_to_others() {
         ann.expect(world, inspect, "", 200)["Id"],
         imported["status"]
     );
+
     ann.expect(world, "POST /images/app:1/tag?repo=_other/app", "", 400);
     ann.expect(
         world,
@@ -677,6 +682,7 @@ fn the_image_names_of_a_limited_user_mean_nothing_to_others() {
         200,
     );
     ann.expect(world, inspect, "", 404);
+
     assert_eq!(admin.expect(world, inspect, "", 200)["Id"], digest(CONFIG));
     admin.expect(
         world,
@@ -692,11 +698,13 @@ fn a_container_keeps_an_image_that_has_lost_its_name() {
     hub.push("1", &[b"good"]);
     assert_contains(&hub.pull(world, "1"), "stored");
     world.exec_ok(0, "containers create app:1");
+
     let client = &mut DockerClient::connect(world, 0);
     client.expect(world, "DELETE /images/app:1", "", 409);
     let removed = client.expect(world, "DELETE /images/app:1?force=1", "", 200);
     assert_eq!(removed, json!([{"Untagged": "app:1"}]));
     world.exec_ok(0, "containers images prune");
+
     // This image has the same ID.
     hub.push("2", &[b"planted"]);
     hub.is_private = false;
@@ -707,6 +715,7 @@ fn a_container_keeps_an_image_that_has_lost_its_name() {
         b"",
     );
     hub.wait_for(world, &ann, "newer image");
+
     client.expect(
         world,
         &format!("POST /images/{}/tag?repo=old", digest(CONFIG)),

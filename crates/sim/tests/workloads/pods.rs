@@ -238,6 +238,7 @@ fn linux_options_survive_a_reboot_and_are_refused_for_webassembly() {
             "is for Linux images",
         );
     }
+
     node.expect(
         &format!("containers create {OPTIONS} --name own sleep -v"),
         "created",
@@ -248,6 +249,7 @@ fn linux_options_survive_a_reboot_and_are_refused_for_webassembly() {
     );
     node.0
         .exec_ok(0, "schedule set sleep --no-new-privileges --ulimit nproc=9");
+
     node.cut_power();
     for part in ["--read-only", "core=0", "--group-add", "data:/data:ro"] {
         node.expect("containers show own", part);
@@ -263,6 +265,7 @@ fn a_volume_is_populated_once_and_has_snapshots_and_backups() {
     node.expect("mkdir data; mkdir data/deep; put data/count 4", "wrote");
     node.0.put_file(0, "data/deep/noise", &noise).unwrap();
     let sum = rayos_base::digest::Hex(&rayos_base::digest::sha256(&[&noise])).to_string();
+
     for (line, part) in [
         ("containers volumes show data", "no such volume"),
         ("containers create count -v data:/data -m 128K", "created"),

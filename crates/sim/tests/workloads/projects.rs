@@ -47,6 +47,7 @@ services:
             &format!("service {project}-front: exit code"),
         );
     }
+
     for (line, part) in [
         ("containers logs shop-app", "200 OK"),
         ("containers logs blog-app", "200 OK"),

@@ -151,6 +151,7 @@ fn a_file_replaces_only_what_it_changes() {
     world.exec_ok(0, "containers run web --name own -p 8081 -m 128K");
     world.exec_ok(0, "containers pause own");
     wait_for(&mut world, 0, "schedule", "running");
+
     let service = "[service.web]\nimage = 'web'\nexpose = 80\nmemory = '128K'\nliveness = '/'\nreadiness = 'tcp'\n";
     let container =
         "[node.1.service.own]\nimage = 'web'\nport = 8081\nmemory = '128K'\ncpu = '50%'\n";
@@ -160,10 +161,12 @@ fn a_file_replaces_only_what_it_changes() {
             image("web")
         )
     };
+
     apply(&mut world, &file(""));
     wait_for(&mut world, 0, "containers show own", "cpu limit 50%");
     assert_contains(&world.exec_ok(0, "containers show own"), "paused");
     assert!(!world.exec_ok(0, "schedule containers").contains("web-2"));
+
     apply(&mut world, &file("env = 'A=1'\n"));
     wait_for(
         &mut world,

@@ -79,6 +79,7 @@ impl Scenario {
                     Some((_, "----")) => {}
                     _ => return wrong("the line behind a command is ----"),
                 }
+
                 let mut answer = Vec::new();
                 while let Some((_, line)) = lines.next_if(|(_, line)| !is_step(line)) {
                     answer.push(line.to_string());
@@ -86,6 +87,7 @@ impl Scenario {
                 let blank = answer.iter().rev().take_while(|line| line.is_empty());
                 let expected_count = answer.len() - blank.count();
                 let trailing = answer.split_off(expected_count);
+
                 scenario.items.push(Item::Command(Command {
                     line: command.to_string(),
                     expected: answer,

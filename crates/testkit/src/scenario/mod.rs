@@ -93,18 +93,22 @@ impl Scenario {
             Ok(answer) => answer,
             Err(reason) => return Err(format!("{location}\n    {reason}")),
         };
+
         let mut actual: Vec<&str> = answer.text.lines().collect();
         // Drop trailing empty lines, because the file cannot distinguish them from the empty lines between steps.
         while actual.last().is_some_and(|line| line.is_empty()) {
             actual.pop();
         }
+
         let _ = writeln!(rewritten, "> {line}\n----");
         for text in keep_placeholders(expected, &actual) {
             let _ = writeln!(rewritten, "{text}");
         }
+
         if !is_match(expected, &actual) {
             return Err(difference(&location, expected, &actual));
         }
+
         // Check only the first line: a fetched page may contain the same text.
         let is_json_failure = actual.first().is_some_and(|it| it.contains("\"ok\":false"));
         let shows_failure =

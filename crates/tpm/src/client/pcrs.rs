@@ -112,17 +112,20 @@ async fn sign(tpm: &Tpm, created: &Response, nonce: Nonce) -> Result<TpmOutput, 
         nonce: &nonce,
         selection: PcrSelection::sha256(SHOWN_PCRS_MASK),
     };
+
     let mut before = PcrCollector::default();
     let mut after = PcrCollector::default();
     loop {
         let pcrs = before.read(tpm).await?;
         let response = tpm.send_with(&request, EmptyPassword).await?;
         let quoted = SignedQuote::parse(response.parts().parameters)?;
+
         let mut report = Box::<QuoteReport>::default();
         let copied = report.message.extend_from_slice(quoted.message);
         let copied = copied.and(report.signature.extend_from_slice(quoted.signature));
         copied.map_err(|_| Malformed("quote"))?;
         let is_stable = pcrs == after.read(tpm).await?;
+
         let attest = QuoteInfo::parse(quoted.message)?;
         if attest.nonce != request.nonce {
             return Err(Malformed("quote nonce").into());
@@ -130,6 +133,7 @@ async fn sign(tpm: &Tpm, created: &Response, nonce: Nonce) -> Result<TpmOutput, 
         if attest.selection != request.selection {
             return Err(Malformed("quote selection").into());
         }
+
         if is_stable {
             if attest.pcr_digest != sha256(&[pcrs.values.as_flattened()]) {
                 return Err(Malformed("quote digest").into());
@@ -139,6 +143,7 @@ async fn sign(tpm: &Tpm, created: &Response, nonce: Nonce) -> Result<TpmOutput, 
             report.pcrs = *pcrs;
             return Ok(TpmOutput::Quote(report));
         }
+
         before.restart()?;
         after.restart()?;
     }

@@ -124,6 +124,7 @@ impl<'a> QuoteInfo<'a> {
         if reader.u16("quote type")? != tag::ATTEST_QUOTE {
             return Err(Malformed("quote type"));
         }
+
         let signer = reader.sized("quote signer")?;
         let nonce = reader.sized("quote nonce")?;
         let clock_ms = reader.u64("quote clock")?;
@@ -134,6 +135,7 @@ impl<'a> QuoteInfo<'a> {
         let selection = PcrSelection::parse(&mut reader)?;
         let pcr_digest = reader.sized("quote digest")?.try_into();
         reader.finish("quote digest")?;
+
         match (pcr_digest, is_clock_safe) {
             (Ok(pcr_digest), 0 | 1) => Ok(Self {
                 signer,

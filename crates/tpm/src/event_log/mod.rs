@@ -216,6 +216,7 @@ impl EventLog {
         change: &BootChange<'_>,
     ) -> Option<Digest> {
         self.expected.get(pcr.into()).filter(|it| *it == current)?;
+
         let logged = |name, part| sha256(&[Measurement::from_digest(pcr, name, part).data()]);
         let mut events = self
             .events()
@@ -551,12 +552,14 @@ pub fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), EventLo
     let damaged = |event, error| EventLogMismatch::Damaged { event, error };
     let events = format::read(log.as_bytes()).map_err(|error| damaged(0, error))?;
     let banks = events.banks().clone();
+
     let mut bank = PcrBank::new();
     let mut last = [None; PCRS_SHOWN];
     let mut read = 0;
     for (index, event) in events.enumerate() {
         let event = event.map_err(|error| damaged(index, error))?;
         let pcr = event.pcr;
+
         if let Some(digest) = event.digest(&banks, HashAlgorithm::Sha256)
             // Skip this check for the firmware's events, whose data is often only a name.
             && index >= log.firmware_event_count()
@@ -568,6 +571,7 @@ pub fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), EventLo
         if hash.is_some_and(|hash| *hash != sha256(&[event.raw])) {
             return Err(EventLogMismatch::ChangedEvent { event: index, pcr });
         }
+
         if bank.replay(&event, &banks)
             && let Some(last) = last.get_mut(pcr as usize)
         {
@@ -575,10 +579,12 @@ pub fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), EventLo
         }
         read = index + 1;
     }
+
     if read != log.len() {
         let logged = log.len();
         return Err(EventLogMismatch::WrongLength { logged, read });
     }
+
     for (pcr, live) in live.iter().enumerate() {
         if bank.get(pcr) != Some(live) {
             let after = last[pcr];

@@ -112,12 +112,14 @@ fn a_firmware_log_is_continued_in_all_its_banks() {
 fn an_invalid_log_is_rejected_and_the_old_one_remains() {
     let mut log = filled();
     let before = log.as_bytes().to_vec();
+
     let whole = firmware_log();
     let mut legacy = whole.clone();
     legacy[4] = 8;
     let sm3 = |bytes: &mut Vec<u8>, at: usize| bytes[at] = 0x12;
     let mut strange = whole.clone();
     sm3(&mut strange, 32 + 28);
+
     for (bytes, error) in [
         (
             &whole[..whole.len() - 1],
@@ -132,11 +134,13 @@ fn an_invalid_log_is_rejected_and_the_old_one_remains() {
     ] {
         assert_eq!(log.adopt_firmware_log(bytes), Err(error));
     }
+
     // The header claims 20-byte SHA-256 digests, which would make all later events unparsable.
     let mut short_digests = EventLog::new(0).as_bytes().to_vec();
     short_digests[32 + 30] = 20;
     let wrong = FirmwareLogError::Damaged(EventLogError::WrongBanks);
     assert_eq!(log.adopt_firmware_log(&short_digests), Err(wrong));
+
     for (banks, error) in [
         (&[HashAlgorithm::Sha1][..], FirmwareLogError::NoSha256),
         (&[], wrong),
@@ -145,6 +149,7 @@ fn an_invalid_log_is_rejected_and_the_old_one_remains() {
         header.reset(banks);
         assert_eq!(log.adopt_firmware_log(header.as_bytes()), Err(error));
     }
+
     assert_eq!(log.as_bytes(), before);
 }
 

@@ -34,6 +34,7 @@ impl TisModel {
         if !self.is_active {
             return u32::MAX;
         }
+
         if let Stage::Running(until) = self.stage
             && now >= until
             && defect != Defect::NeverResponds
@@ -45,6 +46,7 @@ impl TisModel {
                 _ => Stage::Full,
             };
         }
+
         let is_filled = self.message.len() >= self.expected();
         let mut flags = status::IS_VALID;
         let mut burst = 20;
@@ -67,6 +69,7 @@ impl TisModel {
                 }
             }
         }
+
         match defect {
             Defect::ZeroBurst => burst = 0,
             Defect::NeverValid => flags &= !status::IS_VALID,

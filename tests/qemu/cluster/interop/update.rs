@@ -113,6 +113,7 @@ fn update_under_load(site: &Site, file: &[u8]) -> Result<String> {
         file.len(),
         start.elapsed()
     );
+
     let is_done = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         let clients = [
@@ -120,6 +121,7 @@ fn update_under_load(site: &Site, file: &[u8]) -> Result<String> {
             ("HTTP/2", scope.spawn(|| http2_client(site, is_done))),
             ("the store", scope.spawn(|| store_client(site, is_done))),
         ];
+
         let mut status = String::new();
         let ended = poll::rarely_until("the end of the update", 3 * WITHIN, || {
             status = site.ssh("update status")?;
@@ -127,6 +129,7 @@ fn update_under_load(site: &Site, file: &[u8]) -> Result<String> {
             Ok(has_ended.then_some(()))
         });
         is_done.store(true, Relaxed);
+
         println!("after {:.0?}:\n{status}", start.elapsed());
         for (name, client) in clients {
             let count = client.join().unwrap().context(name)?;

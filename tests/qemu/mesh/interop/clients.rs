@@ -41,6 +41,7 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
     lab.in_namespace(|| Ok(fs::write("/proc/sys/net/ipv4/tcp_wmem", send_buffers)?))?;
     let _servers = start_servers(&lab)?;
     let mut guest = start_node(&lab)?;
+
     for version in ["--http1.1", HTTP2] {
         check_responses(&lab, version)?;
     }
@@ -52,6 +53,7 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
         check_load(&lab, service)?;
     }
     super::tls::check(&lab, &mut guest)?;
+
     let report = guest.run("mesh http2")?;
     for counter in [
         "malformed_messages",
@@ -62,6 +64,7 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
     ] {
         ensure!(report.number("http2", counter)? == 0, "{counter} is not 0");
     }
+
     check_browser(&lab)?;
     check_nothing_is_left(&mut guest)
 }
@@ -125,6 +128,7 @@ fn check_responses(lab: &Lab, version: &str) -> anyhow::Result<()> {
         let common = ["-sS", "--noproxy", "*", version, "-H", &host, &url];
         lab.run("curl", &[&common, options].concat())
     };
+
     for (service, expected) in [
         ("nginx", "nginx HTTP/1.1"),
         ("nginx2", "nginx HTTP/2.0"),
@@ -133,6 +137,7 @@ fn check_responses(lab: &Lab, version: &str) -> anyhow::Result<()> {
     ] {
         assert_eq!(curl(service, "/", &[])?, expected, "{version}");
     }
+
     let large = large_text();
     for service in ["nginx", "nginx2", "python"] {
         ensure!(
@@ -145,6 +150,7 @@ fn check_responses(lab: &Lab, version: &str) -> anyhow::Result<()> {
             "{head}"
         );
     }
+
     let upload = format!("@{}/large", lab.scratch_dir().path().display());
     let heads = format!("{}/heads", lab.scratch_dir().path().display());
     for service in ["node", "node2"] {
@@ -157,12 +163,14 @@ fn check_responses(lab: &Lab, version: &str) -> anyhow::Result<()> {
             let heads = fs::read_to_string(&heads)?;
             ensure!(heads.contains("x-echo: complete"), "no trailer in {heads}");
         }
+
         let half = curl(service, "/broken", &["--fail"]);
         ensure!(
             half.is_err(),
             "half an answer of {service} looks whole: {version}"
         );
     }
+
     ensure!(curl("nobody", "/", &[])?.starts_with("no route"));
     Ok(())
 }

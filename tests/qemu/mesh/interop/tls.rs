@@ -20,6 +20,7 @@ pub fn check(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
          -addext subjectAltName=DNS:secure.test -addext basicConstraints=CA:FALSE",
     )?;
     guest.save_ca_certificate(lab)?;
+
     for version in ["1.1", "2"] {
         for (service, path) in [
             ("nginx", "large"),
@@ -31,10 +32,12 @@ pub fn check(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
             assert_eq!(curl(lab, service, &rest)?, version);
         }
     }
+
     shell(
         lab,
         &format!("/usr/bin/python3 $clients/mesh/client.py {GUEST}:8443 ca.pem"),
     )?;
+
     for (path, count) in [("", 2000), ("large", 16)] {
         let output = shell(
             lab,
@@ -43,7 +46,9 @@ pub fn check(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         println!("h2load over TLS: {output}");
         ensure!(output.contains("protocol: h2") && output.contains(&format!(" {count} succeeded")));
     }
+
     check_instance(lab, guest)?;
+
     shell(lab, "cp $clients/tls/page.html tls.html")?;
     let url = format!("https://nginx.mesh:8443/tls.html#{GUEST}");
     browser::expect_result(lab, &[&url], "h2 true")

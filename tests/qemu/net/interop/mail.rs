@@ -41,6 +41,7 @@ impl MailServer {
             openssl.args(options.split(' ')).current_dir(scratch.path());
             process::checked_output(&mut openssl, WITHIN)?;
         }
+
         let log = scratch.path().join("log");
         let python = process::find_program("python3").context("no Python")?;
         let child = process::bound_command(&python)
@@ -53,6 +54,7 @@ impl MailServer {
             .stdout(File::create(&log)?)
             .spawn()?;
         let child = process::KillOnDrop(child);
+
         let ports = poll::until("the ports of aiosmtpd", WITHIN, || {
             Ok(fs::read_to_string(&log)?
                 .strip_suffix('\n')
@@ -127,19 +129,23 @@ fn expect_test_error(cluster: &mut Cluster, error: &str) -> anyhow::Result<()> {
 fn a_test_mail_needs_a_trusted_server_and_the_right_password() -> anyhow::Result<()> {
     let server = MailServer::start()?;
     let cluster = &mut Cluster::boot(&ClusterConfig::bootstrapped(1, ""))?;
+
     set_receiver(cluster, &server.starttls_url, "wrong")?;
     expect_test_error(cluster, "unknown authority")?;
     server.make_trusted(cluster)?;
     expect_test_error(cluster, "535 5.7.8")?;
+
     for url in [&server.starttls_url, &server.implicit_url] {
         set_receiver(cluster, url, PASSWORD)?;
         run(cluster, "monitor test ada")?;
     }
+
     run(
         cluster,
         "monitor receiver add ada mail upload --to nobody@mail.test --to ada@mail.test",
     )?;
     expect_test_error(cluster, "550 no such user")?;
+
     let title = "[RayOS] info: test on node 1";
     let mut expected = vec![title; 3];
     for (kind, line) in [
@@ -159,6 +165,7 @@ fn a_test_mail_needs_a_trusted_server_and_the_right_password() -> anyhow::Result
         }
         expected.push(line);
     }
+
     server.expect(&expected)
 }
 

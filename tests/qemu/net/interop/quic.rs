@@ -54,6 +54,7 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
         "PYTHONPATH={} python3 $clients/quic/client.py {GUEST}",
         aioquic.display()
     );
+
     let lab = Lab::new()?;
     shell(
         &lab,
@@ -68,6 +69,7 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
         "python3",
         ["clients/quic/instance.py", &files],
     )?;
+
     let config = lab
         .machine()
         .memory_mib(256)
@@ -76,6 +78,7 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
     instance.wait_for_log("listening", WITHIN)?;
     guest.run(&format!("mesh register web {HOST}:9000"))?;
     guest.save_ca_certificate(&lab)?;
+
     let mut results = vec![
         ("Alt-Svc", check_alt_svc(&lab)),
         ("aioquic", shell(&lab, &python).map(drop)),
@@ -88,12 +91,14 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
         }
         results.push((name, download(&lab, &mut guest, options, counter)));
     }
+
     let report = guest.run("net quic")?;
     println!("{:?} {:?}", report.fields("quic")?, report.fields("http3")?);
     results.push(("fetch", check_fetches(&lab, &mut guest)));
     results.retain(|(_, result)| result.is_err());
     ensure!(results.is_empty(), "{results:#?}");
     ensure!(report.number("quic", "errors")? + report.number("http3", "protocol_errors")? == 0);
+
     check_block(&lab, &mut guest)?;
     guest.check_health()
 }

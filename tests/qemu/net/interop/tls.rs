@@ -36,25 +36,30 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
         "python3",
         ["clients/tls/server.py".into(), files],
     )?;
+
     let mut guest = start_node(&lab)?;
     server.wait_for_log("listening", WITHIN)?;
     guest.save_ca_certificate(&lab)?;
+
     check_algorithms(&lab)?;
     // Even a node this small serves HTTP/3.
     let client = format!(
         "gtlsclient --handshake-timeout=60s --exit-on-all-streams-close {GUEST} 443 https://rayos/"
     );
     shell(&lab, &format!("{client} 2>&1 | grep -F '[:status: 200]'"))?;
+
     guest.expect_error(
         &format!("net fetch https://{HOST}:9010/"),
         "unknown authority",
     )?;
     check_certificates(&lab, &mut guest)?;
     check_proxies(&lab, &mut guest)?;
+
     shell(
         &lab,
         &format!("python3 $clients/tls/client.py {GUEST} ca.pem {TOKEN}"),
     )?;
+
     let report = guest.run("tls")?;
     println!("{:?}", report.fields("tls")?);
     for counter in ["resumed", "failed", "broken", "evicted"] {
@@ -142,12 +147,15 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     for file in files.chain(["roots.pem".into()]) {
         guest.run(&format!("net fetch http://{HOST}:9000/{file} -o {file}"))?;
     }
+
     guest.run("tls trust lab roots.pem")?;
     for (name, ..) in KEYS {
         guest.run(&format!("tls import {name} {name}.crt {name}.key"))?;
     }
+
     // An import with a mismatched key must fail, and leave the previous certificate in use.
     guest.expect_error("tls import rsa rsa.crt p256.key", "the key does not match")?;
+
     // Like an old television, this client has neither ECDSA, RSA-PSS nor X25519.
     let old = "-tls1_2 -CAfile roots.pem -servername rsa.test -groups P-256 -sigalgs RSA+SHA256";
     for cipher in [
@@ -157,6 +165,7 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     ] {
         handshake(lab, &format!("{old} -cipher ECDHE-RSA-{cipher}"))?;
     }
+
     for (name, _, port) in KEYS {
         handshake(
             lab,
@@ -172,9 +181,11 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
             "net fetch https://{HOST}:{port}/rsa.key -o rsa.key"
         ))?;
     }
+
     guest.run(&format!("net fetch https://{HOST}:9010/large -o large"))?;
     let sum = shell(lab, "sha256sum large")?;
     ensure!(guest.try_run("sum large")?.1.contains(&sum[..64]));
+
     guest.expect_error(
         &format!("net fetch https://{HOST}:9002/"),
         "does not support TLS 1.3",

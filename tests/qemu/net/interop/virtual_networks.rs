@@ -66,9 +66,11 @@ impl Side {
             }
             config = config.with_device(device);
         }
+
         let config = config.in_namespace(lab.namespace().proc_path());
         let node =
             Guest::boot_plain(&config.setting(&format!("ip=10.77.0.{number}/24 gateway={HOST}")))?;
+
         let host = Lab::new()?;
         let tap = format!("{name}3");
         lab.namespace().move_link(&tap, host.namespace())?;
@@ -168,15 +170,18 @@ fn nat(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
             ),
         )?;
         ensure!(output.contains("lease of 10.88.0.2"), "{output}");
+
         let output = run(
             &side.host,
             "ip route add default via 10.88.0.1; busybox nslookup -timeout=60 box.n.internal 10.88.0.1",
         )?;
         ensure!(output.contains("10.88.0.2"), "{output}");
         side.ping("10.88.0.1")?;
+
         side.node.run("network nat add tcp 8080 10.88.0.2:8080")?;
         side.node.run("network nat add tcp 5201 10.88.0.2:5201")?;
     }
+
     let directory = lab.scratch_dir().path();
     std::fs::write(
         directory.join("digits"),
@@ -184,6 +189,7 @@ fn nat(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
     )?;
     rayos_tests::lab::shell(lab, "basenc -d --base16 digits > mirror")?;
     dissect(lab, "mirror", &["dhcp", "dns", "icmp"])?;
+
     a.reach("10.77.0.1")?;
     a.reach("10.77.0.3")?;
     b.reach("10.77.0.2")
@@ -203,6 +209,7 @@ fn trunk(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
             linux::SWITCH_MODULES,
         )
     })?;
+
     let config = lab
         .machine()
         .cores(1)
@@ -213,6 +220,7 @@ fn trunk(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
         &BootSource::Kernel(guest.kernel),
         Deadline::after(WITHIN),
     )?;
+
     for (side, address) in [(&mut *a, "10.3.0.1"), (&mut *b, "10.3.0.2")] {
         side.join("", address, 1500)?;
         side.node.run("network connect n eth3 --access 10")?;

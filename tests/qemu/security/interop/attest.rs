@@ -63,6 +63,7 @@ fn attest_and_cross_check(arguments: &str) -> anyhow::Result<Attestation> {
     })?;
     let judgement = &attestation.judgement;
     ensure!(judgement.is_ok(), "{:#}", judgement.to_json());
+
     let computed = tools::replay(&attestation.files)?;
     let logged = diary::read(&command_log)?;
     let log = EventLog::parse(&attestation.evidence.log)?;
@@ -71,6 +72,7 @@ fn attest_and_cross_check(arguments: &str) -> anyhow::Result<Attestation> {
         "the TPM has other banks: {:?}",
         log.banks
     );
+
     for bank in Bank::ALL {
         let registers = &computed[&bank];
         for number in 0..16 {

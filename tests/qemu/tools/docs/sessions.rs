@@ -50,9 +50,11 @@ fn repeat(block: &CodeBlock) -> anyhow::Result<()> {
             greeting.push(line.clone());
         }
     }
+
     if !greeting.is_empty() {
         check_greeting(options.context("a greeting follows a command")?, &greeting)?;
     }
+
     let config = parse_options(options.unwrap_or(""))?.machine_with_devices()?;
     let mut session = Session::boot(&config)?;
     for exchange in &exchanges {
@@ -62,6 +64,7 @@ fn repeat(block: &CodeBlock) -> anyhow::Result<()> {
         while shown.last().is_some_and(String::is_empty) {
             shown.pop();
         }
+
         ensure!(
             is_match(&shown::patterns(&shown), &real),
             "{}{}\nshown:\n{}\nreal:\n{}",

@@ -64,6 +64,7 @@ pub fn boot_cluster<const N: usize>(system: GuestOs, settings: &str) -> Result<(
         .run_ip(&format!("addr del {HOST}/24 dev {BRIDGE}"))?;
     lab.namespace()
         .run_ip("link add lan up type bridge mcast_snooping 0")?;
+
     let boot = |node: u8| {
         let mut config = QemuConfig::new(Boot::Pvh)
             .cores(1)
@@ -80,6 +81,7 @@ pub fn boot_cluster<const N: usize>(system: GuestOs, settings: &str) -> Result<(
                 &format!("52:54:00:00:0{port}:0{node}"),
             ));
         }
+
         Node::boot(
             config.setting(&format!(
                 "node={node} cluster-key=for-the-guests-0123456789abcdef0123 {settings}"
@@ -87,6 +89,7 @@ pub fn boot_cluster<const N: usize>(system: GuestOs, settings: &str) -> Result<(
             system,
         )
     };
+
     let mut nodes = (1..=N as u8).map(boot).collect::<Result<Vec<_>>>()?;
     nodes[0].expect("cluster ping 2", "\"ok\":true")?;
     Ok((lab, nodes.try_into().ok().context("too few nodes")?))

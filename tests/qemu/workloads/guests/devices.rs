@@ -30,6 +30,7 @@ fn refuse_broken_images(node: &mut Node) -> Result<()> {
         }
         xtask::serve_once::serve_once(words.map(u64::to_be_bytes).concat()).map(|it| it.0)
     };
+
     node.run_all(&[
         "storage create kept --type block --size 64K",
         "storage write kept 0 precious",
@@ -40,6 +41,7 @@ fn refuse_broken_images(node: &mut Node) -> Result<()> {
         "a compressed cluster is invalid",
     )?;
     node.expect("storage read kept 0", "precious")?;
+
     for (change, options, error) in [
         ((1, 200), "", "a backing file"),
         ((64, 512), "", "loop or overlap"),
@@ -54,6 +56,7 @@ fn refuse_broken_images(node: &mut Node) -> Result<()> {
             format!("vm create broken --memory 8M --image http://10.0.2.2:{port}/ {options}");
         node.expect_error(create.trim(), error)?;
     }
+
     node.expect_error("vm stats broken", "no such virtual machine")?;
     poll::until("the volumes to be deleted", WITHIN, || {
         let volumes = node.try_run("storage volumes | where state!=deleted")?.1;
@@ -115,15 +118,18 @@ fn use_devices(node: &mut Node) -> Result<()> {
     ] {
         assert_eq!(node.run_in_guest("good", line)?, answer);
     }
+
     assert_ne!(
         node.run_in_guest("good", "random")?,
         node.run_in_guest("good", "random")?
     );
+
     node.run("vm type good ask")?;
     node.expect_log("good", "type a line")?;
     node.run("vm type good by virtio")?;
     node.expect_log("good", "ask: by virtio.")?;
     node.expect("device audit", "by virtio")?;
+
     if node.is_in_qemu() {
         node.press("f12")?;
         node.expect_pixels([0x12, 0x34, 0x56], |count| count == 320 * 200)?;
@@ -137,6 +143,7 @@ fn use_devices(node: &mut Node) -> Result<()> {
             WITHIN,
         )?;
     }
+
     for mib in [10, 16] {
         node.run(&format!("vm balloon good {mib}"))?;
         node.expect(
@@ -144,6 +151,7 @@ fn use_devices(node: &mut Node) -> Result<()> {
             &format!("\"reserved_bytes\":{}", mib << 20),
         )?;
     }
+
     node.expect_error(
         "vm create big kernel=vmlinuz mem=1G; vm start big",
         "not enough free memory",
@@ -201,6 +209,7 @@ fn attack(node: &mut Node) -> Result<()> {
     };
     let address = node.expect_log("good", "address ")?;
     let address = address.split('/').next().unwrap_or_default();
+
     node.run(&format!("vm type evil hostile {count}"))?;
     poll::until("the end of the attack", 8 * WITHIN, || {
         if node.is_in_qemu() {
@@ -219,6 +228,7 @@ fn attack(node: &mut Node) -> Result<()> {
             .contains("survived.")
             .then_some(()))
     })?;
+
     let requests = node.numbers("vm stats evil", "devices", "requests")?;
     let errors = node.numbers("vm stats evil", "devices", "protocol_errors")?;
     println!("requests of each device: {requests:?}; protocol errors: {errors:?}");
@@ -230,8 +240,10 @@ fn attack(node: &mut Node) -> Result<()> {
             .count(),
         7
     );
+
     node.expect("threat events | match device-errors", "vm:evil")?;
     assert!(!node.try_run("threat events")?.1.contains("vm:good"));
+
     node.run("vm type evil fault")?;
     node.expect("vm list", "triple fault")?;
     node.expect("vm start evil", "started")?;

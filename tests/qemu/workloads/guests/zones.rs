@@ -100,6 +100,7 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
             &format!("{SMALL} disk={name} display=320x200 cmdline=subnet=10.9.9.0"),
         )?;
     }
+
     let quotas = [
         "network-in 10K",
         "network-out 100K",
@@ -111,6 +112,7 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
     for quota in quotas {
         node.run(&format!("scalability rule add greedy limit {quota}"))?;
     }
+
     let work = |node: &mut Node| -> Result<Vec<f64>> {
         Ok(node
             .run_in_guest("good", "work 300")?
@@ -118,8 +120,10 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
             .map(str::parse)
             .collect::<Result<_, _>>()?)
     };
+
     node.run("vm pause greedy")?;
     let alone = work(&mut node)?;
+
     node.run_all(&["vm resume greedy", "vm type greedy greedy"])?;
     let tenant = node.run("vm stats greedy")?.number("machine", "tenant")?;
     poll::until("a denial of each quota", WITHIN, || {
@@ -128,6 +132,7 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
     })?;
     println!("sums, reads, frames: {alone:?} alone");
     println!("{:?} beside the greedy machine", work(&mut node)?);
+
     node.run("scalability rule add greedy limit cpu 2")?;
     let beside = work(&mut node)?;
     println!("{beside:?} when that has 2 % of the core");

@@ -33,6 +33,7 @@ fn code_of_the_compile_service_runs_only_with_the_right_signature() -> Result<()
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let port = listener.local_addr()?.port();
     thread::spawn(move || service::serve(&listener, [1; 32]));
+
     for (secret, engine, command, evidence) in [
         ([1; 32], "native", "tpm log", measurement.as_str()),
         (
@@ -49,6 +50,7 @@ fn code_of_the_compile_service_runs_only_with_the_right_signature() -> Result<()
             .with_device(Device::user_network());
         let mut guest = Guest::boot_plain(&config)?;
         guest.format_first_disk()?;
+
         fetch(&mut guest, "hello.wasm", &hostile::build_module(""))?;
         guest.run("containers run hello.wasm")?;
         guest.expect_output("containers", engine)?;

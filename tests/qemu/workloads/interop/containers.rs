@@ -43,6 +43,7 @@ fn a_compiled_program_that_fails_harms_nobody() -> anyhow::Result<()> {
         codes.push((name, fs::read(&compiled.path)?));
         digests.push(compiled.setting.replace("native=", ""));
     }
+
     let image = blank_image(&scratch, 64)?;
     let config = QemuConfig::new(Boot::Pvh)
         .setting(&format!("native={}", digests.join(",")))
@@ -53,6 +54,7 @@ fn a_compiled_program_that_fails_harms_nobody() -> anyhow::Result<()> {
     for (name, code) in &codes {
         fetch(&mut guest, &format!("{name}.native"), code)?;
     }
+
     // An endless program runs alongside the others.
     guest.run("containers run spin.native")?;
     for (name, end) in ENDS {
@@ -64,8 +66,10 @@ fn a_compiled_program_that_fails_harms_nobody() -> anyhow::Result<()> {
         ensure!(ended == end, "{name}: {ended}");
         ensure!(column(&mut guest, name, "engine")? == "native");
     }
+
     ensure!(column(&mut guest, "spin", "state")? == "running");
     guest.run("containers stop spin")?;
+
     // Try to run code whose digest is not trusted.
     fetch(
         &mut guest,
@@ -102,15 +106,18 @@ fn preempted_programs_keep_their_registers_and_can_be_stopped() -> anyhow::Resul
         .iter()
         .map(|(name, body)| compile_module(&scratch, name, &hostile::build_module(body)));
     let mut node = ContainerNode::boot_compiled(&codes.collect::<Result<Vec<_>, _>>()?)?;
+
     node.run_container("tree", "often", "")?;
     for _ in form::select_cases(vec![(); 20], || vec![(); 300]) {
         node.guest.run("containers restart often")?;
     }
+
     let mut areas = Vec::new();
     for _ in 0..2 {
         for (name, _) in ENDLESS {
             node.run_container(name, name, "")?;
         }
+
         for (name, _) in ENDLESS {
             poll::until(&format!("many slices of {name}"), WITHIN, || {
                 Ok(
@@ -121,6 +128,7 @@ fn preempted_programs_keep_their_registers_and_can_be_stopped() -> anyhow::Resul
             node.guest.run(&format!("containers stop {name}"))?;
             node.guest.run(&format!("containers delete {name}"))?;
         }
+
         areas.extend(
             node.guest
                 .limit_usage()?
@@ -128,6 +136,7 @@ fn preempted_programs_keep_their_registers_and_can_be_stopped() -> anyhow::Resul
                 .find(|it| it.0 == "PROGRAM_AREAS_MAX"),
         );
     }
+
     ensure!(
         areas[0] == areas[1],
         "stopped programs leave memory behind: {areas:?}"

@@ -152,6 +152,7 @@ fn float<T>(pattern: &NanPattern<T>, bits: fn(&T) -> u64, nan: u64) -> (u64, u64
 fn comparison(wanted: &WastRet<'_>) -> Option<String> {
     let single = |pattern: &NanPattern<F32>| float(pattern, |it| it.bits.into(), 0x7fc << 20);
     let double = |pattern: &NanPattern<F64>| float(pattern, |it| it.bits, 0x7ff8 << 48);
+
     let WastRet::Core(wanted) = wanted else {
         return None;
     };
@@ -177,6 +178,7 @@ fn comparison(wanted: &WastRet<'_>) -> Option<String> {
         }
         _ => return None,
     };
+
     Some(format!(
         "{widen} i64.const {mask} i64.and i64.const {bits} i64.eq"
     ))
@@ -276,6 +278,7 @@ fn programs(
     let line =
         |it: &WastDirective<'_>| 1 + ends.partition_point(|end| *end < it.span().offset()) as u32;
     let mut directives = buffer.directives()?.into_iter().peekable();
+
     while let Some(first) = directives.next() {
         let name = format!("{}-{}", test.name().trim_end_matches(".wast"), line(&first));
         let fields = fields_of(first)?;
@@ -289,6 +292,7 @@ fn programs(
                 *tally.entry("not possible in a container").or_default() += 1;
             }
         }
+
         let count = script.results + script.traps.len();
         if count == 0 {
             continue;
@@ -308,6 +312,7 @@ fn run(node: &mut ContainerNode, name: &str, script: &Script) -> anyhow::Result<
     node.guest.run(&format!(
         "containers run {name} --name test --port {PORT} --handler cgi --memory 64M"
     ))?;
+
     let cases = [&script.traps[..], &[(0, PASSED.into())]].concat();
     // Run the cases in batches of 100, so that all exit reasons fit in one report.
     for cases in cases.chunks(100) {
@@ -326,6 +331,7 @@ fn run(node: &mut ContainerNode, name: &str, script: &Script) -> anyhow::Result<
             }
             Ok(())
         })?;
+
         let report = node
             .guest
             .run(&format!("containers logs test --tail {}", cases.len()))?;
@@ -353,6 +359,7 @@ fn run_all(tests: Vec<TestFile<'_>>, short: &str) -> anyhow::Result<()> {
             Err(error) => failures.push(format!("{}: {error:#}", test.name())),
         }
     }
+
     for batch in all.chunks(NATIVE_PROGRAMS_MAX) {
         let mut node =
             ContainerNode::boot_compiled(&batch.iter().map(|it| it.1.clone()).collect::<Vec<_>>())?;
@@ -366,6 +373,7 @@ fn run_all(tests: Vec<TestFile<'_>>, short: &str) -> anyhow::Result<()> {
             }
             node.guest.try_run("containers delete test --force")?;
         }
+
         node.guest.check_health()?;
         println!(
             "{tally:?}, {} of {} modules failed",
@@ -373,6 +381,7 @@ fn run_all(tests: Vec<TestFile<'_>>, short: &str) -> anyhow::Result<()> {
             all.len()
         );
     }
+
     ensure!(failures.is_empty() && !all.is_empty(), "{failures:#?}");
     Ok(())
 }

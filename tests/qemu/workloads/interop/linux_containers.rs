@@ -143,6 +143,7 @@ impl RegistrySite {
         let registry = StockRegistry::start()?;
         let setting =
             service::start(TcpListener::bind("127.0.0.1:0")?)?.replace("127.0.0.1", "10.0.2.2");
+
         let scratch = TempDir::new()?;
         let key = shell(
             &scratch,
@@ -156,6 +157,7 @@ impl RegistrySite {
             .setting(&settings)
             .memory_mib(memory_mib)
             .cores(cores);
+
         let mut site = Self {
             nodes: Demo {
                 cluster: Cluster::boot(&plan)?,
@@ -164,6 +166,7 @@ impl RegistrySite {
             registry,
             scratch,
         };
+
         site.wait_until_ready()?;
         site.run(&format!(
             "containers registry set 10.0.2.2:{}",
@@ -305,6 +308,7 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
         "loses the files in /srv2 when",
     )?;
     site.wait_for_page("busybox", 8081, "hello from busybox")?;
+
     for (command, is_ok, text) in [
         ("check-layers", true, "the layers are applied"),
         ("cat /run/secrets/word", true, "sesame"),
@@ -320,11 +324,13 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
             text,
         )?;
     }
+
     let port = site.nodes.cluster.forward_port(1, 22)?;
     let ssh = format!(
         "ssh -q -F none -i key -oStrictHostKeyChecking=no -oUserKnownHostsFile=hosts -p {port} 127.0.0.1"
     );
     shell(&site.scratch, &format!("ssh='{ssh}'\n{EXEC_CHECKS}"))?;
+
     site.run("containers stop busybox")?;
     site.wait_for("containers list", "exit code 7")?;
     for text in [
@@ -347,11 +353,13 @@ fn a_hostile_image_gets_a_clear_error_and_leaves_nothing_behind() -> Result<()> 
         !it.contains("sandbox") && !it.contains("unpack")
     })?;
     site.run("containers images prune")?;
+
     // The layers of a failed pull stay for a while, unless they are pruned.
     let inventory = "containers images prune; containers list; containers images; vm list; ls images; storage volumes; storage snapshots";
     // The first write of metrics or events creates their volume, at any time.
     let count = |text: &str| text.lines().count() - text.matches("rayos.history").count();
     let before = count(&site.nodes.run(inventory)?);
+
     for (tag, error) in [
         ("cut-tar", "layer 1 is truncated"),
         ("cut-gzip", "layer 2 is truncated"),
@@ -370,6 +378,7 @@ fn a_hostile_image_gets_a_clear_error_and_leaves_nothing_behind() -> Result<()> 
         site.wait_until(inventory, |it| count(it) == before)
             .context(tag)?;
     }
+
     // This takes until the template has expired.
     site.wait_for("mem | json", "\"programs_bytes\":0,")
 }
@@ -383,12 +392,14 @@ fn a_service_outlasts_hostile_clients_and_neighbours() -> Result<()> {
     let mut site = RegistrySite::boot_with(plan, 768)?;
     site.put_file("peers.yml", PEERS)?;
     site.run("containers apply peers.yml")?;
+
     let port = site.nodes.cluster.forward_port(1, 8081)?;
     let silent = (0..140)
         .map(|_| TcpStream::connect(("127.0.0.1", port)))
         .collect::<io::Result<Vec<_>>>()?;
     site.wait_for_page("api", 8081, "hello from busybox")?;
     drop(silent);
+
     for (command, is_ok, text) in [
         ("wget -qO- api:81", true, "hello from busybox"),
         ("wget -qO- api:82", false, "exit code 1"),
@@ -408,6 +419,7 @@ fn a_service_outlasts_hostile_clients_and_neighbours() -> Result<()> {
             text,
         )?;
     }
+
     site.expect("containers show peers-front", true, "filling the pool")?;
     site.run("containers exec -u root peers-api sh -c 'echo still here > index.html && sync'")?;
     site.wait_for_page("api", 8081, "still here")

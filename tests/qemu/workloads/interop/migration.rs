@@ -101,18 +101,21 @@ fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() 
     let port = listener.local_addr()?.port().to_string();
     let recorder = history.clone();
     thread::spawn(move || recorder.record(listener));
+
     let source = scratch.path().join("witness.wat");
     fs::write(
         &source,
         include_str!("../../../programs/witness.wat").replace("PORT", &port),
     )?;
     let demo = &mut boot_with(&source)?;
+
     let run = |engine| format!("schedule run {engine} --name one --connect 10.0.2.2:{port}");
     for engine in ENGINES {
         // The service is not exclusive, so a busy host cannot cause a restart through a lost lease.
         demo.run(&run(engine))?;
         let node = wait_until_ready(demo, 1, 0)?;
         history.wait_for_heartbeats(demo)?;
+
         let starts = history.starts();
         print!(
             "{engine}: {}",
@@ -123,15 +126,18 @@ fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() 
             history.starts() == starts,
             "{engine}: it has lost its count"
         );
+
         demo.run("schedule delete one")?;
         wait_until_ready(demo, 0, 0)?;
     }
+
     demo.run(&format!("{} --exclusive", run("compiled")))?;
     for is_crash in form::select_cases(vec![false, true], || [false, true].repeat(3)) {
         fail_its_node(demo, is_crash)?;
         history.wait_for_heartbeats(demo)?;
     }
     ensure!(!history.shows_two_at_once(), "{:?}", history.0);
+
     demo.run("schedule scale one 2")?;
     demo.wait_until("the history shows two when there are two", |_| {
         Ok(history.shows_two_at_once())
@@ -211,11 +217,13 @@ fn a_web_server_keeps_its_connection_when_it_migrates() -> anyhow::Result<()> {
             "schedule run {engine} --name one --expose 80 --memory 5M -- {mebibytes}"
         ))?;
         let first = wait_until_ready(demo, 1, 0)?;
+
         let stream = TcpStream::connect((
             "127.0.0.1",
             demo.cluster.host_port(1, 8000).context("the mesh's port")?,
         ))?;
         stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+
         let mut count = 0;
         let mut pauses = Vec::new();
         let mut waits = Vec::new();
@@ -228,6 +236,7 @@ fn a_web_server_keeps_its_connection_when_it_migrates() -> anyhow::Result<()> {
                 is_over.store(true, Relaxed);
                 answer.and(client.join().unwrap())
             })?);
+
             let pause = demo
                 .query_rows("schedule migration")?
                 .pop()
@@ -236,6 +245,7 @@ fn a_web_server_keeps_its_connection_when_it_migrates() -> anyhow::Result<()> {
                 pause.context("the pause is not known")?,
             ));
         }
+
         println!(
             "{engine}, {mebibytes} MiB, {count} requests: pauses {pauses:.0?}, slowest requests {waits:.0?}"
         );
@@ -259,10 +269,12 @@ fn hundreds_of_containers_are_placed_at_once() -> anyhow::Result<()> {
         ))?;
     }
     wait_until_ready(demo, 12, 0)?;
+
     let began = Instant::now();
     for service in 0..12 {
         demo.run(&format!("schedule scale s{service} 30"))?;
     }
+
     for (what, command, column) in [
         ("placed", "schedule nodes", "containers"),
         ("ready", "schedule status", "ready"),

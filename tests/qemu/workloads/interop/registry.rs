@@ -131,12 +131,14 @@ fn pull(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
         "application/vnd.oci.image.layer.v1.tar",
         b"tar",
     )?;
+
     entry["platform"] = json!({"architecture": "wasm", "os": "wasip1"});
     let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [entry]});
     push(lab, Some("all"), INDEX, index.to_string().as_bytes())?;
     let mut deep = index.clone();
     deep["more"] = (0..200).fold(Value::Null, |inner, _| json!({"a": inner}));
     push(lab, Some("deep"), INDEX, deep.to_string().as_bytes())?;
+
     let image = "registry.test:5000/team/dial";
     let pinned = entry["digest"].as_str().unwrap_or_default();
     let stored = digest(module).replace(':', " ");
@@ -146,6 +148,7 @@ fn pull(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     expect(guest, "exec dial registry.test 5000", "200 OK")?;
     expect(guest, &format!("pull {image}:all"), &stored)?;
     expect(guest, &format!("pull {image}@{pinned}"), &stored)?;
+
     push_image(
         lab,
         "old",
@@ -153,9 +156,11 @@ fn pull(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
         module,
     )?;
     expect(guest, &format!("pull {image}:old team/dial:all"), &stored)?;
+
     expect(guest, &format!("pull {image}:2"), "404")?;
     expect(guest, &format!("pull {image}:linux"), "is invalid")?;
     expect(guest, &format!("pull {image}:deep"), "invalid manifest")?;
+
     tamper(lab, &digest(module), |bytes| bytes[100_000] ^= 1)?;
     expect(guest, &format!("pull {image}:1"), "program does not match")?;
     tamper(lab, pinned, |bytes| bytes.push(b' '))?;
@@ -181,6 +186,7 @@ fn sign_token(lab: &Lab) -> anyhow::Result<(String, String)> {
         .lines()
         .filter(|it| !it.starts_with('-'))
         .collect();
+
     let encode = |bytes: &[u8]| {
         encode_base64(bytes)
             .replace('+', "-")
@@ -193,6 +199,7 @@ fn sign_token(lab: &Lab) -> anyhow::Result<(String, String)> {
         json!({"iss": "test", "aud": "a registry", "exp": u32::MAX, "access": access}),
     ];
     let signed = parts.map(|it| encode(it.to_string().as_bytes())).join(".");
+
     fs::write(&text, &signed)?;
     lab.run(
         "openssl",
@@ -217,8 +224,10 @@ fn log_in(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
             "{open}auth: {{token: {{realm: 'http://{HOST}:5002/token', service: a registry, issuer: test, rootcertbundle: '{issuer}'}}}}\n"
         ),
     )?;
+
     let mut registry = Server::start(lab, "private", "docker-registry", ["serve", &config])?;
     registry.wait_for_log("listening on", WITHIN)?;
+
     let listener = lab.in_namespace(|| Ok(TcpListener::bind((HOST, 5002))?))?;
     std::thread::spawn(move || {
         listener.incoming().take(2).try_for_each(|stream| {
@@ -231,6 +240,7 @@ fn log_in(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
             write!(stream, "HTTP/1.0 {status} \r\nContent-Type: application/json\r\n\r\n{{\"token\":\"{token}\"}}")
         })
     });
+
     put(
         lab,
         &format!("http://{GUEST}/secrets/me"),

@@ -134,6 +134,7 @@ fn a_database_of_200_mb_keeps_every_commit_through_20_power_cuts() -> anyhow::Re
         "db",
         &format!("--port {PORT} --volume db:/data --memory 16M"),
     )?;
+
     let mut committed = 0;
     let mut rollbacks = 0;
     for cuts in 0..=20 {
@@ -143,12 +144,14 @@ fn a_database_of_200_mb_keeps_every_commit_through_20_power_cuts() -> anyhow::Re
             .lines()
             .map_while(Result::ok);
         let mut next = || lines.next().context("the program does not answer");
+
         let journal = next()?;
         rollbacks += usize::from(journal == "hot journal");
         assert_eq!([next()?, next()?], INTACT, "after {cuts} cuts");
         let found: u64 = next()?.parse()?;
         println!("after {cuts} cuts: {journal}, {found} rows, {committed} acknowledged");
         ensure!(found >= committed, "committed rows are lost");
+
         loop {
             assert_eq!(next()?, "committing");
             if committed >= ROWS.max(found + 200) {
@@ -156,6 +159,7 @@ fn a_database_of_200_mb_keeps_every_commit_through_20_power_cuts() -> anyhow::Re
             }
             committed = next()?.parse()?;
         }
+
         // Each command delays the cut further into the commit.
         for _ in 0..2 * cuts {
             ensure!(node.container_field("db", "state")? == "running");
@@ -165,6 +169,7 @@ fn a_database_of_200_mb_keeps_every_commit_through_20_power_cuts() -> anyhow::Re
         committed = lines.flat_map(|it| it.parse()).fold(committed, u64::max);
         node.guest.run("containers start db")?;
     }
+
     ensure!(rollbacks > 0, "no cut has interrupted a commit");
     let files = node
         .guest

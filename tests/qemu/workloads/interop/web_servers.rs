@@ -110,12 +110,14 @@ fn run_offender(node: &mut ContainerNode, resource: &str) -> anyhow::Result<f64>
     )?;
     node.guest.run(&format!("containers pause {resource}"))?;
     let before = begun.elapsed().as_secs_f64();
+
     let stream = node.lab.in_namespace(|| request(GREEDY_PORT))?;
     let reader = std::io::BufReader::new(stream.try_clone()?);
     let download = thread::spawn(move || reader.bytes().map_while(Result::ok).count());
     let (ratio, ran) = relative_throughput(node, resource)?;
     stream.shutdown(Shutdown::Both)?;
     let bytes = download.join().ok().context("the client broke")? as f64;
+
     let busy = node
         .container_field(resource, "busy_ns")?
         .as_f64()
@@ -133,6 +135,7 @@ fn run_offender(node: &mut ContainerNode, resource: &str) -> anyhow::Result<f64>
     };
     println!("{resource}: the offender got {got:.1} {unit}");
     ensure!(allowed.contains(&got), "{resource} is not held");
+
     node.guest.run(&format!("containers stop {resource}"))?;
     Ok(ratio)
 }
@@ -196,6 +199,7 @@ fn twelve_servers_outlast_offenders_and_a_power_cut() -> anyhow::Result<()> {
         )?);
     }
     let mut node = ContainerNode::boot("native", &modules)?;
+
     for Server {
         image,
         name,
@@ -216,16 +220,19 @@ fn twelve_servers_outlast_offenders_and_a_power_cut() -> anyhow::Result<()> {
         )?;
         ensure!(node.curl(port, "/", &[])?.contains(&page), "{name}");
     }
+
     let mut min_ratio = f64::MAX;
     for resource in ["cpu", "memory", "disk", "network", "output"] {
         min_ratio = min_ratio.min(run_offender(&mut node, resource)?);
     }
+
     node.cut_power()?;
     expect_policies(&mut node)?;
     servers()
         .take(LANGUAGES.len())
         .try_for_each(|it| expect_in_browser(&node.lab, &it))?;
     node.guest.check_health()?;
+
     ensure!(
         min_ratio >= 0.9,
         "the servers kept only {min_ratio:.2} of their rate"

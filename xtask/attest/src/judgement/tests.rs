@@ -135,6 +135,7 @@ fn a_file_that_firmware_measured_must_be_the_built_one_in_every_bank() {
         measured: MeasuredValue::Digests(built.clone()),
     };
     let golden = GoldenValues(vec![expected]);
+
     for lying in [None, Some(0), Some(3)] {
         let mut measured = built.clone();
         if let Some(index) = lying {
@@ -153,6 +154,7 @@ fn a_file_that_firmware_measured_must_be_the_built_one_in_every_bank() {
             banks: Bank::ALL.to_vec(),
             events: vec![event],
         };
+
         let items = compare_measurements(&log, &golden);
         assert_eq!(items.len(), 1);
         assert_eq!(

@@ -49,6 +49,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         "",
     )?));
     let linux = Rc::new(RefCell::new(Node::boot_linux(&modules)?));
+
     let [component, serve, rayos, wasmtime, native] = [
         ("RayOS", Runtime::RayOsComponent, rayos.clone()),
         ("wasmtime serve", Runtime::WasmtimeServe, linux.clone()),
@@ -64,8 +65,10 @@ pub fn bench() -> anyhow::Result<Bench> {
             bytes_each: Cell::default(),
         })
     });
+
     let mut comparisons = compare_components(&component, &serve);
     comparisons.extend(compare_modules(rayos, wasmtime, native));
+
     let mut notes = vec![format!(
         "Programs are compiled beforehand; RayOS fetches the code from xtask's compile service. RayOS, `wasmtime serve` ({}) and Wasmtime (the library of {}, in a minimal server for modules) start an instance for each request; the native server calls a function. `wrk` asks over {HTTP_CONNECTIONS} connections that stay. A start lasts from the typed command to the first answer.",
         programs::WASMTIME_CLI,
@@ -117,6 +120,7 @@ fn compare_modules(rayos: Rc<System>, wasmtime: Rc<System>, native: Rc<System>) 
             });
         }
     };
+
     let rate = Unit::PerSecond("requests");
     add(
         "cold start",
@@ -132,6 +136,7 @@ fn compare_modules(rayos: Rc<System>, wasmtime: Rc<System>, native: Rc<System>) 
         Unit::Bytes,
         RatioTarget::Nothing,
     );
+
     if programs::coremark_dir().is_some() {
         let measure: Measure = |system, node, _| node.coremark(system.runtime);
         add(

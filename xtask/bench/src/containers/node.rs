@@ -67,10 +67,12 @@ impl Node {
     ) -> anyhow::Result<(Node, Namespace)> {
         let namespace = create_network()?;
         let image = Image::create_in_cache("containers.img", disk_mib)?;
+
         // This fills the service's cache, so that no start waits for the compiler.
         for (_, module) in modules {
             compile::program(module, &module.with_extension("native"))?;
         }
+
         let listener = namespace.run_inside(|| TcpListener::bind((HOST, 0)))??;
         // Set a token only if modules must be uploaded, because a token also restricts access to the store.
         let token = modules
@@ -83,6 +85,7 @@ impl Node {
             .with_device(Device::disk(image.path()));
         let mut guest = Guest::boot_rayos(config)?;
         guest.format_disk()?;
+
         for (name, module) in modules {
             let mut curl = namespace.command("curl")?;
             curl.args([

@@ -37,6 +37,7 @@ pub fn boot_rayos() -> anyhow::Result<DiskGuest> {
 
 pub fn bench() -> anyhow::Result<Bench> {
     let rayos = Rc::new(RefCell::new(boot_rayos()?));
+
     let guest = linux_guest::prepare()?;
     let theirs = Image::create_in_cache("linux.img", DISK_MIB)?;
     let mut linux = Guest::boot_linux(
@@ -50,6 +51,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         guest: linux,
         _image: theirs,
     }));
+
     let name = format!("Linux {}, fio", guest.version);
     let comparisons = load::loads().map(|load| Comparison {
         conditions: load.describe(),
@@ -62,6 +64,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         unit: Unit::PerSecond("requests"),
         promise: FASTER,
     });
+
     let device = HardwareModel::disk_from_env().map_or("virtio-blk-pci", |it| it.device);
     Ok(Bench {
         name: "disk",

@@ -193,6 +193,7 @@ impl Forwarder {
                     .fold(device, |it, name| it.with_feature(name, false)),
             );
         }
+
         let mut guest = if ForwardingMode::LINUX.contains(&way) {
             let config = config.setting(&format!("net.ifnames=0 address=10.0.0.1/24 way={way:?}"));
             Guest::boot_linux(config, &linux.kernel, &linux.initramfs, READY_MARKER)?
@@ -216,6 +217,7 @@ impl Forwarder {
             guest
         };
         guest.pause()?;
+
         sides[0].move_link("tap1", &sides[1])?;
         sides[1].run_ip("route add local 10.9.0.0/16 dev lo")?;
         for (own, side) in sides.iter().enumerate() {
@@ -223,6 +225,7 @@ impl Forwarder {
                 ForwardingMode::Flowtable => format!("52:54:00:00:00:0{own}"),
                 _ => format!("02:00:00:00:00:0{}", 1 - own),
             };
+
             side.run_ip(&format!("link set tap{own} address 02:00:00:00:00:0{own}"))?;
             side.run_ip(&format!("addr add 10.{own}.0.2/24 dev tap{own}"))?;
             side.run_ip(&format!(

@@ -133,6 +133,7 @@ fn compare(testbed: &Rc<RefCell<Testbed>>, load: Load) -> Vec<Comparison> {
     let rate = |way: ForwardingMode| contender(testbed, way.name(), way, move |it| it.rate(way));
     let first = contender(testbed, "RayOS", Switch, move |it| it.measure_all(load));
     let target = || contender(testbed, "the target", Limit, |it| it.target());
+
     let pairs = [
         (first, rate(Bridge), RatioTarget::Nothing),
         (rate(SwitchWithRules), rate(Flowtable), RatioTarget::Nothing),
@@ -141,6 +142,7 @@ fn compare(testbed: &Rc<RefCell<Testbed>>, load: Load) -> Vec<Comparison> {
         (rate(Switch), rate(Limit), RatioTarget::AtLeast(0.8)),
         (rate(SwitchWithRules), target(), RatioTarget::AtLeast(1.0)),
     ];
+
     let unit = Unit::PerSecond("packets");
     let mut all = Vec::from(pairs.map(|(ours, peer, promise)| Comparison {
         conditions: conditions.clone(),
@@ -149,6 +151,7 @@ fn compare(testbed: &Rc<RefCell<Testbed>>, load: Load) -> Vec<Comparison> {
         unit,
         promise,
     }));
+
     if (load.frame_bytes, load.flows) == (LATENCY_LOAD.frame_bytes, LATENCY_LOAD.flows) {
         let ours = SwitchWithRules;
         all.push(Comparison {

@@ -123,6 +123,7 @@ impl<'a> Traffic<'a> {
         sockopt::set_ip_tos(&self.sender, HIGHEST)?;
         sockopt::set_socket_recv_buffer_size_force(&self.receiver, 16 << 20)?;
         self.receiver.set_read_timeout(Some(2 * LOST_AFTER))?;
+
         let started = Instant::now();
         let receiver = &self.receiver;
         let now = || started.elapsed().as_secs_f64();
@@ -137,6 +138,7 @@ impl<'a> Traffic<'a> {
                 };
                 std::iter::from_fn(next).collect::<Vec<_>>()
             });
+
             let mut payload = vec![0; self.load.frame_bytes - HEADERS_BYTES];
             let mut sent = 0;
             let mut flooded = 0.0;
@@ -153,6 +155,7 @@ impl<'a> Traffic<'a> {
                     thread::sleep(PAUSE / 2);
                 }
             }
+
             let mut times = times.join().ok().context("the receiver broke")?;
             ensure!(!times.is_empty(), "nothing is forwarded");
             // Lost packets count as taking the whole run.

@@ -32,6 +32,7 @@ pub fn command() -> anyhow::Result<ExitCode> {
         "handler",
         examples::build("examples/handler.c", scratch.path())?,
     )];
+
     std::fs::create_dir_all(&target)?;
     let traces = ["store", "containers"].map(|name| target.join(name));
     for trace in &traces {
@@ -42,6 +43,7 @@ pub fn command() -> anyhow::Result<ExitCode> {
         };
         let (mut node, network) = Node::boot_rayos(modules, 256, disk_mib, SETTINGS)?;
         node.guest.resume()?;
+
         if modules.is_empty() {
             let deadline = Deadline::after(Duration::from_secs(20));
             while let Err(error) = redis_benchmark(&network, "SET", 1, 1) {
@@ -54,8 +56,10 @@ pub fn command() -> anyhow::Result<ExitCode> {
             node.start_server(Runtime::RayOs, PORT)?;
             measure_http(&network, GUEST, PORT)?;
         }
+
         save(&mut node.guest, trace)?;
     }
+
     let mut cargo = workspace::cargo();
     cargo
         .current_dir(workspace::root().join("crates/allocators"))

@@ -49,11 +49,13 @@ pub fn bench() -> anyhow::Result<Bench> {
         DISK_MIB,
         "compress=fast overcommit=400",
     )?;
+
     let nodes = [("RayOS", rayos), ("Linux", linux)]
         .map(|(name, node)| (name, Rc::new(RefCell::new(node))));
     for (_, node) in &nodes {
         start(&mut node.borrow_mut().guest)?;
     }
+
     let compare = |conditions: &str, measure: Measure, unit| {
         let [ours, peer] = nodes.each_ref().map(|(name, node)| {
             Contender::from_guest(name, node, move |it| measure(&mut it.guest))

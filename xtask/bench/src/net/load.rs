@@ -136,6 +136,7 @@ pub fn udp_request_rate(address: Ipv4Addr, port: u16) -> anyhow::Result<f64> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect((address, port))?;
     socket.set_read_timeout(Some(LOST_AFTER))?;
+
     let request = [b'h'; DATAGRAM_BYTES];
     let mut buffer = [0; 2048];
     let started = Instant::now();
@@ -144,6 +145,7 @@ pub fn udp_request_rate(address: Ipv4Addr, port: u16) -> anyhow::Result<f64> {
     for _ in 0..WINDOW {
         socket.send(&request)?;
     }
+
     while started.elapsed() < FLOOD_FOR {
         if socket.recv(&mut buffer).is_ok() {
             answers += 1;
@@ -151,6 +153,7 @@ pub fn udp_request_rate(address: Ipv4Addr, port: u16) -> anyhow::Result<f64> {
             socket.send(&request)?;
             continue;
         }
+
         // All requests in flight were lost; refill the window.
         lost_in_a_row += 1;
         if lost_in_a_row > 5 {
@@ -160,6 +163,7 @@ pub fn udp_request_rate(address: Ipv4Addr, port: u16) -> anyhow::Result<f64> {
             socket.send(&request)?;
         }
     }
+
     ensure!(
         answers > 0,
         "the guest does not answer datagrams to port {port}"

@@ -90,6 +90,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         page_bytes = namespace.run_inside(|| load::web_page_size(GUEST))??;
         Ok(guest)
     })?;
+
     let linux = linux_guest::prepare()?;
     let peer = TapGuest::boot(None, |config, _| {
         let settings =
@@ -102,6 +103,7 @@ pub fn bench() -> anyhow::Result<Bench> {
             linux_guest::READY_MARKER,
         )
     })?;
+
     let guests = [ours, peer, TapGuest::boot_baseline()?];
     let [ours, peer, limit] = guests.map(|it| Rc::new(RefCell::new(it)));
     let card = HardwareModel::nic_from_env();
@@ -117,6 +119,7 @@ pub fn bench() -> anyhow::Result<Bench> {
             _ => SOONER,
         },
     });
+
     let with_limit = Comparison {
         conditions: FLOOD.conditions.to_string(),
         ours: Contender::from_guest("RayOS", &ours, FLOOD.measure),
@@ -126,6 +129,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         unit: FLOOD.unit,
         promise: RatioTarget::AtLeast(0.8),
     };
+
     let device = card.map_or("virtio-net-pci", |it| it.device);
     Ok(Bench {
         name: "net",

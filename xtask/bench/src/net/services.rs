@@ -42,6 +42,7 @@ pub fn serve() -> io::Result<()> {
             }
         });
     }
+
     let udp: [(u16, DatagramService); 3] = [
         (ECHO_PORT, echo_datagram),
         (DISCARD_PORT, discard_datagram),

@@ -49,6 +49,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     let settings = format!("founders={MEMBERS} token={TOKEN}");
     let (plan, disks) = SHAPE.plan(MEMBERS, &settings, &|_| Ok(()))?;
     let cluster = Cluster::boot(&plan)?;
+
     let ports = cluster
         .node_numbers()
         .map(|node| cluster.host_port(node, HTTP_PORT));
@@ -61,6 +62,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         cluster,
         _disks: disks,
     }));
+
     let party = |name: &str, command| -> anyhow::Result<NamedSystem<Clients>> {
         let dialect = WriteProtocol::Command(command);
         let nodes = nodes.clone();
@@ -72,6 +74,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     };
     let ours = party("notary", "bft/append/KEYVALUE")?;
     let peer = party("replicated store", "kv/set/KEY/VALUE")?;
+
     let comparisons = LOADS.iter().flat_map(|clients| {
         let conditions = format!("four nodes, {clients} at a time");
         compare(&conditions, *clients, &ours, &peer, VALUES)

@@ -52,11 +52,13 @@ pub fn bench() -> anyhow::Result<Bench> {
         &shared(postgres),
         WriteProtocol::PostgresPairs,
     );
+
     let etcd = party(
         "etcd",
         &shared(boot_etcd(WriteProtocol::EtcdPairs, SPARSE)?.1),
         WriteProtocol::EtcdPairs,
     );
+
     let mut comparisons = Vec::new();
     for (nodes, peer) in [(1, Some(postgres)), (3, Some(etcd)), (5, None)] {
         let members = shared(boot_rayos(nodes, SPARSE)?);
@@ -70,6 +72,7 @@ pub fn bench() -> anyhow::Result<Bench> {
             }
         }
     }
+
     Ok(Bench {
         name: "shards",
         notes: vec![NOTE.into()],

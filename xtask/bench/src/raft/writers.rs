@@ -133,6 +133,7 @@ pub fn run_writers(
     let connected: anyhow::Result<Vec<Client>> = connected
         .map(|address| Client::connect(dialect, *address))
         .collect();
+
     let started = Instant::now();
     let times = std::thread::scope(|scope| {
         let writers: Vec<_> = connected?
@@ -142,6 +143,7 @@ pub fn run_writers(
                 scope.spawn(move || write_until(client, number, started + span))
             })
             .collect();
+
         let mut times = Vec::new();
         for writer in writers {
             times.extend(
@@ -152,6 +154,7 @@ pub fn run_writers(
         }
         anyhow::Ok(times)
     })?;
+
     let per_second = times.len() as f64 / started.elapsed().as_secs_f64();
     let times = Samples::new(times).context("nothing was written")?;
     Ok(Report {

@@ -77,6 +77,7 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
     let modules = [linux::NETWORK_MODULES, &["virtio_blk"]].concat();
     let (kernel, version) = linux::real_time_kernel(&modules)?;
     let initramfs = make_initramfs(&version, &modules)?;
+
     let ours = RealTimeGuest::boot("rt-rayos.img", |config| {
         let settings = format!("ip={GUEST}/{PREFIX_LEN} services=echo");
         Guest::boot_rayos(config.qemu_args(&clock).setting(&settings))
@@ -87,6 +88,7 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
         let config = config.qemu_args(&clock).setting(&settings);
         Guest::boot_linux(config, &kernel, &initramfs, READY)
     })?;
+
     let contender = |name: &str, guest, measure: Measure| {
         Contender::from_guest(name, guest, move |it| measure(it))
     };
@@ -97,6 +99,7 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
         unit,
         promise,
     };
+
     let half = RatioTarget::AtMost(0.5);
     let mut comparisons = vec![
         compare(
@@ -120,6 +123,7 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
             Rc::new(move |it| it.thread_metric(test)),
         )
     }));
+
     let notes = vec![
         format!(
             "One core whose clock counts instructions, {} ns each: the host's load does not count, and neither do caches. RayOS runs kernel threads, Linux a process.",

@@ -26,6 +26,7 @@ pub fn bench() -> Bench {
         amplification(&fio, "written", WRITTEN, 3.0),
         amplification(&fio, "read", READ, 0.5),
     ];
+
     for (ours, backend, promise) in [
         (&fio, Backend::Local, RatioTarget::Nothing),
         (&fio, Backend::Drbd, RatioTarget::Nothing),
@@ -47,6 +48,7 @@ pub fn bench() -> Bench {
             });
         }
     }
+
     Bench {
         name: "volume",
         notes: vec![NOTE.into()],

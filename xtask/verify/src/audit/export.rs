@@ -199,6 +199,7 @@ fn decode(value: &Value) -> Option<Line> {
         };
         return Some(Line::Head(head, next));
     }
+
     let number = |key| value.get(key)?.as_u64();
     let text = |key| value.get(key)?.as_str();
     let entry = AuditEntry {
@@ -214,6 +215,7 @@ fn decode(value: &Value) -> Option<Line> {
         object: AuditObject::new(text("object")?),
         text: AuditText::new(text("text")?),
     };
+
     let hash = parse_digest(text("hash")?)?;
     let sealed = Box::new(SealedEntry { entry, hash });
     Some(Line::Entry(sealed, parse_digest(text("prev")?)?))

@@ -225,6 +225,7 @@ fn corrupt(random: &mut Prng, bytes: &mut Vec<u8>) {
     let length = bytes.len() as u64;
     let at = random.below(length.max(1)) as usize;
     let end = (at + random.below(400) as usize).min(bytes.len());
+
     match random.below(6) {
         0 if at < bytes.len() => bytes[at] ^= 1 << random.below(8),
         1 if at < bytes.len() => bytes[at] = random.next_u64() as u8,

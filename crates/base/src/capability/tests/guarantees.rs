@@ -132,6 +132,7 @@ fn a_delegation_cannot_exceed_or_outlive_its_source_or_form_a_cycle() {
     let root = grants.grant(at(0), BY, &first).unwrap();
     let second = grants.delegate(at(0), tenant(1), root, &grant_to(2, 50));
     let second = second.unwrap();
+
     let looser = [
         constrain(grant_to(3, 10), [79, 100], 0, 0),
         constrain(grant_to(3, 10), [0, 0], 1_001, 0),
@@ -142,6 +143,7 @@ fn a_delegation_cannot_exceed_or_outlive_its_source_or_form_a_cycle() {
         let result = grants.delegate(at(0), tenant(2), second, &request);
         assert_eq!(result, Err(GrantError::LooserConstraint));
     }
+
     let more = GrantRequest {
         capabilities: NET.with(Capability::Gpu),
         ..grant_to(3, 10)
@@ -161,6 +163,7 @@ fn a_delegation_cannot_exceed_or_outlive_its_source_or_form_a_cycle() {
     for (by, request, error) in cases {
         assert_eq!(grants.delegate(at(0), by, second, &request), Err(error));
     }
+
     assert_eq!(
         grants.revoke(at(0), tenant(3), second),
         Err(GrantError::NotTheHolder)
@@ -168,6 +171,7 @@ fn a_delegation_cannot_exceed_or_outlive_its_source_or_form_a_cycle() {
     let missing = grants.delegate(at(0), BY, 99, &grant_to(3, 10));
     assert_eq!(missing, Err(GrantError::NoSuchRight));
     assert_eq!(grants.refused_count(), 11);
+
     let equal = web(grant_to(3, 10));
     assert!(grants.delegate(at(0), tenant(2), second, &equal).is_ok());
 }
@@ -264,16 +268,19 @@ fn full_tables_report_distinct_errors_and_leak_nothing() {
     }
     let full = grants.grant(at(0), BY, &limited);
     assert_eq!(full, Err(GrantError::ConstraintsFull));
+
     for _ in CONSTRAINTS_MAX / 3..GRANTS_MAX {
         grants.grant(at(0), BY, &grant_to(1, 100)).unwrap();
     }
     let full = grants.grant(at(0), BY, &grant_to(1, 100));
     assert_eq!(full, Err(GrantError::GrantsFull));
+
     for _ in 0..DELEGATIONS_MAX {
         grants.delegate(at(0), BY, 200, &grant_to(2, 50)).unwrap();
     }
     let full = grants.delegate(at(0), BY, 200, &grant_to(2, 50));
     assert_eq!(full, Err(GrantError::DelegationsFull));
+
     let mut usages = Vec::new();
     grants.visit_usages(&mut |usage| usages.push((usage.name, usage.used, usage.refused)));
     let expected = [
@@ -283,8 +290,10 @@ fn full_tables_report_distinct_errors_and_leak_nothing() {
         ("CAPABILITY_EVENTS_MAX", Some(384), None),
     ];
     assert_eq!(usages, expected);
+
     grants.revoke(at(0), BY, 200).unwrap();
     grants.grant(at(0), BY, &grant_to(1, 100)).unwrap();
+
     // All rights expire together, which frees every slot.
     grants.expire_rights(at(100));
     assert_eq!(grants.rights().count(), 0);
@@ -300,6 +309,7 @@ fn a_flood_of_checks_does_not_evict_other_events() {
         let request = CapabilityRequest::of(tenant(1), Capability::Net);
         assert_eq!(grants.check(now, &request), Err(CapabilityDenial::NotHeld));
     }
+
     let events: Vec<_> = grants.events().copied().collect();
     assert_eq!(
         (events.len(), events[0].kind),
@@ -307,17 +317,20 @@ fn a_flood_of_checks_does_not_evict_other_events() {
     );
     assert!(events[1..10].iter().all(|event| event.count == 1_000));
     assert_eq!(grants.event_count(CapabilityEventKind::CheckFail), 9_500);
+
     // Checks that pass in the cache are counted, but record no event.
     for _ in 0..500 {
         assert_eq!(check(&mut grants, 10, 2), Ok(None));
     }
     assert_eq!(grants.fast_pass_count(tenant(2), Capability::Net), 500);
     assert_eq!(grants.events().len(), 11);
+
     for second in 0..CAPABILITY_EVENTS_MAX as u64 {
         let _ = check(&mut grants, 20 + second, 3);
     }
     assert_eq!(grants.events().len(), CAPABILITY_EVENTS_MAX);
     assert_eq!(grants.events_dropped(), 11);
+
     // After the ring has wrapped, a repeated check is still merged into the latest event.
     let newest = grants.events().last().copied().unwrap();
     let _ = check(&mut grants, 19 + CAPABILITY_EVENTS_MAX as u64, 3);

@@ -185,6 +185,7 @@ impl Model {
         if let Some(source) = source {
             self.check_source(now, by, source, request)?;
         }
+
         let living = || {
             self.rights
                 .iter()
@@ -196,10 +197,12 @@ impl Model {
             (Some(_), DELEGATIONS_MAX) => return Err(GrantError::DelegationsFull),
             _ => {}
         }
+
         let constraints: usize = living().map(|right| right.constraints.count()).sum();
         if constraints + request.constraints.count() > CONSTRAINTS_MAX {
             return Err(GrantError::ConstraintsFull);
         }
+
         let number = self.next_number;
         self.next_number += 1;
         self.version += 1;
@@ -233,6 +236,7 @@ impl Model {
                 return Err(GrantError::NotInSource);
             }
         }
+
         // A chain is full once it has a grant and three delegations.
         if chain.len() == 4 {
             return Err(GrantError::TooManyHops);
@@ -243,6 +247,7 @@ impl Model {
         if now + request.time_to_live > chain[0].expires_at {
             return Err(GrantError::OutlivesSource);
         }
+
         let wanted = request.constraints;
         for Constraints {
             ports,
@@ -265,6 +270,7 @@ impl Model {
                 return Err(GrantError::LooserConstraint);
             }
         }
+
         Ok(())
     }
 

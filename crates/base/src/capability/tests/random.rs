@@ -260,6 +260,7 @@ impl Rig {
         let is_fast = word.0.contains(request.capability);
         let found = self.model.explain(self.now, &request);
         self.count_found(&found);
+
         let actual = self.grants.check(self.now, &request);
         let permit = match (actual, found) {
             (Err(actual), Err(model)) => return assert_eq!(actual, model, "{request:?}"),
@@ -274,12 +275,14 @@ impl Rig {
         } else {
             "by a search"
         });
+
         let number = match permit.basis {
             Some(AccessBasis::Right(number)) => number,
             _ => return assert_eq!(permit.ticket, None),
         };
         let slots = self.model.charge(self.now, number, &request);
         assert_eq!(permit.ticket.is_some(), !slots.is_empty());
+
         if is_refunded || (self.tickets.len() == TICKETS_MAX && !slots.is_empty()) {
             self.grants.refund(&request, permit);
             self.model.refund(self.now, number, &slots);
@@ -419,6 +422,7 @@ fn random_operations_match_the_model_and_revoked_rights_never_pass() {
             rig.compare_all();
         }
     }
+
     for (ticket, slots) in core::mem::take(&mut rig.tickets) {
         rig.grants.release(ticket);
         rig.model.release(&slots);
@@ -429,6 +433,7 @@ fn random_operations_match_the_model_and_revoked_rights_never_pass() {
             .rights()
             .all(|right| rig.grants.in_flight(right).unwrap_or(0) == 0)
     );
+
     std::println!("{:#?}", rig.seen);
     let each = [
         ("grant", 100_000),
@@ -448,8 +453,10 @@ fn random_operations_match_the_model_and_revoked_rights_never_pass() {
         ("time", 80_000),
         ("expire", 1_000),
     ];
+
     let frequent = rig.errors.values().filter(|times| *times * divisor >= 200);
     assert_eq!(frequent.count(), 14, "every GrantError: {:?}", rig.errors);
+
     let denials = [
         "NotHeld",
         "Policy",

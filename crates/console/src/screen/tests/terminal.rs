@@ -156,12 +156,14 @@ fn no_bytes_move_the_cursor_out_of_the_grid() {
                     *byte = likely[prng.below(likely.len() as u64) as usize];
                 }
             }
+
             terminal.write(&bytes);
             if prng.one_in(10) {
                 terminal
                     .grid_mut()
                     .scroll_view(prng.below(2_000) as isize - 1_000);
             }
+
             assert!(terminal.cursor().0 < rows, "round {round}");
             if let Some((row, column)) = terminal.visible_cursor() {
                 assert!(row < rows && column < columns, "round {round}");
@@ -170,6 +172,7 @@ fn no_bytes_move_the_cursor_out_of_the_grid() {
                 assert_eq!(terminal.grid().visible_row(row).len(), columns);
             }
         }
+
         // The terminal recovers from any state after a reset.
         terminal.grid_mut().view_to_bottom();
         terminal.write(b"\x18\x1bcK");

@@ -194,6 +194,7 @@ impl Rig {
         let (line_before, line_after) = editor.line().split_at(editor.cursor());
         let complain =
             || panic!("{prompt:?} {line_before:?} {line_after:?} is shown as {before:?} {after:?}");
+
         // The last column stays empty.
         let space = self.columns - 1;
         let is_prompt_shown = display_width(&prompt) + 8 <= space;
@@ -201,6 +202,7 @@ impl Rig {
         let Some(shown_before) = before.strip_prefix(prompt) else {
             return complain();
         };
+
         let after = after.trim_end();
         let is_whole = display_width(editor.line()) + display_width(prompt) <= space;
         let is_start_shown = shown_before == line_before;
@@ -211,6 +213,7 @@ impl Rig {
             }
             return;
         }
+
         let is_scrolled = shown_before
             .strip_prefix('<')
             .is_some_and(|shown| !shown.is_empty() && line_before.ends_with(shown));
@@ -220,6 +223,7 @@ impl Rig {
         if !(is_start_shown || is_scrolled) || !(is_end_shown || is_cut) {
             complain();
         }
+
         assert!(before.len() + after.len() > 0 && !(is_start_shown && is_end_shown));
         let cells = display_width(&before) + display_width(after);
         assert!(cells <= space, "{before:?} {after:?} fill {cells} cells");

@@ -147,6 +147,7 @@ fn editing_keys(prng: &mut Prng, out: &mut Vec<u8>) {
         "\x1b[1;5D",
         "\x1b[200~a\nb\x1b[201~",
     ];
+
     match prng.below(6) {
         0 | 1 => out.extend_from_slice(pick(prng, KEYS).as_bytes()),
         2 => out.extend_from_slice(pick(prng, WIDE).encode_utf8(&mut [0; 4]).as_bytes()),
@@ -256,6 +257,7 @@ fn the_parser_survives_any_input_and_parsed_words_round_trip() {
     let [first, second] = &mut scratch;
     let mut typed = 0;
     let mut understood = 0;
+
     while typed < STORM_BYTES {
         let mut bytes = Vec::new();
         for _ in 0..=prng.below(4) {
@@ -266,12 +268,14 @@ fn the_parser_survives_any_input_and_parsed_words_round_trip() {
             }
         }
         typed += bytes.len();
+
         let text = String::from_utf8_lossy(&bytes);
         let text = if prng.one_in(4) {
             text.into()
         } else {
             text.replace(char::is_control, " ")
         };
+
         let line = match ParsedLine::parse(&text, first) {
             Ok(line) => line,
             Err(error) => {
@@ -279,6 +283,7 @@ fn the_parser_survives_any_input_and_parsed_words_round_trip() {
                 continue;
             }
         };
+
         for command in line.commands() {
             understood += 1;
             assert!(text.contains(command.source));
@@ -291,6 +296,7 @@ fn the_parser_survives_any_input_and_parsed_words_round_trip() {
             assert!(again[0].words == command.words || command.words[0] == "watch");
         }
     }
+
     assert!(
         understood > 1000,
         "only {understood} commands were understood"

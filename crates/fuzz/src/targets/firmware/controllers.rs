@@ -138,10 +138,12 @@ pub fn fuzz_usb_device(input: &[u8]) -> Option<()> {
         (0x420, port),
     ];
     let registers = ScriptedRegisters::registers(PAGE_BYTES, &values);
+
     let mut event = 0;
     drive(&usb::KIND, registers, input, |message, allocations| {
         let (&[code, number], data) = message.split_first_chunk()?;
         let ([page, events], devices) = allocations.split_first_chunk()?;
+
         // This size and these ring offsets must match the driver's memory layout.
         let pipes = devices
             .iter()
@@ -151,6 +153,7 @@ pub fn fuzz_usb_device(input: &[u8]) -> Option<()> {
         let (trb, kind) = std::iter::once((page, 0x800, 33))
             .chain(pipes)
             .find_map(|(memory, ring, kind)| Some((consume(memory, ring, data, devices)?, kind)))?;
+
         events.write_u64(event, trb);
         events.write_bytes(event + 8, &[number, 0, 0, code, 1, kind << 2, 0, number]);
         event += 16;

@@ -50,6 +50,7 @@ pub fn fuzz_bus(input: &[u8]) -> Option<()> {
         )
     });
     let bus = &Bus(functions.collect());
+
     let message = MsiMessage {
         address: 0,
         data: 0,
@@ -58,11 +59,13 @@ pub fn fuzz_bus(input: &[u8]) -> Option<()> {
     let mut windows = assign::BridgeWindows::new();
     let mut mapped = None;
     let map = &mut |_, bytes| Ok(ScriptedRegisters::registers(bytes, &[]));
+
     enumerate::visit_functions(bus, false, &mut |function| {
         power::wake(bus, &function, &|_| {});
         power::disable_aspm(bus, &function);
         let capabilities = Capabilities::read(bus, &function);
         enable_msi(bus, &function, &capabilities, &message);
+
         let placed = bars::read_assigned(bus, &function);
         let mut sized = bars::probe_all(bus, &function);
         assign::assign_bars(bus, &function, &mut sized, &windows, &|_, _| None);
@@ -73,6 +76,7 @@ pub fn fuzz_bus(input: &[u8]) -> Option<()> {
                 .or(table.map(|it| it.enable(bus, &[message])))
                 .or(accepted(virtio));
         }
+
         if let Some(mut slot) = HotPlugSlot::find(bus, &function, &capabilities) {
             slot.enable_events(bus);
             accepted(slot.poll(bus, Instant::ZERO));

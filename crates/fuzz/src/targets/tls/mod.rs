@@ -113,17 +113,20 @@ fn talk(config: &Config, roles: &[Role; 2], input: &[u8], is_encrypted: bool) ->
     let begin = |side: usize| config.new_connection(&roles[side], PEER.into()).ok();
     let mut connections = [begin(0)?, begin(1)?];
     let (mut buffers, mut sent) = <([TlsBuffers; 2], [Vec<u8>; 2])>::default();
+
     for (turn, message) in messages(input).take(64).chain([&[][..]; 5]).enumerate() {
         let side = turn % 2;
         let peer = 1 - turn % 2;
         let connection = &mut connections[side];
         let own = &mut buffers[side];
+
         let result = connection.receive(own);
         assert!(
             !is_encrypted || sent[peer].starts_with(&own.plain),
             "forged data"
         );
         result.ok()?;
+
         let [action, high, low] = padded(message);
         let bytes = message.get(3..).unwrap_or_default();
         let at = own
@@ -148,9 +151,11 @@ fn talk(config: &Config, roles: &[Role; 2], input: &[u8], is_encrypted: bool) ->
             21 | 22 => connection.send_record(action, bytes, own).ok()?,
             _ => {}
         }
+
         let flight = std::mem::replace(&mut own.outgoing, held);
         buffers[peer].incoming.extend(flight);
     }
+
     let is_done =
         |side: usize| !connections[side].is_handshaking() && buffers[side].plain == sent[1 - side];
     (is_done(0) && is_done(1)).then_some(())

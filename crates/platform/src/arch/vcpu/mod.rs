@@ -230,6 +230,7 @@ impl HardwareVcpu {
             (Cr0Flags::PAGING | Cr0Flags::PROTECTED_MODE_ENABLE | Cr0Flags::EXTENSION_TYPE).bits(),
             Cr4Flags::PHYSICAL_ADDRESS_EXTENSION.bits(),
         );
+
         let state = VcpuState {
             pat: 0x0007_0406_0007_0406,
             efer: EferFlags::LONG_MODE_ENABLE.bits() | EFER_LMA,
@@ -383,6 +384,7 @@ impl HardwareVcpu {
         let core = core_local::index();
         let has_moved = self.core.replace(core) != Some(core);
         let is_switch = LAST_VCPU[core].swap(self.id, Relaxed) != self.id || has_moved;
+
         // AMD-V switches all but the first itself.
         let registers = &GUEST_MSRS[..if has_vmx() { GUEST_MSRS.len() } else { 1 }];
         if is_switch {
@@ -394,17 +396,20 @@ impl HardwareVcpu {
                 let _ = unsafe { msr::write(*register, value) || msr::write(*register, 0) };
             }
         }
+
         let [a, b, c, d] = self.breakpoints;
         Dr0::write(a);
         Dr1::write(b);
         Dr2::write(c);
         Dr3::write(d);
+
         let exit = self
             .extended
             .while_loaded(|| self.backend.run(&mut self.guest, is_switch || is_stale));
         if let Some(value) = self.guest.new_xcr0.take() {
             self.extended.xcr0 = value;
         }
+
         self.breakpoints = [Dr0::read(), Dr1::read(), Dr2::read(), Dr3::read()];
         for (register, value) in registers.iter().zip(&mut self.msrs) {
             *value = msr::read(*register).unwrap_or(0);

@@ -148,6 +148,7 @@ impl VcpuBackend for SvmVcpu {
         let event = guest.take_event();
         let state = &mut guest.state;
         let is_shadowed = self.is_shadowed();
+
         self.set(TSC_OFFSET, state.tsc_offset);
         self.set(GUEST_RAX, state.general[RAX]);
         self.set(GUEST_RSP, state.general[RSP]);
@@ -158,6 +159,7 @@ impl VcpuBackend for SvmVcpu {
         self.set(GUEST_PAT, state.pat);
         let is_virtual = self.set_event(event, wants_window);
         self.set(ASID, 1 | u64::from(needs_flush) << 32);
+
         let vmcb = self.page_address(VMCB);
         let host = self.page_address(HOST);
         // SAFETY: `new` has confirmed AMD-V. The VMCB confines the guest to its own memory, and the pages belong to
@@ -171,6 +173,7 @@ impl VcpuBackend for SvmVcpu {
                 switch::vmrun(&mut state.general, vmcb, host)
             });
         }
+
         if is_shadowed && self.get(GUEST_RIP) == state.ip {
             self.set(SHADOW, 1);
         }

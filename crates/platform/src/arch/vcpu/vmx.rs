@@ -108,9 +108,11 @@ impl VmxVcpu {
     pub fn new(tables: u64) -> Result<Self, &'static str> {
         const FOUR_LEVELS_WRITE_BACK: u64 = 3 << 3 | 6;
         const VMX_MISC: u32 = 0x485;
+
         let controls = controls()?;
         let vmcs = Vmcs::new()?;
         let pages = SharedMemory::allocate(2 * PAGE).map_err(|_| NO_MEMORY)?;
+
         // One bit per MSR; those from C000_0000 on have a separate bitmap. Reads come first, then writes.
         let mut bitmap = [0xff_u8; PAGE / 2];
         for register in passthrough_msrs() {
@@ -119,6 +121,7 @@ impl VmxVcpu {
         }
         pages.write_bytes(0, &bitmap);
         pages.write_bytes(PAGE / 2, &bitmap);
+
         let timer_hz = clock::hz() >> (msr::read(VMX_MISC).unwrap_or(0) & 0x1f);
         let fields = [
             (PIN_CONTROLS, controls.pin),
@@ -140,6 +143,7 @@ impl VmxVcpu {
         let fields = fields.into_iter().chain(UNUSED.map(|field| (field, 0)));
         vmcs.with_current(|vmcs| fields.for_each(|(field, value)| vmcs.set(field, value)))
             .ok_or(DISABLED)?;
+
         Ok(Self {
             vmcs,
             pages,
@@ -337,6 +341,7 @@ impl VmxExtraState {
         const EPT_MISCONFIGURATION: u64 = 49;
         const XSETBV: u64 = 55;
         const IRET_UNBLOCKED_NMI: u64 = 1 << 12;
+
         let reason = vmcs.get(EXIT_REASON) & 0xffff;
         let detail = vmcs.get(QUALIFICATION);
         match reason {

@@ -118,7 +118,9 @@ impl ExtendedState {
                 }
             }
         }
+
         let result = run();
+
         // SAFETY: as above.
         unsafe {
             if all == 0 {
@@ -137,6 +139,7 @@ impl ExtendedState {
                 asm!("vzeroupper", options(nostack));
             }
         }
+
         // This also clears the x87 pointers, which older AMD processors would pass on to the next guest.
         vector_registers::reset_control();
         result

@@ -15,6 +15,7 @@ fn blocks_are_aligned_and_keep_their_contents_and_merge_when_freed() {
         let mut prng = Prng::new(seed as u64);
         let mut held = Vec::new();
         let mut refused = 0;
+
         for step in 0..30_000 {
             if step < 20_000 && !prng.one_in(3) {
                 let max = 8 << prng.below(14);
@@ -27,6 +28,7 @@ fn blocks_are_aligned_and_keep_their_contents_and_merge_when_freed() {
                 assert!(
                     address % align == 0 && range.contains(&((address + layout.size() - 1) as _))
                 );
+
                 // SAFETY: the block is ours.
                 let block =
                     unsafe { core::slice::from_raw_parts_mut(address as *mut u8, layout.size()) };
@@ -40,6 +42,7 @@ fn blocks_are_aligned_and_keep_their_contents_and_merge_when_freed() {
                 unsafe { region.free(block.as_ptr() as usize, layout) };
             }
         }
+
         assert!(refused > 0 && held.is_empty());
         assert_eq!(region.allocate(Layout::new::<[u8; 1 << 46]>()), None);
         let half = region.allocate(Layout::new::<[u8; 1 << 20]>());
@@ -72,18 +75,21 @@ fn the_buddy_tree_finds_what_a_linear_search_finds() {
     let mut model = [false; UNITS];
     let mut buddy = BuddyAllocator::new(&mut storage);
     let mut prng = Prng::new(1);
+
     for _ in 0..1000 {
         let max = 1 << prng.below(11);
         let [start, length, wanted] = [UNITS as u64, max, max].map(|it| prng.below(it) as usize);
         let range = start..UNITS.min(start + length);
         let is_free = prng.one_in(2);
         let wanted = wanted + 1;
+
         let changed = model[range.clone()]
             .iter()
             .filter(|it| **it != is_free)
             .count();
         model[range.clone()].fill(is_free);
         assert_eq!(buddy.mark(range, is_free), changed);
+
         let block = wanted.next_power_of_two();
         let all = |it: &[bool]| !it.contains(&false);
         assert_eq!(
@@ -94,6 +100,7 @@ fn the_buddy_tree_finds_what_a_linear_search_finds() {
             buddy.first_free_run(wanted),
             model.windows(wanted).position(all)
         );
+
         for end in [start, UNITS] {
             assert_eq!(
                 buddy.last_free_before(end),

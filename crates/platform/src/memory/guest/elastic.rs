@@ -164,6 +164,7 @@ impl GuestMemory {
         if self.frame(index).is_some() && !self.page(index).is_shared() {
             return Some(());
         }
+
         let quota = elastic.quota;
         let own_pages = self.own_pages();
         let charged = own_pages + self.compressed + PAGES_PER_TABLE * self.table_count;
@@ -173,12 +174,14 @@ impl GuestMemory {
         {
             return self.fail(OVER_LIMIT);
         }
+
         if self.ensure_table(index / ENTRIES).is_none() {
             return self.fail(NO_MEMORY);
         }
         if own_pages < self.reserved {
             return Some(());
         }
+
         let elastic = self.elastic.as_mut()?;
         if quota.is_below_watermark(own_pages) {
             elastic.overdraft += 1;

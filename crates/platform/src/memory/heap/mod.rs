@@ -194,6 +194,7 @@ fn grow(layout: Layout) -> usize {
         0
     };
     let bytes = (layout.size() + padding).next_multiple_of(extent);
+
     let mapped = extents::map(bytes).or_else(|| {
         // Unmapping the free extents may release enough frames for this allocation.
         if bytes as u64 > FREE_BYTES.load(Relaxed) + owner::unused_bytes() {
@@ -203,6 +204,7 @@ fn grow(layout: Layout) -> usize {
         HAS_SURPLUS.store(true, Relaxed);
         extents::map(bytes)
     });
+
     let found = with_shared(|shared| {
         if let Some(start) = mapped {
             // SAFETY: the range was just mapped for the heap.
@@ -217,6 +219,7 @@ fn grow(layout: Layout) -> usize {
         shared.used_bytes += layout.size() as isize;
         Some(address)
     });
+
     found.flatten().unwrap_or_else(|| {
         REFUSED.increment();
         0

@@ -19,6 +19,7 @@ fn no_command_multiplies_its_arguments_by_the_size_of_a_value() {
         format!("ZADD k 1 {long}"),
         format!("XADD k 1 k {long}\nXGROUP CREATE k k 0"),
     ];
+
     let keys = " k".repeat(COUNT);
     let max = i64::MAX;
     let arguments = [
@@ -33,6 +34,7 @@ fn no_command_multiplies_its_arguments_by_the_size_of_a_value() {
         format!("k k 0 {max}"),
         "k -10000".into(),
     ];
+
     let values = values.map(|value| encode(&value));
     let mut refused = Vec::new();
     for command in COMMAND_GROUPS.iter().flat_map(|group| group.commands) {
@@ -50,11 +52,13 @@ fn no_command_multiplies_its_arguments_by_the_size_of_a_value() {
             for value in values {
                 let mut store = Store::new();
                 store.exchange(0, value);
+
                 let version = store.state.key_version(0, b"k", 0);
                 if store.exchange(0, &request).starts_with(TOO_MUCH_WORK) {
                     assert_eq!(store.state.key_version(0, b"k", 0), version);
                     refused.push(command.name);
                 }
+
                 let peak = store.heap.take_peak_bytes();
                 assert!(
                     peak < QUOTA * 3 / 2,
@@ -64,6 +68,7 @@ fn no_command_multiplies_its_arguments_by_the_size_of_a_value() {
             }
         }
     }
+
     refused.dedup();
     assert_eq!(
         refused.join(" "),

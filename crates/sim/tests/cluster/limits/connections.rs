@@ -26,6 +26,7 @@ fn all_state_of_connections_is_counted_and_limited() {
             let client = store.connect();
             store.send(client, &encode(&lines.replace('@', &client.to_string())));
         }
+
         let used = store.heap.used_bytes() - data;
         let counted = store.clients.buffers.used_bytes();
         assert!(
@@ -33,6 +34,7 @@ fn all_state_of_connections_is_counted_and_limited() {
             "{lines:.20}: {used} used, {counted} counted"
         );
         assert_eq!(store.ask(0, "SET a 1"), "+OK\r\n");
+
         for session in store.sessions {
             session.close(&mut store.clients);
         }

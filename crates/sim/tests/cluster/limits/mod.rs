@@ -93,12 +93,14 @@ impl Store {
             heap,
             log,
         } = self;
+
         let mut sent = 0;
         loop {
             let session = &mut sessions[client];
             let taken =
                 heap.track_allocations(|| session.step(&input[sent..], &node(state), clients));
             sent += taken;
+
             match session.take_action() {
                 None if taken == 0 => return sent,
                 None => {}

@@ -57,6 +57,7 @@ fn a_sharded_store_replies_like_an_unsharded_one() {
     let mut whole = StoreState::default();
     let mut prng = Prng::new(1);
     let client = Client::new(world, 1);
+
     for round in 0..300 {
         let forms = [SIMPLE, [SIMPLE, CUT, GATHERED][round % 3]].join(";");
         let forms: Vec<_> = forms.split(';').collect();
@@ -76,6 +77,7 @@ fn a_sharded_store_replies_like_an_unsharded_one() {
                 });
             lines += &(args.collect::<Vec<_>>().join(" ") + "\n");
         }
+
         if round % 2 == 0 {
             lines = format!("MULTI\n{lines}EXEC\n");
         }
@@ -87,6 +89,7 @@ fn a_sharded_store_replies_like_an_unsharded_one() {
                 .submit_admin(ShardAdminRequest::Resize(2 + round % 7));
             lines += "FLUSHALL";
         }
+
         let expected = replies_of_one_store(&mut whole, &lines);
         client.send(&lines);
         assert_eq!(
@@ -104,11 +107,13 @@ fn each_level_allows_exactly_the_anomalies_that_the_manual_shows() {
         world.borrow().directory().owner_of(b"x"),
         world.borrow().directory().owner_of(b"y")
     );
+
     let mut client = Client::new(world, 0);
     let rows = include_str!("../../../../../docs/guide/transactions.md")
         .lines()
         .filter(|it| it.contains("| `A "));
     assert!(rows.clone().count() >= 8);
+
     for cells in rows.map(|row| row.split('|').map(str::trim).collect::<Vec<_>>()) {
         for (level, expected) in Isolation::NAMES.iter().zip(&cells[3..]) {
             client.text("MSET x 0 y 0");
@@ -120,6 +125,7 @@ fn each_level_allows_exactly_the_anomalies_that_the_manual_shows() {
                 args[0] = "DTXN";
                 client.text(&args.join(" ")) == reply
             });
+
             assert_eq!(
                 if happens { "possible" } else { "no" },
                 *expected,
@@ -147,19 +153,24 @@ fn open_transactions_are_limited_and_end_by_rule() {
             .last()
             .unwrap()
     };
+
     assert_eq!(one.text(&"DTXN BEGIN\n".repeat(DTXN_MAX)), "128");
     assert!(other.text("DTXN BEGIN").starts_with("TRYAGAIN"));
     assert!(other.text("DTXN COMMIT 1").contains("no such"));
+
     let pairs: String = (0..200).map(|it| format!(" {it} 1")).collect();
     assert_eq!(other.text(&format!("MSET{pairs}")), "OK");
     assert_eq!(last().participants, 16);
+
     assert!(
         one.text(&format!("DTXN PUT 1 a {}", "x".repeat(40_000)))
             .contains("too large")
     );
+
     drop(one);
     world.borrow_mut().run_for_ms(200);
     assert_eq!(last().reason, "its client has gone");
+
     other.text("DTXN BEGIN");
     world.borrow_mut().run_for_ms(61_000);
     assert_eq!(last().reason, "idle for 60 s");
@@ -186,17 +197,20 @@ fn long_values_other_databases_cursors_and_expiry_survive_moves() {
     let world = &cluster(5, 2);
     let long = "x".repeat(900_000);
     let mut client = Client::new(world, 4);
+
     assert_eq!(
         client.text(&format!("SELECT 3\nSET a {long}\nRENAME a b")),
         "OK"
     );
     assert_eq!(client.text(&format!("RPUSH a {long}\n").repeat(3)), "3");
     assert!(client.text("RENAME a b").starts_with("CROSSSLOT"));
+
     client.text(
         &(0..300)
             .map(|it| format!("SET {it} 1 EX 100\n"))
             .collect::<String>(),
     );
+
     let mut cursor = 0;
     let mut keys = Vec::new();
     for round in 0.. {
@@ -211,9 +225,11 @@ fn long_values_other_databases_cursors_and_expiry_survive_moves() {
             .request(ShardAdminRequest::Resize(5 - round % 4))
             .unwrap();
     }
+
     keys.sort_unstable();
     assert_eq!(keys, (0..300).collect::<Vec<_>>());
     assert!(client.text("GET b") == long && client.text("LINDEX a 2") == long);
+
     world.borrow_mut().run_for_ms(101_000);
     assert_eq!(client.text("DBSIZE"), "2");
 }
@@ -359,20 +375,24 @@ fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
             .filter(|it| it.has_replica_on(node))
             .count()
     };
+
     Client::new(world, 0).text("MSET a 1 b 2 c 3 d 4");
     {
         let world = &mut *world.borrow_mut();
         world.crash(3);
         assert!(world.run_until(|it| on(it, 4) == 0 && it.is_stable()));
+
         world.start(3);
         // With a target below 4 requests per second, the balancer moves replicas but never merges shards.
         world.request(ShardAdminRequest::Balance(Some(3))).unwrap();
         assert!(world.run_until(|it| on(it, 4) >= 2 && it.is_stable()));
         world.request(ShardAdminRequest::Balance(None)).unwrap();
+
         world.crash(1);
         world.machines[1].disk = Disk::new(77, DISK_BYTES);
         world.start(1);
         world.run_for_ms(1000);
+
         let new = world.node(1).first.raft.local_member();
         let leader = world.nodes().position(|it| it.first.is_leader());
         world
@@ -389,8 +409,10 @@ fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
                 .flat_map(|it| &it.replicas)
                 .all(|replica| replica.disk != 1)
         }));
+
         world.crash(2);
     }
+
     assert_eq!(Client::new(world, 1).text("MGET a b c d"), "1,2,3,4");
 }
 

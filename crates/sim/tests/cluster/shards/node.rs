@@ -78,12 +78,14 @@ impl Node {
         for (lsn, record) in disk.log.records() {
             recovered.replay(lsn, record).unwrap();
         }
+
         disk.sizes = disk
             .log
             .records()
             .map(|(lsn, it)| (lsn, it.len() + RECORD_BYTES))
             .collect();
         disk.bytes = disk.sizes.iter().map(|it| it.1).sum();
+
         let settings = RaftConfig::default();
         let start = RaftStartup {
             node: NodeId(number),
@@ -92,6 +94,7 @@ impl Node {
             settings,
         };
         let raft = Raft::new(recovered.take_first_shard(), start, now, disk.log.durable()).unwrap();
+
         static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
         let setup = ShardsConfig {
             crash_guard: &CRASH_GUARD,
@@ -105,6 +108,7 @@ impl Node {
         };
         let mut shards = Shards::new(setup, recovered);
         shards.address = Some(([10, 0, 0, number], 6379).into());
+
         Self {
             first: Replica::new(raft, &CRASH_GUARD),
             shards,
@@ -133,10 +137,12 @@ impl Node {
             sessions,
             ..
         } = self;
+
         first.raft.step(moment.now, moment.durable);
         clients.pauses_scripts = true;
         while first.apply_next(moment.now, clients, |_| None).is_some() {}
         shards.step(moment, first, clients);
+
         let node = session_context(&first.state, moment.now, moment.now_ms);
         let mut has_output = false;
         while let Some(outcome) = shards.next_outcome() {
@@ -152,6 +158,7 @@ impl Node {
                 }
             }
         }
+
         for (id, (session, pipe, is_busy)) in sessions.iter_mut().filter(|it| !it.1.2) {
             let mut pipe = pipe.borrow_mut();
             let taken = session.step(&pipe.input, &node, clients);
@@ -163,10 +170,12 @@ impl Node {
                 // Fail requests that bypass the router. That path is tested with whole kernels.
                 session.fail_batch(BatchFailure::NoLeader);
             }
+
             has_output |= !session.output().is_empty();
             pipe.output.extend_from_slice(session.output());
             session.on_sent(session.output().len());
         }
+
         for (id, (session, ..)) in
             sessions.extract_if(.., |_, it| !it.2 && Rc::strong_count(&it.1) == 1)
         {
@@ -190,6 +199,7 @@ impl Node {
             disk.sizes.push_back((lsn, size));
             Some(lsn)
         };
+
         let needed = self.shards.persist(
             now,
             &mut self.first,
@@ -199,10 +209,12 @@ impl Node {
                 used_percent,
             },
         );
+
         disk.log.checkpoint(needed);
         while let Some((_, size)) = disk.sizes.pop_front_if(|it| it.0 < needed) {
             disk.bytes -= size;
         }
+
         self.due = self
             .shards
             .next_deadline(now)

@@ -112,6 +112,7 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
     let workload = Workload::default();
     let is_over = Cell::new(false);
     finish(world, Workload::prepare(&mut Client::new(world, 0))).ok_or("no start")?;
+
     let with = || world.borrow_mut();
     with().bug = bug;
     with().latency_us = 4000 + seed % 7 * 1000;
@@ -119,10 +120,12 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
     let mut clients: Vec<_> = (0..CLIENTS)
         .map(|_| Box::pin(run_client(world, &workload, &is_over)))
         .collect();
+
     for event in 0..EVENTS + 100 {
         if event < EVENTS {
             with().reshape();
         }
+
         let span = Duration::from_millis(100 + with().prng.below(600));
         let end = with().now + span;
         while !clients.is_empty() && with().now < end {
@@ -130,6 +133,7 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
             let soon = with().now + Duration::from_millis(20);
             with().advance(soon);
         }
+
         is_over.set(event >= EVENTS);
         if is_over.get() {
             with().heal()
@@ -138,6 +142,7 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
         }
     }
     assert!(clients.is_empty(), "a client hangs");
+
     with().fault_one_in = u64::MAX;
     with().bug = None;
     // Let delayed messages and admin requests finish.
@@ -148,12 +153,14 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
     if !with().directory().is_split() {
         with().request(ShardAdminRequest::Split(0)).unwrap();
     }
+
     assert!(
         with().run_until(World::has_no_transactions),
         "locks or decisions stay"
     );
     finish(world, workload.final_read(&mut Client::new(world, 0)))
         .ok_or("no service after the faults")?;
+
     tally.committed += workload.committed_count();
     tally.shards += with().directory().last_shard_id;
     tally.replicas += with().directory().last_replica_id;
@@ -164,6 +171,7 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
         tally.recovered += counters.recovered;
         tally.images += counters.images;
     }
+
     workload.check()
 }
 

@@ -165,10 +165,12 @@ impl World {
                         index,
                     ))
                 });
+
             let Some((at, index)) = due.min().filter(|it| it.0.max(self.now) < end) else {
                 self.now = self.now.max(end);
                 return false;
             };
+
             self.now = self.now.max(at);
             if self.step(index) {
                 return true;
@@ -183,6 +185,7 @@ impl World {
         let now = self.now + machine.ahead;
         // Ticks take time, so that several inputs can arrive before the next one.
         machine.paused_until = self.now + Duration::from_micros(self.latency_us / 2);
+
         if let Some((_, through)) = disk.flush.take_if(|it| it.0 <= self.now) {
             disk.log.flush(through);
         }
@@ -196,6 +199,7 @@ impl World {
                 (from, false, bytes) => node.shards.receive_bundle(now, from, &bytes),
             }
         }
+
         let now_ms = now.as_nanos() / 1_000_000 + machine.wall_ms;
         let has_output = node.step(ShardTick {
             now,
@@ -203,11 +207,13 @@ impl World {
             is_clock_usable: true,
             durable: disk.log.durable(),
         });
+
         node.persist(now, disk);
         if !disk.log.durable().covers(disk.log.last_lsn()) {
             let at = self.now + Duration::from_micros(self.prng.below(self.latency_us));
             disk.flush.get_or_insert((at, disk.log.last_lsn()));
         }
+
         let mut sent = Vec::new();
         while let Some((to, message)) = node.first.raft.next_message() {
             let mut bytes = Vec::new();
@@ -223,6 +229,7 @@ impl World {
             ));
             true
         });
+
         for (to, is_first, bytes) in sent {
             self.transmit((index, usize::from(to) - 1), is_first, bytes);
         }

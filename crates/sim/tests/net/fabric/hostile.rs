@@ -15,6 +15,7 @@ fn seeds(own: Mac, card: Mac) -> Vec<Vec<u8>> {
         &udp(inside, "192.0.2.99:7", "10.88.0.2:5", b"")[14..],
     ]
     .concat();
+
     vec![
         sample_frame(own, BROADCAST_MAC),
         sample_frame(own, mac(7)),
@@ -103,6 +104,7 @@ fn a_hundred_thousand_mutated_frames_at_each_kind_of_port_do_no_harm() {
     ]
     .map(|(number, it)| site.attach(0, number, it));
     site.run_for_us(4_000_000);
+
     let bpdu = site
         .receive(Wire(1))
         .into_iter()
@@ -110,6 +112,7 @@ fn a_hundred_thousand_mutated_frames_at_each_kind_of_port_do_no_harm() {
         .unwrap();
     let card = site.exchange_arp(Wire(0), mac(99), [192, 0, 2, 99]);
     site.exchange_arp(machine, mac(1), [10, 88, 0, 2]);
+
     for host in [machine, direct, Wire(0), Wire(1), Wire(2), Wire(3)] {
         fuzz(
             &mut site,
@@ -122,6 +125,7 @@ fn a_hundred_thousand_mutated_frames_at_each_kind_of_port_do_no_harm() {
         vxlan(card, &it)
     });
     fuzz(&mut site, Wire(1), &[bpdu], &|it| it);
+
     println!("{}", site.ask(0, "netio"));
     for reason in [
         "malformed",
@@ -133,11 +137,13 @@ fn a_hundred_thousand_mutated_frames_at_each_kind_of_port_do_no_harm() {
     ] {
         assert!(site.count(0, reason) > 100, "{reason}");
     }
+
     site.run_for_us(100_000_000);
     assert_eq!(
         site.count_copies(machine, &sample_frame(mac(1), BROADCAST_MAC), Wire(1)),
         1
     );
+
     // Remove the peer. Otherwise a BPDU would always be waiting for address resolution.
     site.ask(0, "network peers remove lan 192.0.2.99");
     site.assert_no_buffers_leaked();
@@ -149,6 +155,7 @@ fn a_million_addresses_take_nothing_from_other_hosts() {
         "network create lan --uplink eth1 --uplink eth2 --uplink eth3 --subnet 10.1.0.0/24",
     ]);
     site.exchange(Wire(2), &sample_frame(mac(2), BROADCAST_MAC), Wire(3));
+
     let mut frame = sample_frame(mac(0), mac(1000));
     for number in 1000..1_001_000 {
         frame[6..12].copy_from_slice(&mac(number));
@@ -163,19 +170,23 @@ fn a_million_addresses_take_nothing_from_other_hosts() {
             );
         }
     }
+
     site.exchange(Wire(3), &sample_frame(mac(4), BROADCAST_MAC), Wire(2));
     assert_eq!(
         site.count_copies(Wire(2), &sample_frame(mac(2), mac(4)), Wire(1)),
         0,
         "a new host is learned, not flooded to"
     );
+
     let machine = site.attach(0, 5, "lan");
     site.lease(machine, mac(5));
+
     let limits = site
         .report(0, "limits | where name=PORT_ADDRESSES_MAX")
         .to_string();
     assert!(limits.contains(&(1_000_000 - 1024).to_string()), "{limits}");
     assert!(site.count(0, "no address to lease") > 700);
+
     site.run_for_us(302_000_000);
     assert!(!site.ask(0, "network bridges").contains("02:00"));
 }

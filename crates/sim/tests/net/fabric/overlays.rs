@@ -13,11 +13,13 @@ fn nodes_share_hosts_and_names_and_nobody_reads_or_replays_their_frames() {
         [site.lease(one, mac(1)), site.lease(two, mac(2))],
         [[10, 135, 1, 2], [10, 135, 2, 2]]
     );
+
     site.run_for_us(2_100_000);
     assert!(
         site.ask(0, "network bridges").contains("02:00:00:00:00:02"),
         "before it has sent anything"
     );
+
     let asking = udp(
         (mac(1), [2, 0x67, 10, 135, 0, 1]),
         "10.135.1.2:999",
@@ -25,6 +27,7 @@ fn nodes_share_hosts_and_names_and_nobody_reads_or_replays_their_frames() {
         &query("vm2"),
     );
     assert!(site.exchange(one, &asking, one)[0].ends_with(&[10, 135, 2, 2]));
+
     let frame = sample_frame(mac(1), mac(2));
     let sealed = site
         .exchange(one, &frame, Wire(1))
@@ -33,12 +36,14 @@ fn nodes_share_hosts_and_names_and_nobody_reads_or_replays_their_frames() {
         .unwrap();
     assert_eq!(site.receive(two), [&frame[..]]);
     assert!(!sealed.windows(9).any(|it| it == b"your eyes"));
+
     let mut renumbered = sealed.clone();
     *renumbered.last_mut().unwrap() += 1;
     for attack in [&sealed, &renumbered] {
         assert!(site.exchange(Wire(1), attack, two).is_empty());
     }
     assert_eq!(site.count(1, "forged or replayed"), 2);
+
     site.world.restart(1);
     site.run_for_us(3_000_000);
     site.ask(1, CREATE);
@@ -52,6 +57,7 @@ fn nodes_share_hosts_and_names_and_nobody_reads_or_replays_their_frames() {
         ),
         (1, 1)
     );
+
     site.world.crash(1);
     site.run_for_us(12_000_000);
     assert!(site.ask(0, "network").contains("configuring"));

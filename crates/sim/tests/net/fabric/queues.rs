@@ -24,6 +24,7 @@ fn offer<const N: usize>(commands: &[&str], streams: [Stream; N]) -> [(f64, u64)
         .concat(),
     );
     site.exchange(Wire(2), &sample_frame(mac(2), BROADCAST_MAC), Wire(1));
+
     let mut delays = streams.map(|_| Vec::new());
     for step in 0..2 * STEPS {
         for (port, (dscp, bytes, _)) in streams
@@ -40,6 +41,7 @@ fn offer<const N: usize>(commands: &[&str], streams: [Stream; N]) -> [(f64, u64)
             );
             site.send(Wire(1), &with_byte(frame, TOS_OFFSET, dscp << 2));
         }
+
         site.run_for_us(STEP_US);
         for frame in site.receive(Wire(2)).iter().filter(|_| step >= STEPS) {
             delays[usize::from(frame[37])]
@@ -47,6 +49,7 @@ fn offer<const N: usize>(commands: &[&str], streams: [Stream; N]) -> [(f64, u64)
         }
     }
     site.assert_no_buffers_leaked();
+
     let measured = std::array::from_fn(|index| {
         let delays = &mut delays[index];
         delays.sort_unstable();

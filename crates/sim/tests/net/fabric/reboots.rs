@@ -42,6 +42,7 @@ fn all_settings_come_back_and_deleted_ones_do_not() {
         "firewall add reject udp to fd00::1 at 1",
     ]);
     site.world.run_for(Duration::from_secs(20));
+
     let queries = [
         "network",
         "network vlans",
@@ -51,9 +52,11 @@ fn all_settings_come_back_and_deleted_ones_do_not() {
         "netio queues | match lan/one",
         "firewall list",
     ];
+
     let before = queries.map(|it| sorted_lines(&mut site, it));
     cut_power(&mut site);
     assert_eq!(queries.map(|it| sorted_lines(&mut site, it)), before);
+
     site.ask(
         0,
         "network delete web; firewall remove 1; firewall remove 1",

@@ -33,15 +33,18 @@ fn nat_lets_in_replies_and_errors_and_nothing_else() {
     let (mut site, machine, inside, outside) = web();
     let own = "10.88.0.2:5000";
     let server = "192.0.2.99:7";
+
     let request = udp(inside, own, server, b"?");
     let sent = site.exchange(machine, &request, Wire(0));
     let public = public_end(&sent[0]);
     assert_eq!(sent, routed(outside, &public, server, b"?"));
+
     let reply = udp(outside, server, &public, b"!");
     assert_eq!(
         site.exchange(Wire(0), &reply, machine),
         routed(inside, server, own, b"!")
     );
+
     let error = |macs, to: [u8; 4], about: &[u8]| {
         packet(
             macs,
@@ -59,12 +62,14 @@ fn nat_lets_in_replies_and_errors_and_nothing_else() {
         site.exchange(Wire(0), &error(outside, [192, 0, 2, 1], &sent[0]), machine),
         [with_byte(expected, TTL_OFFSET, 63)]
     );
+
     for uninvited in [
         udp(outside, "192.0.2.99:8", &public, b""),
         udp(outside, server, own, b""),
     ] {
         assert!(site.exchange(Wire(0), &uninvited, machine).is_empty());
     }
+
     assert!(
         site.exchange(machine, &udp(inside, "192.0.2.7:1", server, b""), Wire(0))
             .is_empty()
@@ -73,11 +78,13 @@ fn nat_lets_in_replies_and_errors_and_nothing_else() {
         site.exchange(machine, &with_byte(request, TTL_OFFSET, 1), machine)[0][34],
         11
     );
+
     let too_large = site.exchange(machine, &udp(inside, own, server, &[0; 1500]), machine);
     assert_eq!(
         (&too_large[0][34..36], &too_large[0][40..42]),
         (&[3, 4][..], &1500_u16.to_be_bytes()[..])
     );
+
     site.run_for_us(122_000_000);
     assert!(site.exchange(Wire(0), &reply, machine).is_empty());
 }
@@ -118,6 +125,7 @@ fn networks_share_packets_and_names_only_with_a_route() {
     let address = site.lease(other, mac(2));
     site.exchange_arp(other, mac(2), address);
     let dns_query = |name| udp(inside, "10.88.0.2:999", "10.88.0.1:53", &query(name));
+
     for (command, is_open) in [
         ("network", false),
         ("network routes add web db", true),
@@ -138,6 +146,7 @@ fn networks_share_packets_and_names_only_with_a_route() {
             is_open
         );
     }
+
     assert!(site.exchange(machine, &dns_query("VM1"), machine)[0].ends_with(&[10, 88, 0, 2]));
     let sent = site.exchange(machine, &dns_query("example.org"), Wire(0));
     let answer = udp(outside, "192.0.2.99:53", &public_end(&sent[0]), b"!");
@@ -156,6 +165,7 @@ fn a_machine_reaches_a_container_of_its_network_and_the_outside_does_not() {
     let program = rayos_sim::programs::compile("web").unwrap();
     site.world.put_file(0, "page.wasm", &program).unwrap();
     site.ask(0, "containers run page.wasm --network web --expose 81");
+
     let dns_query = udp(
         inside,
         "10.88.0.2:999",
@@ -163,6 +173,7 @@ fn a_machine_reaches_a_container_of_its_network_and_the_outside_does_not() {
         &query("page.web.internal"),
     );
     assert!(site.exchange(machine, &dns_query, machine)[0].ends_with(&[10, 88, 0, 3]));
+
     let mut is_accepted = |host, macs, ends: [[u8; 4]; 2]| {
         let syn = [
             9, 9, 0, 81, 0, 0, 0, 1, 0, 0, 0, 0, 0x50, 2, 9, 9, 0, 0, 0, 0,
@@ -170,6 +181,7 @@ fn a_machine_reaches_a_container_of_its_network_and_the_outside_does_not() {
         let answers = site.exchange(host, &packet(macs, ends.map(Into::into), 6, &syn), host);
         answers.iter().any(|it| it.get(47) == Some(&SYN_ACK))
     };
+
     assert!(!is_accepted(
         Wire(0),
         outside,

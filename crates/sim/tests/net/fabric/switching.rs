@@ -7,6 +7,7 @@ fn a_flow_is_decided_once_and_not_copied_until_its_address_ages() {
     let mut site = Site::single_node(&[
         "network create lan --uplink eth1 --uplink eth2 --uplink eth3 --ageing 10s",
     ]);
+
     let frame = sample_frame(mac(1), mac(2));
     assert_eq!(
         site.count_copies(Wire(1), &frame, Wire(3)),
@@ -17,6 +18,7 @@ fn a_flow_is_decided_once_and_not_copied_until_its_address_ages() {
         site.count_copies(Wire(2), &sample_frame(mac(2), mac(1)), Wire(3)),
         0
     );
+
     let copied = site.count(0, "copied_bytes");
     let decided = site.count(0, "decisions");
     (0..100).for_each(|_| assert_eq!(site.count_copies(Wire(1), &frame, Wire(2)), 1));
@@ -25,6 +27,7 @@ fn a_flow_is_decided_once_and_not_copied_until_its_address_ages() {
         (site.count(0, "copied_bytes"), site.count(0, "decisions")),
         (copied, decided + 1)
     );
+
     for (command, copies) in [
         ("firewall add deny udp port 9000", 0),
         ("firewall remove 1", 1),
@@ -38,10 +41,12 @@ fn a_flow_is_decided_once_and_not_copied_until_its_address_ages() {
             "{command}"
         );
     }
+
     for (now_at, not_at) in [(2, 3), (3, 2)] {
         site.exchange(Wire(now_at), &sample_frame(mac(2), mac(1)), Wire(1));
         assert_eq!(site.count_copies(Wire(1), &frame, Wire(not_at)), 0);
     }
+
     site.run_for_us(12_000_000);
     assert_eq!(site.count_copies(Wire(1), &frame, Wire(2)), 1);
     site.assert_no_buffers_leaked();
@@ -56,6 +61,7 @@ fn vlans_keep_their_frames_and_a_port_can_set_the_class() {
         "network connect lan vm3 --access 20 --class voice",
     ]);
     let machine = site.attach(0, 3, "lan");
+
     let frame = sample_frame(mac(1), BROADCAST_MAC);
     assert_eq!(
         site.exchange(Wire(2), &frame, Wire(1)),
@@ -66,6 +72,7 @@ fn vlans_keep_their_frames_and_a_port_can_set_the_class() {
         site.exchange(Wire(1), &with_vlan_tag(&frame, 20), machine),
         [&frame[..]]
     );
+
     for (wire, hopping) in [
         (2, with_vlan_tag(&frame, 20)),
         (2, with_vlan_tag(&with_vlan_tag(&frame, 20), 0)),
@@ -78,6 +85,7 @@ fn vlans_keep_their_frames_and_a_port_can_set_the_class() {
         ["VLAN not allowed", "stacked VLAN tags", "spoofed source"].map(|it| site.count(0, it)),
         [2, 1, 1]
     );
+
     let mut marked = with_vlan_tag(
         &with_byte(sample_frame(mac(3), BROADCAST_MAC), TOS_OFFSET, 46 << 2),
         20,
@@ -166,10 +174,12 @@ fn a_loop_of_three_switches_is_broken_and_heals_at_every_link() {
     });
     site.run_for_us(3_100_000);
     assert_tree(&mut site, "at first");
+
     for link in 1..=3 {
         let segment = site.segments[link].clone();
         let one = 4 * link;
         let other = 4 * link + 1;
+
         for is_up in [false, true] {
             segment.set_link(one, is_up);
             segment.set_link(other, is_up);
@@ -183,10 +193,12 @@ fn a_loop_of_three_switches_is_broken_and_heals_at_every_link() {
             assert_tree(&mut site, "after a change of the carrier");
             site.run_for_us(5_000_000);
         }
+
         segment.cut(one, other);
         segment.cut(other, one);
         site.run_for_us(6_300_000);
         assert_tree(&mut site, "after three silent hellos");
+
         segment.heal();
         site.run_for_us(2_300_000);
         assert_tree(&mut site, "after the next hello");

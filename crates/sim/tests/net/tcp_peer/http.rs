@@ -62,11 +62,13 @@ fn the_kernel_fetches_what_the_peer_serves_for_any_seed() {
         let call = lab.peer.listen(socket, PORT);
         let body = text(1 + lab.prng.below(1000) as usize);
         let answer = format!("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\n\r\n{body}");
+
         lab.type_line(&format!("net fetch http://{PEER_IP}/"));
         // Connect before enabling packet loss, because address resolution gives up after three tries.
         lab.run_until(|peer| !peer.socket(call).is_listening());
         // Four losses in a row would exceed the client's timeout.
         lab.inject_faults(&LOSSES[..2]);
+
         let mut request = Vec::new();
         let mut sent = 0;
         lab.run_until(|peer| {
@@ -79,6 +81,7 @@ fn the_kernel_fetches_what_the_peer_serves_for_any_seed() {
         });
         // Closing the connection marks the end of the body.
         lab.peer.socket(call).close();
+
         let output = lab.answer();
         assert_eq!(
             output["report"][0]["fields"]["body_bytes"],
@@ -88,6 +91,7 @@ fn the_kernel_fetches_what_the_peer_serves_for_any_seed() {
         let lines = output["report"][1]["lines"].as_array().unwrap();
         let lines: Vec<&str> = lines.iter().map(|line| line.as_str().unwrap()).collect();
         assert_eq!(lines.join("\n"), body);
+
         lab.expect_no_connection();
     }
 }

@@ -114,6 +114,7 @@ fn commands_during_boot_wait_for_the_disk() {
         rig.run_ok(line);
     }
     rig.log("said long ago");
+
     for (line, wanted) in [
         ("audit earlier --count 200", "storage keys put"),
         ("log previous", "said long ago"),
@@ -128,6 +129,7 @@ fn commands_during_boot_wait_for_the_disk() {
         let is_shown = answer.has_succeeded && answer.text.contains(wanted);
         assert!(is_shown, "{line}: {}", answer.text);
     }
+
     // The last command of a short boot is persisted.
     rig.0.power_cycle(0);
     rig.run("poweroff");
@@ -152,6 +154,7 @@ fn a_full_rollback_verifies_but_a_misplaced_sector_does_not() {
     let (first, old) = log_sectors(&rig.0.machine(0).disks[0]);
     rig.run("device quota set 64 network-out 2MB");
     rig.quiesce();
+
     rig.0.crash(0);
     for (index, sector) in old.chunks(SECTOR_BYTES).enumerate() {
         let disk = &mut rig.0.machine(0).disks[0];
@@ -159,10 +162,12 @@ fn a_full_rollback_verifies_but_a_misplaced_sector_does_not() {
     }
     rig.0.restart(0);
     rig.quiesce();
+
     // As documented, only an external anchor reveals a rollback.
     rig.run_ok("audit verify");
     let earlier = rig.run("audit earlier --count 200").text;
     assert!(earlier.contains("to 1000000") && !earlier.contains("to 2000000"));
+
     // A misplaced sector is detected.
     let (_, now) = log_sectors(&rig.0.machine(0).disks[0]);
     let mut sectors = now.chunks(SECTOR_BYTES);
@@ -174,6 +179,7 @@ fn a_full_rollback_verifies_but_a_misplaced_sector_does_not() {
             disk.tamper(first + index as u64, |bytes| bytes.copy_from_slice(&other));
         }
     }
+
     let verified = rig.run("audit verify");
     assert!(!verified.has_succeeded, "{}", verified.text);
 }

@@ -24,6 +24,7 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
         rig.run_ok(line);
     }
     rig.log("said once");
+
     for (round, seconds) in [(2, 5), (3, 200)] {
         // A commit that fails stops the pool, so let it commit the logged writes first.
         rig.0.run_for(Duration::from_secs(6));
@@ -31,14 +32,17 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
         rig.run(&format!("device quota set 64 network-out {round}MB"));
         rig.0.run_for(Duration::from_secs(seconds));
         assert_contains(&rig.run("storage logs").text, "disk failed");
+
         rig.0.machine(0).disks[0].set_mode(DiskMode::Healthy);
         rig.0.run_for(Duration::from_secs(70));
         let logs = rig.run("storage logs").text;
         // Count the rows, excluding the heading.
         let all = logs.trim_end().lines().count() - 1;
         assert_eq!(count(&logs, " open "), all, "{logs}");
+
         assert_contains(&rig.run("storage keys get box before").text, "acknowledged");
         rig.run_ok(&format!("storage keys put box round-{round} goes-on"));
+
         assert_eq!(rig.field("audit status", "earlier boots"), "0");
         assert_eq!(rig.field("audit status", "entries missed"), "0");
         let verified = rig.run("audit verify");
@@ -48,8 +52,10 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
             verified.text
         );
     }
+
     rig.log("said behind");
     rig.crash();
+
     let earlier = rig.run("audit earlier --count 256").text;
     for round in 1..=3 {
         let wanted = format!("to {round}000000 bytes/s");
@@ -57,6 +63,7 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
     }
     assert_eq!(rig.field("audit status", "earlier boots"), "1");
     assert_contains(&rig.run("storage keys get box round-3").text, "goes-on");
+
     let previous = rig.run("log previous").text;
     assert_eq!(count(&previous, "said once"), 1, "{previous}");
     assert_eq!(count(&previous, "said behind"), 1, "{previous}");

@@ -33,6 +33,7 @@ impl Projects {
         lab.run(
             "schedule run blog-image.wasm --name blog-idle --project blog -m 128K --replicas 0",
         );
+
         let mut admin = DockerClient::connect(&mut lab.world, 0);
         for (line, mut body) in [
             (
@@ -45,9 +46,11 @@ impl Projects {
             body["Labels"] = json!({"com.docker.compose.project": "blog"});
             admin.expect(&mut lab.world, line, &body.to_string(), 201);
         }
+
         let token = create_user(&mut lab, "al", "--role operator --project shop", 1);
         let insider = connect(&mut lab, &token);
         lab.wait_ms(2000);
+
         Self {
             lab,
             admin,
@@ -92,6 +95,7 @@ impl Projects {
                 &json!({"Container": name}),
             );
         }
+
         for name in references("blog_lan", &network) {
             for line in [
                 "GET /networks/*",
@@ -103,6 +107,7 @@ impl Projects {
             }
             self.expect_refusal(CREATE, &container_with("NetworkMode", name.into()));
         }
+
         for name in references("blog-image", &image) {
             let lines = "GET /images/*/json, GET /images/*/history, GET /images/*/get, GET /images/get?names=*, \
                 POST /images/*/tag?repo=mine, DELETE /images/*?force=1";
@@ -111,10 +116,12 @@ impl Projects {
             }
             self.expect_refusal(CREATE, &json!({"Image": name}));
         }
+
         for name in ["blog_data", "blog-data"] {
             self.expect(&format!("GET /volumes/{name}"), "", 404);
             self.expect(&format!("DELETE /volumes/{name}"), "", 404);
         }
+
         let labelled = json!({"Name": "new", "Labels": {"com.docker.compose.project": "blog"}});
         self.expect_refusal("POST /volumes/create", &labelled);
         self.expect_refusal("POST /networks/create", &labelled);

@@ -233,6 +233,7 @@ impl Bench {
         let Some(mut reading) = self.reading.take() else {
             return;
         };
+
         let is_ready = self.log.is_read_ready();
         let end = self.log.poll_read(&mut |lsn, record| {
             reading.got.push((lsn.0, record.to_vec()));
@@ -245,6 +246,7 @@ impl Bench {
             self.reading = Some(reading);
             return;
         };
+
         match end {
             LogReadOutcome::Through(next) => {
                 let from = reading.from;

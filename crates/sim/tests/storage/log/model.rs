@@ -96,6 +96,7 @@ impl Model {
             let is_needed = self.durable >= self.keep_from;
             return is_needed.then(|| format!("nothing is left of {self:?}"));
         };
+
         let first = *first as usize;
         let last = first + recovered.len() - 1;
         let numbers = recovered.iter().map(|(lsn, _)| *lsn as usize);
@@ -111,6 +112,7 @@ impl Model {
                 self.durable
             ));
         }
+
         let is_version = |version: &&Vec<Vec<u8>>| {
             let records = version.get(first - 1..last);
             records

@@ -98,6 +98,7 @@ fn commands_for_local_workloads_say_where_a_service_runs() {
     world.exec_ok(2, RUN);
     world.exec_ok(2, "schedule vm guest kernel=vmlinuz mem=64");
     visit(world, 1);
+
     for (command, place, advice) in [
         (
             "containers logs -f app-1",
@@ -120,6 +121,7 @@ fn commands_for_local_workloads_say_where_a_service_runs() {
         assert_contains(&error, advice);
     }
     world.exec_ok(0, "containers logs app-1");
+
     // Other things may have the name of a service.
     world.exec_ok(2, "containers secrets create app motto");
     world.exec_ok(2, "containers create app.wasm");

@@ -147,6 +147,7 @@ fn bound_services_start_in_order_and_can_be_changed_without_a_quorum() {
     let mut site = Site::new(3);
     assert_eq!(site.apply("containers", SHOP), STARTED);
     site.wait(3000);
+
     site.world.crash(1);
     site.world.crash(2);
     site.world.power_cycle(0);
@@ -155,10 +156,12 @@ fn bound_services_start_in_order_and_can_be_changed_without_a_quorum() {
         &site.answer("containers show shop-web"),
         "waiting for shop-db",
     );
+
     site.wait(4000);
     assert_contains(&site.fetch(1, 8080, GET), "hello");
     let logs = site.answer("containers logs shop-migrate");
     assert_eq!(logs.matches("200 OK").count(), 1, "{logs}");
+
     for (line, view, part) in [
         (
             "schedule scale shop-web 0",
@@ -329,6 +332,7 @@ fn a_project_stops_in_reverse_order_and_starts_again_without_its_job() {
     ] {
         let mut site = Site::new(1);
         assert_eq!(site.apply(command, SHOP), STARTED);
+
         site.world.feed(0, b"project stop shop\n");
         let mut history = Vec::new();
         site.world.run_until(Duration::from_secs(6), |world| {
@@ -344,15 +348,18 @@ fn a_project_stops_in_reverse_order_and_starts_again_without_its_job() {
             }));
             false
         });
+
         history.dedup();
         assert!(
             history.ends_with(&[[false, true], [false, false]]),
             "{history:?}"
         );
+
         site.world.serial(0).take_output();
         site.world.power_cycle(0);
         site.wait(3000);
         assert_contains(&site.answer("project list"), "3 0 stopped");
+
         assert_eq!(
             site.answer("project start project:shop"),
             "started shop-db unchanged shop-migrate started shop-web"

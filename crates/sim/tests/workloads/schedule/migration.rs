@@ -81,9 +81,11 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
     let lan = Segment::new(0);
     let mut history = History::default();
     let mut world = cluster_with(&lan, &programs::compile("pulse").unwrap(), "--exclusive");
+
     // With node 3 as leader, the other two exchange only migration messages.
     world.exec(2, "raft transfer 3");
     history.record(&mut world, 1);
+
     world.feed(2, b"schedule migrate one 2\n");
     let mut ticks = BTreeSet::new();
     world.run_until(Duration::from_secs(1), |world| {
@@ -94,6 +96,7 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
     if ticks.len() <= tick {
         return Err(ticks.len());
     }
+
     let cut = |one, other| {
         lan.cut(one, other);
         lan.cut(other, one);
@@ -106,11 +109,13 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
     if !matches!(failure, Failure::Reboot(_)) {
         history.record(&mut world, 7);
     }
+
     match failure {
         Failure::Crash(node) | Failure::Reboot(node) => world.restart(node),
         _ => lan.heal(),
     }
     history.record(&mut world, 5);
+
     let before = history.output_bytes.clone();
     let last = *history.sequence.last().unwrap();
     history.record(&mut world, 1);
@@ -119,6 +124,7 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
         status.contains("running") && history.output_bytes[&last] > before[&last],
         "{status}"
     );
+
     for node in (0..3).filter(|it| *it != last.0) {
         assert_eq!(world.exec_ok(node, "containers"), "none\n");
     }

@@ -88,11 +88,13 @@ fn each_change_and_move_is_shown_once_with_its_reason() {
         "schedule run web.wasm --name app --expose 80 --exclusive",
     );
     world.run_for(Duration::from_secs(2));
+
     let first = node_of(&mut world, "app-1");
     world.crash(first - 1);
     world.run_for(Duration::from_secs(6));
     world.restart(first - 1);
     world.run_for(Duration::from_secs(3));
+
     let second = node_of(&mut world, "app-2");
     for line in [
         format!("drain {second}").as_str(),
@@ -113,9 +115,11 @@ fn each_change_and_move_is_shown_once_with_its_reason() {
         );
         world.run_for(Duration::from_secs(1));
     }
+
     // Replaying the log must record nothing again.
     world.power_cycle(2);
     world.run_for(Duration::from_secs(3));
+
     let timeline = world.exec_ok(2, "cluster timeline");
     assert_each_once(
         &timeline,
@@ -139,6 +143,7 @@ fn each_change_and_move_is_shown_once_with_its_reason() {
     );
     assert_contains(&timeline, "node 3 booted");
     assert!(!timeline.contains("hidden"), "{timeline}");
+
     let moves = world.exec_ok(1, &format!("cluster timeline --kind moved --node {second}"));
     assert!(
         moves.contains("drained") && !moves.contains("deleted"),

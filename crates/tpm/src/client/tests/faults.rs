@@ -380,6 +380,7 @@ fn every_job_completes_whatever_the_tpm_responds() {
     let jobs = recorded_jobs();
     let mut good = 0;
     let mut bad = 0;
+
     for seed in 0..SEEDS {
         let mut prng = Prng::new(seed);
         let job = jobs[seed as usize % jobs.len()].clone();
@@ -394,6 +395,7 @@ fn every_job_completes_whatever_the_tpm_responds() {
                 Ok(mutate(&mut port_prng, response))
             }
         }));
+
         let mut client = TpmClient::new(SEED);
         let ended = run_job(&mut client, &mut port, Instant::ZERO, job.clone());
         assert!(ended.at <= Instant::ZERO + TIMEOUT, "seed {seed}");
@@ -401,6 +403,7 @@ fn every_job_completes_whatever_the_tpm_responds() {
             Ok(_) => good += 1,
             Err(_) => bad += 1,
         }
+
         // The client is still in a defined state: the next job completes too.
         let next = run_job(&mut client, &mut port, ended.at, job);
         assert!(next.at <= ended.at + TIMEOUT, "seed {seed}");
@@ -410,6 +413,7 @@ fn every_job_completes_whatever_the_tpm_responds() {
             TpmClientState::Ready | TpmClientState::Failed(_)
         ));
     }
+
     // Successes and failures must both be frequent, or the test proves nothing.
     assert!(good > 1000 && bad > 1000, "{good} good, {bad} bad");
 }

@@ -32,6 +32,7 @@ fn every_job_matches_the_swtpm_recording() {
     assert!(matches!(&results[3], Ok(TpmOutput::Random(bytes)) if bytes.len() == 32));
     assert_eq!(results[6], Err(missing));
     assert_eq!(results[7], Ok(TpmOutput::NvStored { is_new: true }));
+
     let loaded = |at: usize| match &results[at] {
         Ok(TpmOutput::NvLoaded(bytes)) => (bytes.len(), bytes[0], bytes[255]),
         other => panic!("{other:?}"),
@@ -39,6 +40,7 @@ fn every_job_matches_the_swtpm_recording() {
     assert_eq!(loaded(8), (256, 1, 0x5a));
     assert_eq!(results[9], Ok(TpmOutput::NvStored { is_new: false }));
     assert_eq!(loaded(10), (256, 9, 9));
+
     let message = |at: usize| format!("{}", results[at].clone().unwrap_err());
     assert_eq!(
         message(11),
@@ -49,6 +51,7 @@ fn every_job_matches_the_swtpm_recording() {
         message(13),
         "PCR_Extend: the TPM refused the command (code 0x184, handle 1)"
     );
+
     assert_eq!(client.state, TpmClientState::Ready);
     assert_eq!(client.identity.manufacturer.as_str(), "IBM");
     assert_eq!(client.identity.vendor.as_str(), "SW   TPM");
@@ -60,6 +63,7 @@ fn every_job_matches_the_swtpm_recording() {
         (client.banks.active.iter().count(), client.banks.unknown),
         (4, 0)
     );
+
     // No command is retried, because the key is exempt from dictionary attack protection.
     assert_eq!(
         (client.counters.retries, client.counters.jobs_failed),

@@ -122,6 +122,7 @@ fn every_recorded_response_round_trips() {
             assert_eq!(reencoded, bytes[..]);
             continue;
         }
+
         seen.insert(code.number());
         let has_handle = matches!(code, Code::CreatePrimary | Code::StartAuthSession);
         let parts = response.parts(usize::from(has_handle)).unwrap();
@@ -179,8 +180,10 @@ fn every_recorded_response_round_trips() {
             }
             _ => Vec::new(),
         };
+
         assert_eq!(reencoded, parameters, "{}", code.name());
     }
+
     assert_eq!(seen.len(), Code::ALL.len(), "an answer without a golden");
 }
 

@@ -23,6 +23,7 @@ fn exchanges() -> std::vec::Vec<(Session, Code, std::vec::Vec<u8>, std::vec::Vec
         let packet = CommandPacket::new_checked(&command).unwrap();
         let code = Code::from_number(packet.code).unwrap();
         let response = ResponsePacket::new_checked(&response_bytes).unwrap();
+
         match code {
             Code::StartAuthSession => {
                 let parts = response.parts(1).unwrap();
@@ -46,6 +47,7 @@ fn exchanges() -> std::vec::Vec<(Session, Code, std::vec::Vec<u8>, std::vec::Vec
             _ => {}
         }
     }
+
     found
 }
 

@@ -167,15 +167,18 @@ impl AttackSite {
             let output = self.exec(container, &forge)?;
             ensure!(output.matches("Sent 1 probe").count() == 2, "{output}");
             ensure!(output.contains("1 packets transmitted"), "{output}");
+
             self.expect_victim_serves()?;
             self.exec(container, &format!("ip addr del {source}/32 dev eth0"))?;
         }
+
         // These take the same paths, so they arrive after the forged ones would.
         self.exec(
             ATTACKER,
             &format!("ping -c1 -W60 {HOST}; ping -c1 -W60 {peer}"),
         )?;
         self.exec(INMATE, &format!("ping -c1 -W60 {peer}"))?;
+
         let at_host = lab::shell(&self.lab, COUNT_PINGS)?;
         let at_peer = self.exec(PEER, COUNT_PINGS)?;
         let at_victim = self.exec(VICTIM, COUNT_PINGS)?;

@@ -63,11 +63,13 @@ fn a_container_reaches_its_peers_and_the_outside_but_nothing_else() -> Result<()
     // The mesh stands in for a name server.
     plan.machine = plan.machine.setting("dns=10.0.2.15");
     let mut site = RegistrySite::boot_with(plan, 768)?;
+
     site.put_file("net.yml", PROJECT)?;
     site.run("containers apply net.yml")?;
     site.run("containers run busybox:1 --name other --key-prefix a:")?;
     site.wait_for_page("web", 8081, PAGE)?;
     site.wait_for("containers logs net-web", "10.0.2.2]")?;
+
     let (port, _) = serve_once(b"from outside".into())?;
     let outside = format!("wget -qO- 10.0.2.2:{port}");
     let address = site.nodes.run("containers exec net-web hostname -i")?;
@@ -103,8 +105,10 @@ fn a_container_reaches_its_peers_and_the_outside_but_nothing_else() -> Result<()
         let line = format!("containers exec -u root {name} -- {command}");
         site.expect(&line, is_ok, text)?;
     }
+
     call_own_host_name(&mut site)?;
     talk_to_webassembly(&mut site)?;
+
     site.run("containers stop net-web")?;
     site.expect("containers exec net-inner -- wget -qO- web", false, REFUSED)
 }

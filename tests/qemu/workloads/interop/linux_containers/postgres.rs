@@ -140,6 +140,7 @@ fn postgresql_keeps_every_committed_row_when_its_node_or_all_are_killed() -> Res
     let mut site = boot_with_database()?;
     let mut client = PostgresClient::connect(&mut site, 1)?;
     client.query("create table t (id uuid primary key)")?;
+
     let mut committed = BTreeSet::new();
     let mut kills_in_commit = 0;
     for kill in 1..=KILLS {
@@ -150,27 +151,32 @@ fn postgresql_keeps_every_committed_row_when_its_node_or_all_are_killed() -> Res
         if kills_all {
             victims.extend([neighbour, neighbour % 3 + 1]);
         }
+
         // Connections through the victim end with it.
         client = PostgresClient::connect(&mut site, victim)?;
         committed.extend(client.insert_until(|| crash(&mut site, &victims))?);
         if kills_all {
             site.nodes.cluster.start(&victims)?;
         }
+
         client = PostgresClient::connect(&mut site, neighbour)?;
         let found = row_ids(&client.query("select id from t")?);
         let lost = Vec::from_iter(committed.difference(&found));
         ensure!(lost.is_empty(), "kill {kill} of {victims:?} lost {lost:?}");
+
         // Such a row shows that the kill came between its commit record and the answer.
         let unacknowledged = found.len() - committed.len();
         if unacknowledged > 0 {
             kills_in_commit += 1;
         }
         println!("kill {kill} of {victims:?}: {unacknowledged} rows were not acknowledged");
+
         committed = found;
         if !kills_all {
             site.nodes.cluster.start(&victims)?;
         }
     }
+
     ensure!(kills_in_commit > 0, "no kill interrupted a commit");
     client.amcheck()
 }
