@@ -1,10 +1,91 @@
 //! The order in which services start.
 //!
 //! A dependency only holds back the start of a replica. One that runs is not stopped when its dependency fails.
+//!
+//! Docker's Compose client orders the starts that it requests, and leaves `depends_on` in a label of each container.
+//! The cluster follows that label only when it *resumes* a container: when it starts the container again on its own,
+//! after a failover, a reboot or a drain. Nobody has validated the label, so the work and the wait are both bounded.
 
 use super::state::{Dependency, DependencyCondition, Replica, ScheduleState, ServiceTemplate};
+use alloc::collections::VecDeque;
+use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::sorted::SortedSet;
+use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_base::time::Duration;
+
+/// How long a container that is resumed waits for its dependencies. Then it starts without them.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(120);
+/// The most dependencies that are read from one label, and that one container waits for when it is resumed.
+const RESUME_DEPENDENCIES_MAX: usize = 32;
+
+/// A container that Docker's Compose client has created for a service of its file.
+pub struct ComposeContainer {
+    /// The name of the container's retained service.
+    pub name: String,
+    pub project: String,
+    /// The name of the service in the Compose file.
+    pub service: String,
+    /// The label `com.docker.compose.depends_on`, such as `db:service_healthy:false,cache:service_started:true`.
+    pub depends_on: String,
+}
+
+/// Resolves the containers' labels for `DesiredState::resume_after`. A label reaches only its own project.
+pub fn resume_order(containers: &[ComposeContainer]) -> SortedMap<String, Vec<Dependency>> {
+    let mut order = SortedMap::new();
+    for container in containers {
+        let mut dependencies = Vec::new();
+        for entry in container
+            .depends_on
+            .split(',')
+            .take(RESUME_DEPENDENCIES_MAX)
+        {
+            let mut fields = entry.split(':');
+            let service = fields.next().unwrap_or_default();
+            let condition = match fields.next() {
+                Some("service_healthy") => DependencyCondition::Ready,
+                Some("service_completed_successfully") => DependencyCondition::Completed,
+                _ => DependencyCondition::Started,
+            };
+
+            let named = containers
+                .iter()
+                .filter(|it| it.service == service && it.project == container.project);
+            let room = RESUME_DEPENDENCIES_MAX - dependencies.len();
+            dependencies.extend(named.take(room).map(|it| Dependency {
+                service: it.name.clone(),
+                condition,
+            }));
+        }
+        order.insert(container.name.clone(), dependencies);
+    }
+    order
+}
+
+/// Returns the first service that a retained replica must still wait for, if the replica is being resumed and has
+/// already waited for `waited`. A start that a client has requested waits for nothing.
+pub fn awaited_on_resume<'a>(
+    state: &'a ScheduleState,
+    replica: &Replica,
+    waited: Duration,
+) -> Option<&'a str> {
+    if !state.plan.retained_of(replica)?.has_started() || waited >= RESUME_TIMEOUT {
+        return None;
+    }
+
+    let order = &state.desired.resume_after;
+    let mut queue = VecDeque::from_iter(order.get(&replica.service)?);
+    for _ in 0..RESUME_DEPENDENCIES_MAX {
+        let dependency = queue.pop_front()?;
+        if !is_met(state, dependency) {
+            return Some(&dependency.service);
+        }
+        // A finished job does not run again, so the replica itself waits for the job's dependencies.
+        if dependency.condition == DependencyCondition::Completed {
+            queue.extend(order.get(&dependency.service).into_iter().flatten());
+        }
+    }
+    None
+}
 
 /// Returns the indices of `services` with dependencies first, or the index of one that leads to a cycle.
 pub fn start_order(services: &[(&str, &[Dependency])]) -> Result<Vec<usize>, usize> {

@@ -31,6 +31,8 @@ pub struct RetainedReplica {
     pub status: RunStatus,
     /// Whether its service has asked for a replica ever since that request.
     was_enabled: bool,
+    /// The value of `status.starts` when the planner accepted the request.
+    starts_before_request: u32,
 }
 
 /// What a node does with a retained replica.
@@ -58,6 +60,11 @@ impl RetainedReplica {
         } else {
             RunAction::Run
         }
+    }
+
+    /// Whether the program has started for the current request, so that no client waits for any further start.
+    pub(crate) const fn has_started(&self) -> bool {
+        self.status.starts > self.starts_before_request
     }
 
     fn on_report(&mut self, report: &NodeReport, is_gone: bool, is_leaving: bool) {
@@ -96,6 +103,7 @@ impl RetainedReplica {
             number = number.max(request.number);
             self.was_enabled = is_enabled;
             self.is_wanted = is_enabled;
+            self.starts_before_request = self.status.starts;
         } else if is_new || !is_enabled {
             self.was_enabled = false;
             self.is_wanted = false;

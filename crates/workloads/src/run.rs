@@ -124,6 +124,7 @@ pub struct RunRequest {
     pub container: u64,
     /// Each higher number starts it once.
     pub number: u32,
+    /// Whether a run goes on after its node has failed, rebooted or been drained.
     pub has_restart_policy: bool,
     pub stop: StopOptions,
 }

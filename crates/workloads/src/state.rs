@@ -29,7 +29,7 @@ pub const DESIRED_STATE: &str = "schedule:requests";
 const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
 /// The format version, stored as the first byte of every value. Change it when the types in `state.rs` change.
-const FORMAT: u8 = 8;
+const FORMAT: u8 = 9;
 
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
@@ -260,6 +260,8 @@ pub struct DesiredState {
     pub retained: SortedMap<String, RunRequest>,
     /// The services that run on a schedule. They have no replicas between their runs.
     pub jobs: SortedSet<String>,
+    /// What each retained service waits for when the cluster starts it again; see `dependency`.
+    pub resume_after: SortedMap<String, Vec<Dependency>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

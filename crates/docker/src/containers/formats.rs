@@ -134,7 +134,7 @@ fn restart_value(policy: &Value) -> Result<Option<String>, ApiError> {
 
 fn restart_json(value: &str) -> Value {
     let (name, count) = match value {
-        "" | "never" => ("no", ""),
+        "" | "never" | "on-node-failure" => ("no", ""),
         "unless-stopped" => ("always", ""),
         _ => value.split_once(':').unwrap_or((value, "")),
     };

@@ -65,7 +65,11 @@ fn fields_come_back_as_they_were_given_and_only_other_spellings_are_stored() {
 fn a_spelling_does_not_hide_a_change_in_the_shell() {
     let mut config =
         parse(r#"{"HostConfig":{"RestartPolicy":{"Name":"unless-stopped"}}}"#).unwrap();
-    for (policy, shown) in [("always", "unless-stopped"), ("never", "no")] {
+    for (policy, shown) in [
+        ("always", "unless-stopped"),
+        ("never", "no"),
+        ("on-node-failure", "no"),
+    ] {
         config.options[0].1 = policy.into();
         assert_eq!(config.host_config_json()["RestartPolicy"]["Name"], shown);
     }

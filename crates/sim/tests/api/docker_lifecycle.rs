@@ -76,9 +76,16 @@ fn a_short_job_is_removed_without_losing_its_events_or_its_exit_code() {
 #[test]
 fn only_containers_with_a_restart_policy_run_again_after_a_power_cut() {
     let world = &mut cluster("sleep");
-    let service = r#"{"Image":"app","Cmd":["x"],"Labels":{"com.docker.compose.oneoff":"False"}}"#;
-    let created = call(world, "POST /containers/create?name=once", service, 201);
-    assert_contains(&created["Warnings"].to_string(), "add restart");
+    let service = json!({
+        "Image": "app", "Cmd": ["x"], "Labels": { "com.docker.compose.oneoff": "False" },
+        "HostConfig": { "RestartPolicy": { "Name": "no" } },
+    });
+    call(
+        world,
+        "POST /containers/create?name=once",
+        &service.to_string(),
+        201,
+    );
     create(
         world,
         "ever",
@@ -122,6 +129,73 @@ fn only_containers_with_a_restart_policy_run_again_after_a_power_cut() {
         call(world, "GET /containers/json?all=1", "", 200),
         json!([])
     );
+}
+
+/// Creates and starts a container as Compose does for a service without `restart`.
+fn compose_up(world: &mut World, service: &str, image: &str, depends_on: &str) {
+    let body = json!({
+        "Image": image,
+        "Cmd": ["x"],
+        "HostConfig": { "Memory": 1 << 20, "RestartPolicy": { "Name": "" } },
+        "Labels": {
+            "com.docker.compose.project": "shop",
+            "com.docker.compose.service": service,
+            "com.docker.compose.oneoff": "False",
+            "com.docker.compose.depends_on": depends_on,
+        },
+    });
+    let line = format!("POST /containers/create?name={service}");
+    call(world, &line, &body.to_string(), 201);
+    call(world, &format!("POST /containers/{service}/start"), "", 204);
+}
+
+/// The time of day at which a container last started, in seconds.
+fn started_at(world: &mut World, name: &str) -> f64 {
+    let shown = call(world, &format!("GET /containers/{name}/json"), "", 200);
+    let text = shown["State"]["StartedAt"].as_str().unwrap();
+    let (_, time) = text.trim_end_matches('Z').split_once('T').unwrap();
+    let fields = time.split(':').map(|it| it.parse::<f64>().unwrap());
+    fields.fold(0.0, |sum, field| sum * 60.0 + field)
+}
+
+#[test]
+fn compose_services_without_restart_outlive_their_node_and_a_power_cut_in_order() {
+    let world = &mut cluster("sleep");
+    let job = programs::compile("hello").unwrap();
+    world.put_file(2, "job.wasm", &job).unwrap();
+    world.exec_ok(2, "schedule run job.wasm --name other --replicas 0");
+
+    // All start on the first node.
+    world.exec_ok(2, "cluster drain 2; cluster drain 3");
+    compose_up(world, "db", "app", "");
+    compose_up(world, "migrate", "job", "db:service_healthy:false");
+    call(world, "POST /containers/migrate/wait", "", 200);
+    let depends_on = "migrate:service_completed_successfully:false";
+    compose_up(world, "web", "app", depends_on);
+    world.exec_ok(2, "cluster undrain 2; cluster undrain 3");
+    world.run_for(Duration::from_secs(3));
+
+    let shown = call(world, "GET /containers/web/json", "", 200);
+    assert_eq!(shown["HostConfig"]["RestartPolicy"]["Name"], "no");
+    let migrated = started_at(world, "migrate");
+
+    for is_power_cut in [false, true] {
+        let before = started_at(world, "web");
+        if is_power_cut {
+            (1..3).for_each(|node| world.crash(node));
+            (0..3).for_each(|node| world.restart(node));
+        } else {
+            world.crash(0);
+        }
+        world.run_for(Duration::from_secs(12));
+
+        let states = ["db", "migrate", "web"].map(|it| state_of(world, it));
+        assert_eq!(states, ["running", "exited", "running"]);
+        let [db, migrate, web] = ["db", "migrate", "web"].map(|it| started_at(world, it));
+        assert_eq!(migrate, migrated);
+        // A program counts as ready once it has run for 0.3 s.
+        assert!(before < db && db + 0.25 < web, "{before} {db} {web}");
+    }
 }
 
 #[test]

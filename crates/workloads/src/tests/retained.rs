@@ -2,9 +2,11 @@
 
 use super::model::{Bug, Model, STEPS_PER_S};
 use super::runs::service;
+use crate::dependency::{ComposeContainer, awaited_on_resume, resume_order};
 use crate::retained::RetainedReplica;
 use crate::run::{EXIT_LOST, RunState};
 use rayos_base::prng::Prng;
+use rayos_base::time::Duration;
 
 fn create(model: &mut Model, name: &str, has_restart_policy: bool, volumes: &[&str]) {
     let mut new = service(name, 0, 10);
@@ -162,4 +164,77 @@ fn a_later_container_can_share_the_volumes_of_several_that_cannot_move() {
         settle(&mut model);
         assert_eq!(["a", "b", "c"].map(|it| model.running(it).count()), [1; 3]);
     }
+}
+
+fn compose_container(project: &str, service: &str, depends_on: &str) -> ComposeContainer {
+    ComposeContainer {
+        name: format!("{project}-{service}"),
+        project: project.into(),
+        service: service.into(),
+        depends_on: depends_on.into(),
+    }
+}
+
+#[test]
+fn a_label_names_a_bounded_number_of_containers_of_its_own_project() {
+    let order = resume_order(&[
+        compose_container("a", "db", ""),
+        compose_container("a", "web", "absent:service_started:false,:,db"),
+        compose_container("a", "greedy", &"db:service_healthy:false,".repeat(1000)),
+        compose_container("b", "web", "db,a-db"),
+    ]);
+    let counts = ["a-db", "a-web", "a-greedy", "b-web"].map(|it| order.get(it).unwrap().len());
+    assert_eq!(counts, [0, 1, 32, 0]);
+}
+
+#[test]
+fn only_the_clusters_own_start_waits_and_not_for_ever() {
+    // The finished job leads to the database, and to a cycle.
+    let order = resume_order(&[
+        compose_container("a", "db", ""),
+        compose_container(
+            "a",
+            "job",
+            "job:service_completed_successfully,db:service_healthy",
+        ),
+        compose_container("a", "web", "job:service_completed_successfully:false"),
+    ]);
+    let mut model = Model::new(Prng::new(1), 3, None);
+    for name in ["a-db", "a-job", "a-web"] {
+        create(&mut model, name, true, &[]);
+    }
+    // The database fits on no node.
+    model.update_desired(|desired| {
+        desired.resume_after = order;
+        let db = desired.services.get_mut("a-db").unwrap();
+        db.template.needs.resources.memory_bytes = 1000;
+    });
+    start(&mut model, "a-db");
+
+    let awaited = |model: &Model, waited_s: u64| {
+        let state = &model.nodes[0].state;
+        let web = state.plan.staying_replicas("a-web").next().unwrap();
+        awaited_on_resume(state, web, Duration::from_secs(waited_s)).map(String::from)
+    };
+    for run in 1..=2 {
+        start(&mut model, "a-web");
+        let is_placed = |model: &Model| {
+            let web = model.nodes[0].state.plan.retained.get("a-web");
+            web.is_some_and(|it| it.status.run == run)
+        };
+        for _ in 0..12 * STEPS_PER_S {
+            if !is_placed(&model) {
+                model.step(false);
+            }
+        }
+        assert_eq!(awaited(&model, 0), None);
+
+        settle(&mut model);
+        assert_eq!(awaited(&model, 0).as_deref(), Some("a-db"));
+        assert_eq!(awaited(&model, 120), None);
+    }
+
+    model.update_desired(|desired| desired.services.get_mut("a-db").unwrap().replicas = 0);
+    settle(&mut model);
+    assert_eq!(awaited(&model, 0), None);
 }

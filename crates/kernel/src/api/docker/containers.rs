@@ -1,8 +1,7 @@
 //! The endpoints for creating and updating containers.
 
 use super::exchange::Exchange;
-use super::{Lookup, images, inspect, mounts, networking};
-use crate::cluster::Cluster;
+use super::{images, inspect, mounts, networking};
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use crate::workloads::containers::catalog::FoundImage;
 use crate::workloads::containers::run_options::take_placement;
@@ -19,9 +18,6 @@ use rayos_docker::containers::{
 };
 use rayos_docker::{ApiError, ContainerRoute, SHORT_ID_DIGITS, StatusCode, json};
 use serde_json::{Value, json};
-
-const NO_RESTART_POLICY: &str =
-    "it stays down if its node fails or is updated; add restart: unless-stopped";
 
 pub(super) async fn handle(
     cx: &mut TaskContext,
@@ -93,10 +89,6 @@ async fn create(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
     Box::pin(new.store(cx, exchange, &change, &body, &mounts)).await?;
     new.warnings
         .extend(Box::pin(mounts.warnings(cx, &new.record.id[..SHORT_ID_DIGITS])).await);
-    let has_peers = cx.with(|kernel, _| kernel.get::<Cluster>().peers().next().is_some());
-    if has_peers && lacks_restart_policy(&body) {
-        new.warnings.push(NO_RESTART_POLICY.into());
-    }
     let answer = json!({ "Id": new.record.id, "Warnings": new.warnings });
     exchange.reply_json(StatusCode::CREATED, &answer);
     Ok(())
@@ -105,9 +97,12 @@ async fn create(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
 /// Whether the request creates a container for a Compose service that has no `restart` key. An explicit `restart: "no"`
 /// does not count, because the user has decided.
 fn lacks_restart_policy(body: &Value) -> bool {
-    let policy = json::field(json::field(body, "HostConfig"), "RestartPolicy");
     let is_service = json::field(body, "Labels")["com.docker.compose.oneoff"] == "False";
-    is_service && json::text(policy, "Name").is_ok_and(str::is_empty)
+    is_service && restart_policy_name(json::field(body, "HostConfig")).is_empty()
+}
+
+fn restart_policy_name(host_config: &Value) -> &str {
+    json::text(json::field(host_config, "RestartPolicy"), "Name").unwrap_or_default()
 }
 
 async fn project_of(
@@ -158,6 +153,10 @@ impl NewContainer {
         let mut settings = ContainerSettings::parse(&image.name, &[])?;
         settings.digest = image.digest;
         settings.apply_run_options(&config.options, ContainerOptions::All)?;
+        // The cluster looks like one Docker host, and that host has not stopped when one of its nodes fails.
+        if lacks_restart_policy(body) && !record.auto_remove {
+            settings.restart = RestartPolicy::OnNodeFailure;
+        }
         if image.is_linux {
             settings.pin_reservation();
             if settings.hostname.is_none() {
@@ -236,6 +235,10 @@ async fn update(
             let old = inspect::config_of(settings, &record.annotations);
             let update = old.into_update(&body).map_err(|it| to_failure(&it))?;
             settings.apply_run_options(&update.options, ContainerOptions::Changeable)?;
+            // The update omits this change, because `OnNodeFailure` also reads as `no`.
+            if restart_policy_name(&body) == "no" {
+                settings.restart = RestartPolicy::Never;
+            }
             record.annotations = update.annotations;
             warnings = update.warnings;
             check(settings, record, view.is_linux)

@@ -312,7 +312,7 @@ impl Container {
 
         let should_restart = match self.settings.restart {
             _ if self.state == State::Stopping => false,
-            RestartPolicy::Never => false,
+            RestartPolicy::Never | RestartPolicy::OnNodeFailure => false,
             RestartPolicy::OnFailure(limit) => {
                 let retries = self.restarts.saturating_sub(self.restarts_at_start);
                 state == State::Failed && limit.is_none_or(|it| retries < it.get())

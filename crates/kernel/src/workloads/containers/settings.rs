@@ -187,8 +187,8 @@ const CHANGEABLE: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--bandwidth SIZE" "limit its bytes per second",
         "bytes per second, such as 1M" =>
         it.network_bytes_per_s = if word == "none" { None } else { Some(positive_size(word)?) };
-    "--restart POLICY" "when to run it again: no, always, unless-stopped or on-failure[:COUNT]",
-        "no, always, unless-stopped or on-failure[:COUNT]" => it.restart = RestartPolicy::parse(word)?;
+    "--restart POLICY" "when to run it again: no, always, unless-stopped, on-failure[:COUNT] or on-node-failure",
+        "no, always, unless-stopped, on-failure[:COUNT] or on-node-failure" => it.restart = RestartPolicy::parse(word)?;
     "--log-size SIZE" "how much compressed output each node keeps; by default 100M",
         SIZE => it.log.bytes = parse_size(word)?;
     "--log-age DURATION" "how long output is kept; by default 30d",
@@ -248,6 +248,9 @@ const LINUX: &[OptionSpec<ContainerSettings>] = choices! { it, word;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RestartPolicy {
     Never,
+    /// Starts the program again only if it was running when its node failed, rebooted or was drained. This is the
+    /// policy of a Compose service that names none. Docker's clients see it as `no`.
+    OnNodeFailure,
     /// Restarts the program after a failure, at most this many times if a limit is given.
     OnFailure(Option<NonZeroU32>),
     Always,
@@ -260,6 +263,7 @@ impl RestartPolicy {
             // These two policies are the same here, because a stop is stored in the configuration, and no reboot undoes
             // it.
             "always" | "unless-stopped" => Self::Always,
+            "on-node-failure" => Self::OnNodeFailure,
             "on-failure" => Self::OnFailure(None),
             _ => {
                 let count = text.strip_prefix("on-failure:")?.parse().ok()?;
@@ -273,6 +277,7 @@ impl fmt::Display for RestartPolicy {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Never => formatter.write_str("never"),
+            Self::OnNodeFailure => formatter.write_str("on-node-failure"),
             Self::OnFailure(None) => formatter.write_str("on-failure"),
             Self::OnFailure(Some(count)) => write!(formatter, "on-failure:{count}"),
             Self::Always => formatter.write_str("always"),

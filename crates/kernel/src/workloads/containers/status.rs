@@ -18,6 +18,8 @@ pub struct RunHistory {
     pub run: u32,
     /// Whether the container runs a scheduled job, whose result `cron` records.
     pub is_job: bool,
+    /// Since when the pending start has been waiting for other containers.
+    pub waiting_since: Option<Instant>,
     pub(super) starts: u32,
     /// When the program last ended in this run.
     pub(super) finished: Option<Instant>,

@@ -78,7 +78,10 @@ impl ContainerTable {
             is_on_core: matches!(it.instance, InstanceSlot::OnWorker(_)),
             is_paused: it.state == State::Paused,
             is_scheduled: it.settings.is_scheduled(),
-            has_restart_policy: it.settings.restart != RestartPolicy::Never,
+            has_restart_policy: matches!(
+                it.settings.restart,
+                RestartPolicy::OnFailure(_) | RestartPolicy::Always
+            ),
         })
     }
 

@@ -26,7 +26,7 @@ use rayos_base::fixed::Text;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_oci::start_failure_code;
-use rayos_workloads::dependency::awaited_service;
+use rayos_workloads::dependency::{awaited_on_resume, awaited_service};
 use rayos_workloads::lease::{NodeLeases, ReplicaAction};
 use rayos_workloads::migrator::WorkloadMigration;
 use rayos_workloads::retained::{RetainedReplica, RunAction};
@@ -317,10 +317,16 @@ impl Reconciler<'_> {
         let Ok(container) = table.find(name) else {
             return;
         };
-        if let Some(service) = awaited_service(self.state, replica) {
+
+        let since = *container.history.waiting_since.get_or_insert(self.now);
+        let awaited = awaited_service(self.state, replica)
+            .or_else(|| awaited_on_resume(self.state, replica, self.now.since(since)));
+        if let Some(service) = awaited {
             container.exit_reason = Text::format(format_args!("waiting for {service}"));
             return;
         }
+
+        container.history.waiting_since = None;
         let is_started = container.start(self.now, None).is_ok();
         if is_started && self.binding == Binding::Node {
             table.is_dirty = true;

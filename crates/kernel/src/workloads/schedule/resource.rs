@@ -14,7 +14,7 @@ use super::{Lookup, Scheduler};
 use crate::net::directory::KnownProjects;
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::containers::peers::ConfinedProject;
-use crate::workloads::containers::record::key_of;
+use crate::workloads::containers::record::{ContainerRecord, is_one_off, key_of};
 use crate::workloads::containers::service::{
     ServiceResource, ServiceSpec, all_services, has_exclusive_resource,
 };
@@ -31,10 +31,10 @@ use rayos_base::time::Instant;
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use rayos_cron::Job;
 use rayos_proxy::resources::BalancerResource;
-use rayos_workloads::dependency::start_order;
+use rayos_workloads::dependency::{ComposeContainer, resume_order, start_order};
 use rayos_workloads::run::RunRequest;
 use rayos_workloads::state::{
-    Binding, DesiredState, NodeNumber, PlacementPolicy, PlacementStrategy, Service,
+    Binding, Dependency, DesiredState, NodeNumber, PlacementPolicy, PlacementStrategy, Service,
     ServiceTemplate, encode,
 };
 use rayos_workloads::update::{TurnStage, UpdateTurn};
@@ -397,8 +397,13 @@ fn read_services(
     errors: &mut Vec<ResourceError>,
 ) -> Vec<ConfiguredService> {
     let mut services = Vec::new();
+    let mut from_compose = Vec::new();
     for (name, resource) in ServiceResource::all(config, binding) {
         let spec = resource.spec(config, binding, name);
+        if let (Ok(spec), Some(record)) = (&spec, &resource.container) {
+            from_compose.extend(compose_container(name, &spec.settings, record));
+        }
+
         let is_linux = spec.as_ref().is_ok_and(|it| it.is_linux);
         let request = resource.container.as_ref().map(|record| RunRequest {
             container: key_of(&record.id),
@@ -433,9 +438,34 @@ fn read_services(
             is_linux,
             request,
             template,
+            resume_after: Vec::new(),
         });
     }
+
+    let mut order = resume_order(&from_compose);
+    for service in &mut services {
+        service.resume_after = order.remove(&service.name).unwrap_or_default();
+    }
     services
+}
+
+/// Returns `None` unless the Docker container belongs to a service of a Compose file.
+fn compose_container(
+    name: &str,
+    settings: &ContainerSettings,
+    record: &ContainerRecord,
+) -> Option<ComposeContainer> {
+    let labels = &record.labels;
+    if is_one_off(labels) {
+        return None;
+    }
+    let depends_on = labels.get("com.docker.compose.depends_on");
+    Some(ComposeContainer {
+        name: name.into(),
+        project: settings.project.as_ref()?.to_string(),
+        service: labels.get("com.docker.compose.service")?.clone(),
+        depends_on: depends_on.cloned().unwrap_or_default(),
+    })
 }
 
 pub(super) struct ConfiguredService {
@@ -446,6 +476,9 @@ pub(super) struct ConfiguredService {
     request: Option<RunRequest>,
     /// `None` if this kernel does not understand the resource.
     template: Option<ServiceTemplate>,
+    /// The services that Compose's `depends_on` label names. They are not in `template`, because their names change
+    /// whenever Compose replaces or scales them.
+    resume_after: Vec<Dependency>,
 }
 
 impl Scheduler {
@@ -503,6 +536,10 @@ impl Scheduler {
                 }
                 if let Some(request) = service.request {
                     desired.retained.insert(service.name.clone(), request);
+                    let dependencies = service.resume_after.clone();
+                    desired
+                        .resume_after
+                        .insert(service.name.clone(), dependencies);
                 }
                 let replicas = service.replicas;
                 desired
