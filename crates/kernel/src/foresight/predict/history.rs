@@ -94,6 +94,8 @@ impl HistoryReader {
                     Box::pin(restore_forecasts(&mut cx, now_ns)).await;
                 }
                 Box::pin(read_trend(&mut cx, &name, location, &query)).await;
+                // A volume without a history is read without waiting, and a node can have thousands.
+                cx.yield_now().await;
             }
             Ok(())
         }));
