@@ -10,7 +10,7 @@ extern crate base;
 #[path = "../../../crates/kernel/src/sched/semaphore.rs"]
 mod semaphore;
 #[expect(dead_code, reason = "the length of slices is not tested")]
-#[path = "../../../crates/kernel/src/workloads/containers/slices.rs"]
+#[path = "../../../crates/kernel/src/workloads/containers/wasm/slices.rs"]
 mod slices;
 
 use core::sync::atomic::{AtomicU32, Ordering::Relaxed};

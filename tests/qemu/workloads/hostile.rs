@@ -71,7 +71,7 @@ mod interop {
     use std::collections::BTreeMap;
 
     use rayos_kernel::config::limits::NATIVE_PROGRAMS_MAX;
-    use rayos_kernel::workloads::containers::program::Program;
+    use rayos_kernel::workloads::containers::wasm::program::Program;
     use rayos_tests::form;
     use rayos_tests::lab::containers::compile_module;
 

@@ -3,7 +3,8 @@
 use crate::{Harness, accepted, messages, text};
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::cluster::{fetch, kv, notary, overlays, traces};
-use rayos_kernel::workloads::containers::migration::{saved::SavedContainer, wire};
+use rayos_kernel::workloads::containers::wasm::migration::saved::SavedContainer;
+use rayos_kernel::workloads::containers::wasm::migration::wire;
 use rayos_kernel::workloads::schedule::directory::forward::DirectoryMessage;
 use rayos_kernel::workloads::schedule::remote::{ContainerFrame, ContainerRequest};
 use rayos_objects::catalog;

@@ -12,7 +12,7 @@ use rayos_http::{
 };
 use rayos_kernel::api::web::line;
 use rayos_kernel::shell::CATALOG;
-use rayos_kernel::workloads::containers::handler::cgi;
+use rayos_kernel::workloads::containers::wasm::handler::cgi;
 use rayos_objects::s3;
 use rayos_proxy::gateway::message::{MeshRequest, MeshResponse};
 use rayos_proxy::proxy_protocol::{encode_header, parse_header};

@@ -1,8 +1,8 @@
 //! Clients that are attached to the standard streams of a program.
 
 use rayos_base::time::Duration;
-use rayos_kernel::workloads::containers::attach::{Attachment, ProcessEvent};
 use rayos_kernel::workloads::containers::process;
+use rayos_kernel::workloads::containers::process::attach::{Attachment, ProcessEvent};
 
 use super::pods::Node;
 

@@ -1,7 +1,7 @@
 //! Measures the interpreter's heap use on modules crafted to inflate it.
 
 use crate::workloads::wasi::wasi_context;
-use rayos_kernel::workloads::containers::program::Program;
+use rayos_kernel::workloads::containers::wasm::program::Program;
 use rayos_sim::Heap;
 
 /// Builds a module whose entry function has `count` copies of `open`, then `count` copies of `close`.

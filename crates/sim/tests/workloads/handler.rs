@@ -2,7 +2,7 @@
 
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_kernel::workloads::containers::program::{Instance, Program};
+use rayos_kernel::workloads::containers::wasm::program::{Instance, Program};
 use rayos_sim::{Settings, programs};
 use rayos_wasi::WasiConnection;
 

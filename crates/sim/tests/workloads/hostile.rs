@@ -6,7 +6,7 @@ use crate::lan_node;
 use crate::workloads::wasi::wasi_context;
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
-use rayos_kernel::workloads::containers::program::{Program, SliceOutcome};
+use rayos_kernel::workloads::containers::wasm::program::{Program, SliceOutcome};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, World, hostile, programs};
 use rayos_wasi::{Errno, IMPORTS, InodeContent, InodeId, WasiArguments, WasiStop};

@@ -3,7 +3,7 @@
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 use rayos_base::wall_clock::WallClock;
-use rayos_kernel::workloads::containers::program::{Program, SliceOutcome};
+use rayos_kernel::workloads::containers::wasm::program::{Program, SliceOutcome};
 use rayos_sim::programs;
 use rayos_wasi::{WasiConfig, WasiContext};
 use std::cell::Cell;

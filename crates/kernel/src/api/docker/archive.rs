@@ -2,7 +2,7 @@
 
 use super::exchange::Exchange;
 use crate::subsystem::TaskContext;
-use crate::workloads::containers::initial_files::{INITIAL_BYTES_MAX, InitialFiles};
+use crate::workloads::containers::volumes::initial_files::{INITIAL_BYTES_MAX, InitialFiles};
 use crate::workloads::schedule::inventory::{ContainerKind, ContainerView};
 use crate::workloads::schedule::remote::{
     self, ContainerFrame, ContainerRequest, ContainerStream, unexpected_frame,

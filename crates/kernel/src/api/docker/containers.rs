@@ -3,8 +3,8 @@
 use super::exchange::Exchange;
 use super::{images, inspect, mounts, networking};
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
-use crate::workloads::containers::catalog::FoundImage;
-use crate::workloads::containers::run_options::take_placement;
+use crate::workloads::containers::images::catalog::FoundImage;
+use crate::workloads::containers::service::run_options::take_placement;
 use crate::workloads::containers::{
     ContainerOptions, ContainerSettings, ProjectName, RestartPolicy, as_strs, limit_to_author,
 };

@@ -8,12 +8,11 @@
 use super::exchange::Exchange;
 use super::volumes::{VolumeTable, parse_project};
 use crate::subsystem::{Failure, TaskContext};
-use crate::workloads::containers::anonymous::{subpath_for, unmounted_image_paths};
+use crate::workloads::containers::images::defaults;
 use crate::workloads::containers::images::image_with_digest;
+use crate::workloads::containers::volumes::anonymous::{subpath_for, unmounted_image_paths};
 use crate::workloads::containers::volumes::catalog::{VolumeEntry, VolumeResource};
-use crate::workloads::containers::{
-    ProjectName, VolumeMount, image_defaults, is_directory_volume, mount_option,
-};
+use crate::workloads::containers::{ProjectName, VolumeMount, is_directory_volume, mount_option};
 use crate::workloads::schedule::directory::client::{DIRECTORY_MODE, PROJECTS_PATH, ProjectFile};
 use crate::workloads::schedule::inventory::ContainerView;
 use crate::workloads::schedule::volumes;
@@ -130,7 +129,7 @@ pub(super) async fn plan(
         }
     }
 
-    let of_image = unmounted_image_paths(&image_defaults::read(cx, image).await?, &targets);
+    let of_image = unmounted_image_paths(&defaults::read(cx, image).await?, &targets);
     for path in requests.declared_paths.iter().chain(&of_image) {
         if !targets.contains(path) {
             let mount = plan.volume_mount(cx, &mut table, "", &[], path)?;

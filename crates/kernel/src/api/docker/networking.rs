@@ -4,7 +4,7 @@ use super::exchange::Exchange;
 use crate::security::users::Scope;
 use crate::subsystem::{ConfigChange, TaskContext};
 use crate::workloads::containers::ContainerSettings;
-use crate::workloads::containers::peers::{ConfinedProject, NO_NETWORK};
+use crate::workloads::containers::network::peers::{ConfinedProject, NO_NETWORK};
 use crate::workloads::name::Name;
 use crate::workloads::schedule::compose_ports::PortTable;
 use crate::workloads::schedule::inventory::ContainerView;

@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::config::VERSION;
 use crate::security::users::Scope;
 use crate::subsystem::{KernelContext, TaskContext};
-use crate::workloads::containers::catalog::ImageCatalog;
+use crate::workloads::containers::images::catalog::ImageCatalog;
 use crate::workloads::schedule::inventory;
 use crate::workloads::schedule::overview::{ClusterOverview, allocatable};
 use alloc::boxed::Box;

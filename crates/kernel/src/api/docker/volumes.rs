@@ -4,7 +4,7 @@ use super::exchange::Exchange;
 use crate::security::users::Scope;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::ProjectName;
-use crate::workloads::containers::record::Labels;
+use crate::workloads::containers::service::record::Labels;
 use crate::workloads::containers::volumes::catalog::{
     self, ANONYMOUS_LABEL, VolumeEntry, VolumeResource,
 };

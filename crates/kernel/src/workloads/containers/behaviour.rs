@@ -2,7 +2,7 @@
 
 use super::ContainerTable;
 use super::container::{Container, SliceResult, State};
-use super::program::{SLICE, SliceOutcome};
+use super::wasm::program::{SLICE, SliceOutcome};
 use crate::workloads::name::Name;
 use rayos_base::digest::Digest;
 use rayos_base::evidence::{EvidenceQueue, Suspect, SuspectAction};

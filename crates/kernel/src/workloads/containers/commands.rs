@@ -1,17 +1,17 @@
 //! `containers`: commands to run and inspect containers.
 
-use super::anonymous;
-use super::catalog::find_within_limits;
 use super::container::Container;
-use super::image_defaults;
-use super::image_name::parse_name;
+use super::images::catalog::find_within_limits;
+use super::images::defaults;
+use super::images::image_name::parse_name;
+use super::images::prefetch::PulledImages;
+use super::images::pull::pull_by_name;
 use super::images::{self, Image, ImageResource, command_task, stem};
-use super::prefetch::PulledImages;
-use super::program::{Program, ProgramError};
-use super::pull::pull_by_name;
+use super::service::settings::ContainerOptions::{All, Changeable};
+use super::service::settings::ContainerSettings;
 use super::service::{RunOptions, ServiceResource, as_strs, check_dependencies, group_options};
-use super::settings::ContainerOptions::{All, Changeable};
-use super::settings::ContainerSettings;
+use super::volumes::anonymous;
+use super::wasm::program::{Program, ProgramError};
 use super::{Containers, Lookup};
 use crate::storage::bundle;
 use crate::storage::commands::files;
@@ -100,7 +100,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
 fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandResult {
     let subject = call.subject;
     let change = ConfigChange::by_caller(call, cx);
-    let (image, arguments) = super::docker::split_image(call.arguments)
+    let (image, arguments) = super::service::docker_syntax::split_image(call.arguments)
         .ok_or("missing IMAGE; most options take a value")?;
     let mut settings = ContainerSettings::parse(image, &arguments)?;
 
@@ -110,7 +110,7 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
 
         let pulled = PulledImages::default();
         resolve_image(&mut cx, subject, &change, &mut settings, &pulled).await?;
-        let image = image_defaults::read(&mut cx, settings.digest).await?;
+        let image = defaults::read(&mut cx, settings.digest).await?;
         let paths = anonymous::unmounted_paths(&image, &settings);
         anonymous::warn(&mut cx, &settings, &paths);
         wait_for_program(&mut cx, &settings).await;
@@ -222,7 +222,7 @@ pub(crate) async fn limit_to_author(
     let author = cx.with(|kernel, _| files::owner_for(kernel, subject));
     settings.restrict_imports(author, None);
     if settings.memory_bytes == 0 && change.has_quota {
-        let image = image_defaults::read(cx, settings.digest).await?;
+        let image = defaults::read(cx, settings.digest).await?;
         settings.memory_bytes = cx.with(|kernel, _| default_memory_of_user(kernel, &image));
     }
     Ok(())

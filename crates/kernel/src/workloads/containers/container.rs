@@ -9,19 +9,19 @@
 //!
 //! Invariant: while a worker core runs the program, that core owns the whole instance.
 
-use super::attach::AttachedClients;
 use super::behaviour::BehaviourCounters;
-use super::links::ConnectionLinks;
 use super::linux::LinuxState;
 use super::linux::member::Member;
-use super::mounts::VolumeMount;
 use super::network::OutgoingState;
+use super::network::links::ConnectionLinks;
 use super::probe::{ProbeReport, Probes};
-use super::program::{Instance, Program, ProgramError, SliceOutcome};
-use super::settings::{ContainerSettings, RestartPolicy};
+use super::process::attach::AttachedClients;
+use super::service::mounts::VolumeMount;
+use super::service::settings::{ContainerSettings, RestartPolicy};
 use super::status::RunHistory;
 use super::tenants::{RightsSnapshot, TenantLease};
 use super::volumes::VolumeHandle;
+use super::wasm::program::{Instance, Program, ProgramError, SliceOutcome};
 use crate::net::fabric::NetworkAttachment;
 use crate::security::accounts::WorkloadCredential;
 use crate::workloads::stdout::StdoutBuffer;

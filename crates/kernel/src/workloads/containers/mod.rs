@@ -19,101 +19,68 @@
 //! - A *machine*, or sandbox, is a virtual machine for the Linux containers that share a pod or a volume.
 //! - A *limited user* is an account that may use only the projects, keys and buckets that are listed for it.
 //!
+//! The files in this folder have the life cycle that all containers share. Each subfolder has one subject:
+//!
+//! | folder | subject |
+//! |---|---|
+//! | `service` | what the user asks for: options, Compose files, and their stored form |
+//! | `project` | the names in a project, and what belongs to it |
+//! | `images` | the names of programs, their files, and pulls from registries |
+//! | `wasm` | the WebAssembly runtime |
+//! | `linux` | the virtual machines of Linux containers, and their layers |
+//! | `network` | ports, peers and outgoing connections |
+//! | `volumes` | the file systems that outlast a container |
+//! | `process` | `attach`, `exec` and signals |
+//!
 //! Limits: `CONTAINERS_MAX`; a share of the heap for all interpreted programs, and a share of the remaining memory for
 //! compiled ones.
 
-pub(crate) mod anonymous;
-pub mod attach;
 mod behaviour;
-pub(crate) mod catalog;
 mod commands;
-mod compile_service;
-#[cfg(target_os = "none")]
-mod compiler;
-#[cfg(target_os = "none")]
-mod component;
-pub mod compose;
 pub(crate) mod container;
-mod credential;
-mod disk_key;
-mod dns_session;
-mod docker;
-mod exec;
-mod footprint;
-pub mod handler;
-mod http_port;
-pub(crate) mod image_defaults;
-pub mod image_name;
-pub(crate) mod images;
-pub(crate) mod initial_files;
-mod interpreted;
-mod links;
+pub mod images;
 pub mod linux;
-pub(super) mod loader;
 mod logs;
-pub mod migration;
-mod mounts;
-#[cfg(target_os = "none")]
-mod native;
-mod network;
-mod peer_code;
-pub(crate) mod peers;
+pub(crate) mod network;
 mod pods;
-mod prefetch;
 pub(crate) mod probe;
 pub mod process;
-pub mod program;
-mod programs;
 mod project;
-mod project_contents;
-pub mod pull;
-pub(crate) mod record;
-mod resource;
-mod routing;
-pub(crate) mod run_options;
 mod runs;
 pub(super) mod secrets;
-mod sections;
-pub(crate) mod service;
-mod settings;
-mod sharing;
-pub mod sizing;
-#[cfg(target_os = "none")]
-mod slices;
-mod splices;
+pub mod service;
 mod status;
-mod stdio_options;
 mod subsystem;
 mod tenants;
-mod terminal;
 mod throttle;
 pub(crate) mod volumes;
+pub mod wasm;
 
 pub(crate) use self::commands::limit_to_author;
 pub(super) use self::commands::{confirm, resolve_image, wait_for_program};
 pub(super) use self::container::{Container, State as ContainerState};
-pub(crate) use self::http_port::{HttpPortResource, add_to_mesh, routes_to};
 pub use self::images::IMAGE_TIMEOUT;
+pub(super) use self::images::prefetch::PulledImages;
+pub use self::images::pull::MANIFEST_MEDIA_TYPE;
 pub(super) use self::images::{ImageResource, command_task, configured_digests, image_task};
-pub(crate) use self::mounts::{VolumeMount, mount_option};
+pub(crate) use self::network::http_port::{HttpPortResource, add_to_mesh, routes_to};
 pub(super) use self::pods::inherit_mounts;
-pub(super) use self::prefetch::PulledImages;
+pub(crate) use self::project::contents::{ProjectCatalog, ProjectVolume};
 pub(crate) use self::project::{ProjectName, directory_volume, is_directory_volume};
-pub(crate) use self::project_contents::{ProjectCatalog, ProjectVolume};
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(crate) use self::service::as_strs;
-pub use self::settings::ContainerSettings;
-pub(crate) use self::settings::{GRACE_SECONDS_MAX, RestartPolicy, ScheduledReplica};
+pub(crate) use self::service::mounts::{VolumeMount, mount_option};
+pub(crate) use self::service::settings::ContainerOptions;
+pub use self::service::settings::ContainerSettings;
+pub(crate) use self::service::settings::{GRACE_SECONDS_MAX, RestartPolicy, ScheduledReplica};
 pub use self::throttle::ProgramUsage;
 pub(crate) use self::volumes::backup::{ProjectParts, pull_secret_key, volume_groups};
 pub(super) use self::volumes::growth::change_local;
 pub(crate) use self::volumes::storage_names;
-pub use pull::MANIFEST_MEDIA_TYPE;
-pub(crate) use settings::ContainerOptions;
 
 use self::container::State;
-use self::loader::{PROGRAM_BYTES_MAX, ProgramLoader};
 use self::volumes::ContainerVolumes;
+use self::wasm::loader::{PROGRAM_BYTES_MAX, ProgramLoader};
 use crate::clients::NetClients;
 use crate::cluster::Cluster;
 use crate::net::Network;
@@ -144,8 +111,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
         commands::COMMANDS,
         images::COMMANDS,
-        pull::COMMANDS,
-        exec::COMMANDS,
+        images::pull::COMMANDS,
+        process::exec::COMMANDS,
         pods::COMMANDS,
         secrets::COMMANDS,
         volumes::commands::COMMANDS,
@@ -157,7 +124,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         pods::LIMITS,
         secrets::LIMITS,
     ],
-    controllers: &[resource::CONTROLLER],
+    controllers: &[service::resource::CONTROLLER],
     ..SubsystemEntry::with_constructor(|cx| Box::new(Containers::new(cx)))
 };
 
@@ -200,8 +167,8 @@ counters! {
 pub struct Containers {
     pub table: ContainerTable,
     pub(crate) logs: LogWriters,
-    pub(super) programs: programs::ProgramFiles,
-    disk_key: disk_key::DiskKeyLookup,
+    pub(super) programs: images::program_files::ProgramFiles,
+    disk_key: wasm::disk_key::DiskKeyLookup,
     leases: tenants::TenantLeases,
     /// The paths and responses that `containers serve` has produced. The web server takes them in the same tick.
     pub served: Vec<(String, Vec<u8>)>,
@@ -215,7 +182,7 @@ pub struct Containers {
     unpacking: linux::unpack_queue::UnpackQueue,
     /// The queue of tasks that read a program's file for a client, oldest first. Only the first live task may read.
     program_readers: Vec<Weak<()>>,
-    pub(super) migration: migration::MigrationSlot,
+    pub(super) migration: wasm::migration::MigrationSlot,
     slices: subsystem::SliceScheduler,
     network: network::ContainerNetwork,
     pub(super) memory: MemoryBudget,
@@ -250,7 +217,7 @@ pub struct MemoryBudget {
 impl Containers {
     fn new(cx: &mut KernelContext) -> Self {
         let boot = u64::from_le_bytes(cx.random_bytes());
-        program::trust_digests(&cx.boot_view().config.native);
+        wasm::program::trust_digests(&cx.boot_view().config.native);
         let memory = cx.memory();
         let reserve_max = RESERVE_BYTES_MAX + memory.free_bytes / TEMPLATE_DIVISOR;
         let reserve = reserve_max.min(memory.free_bytes / RESERVE_DIVISOR);

@@ -6,8 +6,8 @@
 
 use super::commands::Operation;
 use super::container::{Container, State};
-use super::mounts::VolumeMount;
-use super::settings::ContainerSettings;
+use super::service::mounts::VolumeMount;
+use super::service::settings::ContainerSettings;
 use super::{ContainerTable, Containers, Lookup};
 use crate::subsystem::*;
 use alloc::format;

@@ -10,8 +10,8 @@
 
 use super::ContainerTable;
 use super::container::{Container, InstanceSlot, State};
-use super::docker::{parse_go_duration, unquoted};
-use super::links::Pipe;
+use super::network::links::Pipe;
+use super::service::docker_syntax::{parse_go_duration, unquoted};
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;

@@ -6,11 +6,11 @@
 
 use super::Lookup;
 use super::images::{ImageResource, command_task};
-use super::mounts::is_subpath;
-use super::program::ProgramError;
 use super::project::ProjectName;
-use super::resource::remove_everywhere;
+use super::service::mounts::is_subpath;
+use super::service::resource::remove_everywhere;
 use super::service::{all_containers, all_services};
+use super::wasm::program::ProgramError;
 use crate::security::users::{Scope, outside_limits};
 use crate::storage::Storage;
 use crate::storage::commands::files;

@@ -8,12 +8,12 @@
 //! container runs in a virtual machine instead, and the tick only exchanges messages with it.
 
 use super::container::{Container, InstanceSlot, SliceResult, State};
-use super::links::LinkIo;
 use super::linux::LinuxState;
 use super::network::ContainerNetwork;
-use super::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alone};
+use super::network::links::LinkIo;
 use super::secrets::{self, Secret};
-use super::sizing::ProgramShape;
+use super::wasm::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alone};
+use super::wasm::sizing::ProgramShape;
 use super::{CONTAINERS_MAX, Containers, Lookup, images, volumes};
 use crate::cluster::timeline;
 use crate::net::network::Network;

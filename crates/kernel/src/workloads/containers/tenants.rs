@@ -9,7 +9,7 @@
 
 use super::Lookup;
 use super::container::{Container, InstanceSlot, State};
-use super::program::ProgramError;
+use super::wasm::program::ProgramError;
 use crate::handlers::Resource;
 use crate::security::Security;
 use crate::subsystem::KernelContext;

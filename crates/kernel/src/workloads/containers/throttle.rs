@@ -3,7 +3,7 @@
 //! Invariant: throttling is never persisted, and never changes a container's settings.
 
 use super::container::{Container, InstanceSlot, State};
-use super::program::ProgramError;
+use super::wasm::program::ProgramError;
 use super::{ContainerTable, Containers, RestartPolicy, commands, images};
 use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
 use crate::workloads::name::Name;

@@ -6,7 +6,7 @@ use super::server::LogRead;
 use crate::cluster::streams::{local_node, report_unanswered};
 use crate::subsystem::*;
 use crate::workloads::containers::Containers;
-use crate::workloads::containers::record::listed_name;
+use crate::workloads::containers::service::record::listed_name;
 use crate::workloads::stdout::log_time_ns;
 use alloc::boxed::Box;
 use alloc::format;

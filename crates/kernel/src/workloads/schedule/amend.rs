@@ -7,9 +7,10 @@ use super::inventory::{self, ContainerKind, ContainerView};
 use super::lifecycle::{self, LifecycleError};
 use crate::storage::commands::files::owner_for;
 use crate::subsystem::*;
-use crate::workloads::containers::anonymous::mount_or_warn;
+use crate::workloads::containers::images::defaults;
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec, group_options};
-use crate::workloads::containers::{as_strs, command_task, image_defaults};
+use crate::workloads::containers::volumes::anonymous::mount_or_warn;
+use crate::workloads::containers::{as_strs, command_task};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -123,7 +124,7 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
         }
         // A new `--volume` replaces all mounts, so the image's anonymous volumes must be added again.
         if spec.settings.project.is_some() {
-            let image = image_defaults::read(&mut cx, spec.settings.digest).await?;
+            let image = defaults::read(&mut cx, spec.settings.digest).await?;
             mount_or_warn(&mut cx, &mut spec, &image)?;
         }
 

@@ -15,8 +15,8 @@ use super::subsystem::{ROUND, node};
 use super::{Lookup, Scheduler, confinement, networks};
 use crate::security::users::Scope;
 use crate::subsystem::*;
-use crate::workloads::containers::compose::{ComposeProject, ComposeService};
 use crate::workloads::containers::linux::replication::wait_for_copies;
+use crate::workloads::containers::service::compose::{ComposeProject, ComposeService};
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec, settings_of};
 use crate::workloads::containers::{
     ContainerState, Containers, ProjectName, PulledImages, RestartPolicy, confirm,

@@ -10,10 +10,10 @@ use crate::storage::bundle;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::containers::images::{self, Image};
-use crate::workloads::containers::loader::Preload;
 use crate::workloads::containers::service::{
     OPTIONS, ServiceResource, ServiceSpec, check_dependencies, placement_keys,
 };
+use crate::workloads::containers::wasm::loader::Preload;
 use crate::workloads::containers::{
     self, ContainerOptions, ContainerSettings, PulledImages, command_task, image_task,
 };
@@ -193,8 +193,8 @@ pub(super) async fn prepare(
         cx.with(|kernel, _| keep_own_program(kernel.config.current(), binding, settings));
     }
 
-    let image = containers::image_defaults::read(cx, spec.settings.digest).await?;
-    containers::anonymous::mount_or_warn(cx, spec, &image)?;
+    let image = containers::images::defaults::read(cx, spec.settings.digest).await?;
+    containers::volumes::anonymous::mount_or_warn(cx, spec, &image)?;
     spec.adopt_defaults_of(Some(&image));
     if spec.has_distributed_volumes() {
         ensure_diststore(cx).await?;
@@ -218,7 +218,7 @@ pub(super) async fn prepare(
         return Ok(None);
     }
     Ok(Some(
-        containers::loader::preload(cx, settings.digest).await?,
+        containers::wasm::loader::preload(cx, settings.digest).await?,
     ))
 }
 

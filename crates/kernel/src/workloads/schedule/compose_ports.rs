@@ -9,8 +9,8 @@
 
 use super::ports::reserved_for;
 use super::udp_ports;
-use crate::workloads::containers::compose::ComposeProject;
-use crate::workloads::containers::record::Labels;
+use crate::workloads::containers::service::compose::ComposeProject;
+use crate::workloads::containers::service::record::Labels;
 use crate::workloads::containers::service::{ServiceResource, all_containers};
 use crate::workloads::containers::{ContainerOptions, ContainerSettings};
 use alloc::format;

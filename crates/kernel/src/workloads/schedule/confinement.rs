@@ -12,9 +12,9 @@ use super::{Lookup, Scheduler};
 use crate::net::directory::KnownProjects;
 use crate::security::users::{Scope, User, outside_limits};
 use crate::subsystem::{Failure, KernelContext};
-use crate::workloads::containers::catalog::{ImageCatalog, namespace_of};
-use crate::workloads::containers::image_name::NameParts;
-use crate::workloads::containers::peers::{
+use crate::workloads::containers::images::catalog::{ImageCatalog, namespace_of};
+use crate::workloads::containers::images::image_name::NameParts;
+use crate::workloads::containers::network::peers::{
     BRIDGE_NETWORK, ConfinedProject, NO_NETWORK, qualify_alias,
 };
 use crate::workloads::containers::secrets::Secret;

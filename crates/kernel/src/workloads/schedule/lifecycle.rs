@@ -17,8 +17,8 @@ use crate::cluster::kv::Database;
 use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::containers::ContainerSettings;
-use crate::workloads::containers::image_defaults;
-pub(crate) use crate::workloads::containers::record::ContainerRecord;
+use crate::workloads::containers::images::defaults;
+pub(crate) use crate::workloads::containers::service::record::ContainerRecord;
 use crate::workloads::containers::service::{ReplicaChange, ServiceResource, ServiceSpec};
 use alloc::boxed::Box;
 use alloc::format;
@@ -86,7 +86,7 @@ pub(crate) async fn create(
         Box::pin(ensure_diststore(cx)).await?;
     }
 
-    let image = image_defaults::read(cx, settings.digest).await?;
+    let image = defaults::read(cx, settings.digest).await?;
     check_name_is_unlisted(cx, &record.name)?;
 
     configure(cx, change, Binding::Cluster, &mut |config, _| {

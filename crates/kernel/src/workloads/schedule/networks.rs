@@ -8,7 +8,7 @@
 //! Invariant: a project owns the keys of its networks, and no project owns any other key.
 
 use crate::net::fabric::NetworkResource;
-use crate::workloads::containers::peers::{BRIDGE_NETWORK, NO_NETWORK};
+use crate::workloads::containers::network::peers::{BRIDGE_NETWORK, NO_NETWORK};
 use crate::workloads::containers::service::{all_containers, all_services};
 use crate::workloads::containers::{ContainerSettings, ProjectName};
 use crate::workloads::name::{self, NAME_BYTES_MAX};

@@ -15,7 +15,7 @@ use crate::net::directory::{
 };
 use crate::net::network::Network;
 use crate::net::tls::NODE_TLS_PORT;
-use crate::workloads::containers::peers::parse_metrics;
+use crate::workloads::containers::network::peers::parse_metrics;
 use crate::workloads::containers::service::{
     ServiceResource, all_containers, group_options, settings_where,
 };

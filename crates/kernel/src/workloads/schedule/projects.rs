@@ -13,7 +13,7 @@ use crate::storage::Storage;
 use crate::storage::commands::volumes::FORCE;
 use crate::storage::volume_client::is_distributed;
 use crate::subsystem::*;
-use crate::workloads::containers::record::is_one_off;
+use crate::workloads::containers::service::record::is_one_off;
 use crate::workloads::containers::service::{ServiceResource, settings_of};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{

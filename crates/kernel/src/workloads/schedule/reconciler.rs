@@ -10,7 +10,7 @@
 //! is stopped; each requested start is a numbered *run*.
 
 use crate::net::network::Network;
-use crate::workloads::containers::migration::MigrationTicket;
+use crate::workloads::containers::wasm::migration::MigrationTicket;
 use crate::workloads::containers::{
     Container, ContainerSettings, ContainerState, ContainerTable, Containers, ScheduledReplica,
     as_strs,

@@ -13,8 +13,8 @@ use super::ports::{NamesByService, compose_containers};
 use super::{Lookup, Scheduler};
 use crate::net::directory::KnownProjects;
 use crate::subsystem::{Controller, Failure, KernelContext};
-use crate::workloads::containers::peers::ConfinedProject;
-use crate::workloads::containers::record::{ContainerRecord, is_one_off, key_of};
+use crate::workloads::containers::network::peers::ConfinedProject;
+use crate::workloads::containers::service::record::{ContainerRecord, is_one_off, key_of};
 use crate::workloads::containers::service::{
     ServiceResource, ServiceSpec, all_services, has_exclusive_resource,
 };

@@ -5,8 +5,8 @@
 //! derives them from the service's name and the replica's number. The status comes from the plan or the nodes' reports.
 
 use crate::workloads::containers::ContainerSettings;
-use crate::workloads::containers::record::{Labels, key_of};
 use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::containers::service::record::{Labels, key_of};
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};

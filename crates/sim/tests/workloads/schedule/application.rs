@@ -163,7 +163,8 @@ fn the_commands_of_a_compose_file_keep_their_words() {
     image: b
     command: sh -c 'echo a'
 "#;
-    let project = rayos_kernel::workloads::containers::compose::parse("a.yml", file, |_| None);
+    let project =
+        rayos_kernel::workloads::containers::service::compose::parse("a.yml", file, |_| None);
     let services = project.unwrap().services;
     assert_eq!(
         services[0].settings.arguments,

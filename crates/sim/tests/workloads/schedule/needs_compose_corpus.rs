@@ -4,8 +4,8 @@
 
 use crate::lan_node;
 use rayos_base::time::Duration;
-use rayos_kernel::workloads::containers::compose;
-use rayos_kernel::workloads::containers::pull::ImageReference;
+use rayos_kernel::workloads::containers::images::pull::ImageReference;
+use rayos_kernel::workloads::containers::service::compose;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, World};
 use std::collections::BTreeSet;

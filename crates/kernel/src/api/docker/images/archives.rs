@@ -3,7 +3,7 @@
 use super::{ImageAuthor, entry_of, visible, wait_for_copy, write_status};
 use crate::api::docker::exchange::Exchange;
 use crate::subsystem::TaskContext;
-use crate::workloads::containers::catalog;
+use crate::workloads::containers::images::catalog;
 use crate::workloads::containers::images::untagged_name;
 use crate::workloads::containers::linux::archive::{ArchivedImage, SAVED_IMAGES_MAX};
 use crate::workloads::containers::linux::image::LinuxImage;

@@ -5,10 +5,10 @@ mod registry;
 
 use super::exchange::Exchange;
 use crate::subsystem::{ConfigChange, TaskContext};
-use crate::workloads::containers::catalog::{
+use crate::workloads::containers::images::catalog::{
     self, CatalogEntry, FoundImage, ImageCatalog, ImageContents,
 };
-use crate::workloads::containers::image_name::NameParts;
+use crate::workloads::containers::images::image_name::NameParts;
 use crate::workloads::containers::images::{self, DIGEST_RESERVED, Image};
 use crate::workloads::containers::linux::replication::wait_for_copies;
 use alloc::boxed::Box;

@@ -4,13 +4,13 @@ use super::{ImageAuthor, invalid_reference, wait_for_copy, write_status};
 use crate::api::docker::exchange::Exchange;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::IMAGE_TIMEOUT;
-use crate::workloads::containers::catalog::{image_id, namespace_of};
 use crate::workloads::containers::images;
-use crate::workloads::containers::linux::scratch::is_wasm;
-use crate::workloads::containers::pull::{
+use crate::workloads::containers::images::catalog::{image_id, namespace_of};
+use crate::workloads::containers::images::pull::{
     Blob, ImageReference, ManifestTarget, ReceivedBytes, RegistryClient, RemoteManifest,
     parse_manifest,
 };
+use crate::workloads::containers::linux::scratch::is_wasm;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;

@@ -9,7 +9,7 @@ use super::member::{DiskName, Member};
 use super::rootfs::root_disk;
 use super::{INIT_LIMITS, receive};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::catalog::ImageContents;
+use crate::workloads::containers::images::catalog::ImageContents;
 use crate::workloads::containers::project::is_directory_volume;
 use crate::workloads::containers::{ContainerSettings, Containers, Lookup};
 use crate::workloads::vm::sandbox::RootDisk;

@@ -19,14 +19,14 @@ use super::{INIT_LIMITS, INIT_TIMEOUT, Init, layers};
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::{Storage, bundle, volume_client};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
-use crate::workloads::containers::image_name::{ImageName, NameParts};
+use crate::workloads::containers::images::image_name::{ImageName, NameParts};
+use crate::workloads::containers::images::pull::{
+    Blob, MANIFEST_BYTES_MAX, RegistryClient, RegistrySecret,
+};
 use crate::workloads::containers::images::{Image, ImageResource};
 use crate::workloads::containers::probe::{ProbeAction, ProbeKind, ProbeSettings};
-use crate::workloads::containers::program::{
+use crate::workloads::containers::wasm::program::{
     EngineInstance, EngineModule, ProgramError, SliceOutcome,
-};
-use crate::workloads::containers::pull::{
-    Blob, MANIFEST_BYTES_MAX, RegistryClient, RegistrySecret,
 };
 use crate::workloads::containers::{ContainerSettings, Containers};
 use crate::workloads::containers::{Lookup, images};

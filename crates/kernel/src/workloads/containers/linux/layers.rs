@@ -12,8 +12,9 @@ use super::image::LinuxImage;
 use crate::storage::Storage;
 use crate::storage::volume_client::{self, CHUNK_BYTES};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::pull::Blob;
-use crate::workloads::containers::{Containers, Lookup, programs};
+use crate::workloads::containers::images::program_files;
+use crate::workloads::containers::images::pull::Blob;
+use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::vm::{ChunkCursor, change_volumes};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -271,7 +272,7 @@ fn unread_programs(cx: &KernelContext) -> Vec<Digest> {
 /// Brings `LayerStore::of_program` up to date.
 pub(super) async fn read_programs(cx: &mut TaskContext) {
     for digest in cx.with(|cx, _| unread_programs(cx)) {
-        let Ok(file) = programs::read(cx, &digest, LinuxImage::FILE_BYTES_MAX as usize).await
+        let Ok(file) = program_files::read(cx, &digest, LinuxImage::FILE_BYTES_MAX as usize).await
         else {
             continue;
         };

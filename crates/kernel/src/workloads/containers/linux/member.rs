@@ -8,11 +8,12 @@
 //! cancelled at any time, so it never cleans up itself. Once the holder drops the member, the member is *abandoned*:
 //! the machine kills its processes, releases its disks, and drops it too.
 
+use super::sharing;
 use super::trust::TrustDomain;
 use super::{INIT_LIMITS, INIT_TIMEOUT, Init, NO_ANSWER, PROTOCOL_ERROR, check_event, receive};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::volumes::DiskOptions;
-use crate::workloads::containers::{ContainerSettings, Containers, Lookup, sharing};
+use crate::workloads::containers::{ContainerSettings, Containers, Lookup};
 use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
 use crate::workloads::vm::sandbox::{RootDisk, SandboxLimits};

@@ -1,7 +1,7 @@
 //! How far the transfers and the unpacking of images have come.
 
 use crate::subsystem::{ProgressLine, TaskContext};
-use crate::workloads::containers::pull::Blob;
+use crate::workloads::containers::images::pull::Blob;
 use crate::workloads::containers::{Containers, Lookup};
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};

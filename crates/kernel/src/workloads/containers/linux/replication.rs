@@ -12,9 +12,10 @@ use crate::cluster::Cluster;
 use crate::cluster::fetch::{Download, Fetch, FetchRequest, FileHeader, Upload};
 use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::images::program_files;
+use crate::workloads::containers::images::pull::Blob;
 use crate::workloads::containers::images::{self, ImageResource, SHORT_DIGEST_BYTES};
-use crate::workloads::containers::pull::Blob;
-use crate::workloads::containers::{Containers, Lookup, programs};
+use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::loading::LOAD_TIMEOUT;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -87,7 +88,7 @@ fn has_linux_image(cx: &KernelContext) -> bool {
 async fn run_round(cx: &mut TaskContext) -> Result<(), Failure> {
     if !cx.with(|cx, _| cx.get::<Containers>().programs.is_listed) {
         // Ignore the error: no layer is deleted until the program files are listed, and the next round tries again.
-        let _ = programs::list(cx).await;
+        let _ = program_files::list(cx).await;
     }
     layers::read_programs(cx).await;
     layers::collect(cx, RETENTION).await;

@@ -5,7 +5,7 @@
 use super::tar::{TarItem, TarReader};
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::Containers;
-use crate::workloads::containers::pull::Blob;
+use crate::workloads::containers::images::pull::Blob;
 use crate::workloads::loading::CHECK_ESTIMATE;
 use alloc::string::String;
 use alloc::vec::Vec;

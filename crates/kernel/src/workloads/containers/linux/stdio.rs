@@ -7,7 +7,7 @@
 use super::{LinuxState, next_event};
 use crate::subsystem::Failure;
 use crate::workloads::containers::ContainerTable;
-use crate::workloads::containers::attach::{AttachedClients, INPUT_BYTES_MAX};
+use crate::workloads::containers::process::attach::{AttachedClients, INPUT_BYTES_MAX};
 use crate::workloads::containers::process::{NOT_RUNNING, TOO_MANY_EXECS};
 use crate::workloads::stdout::OutputStream;
 use rayos_oci::{

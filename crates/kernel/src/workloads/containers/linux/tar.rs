@@ -3,7 +3,7 @@
 //! Limits: `ENTRIES_MAX` entries, and one gzip member. Its CRC is not checked, because images have digests.
 
 use super::archive::{HEADER_BYTES, INVALID, TarEntryKind, TarHeader};
-use crate::workloads::containers::pull::{LAYERS_MAX, MANIFEST_BYTES_MAX};
+use crate::workloads::containers::images::pull::{LAYERS_MAX, MANIFEST_BYTES_MAX};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,16 +1,16 @@
 //! Tells backups which volumes and resources belong together.
 
 use super::catalog::VolumeResource;
+use super::initial_files::InitialFiles;
 use super::mount::storage_names;
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::ProjectCatalog;
+use crate::workloads::containers::images::pull::RegistrySecret;
 use crate::workloads::containers::images::{self, ImageResource};
-use crate::workloads::containers::initial_files::InitialFiles;
 use crate::workloads::containers::linux::image::LinuxImage;
-use crate::workloads::containers::peers::ConfinedProject;
+use crate::workloads::containers::network::peers::ConfinedProject;
+use crate::workloads::containers::project::contents::{ConfiguredService, ProjectContents};
 use crate::workloads::containers::project::{ProjectName, VOLUME_BYTES_MAX};
-use crate::workloads::containers::project_contents::{ConfiguredService, ProjectContents};
-use crate::workloads::containers::pull::RegistrySecret;
 use crate::workloads::containers::secrets::Secret;
 use crate::workloads::containers::service::ServiceResource;
 use alloc::format;

@@ -10,7 +10,7 @@ use crate::subsystem::KernelContext;
 use crate::workloads::containers::project::{
     ProjectName, VOLUME_BYTES_MAX, abbreviate, is_directory_volume,
 };
-use crate::workloads::containers::record::{Labels, is_docker_name};
+use crate::workloads::containers::service::record::{Labels, is_docker_name};
 use crate::workloads::containers::service::{ServiceResource, all_containers};
 use crate::workloads::containers::{ContainerSettings, Lookup};
 use crate::workloads::name::Name;

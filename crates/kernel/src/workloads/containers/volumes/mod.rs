@@ -11,11 +11,13 @@
 //!
 //! Limits: `CONTAINER_VOLUMES_MAX`. The volumes share fixed parts of the heap for their caches and their trees.
 
+pub(crate) mod anonymous;
 pub(super) mod backup;
 pub(crate) mod catalog;
 pub(super) mod commands;
 mod copy;
 pub(super) mod growth;
+pub(crate) mod initial_files;
 mod mount;
 pub(crate) mod sync;
 

@@ -3,7 +3,7 @@
 //! Limits: one run for each job. A run is remembered after it has ended, so that it cannot start again.
 
 use crate::subsystem::{Failure, KernelContext};
-use crate::workloads::containers::attach::{Attachment, ProcessEvent};
+use crate::workloads::containers::process::attach::{Attachment, ProcessEvent};
 use crate::workloads::containers::process::{self, OnDetach};
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::{ContainerState, Containers};

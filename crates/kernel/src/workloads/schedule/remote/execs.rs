@@ -8,7 +8,7 @@ use super::{ContainerFrame, ContainerStream};
 use crate::cluster::Cluster;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::ContainerState;
-use crate::workloads::containers::attach::{Attachment, ProcessStatus};
+use crate::workloads::containers::process::attach::{Attachment, ProcessStatus};
 use crate::workloads::containers::process::{self, OnDetach};
 use crate::workloads::schedule::{Lookup, Scheduler, subsystem};
 use crate::workloads::stdout::OutputStream;

@@ -3,7 +3,7 @@
 use super::message::{ProcessRequest, ReplicaRef};
 use super::{ContainerFrame, ContainerStream, unexpected_frame};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::attach::{Attachment, ProcessEvent, ProcessExit};
+use crate::workloads::containers::process::attach::{Attachment, ProcessEvent, ProcessExit};
 use crate::workloads::containers::{Container, ContainerState, Containers, ProjectName, process};
 use crate::workloads::logs::{self, LogRead};
 use crate::workloads::schedule::Lookup;

@@ -1,0 +1,120 @@
+//! Pulls the images of a Compose file side by side.
+//!
+//! Limits: `PULLS_MAX` at a time for a command.
+
+use super::catalog::find_within_limits;
+use super::pull::pull_by_name;
+use super::{IMAGE_TIMEOUT, Image};
+use crate::subsystem::{ConfigChange, Failure, TaskContext};
+use crate::workloads::containers::linux::layers::POLL_INTERVAL;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::subject::Subject;
+use rayos_fat::files::is_program_file;
+
+const PULLS_MAX: usize = 3;
+
+/// The result of each pull, by the image's name in the Compose file.
+#[derive(Default)]
+pub(crate) struct PulledImages(Vec<(String, Result<Image, Failure>)>);
+
+struct RunningPull {
+    name: String,
+    task: Receiver<Result<(), Failure>>,
+    image: Receiver<Image>,
+}
+
+impl PulledImages {
+    /// Pulls the images in `names` that the cluster lacks or that are also in `always`. Fails if the pull of an image
+    /// in `always` fails. After any failure, no further pull starts.
+    pub(crate) async fn pull(
+        cx: &mut TaskContext,
+        subject: Subject,
+        change: &ConfigChange,
+        names: &[&str],
+        always: &[String],
+    ) -> Result<Self, Failure> {
+        let mut pulled = Self::default();
+        let mut running = Vec::new();
+        for (index, name) in names.iter().enumerate() {
+            if is_program_file(name) || super::is_runtime(name) || names[..index].contains(name) {
+                continue;
+            }
+
+            // Yield between images, because for a user who is limited to some projects, each lookup reads all services
+            // and images.
+            cx.yield_now().await;
+            let may_pull =
+                cx.with(|kernel, _| matches!(find_within_limits(kernel, subject, name), Ok(None)));
+            if !may_pull {
+                continue;
+            }
+
+            let known = cx.with(|kernel, _| super::find(kernel.config.current(), name));
+            if let Some(image) = known
+                && always.iter().all(|it| it.as_str() != *name)
+            {
+                pulled.0.push((String::from(*name), Ok(image)));
+                continue;
+            }
+
+            if running.len() == PULLS_MAX {
+                pulled.join_next(cx, &mut running).await;
+            }
+            if pulled.0.iter().any(|(_, result)| result.is_err()) {
+                continue;
+            }
+            running.push(RunningPull::start(cx, subject, change.clone(), name));
+        }
+
+        while !running.is_empty() {
+            pulled.join_next(cx, &mut running).await;
+        }
+        for name in always {
+            pulled.get(name).transpose()?;
+        }
+        Ok(pulled)
+    }
+
+    async fn join_next(&mut self, cx: &mut TaskContext, running: &mut Vec<RunningPull>) {
+        let index = loop {
+            match running.iter().position(|it| it.task.is_ready()) {
+                Some(index) => break index,
+                None => cx.sleep(POLL_INTERVAL).await,
+            }
+        };
+        let pull = running.remove(index);
+        let name = pull.name.clone();
+        self.0.push((name, pull.join().await));
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<Result<Image, Failure>> {
+        let (_, result) = self.0.iter().find(|(it, _)| it == name)?;
+        Some(result.as_ref().cloned().map_err(|why| Failure {
+            verdict: why.verdict,
+            text: why.text.clone(),
+        }))
+    }
+}
+
+impl RunningPull {
+    fn start(cx: &mut TaskContext, subject: Subject, change: ConfigChange, name: &str) -> Self {
+        let (sender, image) = channel();
+        let source = String::from(name);
+        let task = cx.start_subtask(IMAGE_TIMEOUT, async move |mut cx: TaskContext| {
+            sender.send(pull_by_name(&mut cx, subject, &change, &source).await?);
+            Ok(())
+        });
+        Self {
+            name: name.into(),
+            task,
+            image,
+        }
+    }
+
+    async fn join(self) -> Result<Image, Failure> {
+        self.task.await??;
+        Ok(self.image.await?)
+    }
+}

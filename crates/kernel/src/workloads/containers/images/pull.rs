@@ -1,0 +1,879 @@
+//! `containers pull` and `serve`: downloads and serves images.
+//!
+//! `RegistryClient` speaks the OCI distribution protocol: it follows an *index* to the *manifest* for a platform, and
+//! the manifest to its *blobs*, which are the configuration and the layers. Each is verified against its digest. An
+//! image is either a WebAssembly program or a Linux image, and only the manifest or the configuration tells which.
+//!
+//! A *limited user*, who is restricted to some projects, can name any registry. Such a user's client therefore connects
+//! only to servers that any container could reach, and gets a bounded share of the node's downloads.
+
+use super::image_name::{
+    DEFAULT_TAG, DOCKER_HUB, ImageName, NameParts, parse_digest, parse_name, split_host,
+};
+use super::{
+    Image, ProgramOrigin, command_task, image_task, read_program, report_stored, stem, store_image,
+};
+use crate::clients::NetClients;
+use crate::clients::commands::check_capability;
+use crate::clients::download::{ServerFilter, check_fetch, stream_url};
+use crate::storage::commands::files::{STDIN, access_file};
+use crate::subsystem::*;
+use crate::workloads::containers::linux::image::{ImageOrigin, LinuxImage};
+use crate::workloads::containers::linux::layers::{self, NameGuard, POLL_INTERVAL};
+use crate::workloads::containers::linux::scratch::{extract_program, is_wasm, program_layer};
+use crate::workloads::containers::network::routing::is_public_server;
+use crate::workloads::containers::{Containers, Lookup};
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cell::RefCell;
+use rayos_base::capability::Capability;
+use rayos_base::digest::{Digest, Hex, sha256};
+use rayos_base::failure::Failure;
+use rayos_base::report::Report;
+use rayos_base::subject::{Subject, UserId};
+use rayos_base::time::Duration;
+use rayos_base::verdict::Verdict;
+use rayos_config::{Configuration, Kind, Resource, ResourceError};
+use rayos_fat::files::{FileAction, FileError, append_chunk, is_program_file};
+use rayos_http::websocket::encode_base64;
+use rayos_http::{FetchError, Url};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+const SECRET: Argument = optional("SECRET", ArgumentKind::Text);
+
+pub const COMMANDS: CommandTable = &[extend_command(
+    "containers",
+    actions! {
+        "pull" [required("SOURCE", ArgumentKind::File), optional("IMAGE", ArgumentKind::Text), SECRET.named("--token"), SECRET.named("--login")]
+            "store a program from a registry, another node, a URL or a file as an image",
+            ADMINISTER_FROM_FILE, mutating(pull);
+        "registry" [] "show the registry for images that name no host", READ_ONLY, read_only(show_registry);
+        "registry set" [required("HOST", ArgumentKind::Text)]
+            "choose the registry for images that name no host", ADMINISTER, mutating(set_registry);
+        "serve" [required("PATH", ArgumentKind::Text)]
+            "answer a request of another node for a manifest or a program", AUDIT, read_only_async(serve);
+    },
+)];
+
+pub const MANIFEST_MEDIA_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+pub const INDEX_MEDIA_TYPE: &str = "application/vnd.oci.image.index.v1+json";
+const DOCKER_MEDIA_TYPES: &str = "application/vnd.docker.distribution.manifest.v2+json, application/vnd.docker.distribution.manifest.list.v2+json";
+/// Maximum size of a manifest, an index or an image's configuration.
+pub const MANIFEST_BYTES_MAX: usize = 128 << 10;
+/// The most layers of an image. Docker cannot build an image with more either.
+pub(crate) const LAYERS_MAX: usize = 128;
+const BLOB_BYTES_MAX: u64 = 1 << 40;
+const TOKEN_ANSWER_BYTES_MAX: usize = 16 << 10;
+/// How long a request waits for a free slot in the node's HTTP client. Compose pulls all images of a project at once.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The placeholder that OCI uses as the config blob of an artefact without configuration.
+pub const EMPTY_CONFIG: &[u8] = b"{}";
+/// Media types of WebAssembly layers: the CNCF type, and those used by older tools.
+const LAYERS: [&str; 3] = [
+    "application/wasm",
+    "application/vnd.wasm.content.layer.v1+wasm",
+    "application/vnd.module.wasm.content.layer.v1+wasm",
+];
+const NO_PROGRAM: &str = "the image is neither for WebAssembly nor for linux/amd64";
+
+/// The registry for image names without a host. It is Docker Hub unless it is configured.
+#[derive(PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct DefaultRegistry {
+    host: String,
+}
+
+impl Resource for DefaultRegistry {
+    const KIND: Kind = Kind::singleton("registry");
+}
+
+impl Default for DefaultRegistry {
+    fn default() -> Self {
+        Self {
+            host: DOCKER_HUB.into(),
+        }
+    }
+}
+
+impl DefaultRegistry {
+    pub(crate) fn check(config: &Configuration) -> Result<(), ResourceError> {
+        let example = ImageReference::parse(&format!("{}/a", config.singleton::<Self>().host));
+        if example.is_some_and(|it| Url::parse(&it.base).is_ok()) {
+            return Ok(());
+        }
+        let why = "invalid host; expected one such as registry.example:5000";
+        Err(config.error::<Self>("", why))
+    }
+}
+
+fn show_registry(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    report.fields("registry").text(
+        "host",
+        &cx.config.current().singleton::<DefaultRegistry>().host,
+    );
+    Ok(())
+}
+
+fn set_registry(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let registry = DefaultRegistry {
+        host: call.arguments[0].into(),
+    };
+    configure(call, cx, move |config, _| {
+        config.put("", &registry);
+        Ok(format!("images without a host come from {}", registry.host))
+    })
+}
+
+/// The name of the secret that a registry needs.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum RegistrySecret {
+    Token(String),
+    Login(String),
+}
+
+/// Fetches the parts of one image.
+#[derive(Clone)]
+pub(crate) struct RegistryClient {
+    subject: Subject,
+    secret: Option<RegistrySecret>,
+    /// Header lines of each request.
+    headers: String,
+    /// The header line that carries the password, to be sent if the server asks for one.
+    login: Option<String>,
+    /// The HTTP status with which the last request was refused.
+    pub refusal: Option<u16>,
+    pub received: ReceivedBytes,
+    /// The image namespace of the user who chose the registry, if that user is limited to some projects. The client
+    /// then reaches only public servers, and downloads one file of each kind at a time.
+    pub namespace: Option<String>,
+}
+
+/// The bytes of each layer that a client and its clones have downloaded.
+pub(crate) type ReceivedBytes = Rc<RefCell<BTreeMap<Digest, u64>>>;
+
+/// A manifest or an index, and the URL of its repository.
+pub(crate) struct RemoteManifest {
+    base: String,
+    pub bytes: Vec<u8>,
+}
+
+fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let secret = match (call.text(2), call.text(3)) {
+        (Some(name), None) => Some(RegistrySecret::Token(name.into())),
+        (None, login) => login.map(|name| RegistrySecret::Login(name.into())),
+        _ => {
+            return Err(Failure::malformed(format_args!(
+                "give --token or --login, not both"
+            )));
+        }
+    };
+    let mut client = RegistryClient::new(kernel, call.subject, secret.as_ref())?;
+    let source = Box::<str>::from(call.arguments[0]);
+
+    // A bare name is looked up as a file first, and then in the registry.
+    let mut reference = if is_program_file(&source) {
+        None
+    } else if source.contains(':') {
+        ImageReference::resolve(kernel, &source)
+    } else {
+        ImageReference::parse(&source).and_then(|_| ImageReference::resolve(kernel, &source))
+    };
+
+    let default_name = reference.as_ref().map_or(stem(&source), |it| &it.name);
+    let name = super::new_name(kernel, call.subject, call.text(1).unwrap_or(default_name))?;
+    if name.contains('@') && name != default_name {
+        return Err(super::DIGEST_RESERVED.into());
+    }
+
+    let change = ConfigChange::by_caller(call, kernel);
+    image_task(async move |mut cx| {
+        let is_bare = reference.is_none() && !source.contains(['.', ':', '/']) && *source != *STDIN;
+        if is_bare {
+            let file = access_file(&mut cx, &source, FileAction::List, Vec::new()).await?;
+            if file.is_none() {
+                reference = cx.with(|kernel, _| ImageReference::resolve(kernel, &source));
+            }
+        }
+
+        let image = if let Some(reference) = reference {
+            client.pull(&mut cx, &change, name, &reference).await?
+        } else {
+            let bytes = if source.contains("://") {
+                client.fetch_program(&mut cx, &source, 0).await?
+            } else {
+                read_program(&mut cx, &source).await?
+            };
+            store_image(&mut cx, &change, name, bytes, None).await?
+        };
+        report_stored(&mut cx, &image).await;
+        Ok(())
+    })
+}
+
+/// Pulls the image that a container names.
+pub(crate) async fn pull_by_name(
+    cx: &mut TaskContext,
+    subject: Subject,
+    change: &ConfigChange,
+    argument: &str,
+) -> Result<Image, Failure> {
+    let reference = cx
+        .with(|kernel, _| ImageReference::resolve(kernel, argument))
+        .ok_or(Containers::NO_IMAGE)?;
+    let name = super::canonical_name(&reference.name)?;
+    let registry = cx.with(|kernel, _| RegistryClient::new(kernel, subject, None))?;
+    Box::pin(registry.pull(cx, change, name, &reference)).await
+}
+
+impl RegistryClient {
+    pub(crate) fn new(
+        cx: &KernelContext,
+        subject: Subject,
+        secret: Option<&RegistrySecret>,
+    ) -> Result<Self, Failure> {
+        let value = |name| crate::workloads::containers::secrets::value(cx.config.current(), name);
+        let mut headers = String::new();
+        let mut login = None;
+
+        match secret {
+            Some(RegistrySecret::Token(name)) => {
+                headers = bearer_header(value(name)?.trim_ascii())
+                    .ok_or("the secret is not a token: it has spaces or unprintable characters")?;
+            }
+            Some(RegistrySecret::Login(name)) => {
+                login = Some(
+                    basic_auth_header(value(name)?.trim_ascii())
+                        .ok_or("the secret is not USER:PASSWORD")?,
+                );
+            }
+            None => {}
+        }
+
+        Ok(Self {
+            subject,
+            secret: secret.cloned(),
+            headers,
+            login,
+            refusal: None,
+            received: Rc::default(),
+            namespace: None,
+        })
+    }
+
+    fn filter(&self) -> Option<ServerFilter> {
+        self.namespace.as_ref()?;
+        Some(is_public_server)
+    }
+
+    /// Waits until a limited user has no other download of this `kind`, and returns the lock. A user's slow registry
+    /// thus cannot occupy all of the node's downloads. Returns `None` at once for other users.
+    pub(crate) async fn wait_for_share(
+        &self,
+        cx: &mut TaskContext,
+        kind: &str,
+    ) -> Option<NameGuard> {
+        let namespace = self.namespace.as_ref()?;
+        Some(layers::lock(cx, &format!("{kind} of {namespace}")).await)
+    }
+
+    /// Sets `USER:PASSWORD` for this client alone. Unlike a secret's name, it is not stored with the image.
+    pub(crate) fn set_login(&mut self, login: &str) {
+        self.login = basic_auth_header(login.as_bytes());
+    }
+
+    /// Fails if the registry does not accept the login.
+    pub(crate) async fn check_login(
+        &mut self,
+        cx: &mut TaskContext,
+        host: &str,
+    ) -> Result<(), Failure> {
+        let name = format!("{host}/a");
+        let parts = split_host(&name).0.and(NameParts::parse(&name));
+        let url = registry_url(parts.ok_or("invalid address of a registry")?.host);
+        self.fetch_document(cx, &url, "").await.map(drop)
+    }
+
+    /// Downloads and stores an image, verifying all digests.
+    pub(crate) async fn pull(
+        mut self,
+        cx: &mut TaskContext,
+        change: &ConfigChange,
+        name: ImageName,
+        reference: &ImageReference,
+    ) -> Result<Image, Failure> {
+        let manifest = self.find(cx, reference).await?;
+        let target = self.select(cx, &manifest).await?;
+        let user = cx.with(|kernel, _| kernel.charged_user(self.subject));
+        self.store(cx, change, name, &manifest, target, user).await
+    }
+
+    pub(crate) async fn find(
+        &mut self,
+        cx: &mut TaskContext,
+        reference: &ImageReference,
+    ) -> Result<RemoteManifest, Failure> {
+        let mut found = self.manifest(cx, &reference.base, &reference.version).await;
+        if self.refusal.is_some()
+            && let Some(base) = &reference.library_base
+        {
+            found = self.manifest(cx, base, &reference.version).await;
+        }
+        found.map_err(|why| format!("cannot pull {}: {}", reference.name, why.text).into())
+    }
+
+    /// Parses a manifest. Given an index, it first downloads the manifest for WebAssembly, or else for linux/amd64.
+    pub(crate) async fn select(
+        &mut self,
+        cx: &mut TaskContext,
+        manifest: &RemoteManifest,
+    ) -> Result<ManifestTarget, Failure> {
+        let target = parse_manifest(&manifest.bytes)?;
+        let ManifestTarget::Manifest(digest) = target else {
+            return Ok(target);
+        };
+        let version = format!("sha256:{}", Hex(&digest));
+        let selected = self.manifest(cx, &manifest.base, &version).await?;
+        Ok(parse_manifest(&selected.bytes)?)
+    }
+
+    pub(crate) async fn store(
+        &mut self,
+        cx: &mut TaskContext,
+        change: &ConfigChange,
+        name: ImageName,
+        remote: &RemoteManifest,
+        target: ManifestTarget,
+        user: Option<UserId>,
+    ) -> Result<Image, Failure> {
+        let manifest = sha256(&[&remote.bytes]);
+        match target {
+            ManifestTarget::Manifest(_) => Err("nested OCI image indexes are not supported".into()),
+            ManifestTarget::Module(blob) => {
+                let bytes = self
+                    .fetch_program(cx, &blob.url(&remote.base), blob.size as usize)
+                    .await?;
+                let origin = ProgramOrigin {
+                    manifest,
+                    digest: blob.digest,
+                };
+                store_image(cx, change, name, bytes, Some(origin)).await
+            }
+            ManifestTarget::Linux { config, layers } => {
+                let config = self.config(cx, remote, &config).await?;
+                if let Some(layer) = program_layer(&config, &layers)? {
+                    let bytes = self
+                        .fetch_program(cx, &layer.url(&remote.base), layer.size as usize)
+                        .await?;
+                    self.received.borrow_mut().insert(layer.digest, layer.size);
+                    let (digest, program) = extract_program(cx, bytes, layer.digest).await?;
+                    let origin = ProgramOrigin { manifest, digest };
+                    return store_image(cx, change, name, program, Some(origin)).await;
+                }
+
+                let mut linux = LinuxImage::new(&config, layers)?;
+                linux.repository.clone_from(&remote.base);
+                linux.secret.clone_from(&self.secret);
+                let origin = ImageOrigin {
+                    registry: self,
+                    manifest,
+                };
+                linux.store(cx, change, name, user, Some(origin)).await
+            }
+        }
+    }
+
+    pub(crate) async fn config(
+        &mut self,
+        cx: &mut TaskContext,
+        manifest: &RemoteManifest,
+        config: &Blob,
+    ) -> Result<Vec<u8>, Failure> {
+        let bytes = self
+            .fetch_document(cx, &config.url(&manifest.base), "")
+            .await?;
+        if sha256(&[&bytes]) != config.digest {
+            return Err("the image's configuration does not match its digest".into());
+        }
+        Ok(bytes)
+    }
+
+    async fn manifest(
+        &mut self,
+        cx: &mut TaskContext,
+        base: &str,
+        version: &str,
+    ) -> Result<RemoteManifest, Failure> {
+        let url = format!("{base}/manifests/{version}");
+        let accept =
+            format!("Accept: {MANIFEST_MEDIA_TYPE}, {INDEX_MEDIA_TYPE}, {DOCKER_MEDIA_TYPES}\r\n");
+        let bytes = self.fetch_document(cx, &url, &accept).await?;
+        if parse_digest(version).is_some_and(|digest| digest != sha256(&[&bytes])) {
+            return Err("the manifest does not match its digest".into());
+        }
+        Ok(RemoteManifest {
+            base: base.into(),
+            bytes,
+        })
+    }
+
+    /// Downloads a manifest or a configuration.
+    async fn fetch_document(
+        &mut self,
+        cx: &mut TaskContext,
+        url: &str,
+        accept: &str,
+    ) -> Result<Vec<u8>, Failure> {
+        let mut bytes = Vec::new();
+        let append = async |_: &mut TaskContext, chunk: &[u8]| {
+            bytes.extend_from_slice(chunk);
+            if bytes.len() <= MANIFEST_BYTES_MAX {
+                Ok(())
+            } else {
+                Err("the manifest or the configuration is larger than 128 KiB".into())
+            }
+        };
+        let _share = self.wait_for_share(cx, "document").await;
+        self.stream(cx, url, accept, 0, append).await?;
+        Ok(bytes)
+    }
+
+    /// Downloads a program. `size` is 0 if it is unknown.
+    async fn fetch_program(
+        &mut self,
+        cx: &mut TaskContext,
+        url: &str,
+        size: usize,
+    ) -> Result<Vec<u8>, Failure> {
+        let mut bytes = Vec::new();
+        let bytes_max = cx.with(|kernel, _| Containers::program_bytes_max(kernel));
+        if size > bytes_max {
+            return Err(Containers::TOO_LARGE.into());
+        }
+        let append = async |_: &mut TaskContext, chunk: &[u8]| {
+            append_chunk(&mut bytes, chunk.into(), size, bytes_max).map_err(|error| match error {
+                FileError::TooLarge(_) => Containers::TOO_LARGE.into(),
+                error => Failure::from(error),
+            })
+        };
+        let _share = self.wait_for_share(cx, "layer").await;
+        self.stream(cx, url, "", 0, append).await?;
+        Ok(bytes)
+    }
+
+    /// Downloads `url` from `offset` on, and passes the chunks to `consume`. Logs in if the server asks for that.
+    pub(crate) async fn stream(
+        &mut self,
+        cx: &mut TaskContext,
+        url: &str,
+        header: &str,
+        offset: u64,
+        mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let allowed = cx.with(|kernel, _| check_capability(Capability::Net, self.subject, kernel));
+        allowed.ok_or("fetching an image needs the capability NET; see cap list")?;
+        let refused = |reason| Failure::malformed(format_args!("\"{url}\": {reason}"));
+        let url = Url::parse(url).map_err(refused)?;
+
+        let mut has_logged_in = false;
+        self.refusal = None;
+        let fetched = loop {
+            wait_for_turn(cx).await?;
+            let fetched = stream_url(
+                cx,
+                url.clone(),
+                format!("{}{header}", self.headers),
+                offset,
+                self.filter(),
+                &mut consume,
+            )
+            .await?;
+
+            if has_logged_in {
+                break fetched;
+            }
+            let Some(challenge) = &fetched.challenge else {
+                break fetched;
+            };
+            match answer_challenge(cx, &url, challenge, self).await? {
+                Some(line) => {
+                    self.headers = line;
+                    has_logged_in = true;
+                }
+                None => break fetched,
+            }
+        };
+
+        let is_partial = matches!(fetched.result(), Some(Ok(summary)) if summary.status == 206);
+        if is_partial && offset > 0 {
+            return Ok(());
+        }
+        if let Some(Err(FetchError::BadStatus(status))) = fetched.result() {
+            self.refusal = Some(status);
+        }
+        check_fetch(&fetched)
+    }
+}
+
+async fn wait_for_turn(cx: &mut TaskContext) -> Result<(), Failure> {
+    let deadline = cx.with(|cx, _| cx.now() + QUEUE_TIMEOUT);
+    while !cx.with(|cx, _| cx.get::<NetClients>().has_spare_fetch()) {
+        if cx.with(|cx, _| cx.now()) >= deadline {
+            return Err(NetClients::BUSY_MESSAGE.into());
+        }
+        cx.sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Serves the content at `PATH`, the part of an OCI distribution URL that follows `/v2/`.
+fn serve(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let path = String::from(call.text(0).unwrap_or_default());
+    command_task(async move |mut cx| {
+        let bytes = content(&mut cx, &path).await?;
+        cx.print_line(format_args!("/v2/{path} has {} bytes", bytes.len()));
+        cx.with(|kernel, _| kernel.get_mut::<Containers>().served.push((path, bytes)));
+        Ok(())
+    })
+}
+
+async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
+    let unknown =
+        || Failure::with_verdict(Verdict::Unknown, format_args!("{}", Containers::NO_IMAGE));
+    if let Some((name, tag)) = path.rsplit_once("/manifests/") {
+        let name = format!("{name}:{tag}");
+        let manifest = cx.with(|kernel, _| {
+            let digest = super::find(kernel.config.current(), &name)?.digest;
+            Some(manifest_of(
+                &digest,
+                kernel.get::<Containers>().programs.size(&digest)?,
+            ))
+        });
+        return Ok(manifest.ok_or_else(unknown)?.into());
+    }
+    let (_, digest) = path.rsplit_once("/blobs/").ok_or_else(unknown)?;
+    let digest = parse_digest(digest).ok_or_else(unknown)?;
+    if cx.with(|kernel, _| Containers::stored_programs(kernel).contains(&digest)) {
+        Containers::load_program(cx, &digest).await
+    } else if digest == sha256(&[EMPTY_CONFIG]) {
+        Ok(EMPTY_CONFIG.into())
+    } else {
+        Err(unknown())
+    }
+}
+
+/// An image reference such as `registry.example:5000/team/hello:1`, optionally with `@sha256:...`.
+#[derive(PartialEq, Eq, Debug)]
+pub struct ImageReference {
+    /// The repository's URL.
+    pub base: String,
+    /// The repository's URL under `library/`. It is tried if a mirror of Docker Hub lacks an official image at `base`.
+    library_base: Option<String>,
+    pub name: ImageName,
+    /// A tag, or the digest of a manifest.
+    version: String,
+    /// Whether the name has no host, and the default registry is not Docker Hub.
+    pub is_mirrored: bool,
+}
+
+/// The object that a manifest or an index refers to.
+#[derive(PartialEq, Eq, Debug)]
+pub enum ManifestTarget {
+    Manifest(Digest),
+    Module(Blob),
+    Linux { config: Blob, layers: Vec<Blob> },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Blob {
+    pub digest: Digest,
+    pub size: u64,
+}
+
+impl Blob {
+    pub(crate) fn url(&self, repository: &str) -> String {
+        format!("{repository}/blobs/sha256:{}", Hex(&self.digest))
+    }
+}
+
+impl ImageReference {
+    /// Parses a reference. A name without a host refers to the default registry.
+    pub(crate) fn resolve(cx: &KernelContext, text: &str) -> Option<Self> {
+        let name = parse_name(text)?;
+        if split_host(&name).0.is_some() {
+            return Self::parse(&name);
+        }
+        let host = cx.config.current().singleton::<DefaultRegistry>().host;
+        let mut reference = Self::parse(&format!("{host}/{name}"))?;
+        reference.is_mirrored = host != DOCKER_HUB;
+        if reference.is_mirrored && !name.contains('/') {
+            reference.library_base =
+                Self::parse(&format!("{host}/library/{name}")).map(|it| it.base);
+        }
+        reference.name = name;
+        Some(reference)
+    }
+
+    /// Parses a reference that begins with a host.
+    pub fn parse(text: &str) -> Option<Self> {
+        split_host(text).0?;
+        let parts = NameParts::parse(text).filter(|it| it.namespace.is_none())?;
+        let is_official = parts.host.is_none() && !parts.path.contains('/');
+        let namespace = if is_official { "library/" } else { "" };
+        let version = match &parts.digest {
+            Some(digest) => format!("sha256:{}", Hex(digest)),
+            None => parts.tag.unwrap_or(DEFAULT_TAG).into(),
+        };
+        Some(Self {
+            base: format!("{}{namespace}{}", registry_url(parts.host), parts.path),
+            library_base: None,
+            name: parse_name(text)?,
+            version,
+            is_mirrored: false,
+        })
+    }
+}
+
+fn registry_url(host: Option<&str>) -> String {
+    let host = host.unwrap_or("registry-1.docker.io");
+    let port = host
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse::<u16>().ok());
+    match port {
+        None | Some(443) => format!("https://{host}/v2/"),
+        Some(_) => format!("http://{host}/v2/"),
+    }
+}
+
+/// Reads a manifest or an index.
+pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
+    const INVALID: &str = "the registry sent an invalid manifest";
+    let manifest = rayos_docker::json::parse(bytes).map_err(|_| INVALID)?;
+    let digest = |entry: &Value| {
+        entry["digest"]
+            .as_str()
+            .and_then(parse_digest)
+            .ok_or(INVALID)
+    };
+    let blob = |entry: &Value| {
+        let size = entry["size"].as_u64().filter(|it| *it <= BLOB_BYTES_MAX);
+        Ok(Blob {
+            digest: digest(entry)?,
+            size: size.ok_or(INVALID)?,
+        })
+    };
+
+    if let Some(entries) = manifest["manifests"].as_array() {
+        let find =
+            |is_wanted: fn(&Value) -> bool| entries.iter().find(|it| is_wanted(&it["platform"]));
+        let entry = find(is_wasm)
+            .or_else(|| find(|it| it["architecture"] == "amd64" && it["os"] == "linux"));
+        return digest(entry.ok_or(NO_PROGRAM)?).map(ManifestTarget::Manifest);
+    }
+
+    let layers = manifest["layers"].as_array().ok_or(INVALID)?;
+    if let Some(layer) = layers
+        .iter()
+        .find(|it| LAYERS.iter().any(|kind| it["mediaType"] == *kind))
+    {
+        return blob(layer).map(ManifestTarget::Module);
+    }
+
+    let is_archive = |layer: &Value| {
+        let media_type = layer["mediaType"].as_str().unwrap_or_default();
+        media_type.contains(".tar")
+    };
+    if layers.is_empty() || !layers.iter().all(is_archive) {
+        return Err(NO_PROGRAM);
+    }
+    if layers.len() > LAYERS_MAX {
+        return Err("the image has more than 128 layers");
+    }
+
+    Ok(ManifestTarget::Linux {
+        config: blob(&manifest["config"])?,
+        layers: layers.iter().map(blob).collect::<Result<_, _>>()?,
+    })
+}
+
+/// The manifest under which this node serves an image.
+pub fn manifest_of(digest: &Digest, size: u64) -> String {
+    let entry = |kind: &str, digest: &Digest, size: u64| {
+        format!(
+            r#"{{"mediaType":"{kind}","digest":"sha256:{}","size":{size}}}"#,
+            Hex(digest)
+        )
+    };
+    let kind = LAYERS[0];
+    let config = entry(
+        "application/vnd.oci.empty.v1+json",
+        &sha256(&[EMPTY_CONFIG]),
+        EMPTY_CONFIG.len() as u64,
+    );
+    let layer = entry(kind, digest, size);
+    format!(
+        r#"{{"schemaVersion":2,"mediaType":"{MANIFEST_MEDIA_TYPE}","artifactType":"{kind}","config":{config},"layers":[{layer}]}}"#
+    )
+}
+
+/// Builds the `Authorization` header line for a bearer token.
+pub fn bearer_header(token: &[u8]) -> Option<String> {
+    let text = str::from_utf8(token).ok()?;
+    let is_valid = token.iter().all(u8::is_ascii_graphic);
+    is_valid.then(|| format!("Authorization: Bearer {text}\r\n"))
+}
+
+/// Builds the Basic `Authorization` header line for `USER:PASSWORD`.
+pub fn basic_auth_header(login: &[u8]) -> Option<String> {
+    let is_valid = login.contains(&b':');
+    is_valid.then(|| format!("Authorization: Basic {}\r\n", encode_base64(login)))
+}
+
+/// Answers a `WWW-Authenticate` challenge. Returns the header line to retry with, or `None` if unsupported.
+async fn answer_challenge(
+    cx: &mut TaskContext,
+    registry: &Url,
+    challenge: &str,
+    client: &mut RegistryClient,
+) -> Result<Option<String>, Failure> {
+    let login = client.login.as_deref();
+    let (scheme, parameters) = challenge.split_once(' ').unwrap_or((challenge, ""));
+    if scheme.eq_ignore_ascii_case("basic") {
+        return Ok(login.map(String::from));
+    }
+
+    let Some(url) = token_url(parameters) else {
+        return Ok(None);
+    };
+    if registry.is_https && !url.is_https {
+        return Err("the registry's token server does not use HTTPS".into());
+    }
+
+    wait_for_turn(cx).await?;
+    let mut bytes = Vec::new();
+    let append = async |_: &mut TaskContext, chunk: &[u8]| {
+        bytes.extend_from_slice(chunk);
+        if bytes.len() > TOKEN_ANSWER_BYTES_MAX {
+            return Err(Failure::from("the token server's answer is too long"));
+        }
+        Ok(())
+    };
+    let headers = login.unwrap_or_default().into();
+    let fetched = stream_url(cx, url, headers, 0, client.filter(), append).await?;
+    if let Some(Err(FetchError::BadStatus(status))) = fetched.result() {
+        client.refusal = Some(status);
+        return Err(Failure::new(format_args!(
+            "the token server answered {status}; check the image's name and --login"
+        )));
+    }
+    check_fetch(&fetched)?;
+
+    let body = rayos_docker::json::parse(&bytes).unwrap_or_default();
+    let token = body["token"].as_str().or(body["access_token"].as_str());
+    let line = token.and_then(|it| bearer_header(it.as_bytes()));
+    Ok(Some(line.ok_or("the token server sent no valid token")?))
+}
+
+/// Builds the token URL from parameters such as
+/// `realm="https://a.example/token",service="a",scope="repository:b:pull"`.
+pub fn token_url(parameters: &str) -> Option<Url> {
+    let value = |name: &str| {
+        let (_, rest) = parameters.split_once(&format!("{name}=\""))?;
+        let (value, _) = rest.split_once('"')?;
+        Some(value)
+    };
+    let mut url = String::from(value("realm").filter(|it| it.contains("://"))?);
+    for name in ["service", "scope"] {
+        let Some(value) = value(name) else {
+            continue;
+        };
+        let separator = if url.contains('?') { '&' } else { '?' };
+        url += &format!("{separator}{name}=");
+        for byte in value.bytes() {
+            if byte.is_ascii_alphanumeric() || b"-_.:/,".contains(&byte) {
+                url.push(byte.into());
+            } else {
+                url += &format!("%{byte:02X}");
+            }
+        }
+    }
+    Url::parse(&url).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reference_begins_with_a_host() {
+        let base = |text| ImageReference::parse(text).map(|it| it.base);
+        assert_eq!(
+            base("a.example/b/c:1").as_deref(),
+            Some("https://a.example/v2/b/c")
+        );
+        assert_eq!(base("a:5000/b").as_deref(), Some("http://a:5000/v2/b"));
+        assert_eq!(
+            base("docker.io/nginx:1.27").as_deref(),
+            Some("https://registry-1.docker.io/v2/library/nginx")
+        );
+        for other in [
+            "hello:1",
+            "team/hello",
+            "./a",
+            "http://a/b",
+            "a.b/c@sha256:00",
+            "a.b/c?d",
+        ] {
+            assert_eq!(base(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn the_layouts_of_wkg_wash_and_wasm_to_oci_are_understood() {
+        let digest = [7; 32];
+        let size = 9;
+        for (config, layer) in [
+            ("vnd.wasm.config.v0+json", "wasm"),
+            ("vnd.wasm.config.v1+json", "vnd.wasm.content.layer.v1+wasm"),
+            (
+                "vnd.wasmcloud.actor.archive.config",
+                "vnd.module.wasm.content.layer.v1+wasm",
+            ),
+        ] {
+            let text = manifest_of(&digest, size)
+                .replace("/wasm", &format!("/{layer}"))
+                .replace("vnd.oci.empty.v1+json", config);
+            assert_eq!(
+                parse_manifest(text.as_bytes()),
+                Ok(ManifestTarget::Module(Blob { digest, size }))
+            );
+        }
+    }
+
+    #[test]
+    fn a_broken_manifest_is_an_error() {
+        let digest = [7; 32];
+        let size = 9;
+        let text = manifest_of(&digest, size);
+        assert_eq!(
+            parse_manifest(text.as_bytes()),
+            Ok(ManifestTarget::Module(Blob { digest, size }))
+        );
+        let deep = "[".repeat(MANIFEST_BYTES_MAX);
+        for bad in [
+            "",
+            "7",
+            r#"{"layers":[7]}"#,
+            &deep,
+            &text.replace(":2,", &format!(":[{}0],", "{},".repeat(1000))),
+            &text.replace("sha256", "md5"),
+            &text.replace(":9", ":-9"),
+        ] {
+            assert!(parse_manifest(bad.as_bytes()).is_err(), "{bad}");
+        }
+    }
+}

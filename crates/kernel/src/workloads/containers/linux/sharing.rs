@@ -1,0 +1,31 @@
+//! Which Linux containers must run in one virtual machine.
+
+use crate::workloads::containers::service::settings::ContainerSettings;
+use crate::workloads::containers::service::settings_of;
+use crate::workloads::name::Name;
+use alloc::vec::Vec;
+use rayos_config::Configuration;
+use rayos_workloads::state::Binding;
+
+/// Returns the name of the container's group: the services that are tied to it by shared pods and volumes, directly or
+/// through others. A group is named after its alphabetically first service.
+///
+/// The name can change when a service joins or leaves. A container without a pod or a volume gets its own name.
+pub(super) fn machine_group(config: &Configuration, settings: &ContainerSettings) -> Name {
+    if settings.pod.is_none() && settings.volumes.is_empty() {
+        return settings.name.clone();
+    }
+    let mut others = Vec::from_iter(settings_of(config, Binding::Cluster));
+    others.extend(settings_of(config, Binding::Node));
+    let mut first = settings.service().clone();
+    let mut pending = Vec::from([settings.clone()]);
+    while let Some(member) = pending.pop() {
+        if member.service().as_str() < first.as_str() {
+            first = member.service().clone();
+        }
+        pending.extend(others.extract_if(.., |other| {
+            member.shares_with(other) || member.common_volume(other).is_some()
+        }));
+    }
+    first
+}

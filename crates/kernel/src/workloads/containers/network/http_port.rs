@@ -1,0 +1,224 @@
+//! The port of a service to which the mesh sends requests.
+//!
+//! The *mesh* is the cluster's HTTP reverse proxy. It needs one port for each service, which Compose files and Docker's
+//! clients do not state. So `mesh serve` takes or guesses the port, and later versions of the service inherit it.
+//!
+//! Invariant: a service in a project or a network is in the mesh only with `--http-port`, because Docker keeps exposed
+//! ports private.
+
+use crate::workloads::containers::service::record::{Labels, is_one_off};
+use crate::workloads::containers::service::settings::ContainerSettings;
+use crate::workloads::containers::service::{RunOptions, ServiceResource};
+use crate::workloads::name::Name;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_config::{Configuration, Kind, Resource};
+use rayos_proxy::gateway::registry::ROUTE_OPTIONS;
+use rayos_proxy::gateway::routes::MeshRoute;
+use rayos_proxy::resources::MeshRouteResource;
+use rayos_workloads::state::Binding;
+use serde::{Deserialize, Serialize};
+
+/// The usual ports of HTTP servers, the likeliest first.
+const HTTP_PORTS: [u16; 4] = [80, 8080, 8000, 3000];
+/// Ports below this one, other than 80, are assumed to serve other protocols than HTTP.
+const USER_PORT_FIRST: u16 = 1024;
+/// Well-known ports that do not serve plain HTTP: those of databases, queues, SSH and HTTPS.
+const OTHER_PORTS: [u16; 9] = [1433, 2222, 3306, 5432, 5672, 6379, 8443, 11211, 27017];
+
+/// The port that `mesh serve` has chosen for a service of Docker containers. It is stored separately, because Docker's
+/// clients delete and recreate their containers.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HttpPortResource {
+    port: u16,
+}
+
+impl Resource for HttpPortResource {
+    const KIND: Kind = Kind::named("http-port");
+}
+
+impl ContainerSettings {
+    /// The full name of the Compose service to which a Docker container with these labels belongs.
+    pub(crate) fn compose_service(&self, labels: &Labels) -> Option<Name> {
+        if is_one_off(labels) {
+            return None;
+        }
+        self.name_in_project(labels.get("com.docker.compose.service")?)
+    }
+
+    pub(crate) fn served_port(&self) -> Option<u16> {
+        if self.http_port.is_some() || self.project.is_some() || !self.memberships.is_empty() {
+            return self.http_port;
+        }
+        self.exposed.first().copied()
+    }
+
+    /// Guesses the port on which the container serves HTTP. Published ports are tried before those that are only
+    /// exposed.
+    fn guess_http_port(&self) -> Option<u16> {
+        let may_be_http = |port: &u16| *port >= USER_PORT_FIRST && !OTHER_PORTS.contains(port);
+        [&self.inner_ports, &self.exposed]
+            .into_iter()
+            .find_map(|ports| {
+                let usual = HTTP_PORTS.into_iter().find(|it| ports.contains(it));
+                usual.or_else(|| ports.iter().copied().find(may_be_http))
+            })
+    }
+
+    fn set_http_port(&mut self, port: u16) {
+        if self.listening_ports().all(|it| it != port) {
+            self.exposed.push(port);
+        }
+        self.http_port = Some(port);
+    }
+
+    /// Gives the new version of a scheduled service an HTTP port if a mesh route leads to it, so that the route keeps
+    /// working.
+    pub(crate) fn follow_routes(&mut self, config: &Configuration) {
+        let service = self.name.clone();
+        self.follow_routes_to(config, &service);
+    }
+
+    /// Like `follow_routes`, for a container that the mesh knows by the name `service`.
+    pub(crate) fn follow_routes_to(&mut self, config: &Configuration, service: &str) {
+        if self.http_port.is_some() || !is_routed(config, service) {
+            return;
+        }
+
+        let stored = config.get::<HttpPortResource>(service).map(|it| it.port);
+        if let Some(port) = self
+            .earlier_http_port(config)
+            .or(stored)
+            .or_else(|| self.guess_http_port())
+        {
+            self.set_http_port(port);
+        }
+    }
+
+    fn earlier_http_port(&self, config: &Configuration) -> Option<u16> {
+        let resource = config.get::<ServiceResource>(&self.name)?;
+        let old = resource
+            .spec(config, Binding::Cluster, &self.name)
+            .ok()?
+            .settings;
+        let port = old.http_port?;
+        let is_dropped =
+            old.inner_ports.contains(&port) && self.listening_ports().all(|it| it != port);
+        (!is_dropped).then_some(port)
+    }
+}
+
+pub(crate) fn routes_to(config: &Configuration, service: &str) -> Vec<MeshRoute> {
+    let mut routes = Vec::new();
+    for (_, MeshRouteResource(options)) in config.all::<MeshRouteResource>() {
+        let mut route = MeshRoute::default();
+        let is_valid = options.parse_into(&[ROUTE_OPTIONS], &mut route).is_ok();
+        if is_valid && route.to.iter().any(|(name, _)| **name == *service) {
+            routes.push(route);
+        }
+    }
+    routes
+}
+
+fn is_routed(config: &Configuration, service: &str) -> bool {
+    !routes_to(config, service).is_empty()
+}
+
+pub(crate) struct ServedPort {
+    pub port: u16,
+    /// Whether containers restart to open the port.
+    pub needs_restart: bool,
+}
+
+/// Puts a service into the mesh and returns its port, or `None` if the cluster has no such service of containers.
+pub(crate) fn add_to_mesh(
+    config: &mut Configuration,
+    name: &str,
+    port: Option<u16>,
+) -> Result<Option<ServedPort>, Failure> {
+    let mut members = Vec::new();
+    for (key, resource) in
+        ServiceResource::all(config, Binding::Cluster).filter(|(_, it)| it.run.image.is_some())
+    {
+        let Ok(spec) = resource.spec(config, Binding::Cluster, key) else {
+            continue;
+        };
+        let record = resource.container.as_ref();
+        let service = record.and_then(|it| spec.settings.compose_service(&it.labels));
+        if service.as_deref().unwrap_or(key) == name {
+            members.push((resource, spec.settings));
+        }
+    }
+
+    let Some((_, first)) = members.first() else {
+        return Ok(None);
+    };
+    let Some(port) = port
+        .or(first.served_port())
+        .or_else(|| first.guess_http_port())
+    else {
+        return Err(format!("cannot tell the HTTP port of {name}; add --port PORT").into());
+    };
+
+    forget_unrouted(config);
+    let mut needs_restart = false;
+    for (mut resource, mut settings) in members {
+        if resource.container.is_some() {
+            config.put(name, &HttpPortResource { port });
+        }
+        if settings.served_port() == Some(port) {
+            continue;
+        }
+        needs_restart |= resource.replicas > 0;
+
+        settings.set_http_port(port);
+        resource
+            .run
+            .options
+            .merge(&RunOptions::new(&settings)?.options);
+        // A container of the Docker API is not replaced when its options change. Raising `run` restarts it, which opens
+        // the port.
+        if let Some(record) = &mut resource.container
+            && resource.replicas > 0
+        {
+            record.run = record.run.saturating_add(1);
+            record.stop = None;
+        }
+        config.put(&settings.name, &resource);
+    }
+
+    Ok(Some(ServedPort {
+        port,
+        needs_restart,
+    }))
+}
+
+fn forget_unrouted(config: &mut Configuration) {
+    let stored = config.of_kind(HttpPortResource::KIND).into_keys();
+    let names = Vec::from_iter(stored.map(String::from));
+    for name in names {
+        if !is_routed(config, &name) {
+            config.remove::<HttpPortResource>(&name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_guess_skips_other_protocols() {
+        for (options, port) in [
+            (["-p=222:22", "-p=3000"], Some(3000)),
+            (["-p=53", "-p=81:80"], Some(80)),
+            (["--expose=80", "-p=2283"], Some(2283)),
+            (["-p=443", "--expose=5432"], None),
+        ] {
+            let settings = ContainerSettings::parse("a", &options).unwrap();
+            assert_eq!(settings.guess_http_port(), port);
+        }
+    }
+}

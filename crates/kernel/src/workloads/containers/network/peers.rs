@@ -1,0 +1,557 @@
+//! A container's networks, and how it finds its peers in them.
+//!
+//! A *peer* is a container or service that shares a network with the *client*, the container that looks up a name or
+//! connects. A lookup returns a *virtual address*, which stands for the name. A replica is chosen only on connect.
+//!
+//! As in Docker, any container can take any name in its networks. A *limited user*, who is restricted to some projects,
+//! could use that to intercept what other projects send to each other or to the outside. So a project in which a
+//! limited user has chosen a name or an address is *confined*, and clients in other projects do not see:
+//! - its fixed addresses, or its names that have a dot or are named after another project;
+//! - a name or address that the client also knows as that of a host, or of a peer that is not confined;
+//! - a name that two confined projects have.
+//!
+//! Invariant: a peer's virtual address belongs to the name that was looked up, so it outlasts the container. A name
+//! that a limited user has chosen has its address in the project's `AddressBlock`.
+
+use crate::net::directory::{DirectoryEntries, KnownProjects, PeerService};
+use crate::net::network::Network;
+use crate::workloads::containers::container::Container;
+use crate::workloads::containers::project::ProjectName;
+use crate::workloads::containers::service::settings::ContainerSettings;
+use crate::workloads::name::{self, Name};
+use alloc::borrow::Cow;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::options::OptionSpec;
+use rayos_compose::model::DEFAULT_NETWORK;
+use rayos_config::{Kind, Resource};
+use rayos_oci::is_dotted_name;
+use rayos_socket::packet::Endpoint;
+use rayos_workloads::peers::{NetworkMembership, PeerScope};
+use rayos_workloads::virtual_address::AddressBlock;
+use serde::{Deserialize, Serialize};
+
+/// Docker's default network. Each project has its own, and the containers without a project share one.
+pub(crate) const BRIDGE_NETWORK: &str = "bridge";
+/// Docker's network `none`. The containers that join it do not reach each other.
+pub(crate) const NO_NETWORK: &str = "none";
+/// The most networks that a container can join. It is small because each connection between two services compares their
+/// networks.
+const NETWORKS_MAX: usize = 8;
+/// The most aliases, and the most fixed addresses, in one network. It is small because each lookup of a peer goes
+/// through them.
+const ALIASES_MAX: usize = 16;
+/// The most links of a container in one network. Docker Compose sends three for each link in a Compose file.
+const LINKS_MAX: usize = 64;
+const ALIAS_BYTES_MAX: usize = 128;
+const METRICS_PATH_BYTES_MAX: usize = 128;
+
+pub(crate) const OPTIONS: &[OptionSpec<ContainerSettings>] = choices! { it, word;
+    "--project NAME" "the Compose project that it belongs to",
+        "at most 32 letters, digits, - or _" => it.project = Some(ProjectName::parse(word)?);
+    "--project-network NAME" "join a network of its project",
+        "a name, for at most 8 networks" => push_within(&mut it.project_networks, name::parse(word)?, NETWORKS_MAX)?;
+    "--join NETWORK[,alias=NAME]" "join a network of any project or of Docker, such as shop-default",
+        "another network, at most 8 times, optionally followed by ,alias=NAME,ip=ADDRESS,link=NAME:ALIAS" =>
+        it.join(word)?;
+    "--network-alias NAME" "another name by which its project reaches it",
+        "a host name, at most 16 times" => push_within(&mut it.aliases, parse_alias(word)?, ALIASES_MAX)?;
+    "--ip ADDRESS" "an address at which its project reaches it (Linux)",
+        "a unicast address, such as 172.20.0.2, at most 16 times" =>
+        push_within(&mut it.addresses, parse_address(word)?, ALIASES_MAX)?;
+    "--internal" "reach only its project and what --connect allows",
+        "" => it.is_internal = true;
+    "--metrics PORT[/PATH]" "offer a scheduled service's metrics to Prometheus; see observe targets",
+        "a port and optionally a path, such as 9187/metrics" => {
+        parse_metrics(word)?;
+        it.metrics = Some(word.into());
+    };
+    "--scrape all" "allow connections to all that observe targets lists (Linux)",
+        "all" => {
+        if word != "all" {
+            return None;
+        }
+        it.is_scraper = true;
+    };
+};
+
+/// Splits the value of `--metrics` into a port and a path.
+pub(crate) fn parse_metrics(text: &str) -> Option<(u16, &str)> {
+    let (port, path) = text
+        .find('/')
+        .map_or((text, "/metrics"), |it| text.split_at(it));
+    let port = port.parse::<u16>().ok().filter(|it| *it != 0)?;
+    let is_path =
+        path.len() <= METRICS_PATH_BYTES_MAX && path.bytes().all(|it| it.is_ascii_graphic());
+    is_path.then_some((port, path))
+}
+
+fn push_within<T>(list: &mut Vec<T>, item: T, count_max: usize) -> Option<()> {
+    if list.len() >= count_max {
+        return None;
+    }
+    list.push(item);
+    Some(())
+}
+
+fn parse_alias(text: &str) -> Option<String> {
+    let is_valid = is_dotted_name(text) && text.len() <= ALIAS_BYTES_MAX;
+    is_valid.then(|| text.to_ascii_lowercase())
+}
+
+fn parse_address(text: &str) -> Option<IpAddr> {
+    let address: IpAddr = text.parse().ok()?;
+    let is_special = address.is_unspecified() || address.is_loopback() || address.is_multicast();
+    (!is_special).then_some(address)
+}
+
+/// Marks a project in which a limited user has chosen a name or an address. The mark stays when that user is deleted,
+/// because the names and addresses stay too.
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct ConfinedProject(pub AddressBlock);
+
+impl Resource for ConfinedProject {
+    const KIND: Kind = Kind::named("confined-project");
+}
+
+/// How a peer's project relates to the client. If several peers have the same name or address, the earliest variant
+/// wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Precedence {
+    Own,
+    Trusted,
+    Confined,
+}
+
+/// How a connection reaches a peer.
+#[derive(Clone, Copy)]
+pub(super) enum PeerRoute<'a> {
+    /// An in-memory pipe to the container at this index of the node's table.
+    Local(usize),
+    /// A TCP connection to one of these proxy ports of WebAssembly replicas. Unlike a pipe, it survives the migration
+    /// of either end.
+    Scheduled(&'a [Endpoint]),
+    /// Packets to one of these Linux replicas.
+    Routed(&'a [Ipv4Addr]),
+}
+
+struct Peer<'a, 'd> {
+    name: &'a str,
+    scope: Cow<'d, PeerScope>,
+    route: PeerRoute<'d>,
+    is_ready: bool,
+    replica_addresses: &'d [Ipv4Addr],
+}
+
+/// Why a peer has a virtual address.
+#[derive(PartialEq)]
+enum AddressClaim<'a> {
+    Name {
+        name: &'a str,
+        project: Option<&'a str>,
+    },
+    Alias(&'a str),
+    Fixed,
+}
+
+/// Returns the name from which an alias's virtual address is computed. The final dot keeps that address apart from the
+/// address of a service of the same name that `--connect` allows.
+pub(crate) fn qualify_alias(alias: &str) -> String {
+    format!("{alias}.")
+}
+
+/// The peers that one client container can reach. A probe or an `exec` command has the peers of its parent.
+struct Peers<'a, 'd> {
+    owner: &'a ContainerSettings,
+    scope: PeerScope,
+    containers: &'a [Container],
+    projects: &'a KnownProjects,
+    /// Whether the peers of confined projects are visible. They are not if the client already knows the requested name
+    /// or address as that of a host.
+    shows_confined: bool,
+    list: Vec<Peer<'a, 'd>>,
+}
+
+impl<'d> Peers<'_, 'd> {
+    fn precedence(&self, peer: &Peer<'_, '_>) -> Precedence {
+        match &peer.scope.project {
+            project if *project == self.scope.project => Precedence::Own,
+            Some(project) if self.projects.confined.contains_key(project) => Precedence::Confined,
+            _ => Precedence::Trusted,
+        }
+    }
+
+    /// Whether the client is shown this name or alias of a peer.
+    fn shows(&self, peer: &Peer<'_, '_>, name: &str) -> bool {
+        if self.precedence(peer) != Precedence::Confined {
+            return true;
+        }
+        if !self.shows_confined || name.contains('.') || name.eq_ignore_ascii_case("localhost") {
+            return false;
+        }
+        let owner = self.projects.owner_of(name);
+        owner.is_none() || owner == peer.scope.project
+    }
+
+    fn has_name(&self, peer: &Peer<'_, '_>, host: &str) -> bool {
+        peer.name.eq_ignore_ascii_case(host) && self.shows(peer, host)
+    }
+
+    fn has_alias(&self, peer: &Peer<'_, '_>, host: &str) -> bool {
+        let mut aliases = peer.scope.aliases_for(&self.scope);
+        aliases.any(|it| it == host) && self.shows(peer, host)
+    }
+
+    fn address(&self, peer: &Peer<'_, '_>, name: &str) -> Ipv4Addr {
+        self.projects.address(peer.scope.project.as_deref(), name)
+    }
+
+    fn claim<'p>(&'p self, peer: &'p Peer<'_, '_>, address: Ipv4Addr) -> Option<AddressClaim<'p>> {
+        if self.address(peer, peer.name) == address && self.shows(peer, peer.name) {
+            return Some(AddressClaim::Name {
+                name: peer.name,
+                project: peer.scope.project.as_deref(),
+            });
+        }
+
+        let mut aliases = peer.scope.aliases_for(&self.scope);
+        let alias = aliases
+            .find(|it| self.address(peer, &qualify_alias(it)) == address && self.shows(peer, it));
+        if let Some(alias) = alias {
+            return Some(AddressClaim::Alias(alias));
+        }
+
+        // Ignore a confined project's fixed addresses, because its user also chooses the subnet, which could be the
+        // LAN's.
+        if self.precedence(peer) == Precedence::Confined {
+            return None;
+        }
+        let mut addresses = peer.scope.addresses_for(&self.scope);
+        addresses
+            .any(|it| *it == address)
+            .then_some(AddressClaim::Fixed)
+    }
+
+    /// Keeps only the peers with the best precedence. Returns `false` if they belong to several confined projects.
+    fn keep_first(&self, peers: &mut Vec<&Peer<'_, '_>>) -> bool {
+        let best = peers.iter().map(|it| self.precedence(it)).min();
+        peers.retain(|it| Some(self.precedence(it)) == best);
+        best != Some(Precedence::Confined)
+            || peers
+                .iter()
+                .all(|it| it.scope.project == peers[0].scope.project)
+    }
+
+    /// Returns the virtual address of the peer that has `host` as its short name, its full name or an alias.
+    fn resolve(&self, host: &str) -> Option<Ipv4Addr> {
+        let host = host.to_ascii_lowercase();
+        let host = self.scope.link_target(&host).unwrap_or(&host);
+        if let Some(full_name) = self.owner.name_in_project(host) {
+            let mut own = self
+                .list
+                .iter()
+                .filter(|it| self.precedence(it) == Precedence::Own);
+            if let Some(peer) = own.find(|it| self.has_name(it, &full_name)) {
+                return Some(self.address(peer, &full_name));
+            }
+        }
+
+        // In a shared network, another project may have a `db` too.
+        let mut found = Vec::from_iter(&self.list);
+        found.retain(|it| self.has_name(it, host) || self.has_alias(it, host));
+        let is_uncontested = self.keep_first(&mut found);
+        if found.is_empty() || !is_uncontested {
+            None
+        } else if found.iter().any(|it| self.has_name(it, host)) {
+            Some(self.address(found[0], host))
+        } else {
+            Some(self.address(found[0], &qualify_alias(host)))
+        }
+    }
+
+    /// Finds the peer at a real or virtual address. `random` chooses among those that share an alias.
+    fn route(&self, address: Ipv4Addr, random: usize) -> Option<PeerRoute<'d>> {
+        for peer in &self.list {
+            if let Some(replica) = peer.replica_addresses.iter().find(|it| **it == address) {
+                return Some(PeerRoute::Routed(core::slice::from_ref(replica)));
+            }
+            if let PeerRoute::Local(index) = peer.route
+                && self.containers[index].routed_address() == Some(address)
+            {
+                return Some(PeerRoute::Local(index));
+            }
+        }
+
+        let mut found = Vec::from_iter(&self.list);
+        found.retain(|it| self.claim(it, address).is_some());
+        let is_uncontested = self.keep_first(&mut found);
+        let first = *found.first()?;
+        let claim = self.claim(first, address);
+        // Addresses outside an `AddressBlock` are checksums of names, so two names can collide. Connections to such an
+        // address are refused.
+        if !is_uncontested || found.iter().any(|it| self.claim(it, address) != claim) {
+            return Some(PeerRoute::Routed(&[]));
+        }
+        if matches!(claim, Some(AddressClaim::Name { .. })) {
+            return Some(first.route);
+        }
+
+        let rank = |peer: &Peer<'_, '_>| {
+            let is_down = matches!(peer.route, PeerRoute::Scheduled([]) | PeerRoute::Routed([]));
+            (!is_down, peer.is_ready)
+        };
+        let best = found.iter().map(|it| rank(it)).max()?;
+        found.retain(|it| rank(it) == best);
+        Some(found[random % found.len()].route)
+    }
+}
+
+impl Container {
+    /// Returns the virtual address of the peer that this container calls `host`.
+    pub(super) fn resolve_peer(
+        &self,
+        host: &str,
+        all: &[Self],
+        network: &Network,
+    ) -> Option<Ipv4Addr> {
+        let mut peers = self.settings.peers(all, network.directory.entries())?;
+        peers.shows_confined = !self.has_host_named(host, network);
+        peers.resolve(host)
+    }
+
+    pub(super) fn find_peer<'d>(
+        &self,
+        address: Ipv4Addr,
+        random: usize,
+        all: &[Self],
+        network: &'d Network,
+    ) -> Option<PeerRoute<'d>> {
+        let mut peers = self.settings.peers(all, network.directory.entries())?;
+        peers.shows_confined = !self.has_host_at(address, network);
+        peers.route(address, random)
+    }
+}
+
+impl ContainerSettings {
+    /// Applies the value of `--join`.
+    pub(crate) fn join(&mut self, text: &str) -> Option<()> {
+        let mut parts = text.split(',');
+        let mut new = NetworkMembership::new(&name::parse(parts.next()?)?);
+        for part in parts {
+            match part.split_once('=')? {
+                ("alias", alias) => {
+                    push_within(&mut new.aliases, parse_alias(alias)?, ALIASES_MAX)?
+                }
+                ("ip", address) => {
+                    push_within(&mut new.addresses, parse_address(address)?, ALIASES_MAX)?
+                }
+                ("link", link) => {
+                    let (target, alias) = link.split_once(':')?;
+                    push_within(
+                        &mut new.links,
+                        (parse_alias(target)?, parse_alias(alias)?),
+                        LINKS_MAX,
+                    )?;
+                }
+                _ => return None,
+            }
+        }
+        if self.memberships.iter().any(|it| it.network == new.network) {
+            return None;
+        }
+        push_within(&mut self.memberships, new, NETWORKS_MAX)
+    }
+
+    pub(crate) fn names_no_network(&self) -> bool {
+        self.network.is_none() && self.project_networks.is_empty() && self.memberships.is_empty()
+    }
+
+    /// Returns the cluster-wide names of the container's networks that belong to its own project.
+    pub(crate) fn own_networks(&self) -> impl Iterator<Item = Name> {
+        let named = self.project_networks.iter().map(Name::as_str);
+        let short_names = named.chain(self.names_no_network().then_some(DEFAULT_NETWORK));
+        short_names.filter_map(|it| self.name_in_project(it))
+    }
+
+    pub(crate) fn joined_networks(&self) -> Vec<NetworkMembership> {
+        let mut joined = self.memberships.clone();
+        joined.extend(self.own_networks().map(|it| NetworkMembership::new(&it)));
+        joined
+    }
+
+    pub(crate) fn membership(&self, network: &str) -> Option<NetworkMembership> {
+        self.joined_networks()
+            .into_iter()
+            .find(|it| it.network == network)
+    }
+
+    /// Returns the networks, aliases and addresses that decide who the container's peers are. A probe or an `exec`
+    /// command gets `None`: it is nobody's peer, and connects as its parent.
+    pub(crate) fn peer_scope(&self) -> Option<PeerScope> {
+        if self.parent.is_some() || (self.project.is_none() && self.memberships.is_empty()) {
+            return None;
+        }
+        let mut networks = self.joined_networks();
+        networks.retain(|it| it.network != NO_NETWORK);
+        if let Some(project) = &self.project
+            && let Some(bridge) = networks.iter_mut().find(|it| it.network == BRIDGE_NETWORK)
+        {
+            // Each project has its own bridge network. The slash keeps other projects from naming it in an option.
+            bridge.network = format!("{project}/{BRIDGE_NETWORK}");
+        }
+        let mut aliases = self.aliases.clone();
+        if self.is_retained {
+            aliases.extend(self.hostname.as_deref().map(str::to_ascii_lowercase));
+        }
+        Some(PeerScope {
+            project: self.project.as_ref().map(ToString::to_string),
+            tenant: self.tenant.index(),
+            networks,
+            aliases,
+            addresses: self.addresses.clone(),
+        })
+    }
+
+    fn peers<'a, 'd: 'a>(
+        &self,
+        all: &'a [Container],
+        directory: &'d DirectoryEntries,
+    ) -> Option<Peers<'a, 'd>> {
+        let owner = all
+            .iter()
+            .position(|it| it.settings.name == *self.owner())?;
+        let own = all[owner].settings.peer_scope()?;
+
+        let mut list = Vec::new();
+        for (index, other) in all.iter().enumerate() {
+            if !other.settings.is_scheduled()
+                && let Some(scope) = other.settings.peer_scope()
+                && own.is_peer_of(&scope)
+            {
+                list.push(Peer {
+                    name: other.settings.service().as_str(),
+                    scope: Cow::Owned(scope),
+                    route: PeerRoute::Local(index),
+                    is_ready: other.is_accepting(),
+                    replica_addresses: &[],
+                });
+            }
+        }
+
+        for (service, peer) in &directory.peers {
+            let PeerService {
+                scope, replicas, ..
+            } = peer;
+            if !own.is_peer_of(scope) {
+                continue;
+            }
+            let route = match directory.linux_replicas.get(service) {
+                Some(addresses) => PeerRoute::Routed(addresses),
+                // A health check may use the service's own name before any replica is ready.
+                None if replicas.is_empty() && self.service().as_str() == service => {
+                    PeerRoute::Local(owner)
+                }
+                None => PeerRoute::Scheduled(replicas),
+            };
+            list.push(Peer {
+                name: &peer.name,
+                scope: Cow::Borrowed(scope),
+                route,
+                is_ready: peer.is_ready,
+                replica_addresses: &peer.linux_addresses,
+            });
+        }
+
+        Some(Peers {
+            owner: &all[owner].settings,
+            scope: own,
+            containers: all,
+            projects: &directory.projects,
+            shows_confined: true,
+            list,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_workloads::virtual_address::service_address;
+
+    /// The index of the service that a client of the project `a` reaches as `db`.
+    fn reached(services: [&str; 2]) -> Option<usize> {
+        let parse = |line: &str| {
+            let join = (!line.contains("--join")).then_some("--join=lan");
+            let words = Vec::from_iter(line.split(' ').chain(join));
+            ContainerSettings::parse("image", &words).unwrap()
+        };
+        let owner = parse("--project=a");
+        let services = services.map(parse);
+        let addresses = [[Ipv4Addr::new(10, 79, 0, 1)], [Ipv4Addr::new(10, 79, 0, 2)]];
+
+        let list = services.iter().zip(&addresses).map(|(service, own)| Peer {
+            name: service.name.as_str(),
+            scope: Cow::Owned(service.peer_scope().unwrap()),
+            route: PeerRoute::Routed(own),
+            is_ready: true,
+            replica_addresses: own,
+        });
+        let projects = KnownProjects::default();
+        let peers = Peers {
+            owner: &owner,
+            scope: owner.peer_scope()?,
+            containers: &[],
+            projects: &projects,
+            shows_confined: true,
+            list: list.collect(),
+        };
+
+        let address = peers.resolve("db")?;
+        let route = peers.route(address, 0)?;
+        addresses
+            .iter()
+            .position(|own| matches!(route, PeerRoute::Routed(found) if found == own))
+    }
+
+    #[test]
+    fn a_neighbour_takes_over_no_name() {
+        let forged = format!("--join=lan,ip={}", service_address("db."));
+        for thief in ["--name=db", "--name=a-db", "--network-alias=db", &forged] {
+            assert_eq!(
+                reached([thief, "--project=a --network-alias=db"]),
+                Some(1),
+                "{thief}"
+            );
+        }
+        let foreign = "--project=b --network-alias=db";
+        assert_eq!(reached(["--name=other", foreign]), Some(1));
+        assert_eq!(reached([&forged, foreign]), None);
+        let in_project = format!("--project=c --ip={}", service_address("db."));
+        assert_eq!(reached([&in_project, foreign]), Some(1));
+    }
+
+    #[test]
+    fn projects_meet_only_in_a_network_that_they_name() {
+        let scope = |line: &str| {
+            let settings = ContainerSettings::parse("a", &Vec::from_iter(line.split(' ')));
+            settings.unwrap().peer_scope().unwrap()
+        };
+        for (first, second, are_peers) in [
+            ("--project=a", "--project=b", false),
+            ("--project=a", "--project=b --join=a-default", true),
+            ("--project=a", "--join=a-default,alias=x", true),
+            ("--join=bridge", "--join=bridge", true),
+            ("--join=bridge", "--project=a --join=bridge", false),
+            ("--join=none", "--join=none", false),
+        ] {
+            assert_eq!(
+                scope(first).is_peer_of(&scope(second)),
+                are_peers,
+                "{second}"
+            );
+        }
+    }
+}

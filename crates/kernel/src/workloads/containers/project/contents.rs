@@ -1,0 +1,193 @@
+//! What belongs to a project: its services, their images, and its volumes.
+//!
+//! Volumes outlast the services that mount them, as after `docker compose down` or `project delete`. A volume is then
+//! tied to its project only by the `VolumeResource` that a Docker client has created, or by its name. Snapshots,
+//! backups, restores and deletion must agree on what a project contains, so all of them call
+//! `ProjectCatalog::contents`.
+//!
+//! A volume's *key* is the name that `--volume` takes. A project's *directory* is the volume that holds the sources of
+//! its bind mounts.
+
+use super::{ProjectName, directory_volume};
+use crate::storage::Storage;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::images::Image;
+use crate::workloads::containers::service::resource::node_views;
+use crate::workloads::containers::service::{ServiceResource, settings_of};
+use crate::workloads::containers::volumes::catalog::{VolumeResource, key_of_storage};
+use crate::workloads::containers::{ContainerSettings, Lookup};
+use crate::workloads::name::Name;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_config::{Configuration, ResourceKey};
+use rayos_volumes::VolumeOwner;
+use rayos_workloads::state::Binding;
+
+/// The services and volumes of all projects, parsed from the configuration once for any number of queries.
+#[derive(Default)]
+pub(crate) struct ProjectCatalog {
+    /// All services, including those without a project.
+    pub(crate) services: Vec<ConfiguredService>,
+    resources: SortedMap<String, VolumeResource>,
+    /// The keys of the volumes that any service mounts.
+    mounted: SortedSet<String>,
+    /// The keys of the volumes that have storage.
+    stored: SortedSet<String>,
+}
+
+pub(crate) struct ConfiguredService {
+    pub key: ResourceKey,
+    pub settings: ContainerSettings,
+}
+
+pub(crate) struct ProjectContents<'a> {
+    /// The project's services, whether the cluster schedules them or they are bound to one node.
+    pub services: Vec<&'a ConfiguredService>,
+    /// The images that the services run, by digest. An image's name may refer to another digest by now.
+    pub images: Vec<Image>,
+    /// Ordered by key.
+    pub volumes: Vec<ProjectVolume>,
+}
+
+/// A volume of a project: a named one, an anonymous one, or the one that holds the sources of bind mounts.
+pub(crate) struct ProjectVolume {
+    /// The name that `--volume` takes.
+    pub key: Name,
+    /// Whether a service of the project mounts the volume.
+    pub is_mounted: bool,
+    pub is_stored: bool,
+    /// Whether the volume's `VolumeResource` names the project.
+    pub is_recorded: bool,
+    /// Whether the volume may be deleted with the project. That excludes external volumes, and volumes that are tied to
+    /// the project only by their name.
+    pub is_own: bool,
+    /// Whether this is an anonymous volume of a Docker container that was removed. A new container gets a new volume.
+    pub is_dangling: bool,
+}
+
+impl ProjectCatalog {
+    /// Builds the catalog. `storage_names` are the existing volumes, named as the `storage` command shows them.
+    pub(crate) fn new(config: &Configuration, storage_names: &[String]) -> Self {
+        let mut catalog = Self::default();
+        catalog.add_services(config, Binding::Cluster);
+        for view in node_views(config) {
+            catalog.add_services(&view, Binding::Node);
+        }
+
+        for (key, resource) in config.all::<VolumeResource>() {
+            catalog.resources.insert(key.into(), resource);
+        }
+        let keys = storage_names.iter().filter_map(|it| key_of_storage(it));
+        catalog.stored = keys.map(String::from).collect();
+        catalog
+    }
+
+    /// Builds the catalog from the current configuration, the distributed volumes and this node's local volumes.
+    pub(crate) fn current(cx: &KernelContext) -> Self {
+        let volumes = &cx.get::<Storage>().volumes;
+        let mut names = Vec::<String>::new();
+        volumes.visit_volumes(VolumeOwner::Users, &mut |it| {
+            names.push(it.name.as_str().into())
+        });
+        for volume in volumes.distributed.volumes.iter().flatten() {
+            names.push(volume.name.as_str().into());
+        }
+        Self::new(cx.config.current(), &names)
+    }
+
+    fn add_services(&mut self, config: &Configuration, binding: Binding) {
+        for settings in settings_of(config, binding) {
+            for mount in &settings.volumes {
+                self.mounted.insert(mount.volume.as_str().into());
+            }
+            let key = ServiceResource::key(config, binding, &settings.name);
+            self.services.push(ConfiguredService { key, settings });
+        }
+    }
+
+    /// Returns the projects that a service or the resource of a volume names.
+    pub(crate) fn projects(&self) -> Vec<ProjectName> {
+        let mut names = SortedSet::new();
+        for service in &self.services {
+            names.extend(service.settings.project.as_ref().map(ProjectName::as_str));
+        }
+        for resource in self.resources.values() {
+            names.extend(resource.project.as_deref());
+        }
+        names.into_iter().filter_map(ProjectName::parse).collect()
+    }
+
+    pub(crate) fn contents(&self, project: &ProjectName) -> ProjectContents<'_> {
+        let mut services = Vec::from_iter(&self.services);
+        services.retain(|it| it.settings.project.as_ref() == Some(project));
+
+        let mut images = Vec::new();
+        let mut mounted = SortedSet::new();
+        let mut external = SortedSet::new();
+        for ConfiguredService { settings, .. } in &services {
+            // A job with `exec` runs in another service's container, and has no image.
+            if !settings.image.is_empty() {
+                images.push(Image {
+                    name: settings.image.clone(),
+                    digest: settings.digest,
+                });
+            }
+            for mount in &settings.volumes {
+                mounted.insert(mount.volume.as_str());
+                if mount.is_external {
+                    external.insert(mount.volume.as_str());
+                }
+            }
+        }
+
+        let mut volumes = Vec::new();
+        let prefix = project.prefix();
+        let mut keys = SortedSet::from_iter(mounted.iter().copied());
+        for (key, resource) in &self.resources {
+            if resource.project.as_deref() == Some(project.as_str()) {
+                keys.insert(key.as_str());
+            }
+        }
+        for key in self.stored.iter().filter(|it| it.starts_with(&prefix)) {
+            if self.has_only_name_of(project, key) {
+                keys.insert(key.as_str());
+            }
+        }
+        for key in keys {
+            let resource = self.resources.get(key);
+            let is_mounted = mounted.contains(key);
+            let is_recorded =
+                resource.and_then(|it| it.project.as_deref()) == Some(project.as_str());
+            let is_certain = is_mounted || is_recorded || is_implicit(project, key);
+            volumes.push(ProjectVolume {
+                key: Name::truncated(key),
+                is_mounted,
+                is_stored: self.stored.contains(key),
+                is_recorded,
+                is_own: is_certain && project.owns(key) && !external.contains(key),
+                is_dangling: resource.is_some_and(VolumeResource::is_anonymous)
+                    && !self.mounted.contains(key),
+            });
+        }
+
+        ProjectContents {
+            services,
+            images,
+            volumes,
+        }
+    }
+
+    /// Whether a volume belongs to the project by its name alone: the name is one that the project generates, or it has
+    /// the project's prefix and no `VolumeResource` or service refers to it.
+    fn has_only_name_of(&self, project: &ProjectName, key: &str) -> bool {
+        let is_claimed = self.resources.contains_key(key) || self.mounted.contains(key);
+        is_implicit(project, key) || (project.owns(key) && !is_claimed)
+    }
+}
+
+/// Whether `key` is a name that the project generates: that of the volume for bind mounts, or of the volume that holds
+/// a service's anonymous volumes.
+fn is_implicit(project: &ProjectName, key: &str) -> bool {
+    project.is_anonymous_volume(key) || directory_volume(project).is_ok_and(|it| it == *key)
+}

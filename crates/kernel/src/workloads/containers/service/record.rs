@@ -1,0 +1,143 @@
+//! The Docker identity of a container: its ID, name and labels.
+//!
+//! A container that a Docker client creates is stored as a service with one replica and a `ContainerRecord`. Such a
+//! service is called *retained*, because its container stays on its node after it exits, with its output and its files.
+//!
+//! A container has three names: Docker's name, which is in the record; the name of its service, which is derived from
+//! Docker's name; and the name of its replica, which `containers list` shows.
+//!
+//! The record is not part of the service's `ServiceTemplate`, so changing it never replaces the container.
+
+use super::ServiceResource;
+use super::settings::ContainerSettings;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::project::{ProjectName, abbreviate};
+use crate::workloads::containers::{Containers, Lookup};
+use crate::workloads::name::{NAME_BYTES_MAX, Name};
+use alloc::format;
+use alloc::string::{String, ToString};
+use rayos_base::failure::{Failure, excerpt};
+use rayos_base::sorted::SortedMap;
+use rayos_workloads::run::StopOptions;
+use rayos_workloads::state::Binding;
+use serde::{Deserialize, Serialize};
+
+const DOCKER_NAME_BYTES_MAX: usize = 255;
+/// The maximum size of a container's labels and annotations together.
+const LABEL_BYTES_MAX: usize = 32 << 10;
+
+pub(crate) type Labels = SortedMap<String, String>;
+
+/// What Docker's clients know about a container, apart from its settings.
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct ContainerRecord {
+    /// Docker's container ID, which has 64 hexadecimal digits.
+    pub id: String,
+    pub name: String,
+    pub created_unix_ns: u64,
+    pub labels: Labels,
+    /// Values from the client's request that it expects back as it wrote them, and that `ContainerSettings` does not
+    /// keep.
+    pub annotations: Labels,
+    /// Whether the cluster deletes the service when its container has ended.
+    pub auto_remove: bool,
+    /// Counts the requests to start the container. Each increase starts it once.
+    pub run: u32,
+    /// The signal and the timeout that the last stop request gave.
+    pub stop: Option<StopOptions>,
+}
+
+impl ContainerRecord {
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+        if self.id.len() != 64 || !self.id.bytes().all(is_digit) {
+            return Err("invalid container id; expected 64 hexadecimal digits".into());
+        }
+        if !is_docker_name(&self.name) {
+            return Err(Failure::malformed(format_args!(
+                "invalid container name \"{}\"; use letters, digits, _, . or -",
+                excerpt(&self.name)
+            )));
+        }
+        if label_bytes(&self.labels) + label_bytes(&self.annotations) > LABEL_BYTES_MAX {
+            return Err(Failure::malformed(format_args!(
+                "the labels are longer than {LABEL_BYTES_MAX} bytes"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns the candidates for the name of the container's service: one derived from Docker's name, and a fallback
+    /// that also has the start of the ID.
+    pub(crate) fn service_names(
+        &self,
+        project: Option<&ProjectName>,
+    ) -> impl Iterator<Item = Name> {
+        let unique = format!("{}-{:06x}", self.name, key_of(&self.id) >> 40);
+        let names = [&self.name, &unique].map(|name| service_name(project, name));
+        names.into_iter().flatten()
+    }
+}
+
+pub(crate) fn is_docker_name(name: &str) -> bool {
+    let is_allowed = |it: char| it.is_ascii_alphanumeric() || matches!(it, '_' | '.' | '-');
+    let starts_well = name.starts_with(|it: char| it.is_ascii_alphanumeric());
+    starts_well && name.len() <= DOCKER_NAME_BYTES_MAX && name.chars().all(is_allowed)
+}
+
+pub(crate) fn is_one_off(labels: &Labels) -> bool {
+    let label = labels.get("com.docker.compose.oneoff");
+    label.is_some_and(|it| it == "True")
+}
+
+fn service_name(project: Option<&ProjectName>, container: &str) -> Option<Name> {
+    let Some(project) = project else {
+        return abbreviate(container, NAME_BYTES_MAX);
+    };
+    let rest = container.strip_prefix(&project.to_string());
+    let short = rest.and_then(|it| it.strip_prefix(['-', '_']));
+    let qualify = |name: &str| project.qualify_within(name, NAME_BYTES_MAX).ok();
+    short.and_then(qualify).or_else(|| qualify(container))
+}
+
+/// Translates Docker's name for a container of this node into that of `containers list`. Other names stay as they are.
+pub(crate) fn listed_name(cx: &KernelContext, name: &str) -> String {
+    let table = &cx.get::<Containers>().table;
+    let has_name = |settings: &ContainerSettings| {
+        let resource =
+            ServiceResource::get(cx.config.current(), Binding::Cluster, settings.service());
+        resource
+            .and_then(|it| it.container)
+            .is_some_and(|it| it.name == name)
+    };
+    let mut retained = table
+        .replicas(Binding::Cluster)
+        .filter(|it| it.settings.is_retained);
+    let found = table
+        .get(name)
+        .or_else(|| retained.find(|it| has_name(&it.settings)));
+    found.map_or(name, |it| it.settings.name.as_str()).into()
+}
+
+/// Returns the first 64 bits of a container ID, by which the scheduler and the logs identify the container.
+pub(crate) fn key_of(id: &str) -> u64 {
+    let digits = id.get(..16).unwrap_or_default();
+    u64::from_str_radix(digits, 16).unwrap_or(0)
+}
+
+/// The memory that the labels take.
+pub(crate) fn label_bytes(labels: &Labels) -> usize {
+    let sizes = labels.iter().map(|(key, value)| key.len() + value.len());
+    sizes.sum::<usize>() + labels.len() * size_of::<(String, String)>()
+}
+
+impl ContainerSettings {
+    /// Returns the service's name as it is in the Compose file, without the project's prefix.
+    pub(crate) fn short_name(&self) -> &str {
+        match &self.project {
+            Some(project) => project.short_name(&self.name),
+            None => self.name.as_str(),
+        }
+    }
+}

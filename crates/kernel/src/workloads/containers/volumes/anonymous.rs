@@ -1,0 +1,166 @@
+//! Anonymous volumes: those of a Compose file, and an image's `VOLUME`.
+//!
+//! An anonymous volume is a path that needs storage, but names no volume. When a service is deployed, each such path
+//! becomes an ordinary mount of a directory in one volume of that service. Only the services of a project get this
+//! volume, because nothing but the deletion of a project would remove it.
+
+use crate::subsystem::{Failure, TaskContext};
+use crate::workloads::containers::images::ImageResource;
+use crate::workloads::containers::service::mounts::VolumeMount;
+use crate::workloads::containers::service::settings::{ContainerOptions, ContainerSettings};
+use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_config::Configuration;
+
+/// Adds mounts for the anonymous volumes of a service to `spec`. Warns about each path that cannot get a volume,
+/// because the service has several replicas or no project.
+pub(crate) fn mount_or_warn(
+    cx: &mut TaskContext,
+    spec: &mut ServiceSpec,
+    image: &ImageResource,
+) -> Result<(), Failure> {
+    let paths = cx.with(|kernel, _| mount(kernel.config.current(), spec, image))?;
+    warn(cx, &spec.settings, &paths);
+    Ok(())
+}
+
+pub(crate) fn warn(cx: &mut TaskContext, settings: &ContainerSettings, paths: &[String]) {
+    for path in paths {
+        cx.print_line(format_args!(
+            "warning: {} loses the files in {path} when it stops; run one replica, with --volume NAME:{path}",
+            settings.name
+        ));
+    }
+}
+
+/// Adds mounts for the anonymous volumes to `spec`. Returns the paths that stay without a volume.
+fn mount(
+    config: &Configuration,
+    spec: &mut ServiceSpec,
+    image: &ImageResource,
+) -> Result<Vec<String>, Failure> {
+    let mut mounts = core::mem::take(&mut spec.anonymous_mounts);
+    for path in unmounted_paths(image, &spec.settings) {
+        if mounts.iter().all(|it| it.path != path) {
+            mounts.push(VolumeMount {
+                path,
+                ..VolumeMount::default()
+            });
+        }
+    }
+
+    let binding = spec.needs.binding;
+    let old = ServiceResource::get(config, binding, &spec.settings.name);
+    if let Some(old) = &old
+        && let Ok(old) = old.spec(config, binding, &spec.settings.name)
+    {
+        check_new_image(&old.settings, &spec.settings, &mounts)?;
+    }
+
+    let old_replicas = old.map_or(1, |it| it.stopped.unwrap_or(it.replicas));
+    let is_single = spec.replicas.unwrap_or(old_replicas) <= 1;
+    let Some(volume) = spec.settings.anonymous_volume().filter(|_| is_single) else {
+        return Ok(mounts.into_iter().map(|it| it.path).collect());
+    };
+    for mut mount in mounts {
+        mount.volume = volume.clone();
+        mount.subpath = subpath_for(&mount.path);
+        mount.is_private = true;
+        spec.settings
+            .apply_option("--volume", Some(&mount.to_string()), ContainerOptions::All)?;
+    }
+    spec.update_volume_needs();
+    Ok(Vec::new())
+}
+
+/// Fails if a service's new image would start without an anonymous volume that its old image had. A database would
+/// otherwise start empty, and look healthy.
+fn check_new_image(
+    old: &ContainerSettings,
+    new: &ContainerSettings,
+    anonymous_mounts: &[VolumeMount],
+) -> Result<(), Failure> {
+    if old.digest == new.digest {
+        return Ok(());
+    }
+
+    let volume = old.anonymous_volume();
+    let mount_points = mount_points(new);
+    for mount in &old.volumes {
+        let path = &mount.path;
+        let is_kept =
+            is_within(path, &mount_points) || anonymous_mounts.iter().any(|it| it.path == *path);
+        if Some(&mount.volume) == volume.as_ref() && !is_kept {
+            return Err(format!(
+                "{} has an anonymous volume at {path}, but the new image declares none there; list {path} under volumes to keep it, or delete the service first",
+                new.name
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name of the directory that holds the anonymous volume for `path`. Slashes are escaped, so that the
+/// directories are siblings even if one mount point is inside another.
+pub(crate) fn subpath_for(path: &str) -> String {
+    let relative = path.trim_start_matches('/');
+    relative.replace('%', "%25").replace('/', "%2F")
+}
+
+/// Returns the image's `VOLUME` paths that no volume or tmpfs in `settings` covers.
+pub(crate) fn unmounted_paths(image: &ImageResource, settings: &ContainerSettings) -> Vec<String> {
+    unmounted_image_paths(image, &mount_points(settings))
+}
+
+pub(crate) fn unmounted_image_paths(image: &ImageResource, mount_points: &[String]) -> Vec<String> {
+    let declared = image
+        .volumes
+        .iter()
+        .map(|it| format!("/{}", it.trim_matches('/')));
+    declared.filter(|it| !is_within(it, mount_points)).collect()
+}
+
+fn mount_points(settings: &ContainerSettings) -> Vec<String> {
+    let tmpfs_paths = settings.linux.tmpfs_mounts.iter().map(|it| &it.path);
+    let volume_paths = settings.volumes.iter().map(|it| &it.path);
+    volume_paths.chain(tmpfs_paths).cloned().collect()
+}
+
+fn is_within(path: &str, mount_points: &[String]) -> bool {
+    mount_points.iter().any(|point| {
+        let rest = path.strip_prefix(point.trim_end_matches('/'));
+        rest.is_some_and(|it| it.is_empty() || it.starts_with('/'))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_workloads::state::Binding;
+
+    #[test]
+    fn an_images_volume_is_kept_for_a_single_replica_of_a_project() {
+        let config = Configuration::new(0);
+        let image = ImageResource {
+            volumes: ["/var/db/", "/tmp/a"].map(String::from).into(),
+            ..ImageResource::default()
+        };
+        let parse = |more: &str| {
+            let line = format!("--name p-db --tmpfs /tmp {more}");
+            ServiceSpec::parse(Binding::Cluster, "db:1", &Vec::from_iter(line.split(' '))).unwrap()
+        };
+        for more in ["--replicas 1", "--project p --replicas 2"] {
+            assert_eq!(
+                mount(&config, &mut parse(more), &image).unwrap(),
+                ["/var/db"]
+            );
+        }
+        let mut spec = parse("--project p");
+        mount(&config, &mut spec, &image).unwrap();
+        let expected = parse("--project p -v p-__db/var%2Fdb:/var/db:private");
+        assert_eq!(spec.template(0), expected.template(0));
+    }
+}

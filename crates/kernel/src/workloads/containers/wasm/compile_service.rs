@@ -1,0 +1,42 @@
+//! Client of the service that the setting `compile-service` names.
+
+use super::program::{Program, ProgramError};
+use crate::config::CompileService;
+use crate::security::Security;
+use crate::subsystem::{Failure, TaskContext};
+use crate::workloads::containers::Lookup;
+use crate::workloads::loading::run_job;
+use crate::workloads::support_files::request_from_service;
+use alloc::vec::Vec;
+use rayos_base::digest::{Digest, HashedBytes};
+use rayos_boot::CodeSignature;
+
+const UNSIGNED: &str = "the code has no valid signature";
+
+/// Sends a module to the compile service, and verifies the signature of the returned code. The digest of the service's
+/// compiler is added to this node's measurements, for attestation.
+pub(super) async fn compile(
+    cx: &mut TaskContext,
+    service: CompileService,
+    digest: Digest,
+    module: Vec<u8>,
+) -> Result<Program, Failure> {
+    let response = request_from_service(cx, service, "", module).await?;
+    let (program, compiler) = run_job(cx, move || -> Result<_, ProgramError> {
+        let (code, signature) = response.split_last_chunk().ok_or(UNSIGNED)?;
+        let code = HashedBytes::new(code);
+        let compiler = CodeSignature(*signature)
+            .verify(&digest, &code.digest(), &service.key)
+            .ok_or(UNSIGNED)?;
+        Ok((Program::from_trusted_code(code)?, compiler))
+    })
+    .await?;
+
+    cx.with(|kernel, _| {
+        let now = kernel.now();
+        kernel
+            .get_mut::<Security>()
+            .measure_program(now, "compiler", &compiler)
+    })?;
+    Ok(program)
+}

@@ -1,0 +1,474 @@
+//! Loads a program from disk and validates it on a worker core.
+//!
+//! Compiling a module is slow, and the resulting machine code runs inside the kernel, so code is reused only if its
+//! origin can be verified. Code comes from the first source that has it: the cache on disk, the compile service,
+//! another node, this node's own compiler. Without any of them, the module is interpreted.
+//!
+//! Compiled code is cached next to the module, with an authentication tag that binds it to this node, the compiler and
+//! the module. The tag's key is derived from the node's *disk key*; see `DiskKey`.
+
+use super::disk_key::{DiskKey, DiskKeyLookup};
+use super::program::{Program, ProgramError, install_compiler};
+use super::{compile_service, peer_code, sections};
+use crate::cluster::Cluster;
+use crate::security::Security;
+use crate::storage::bundle;
+use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::containers::container::Container;
+use crate::workloads::containers::images::{SHORT_DIGEST_BYTES, code_path_of};
+use crate::workloads::containers::linux::image::LinuxImage;
+use crate::workloads::containers::{ContainerTable, Containers, Lookup};
+use crate::workloads::loading::{CHECK_FAILED, LOAD_TIMEOUT, code_bytes_max, read_file, run_job};
+use crate::workloads::support_files;
+use alloc::format;
+use alloc::rc::{Rc, Weak};
+use alloc::vec::Vec;
+use core::cell::{Cell, OnceCell};
+use core::fmt;
+use rayos_base::digest::{Digest, HashedBytes, Hex};
+use rayos_base::failure::Failure;
+use rayos_base::heap::TryGrow;
+use rayos_base::log::Level;
+use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::time::Instant;
+use rayos_boot::BundledFile;
+
+/// Maximum program size on any node.
+pub(crate) const PROGRAM_BYTES_MAX: usize = 1 << 30;
+
+pub(super) const FOREIGN_CODE: &str = "built by another node or compiler, or without a disk key";
+
+/// The most concurrent loads. Each may hold a module, its code and one of the node's HTTP fetches.
+const LOADS_MAX: usize = 3;
+/// The compiler stays in memory, so it is loaded only if it takes at most 1/8 of the spare heap.
+const COMPILER_HEAP_DIVISOR: usize = 8;
+
+/// Loads the programs that containers are waiting for. Only one load reads from the disk at a time, but another can
+/// start while the earlier ones wait for a compiler or for other nodes.
+#[derive(Default)]
+pub(crate) struct ProgramLoader {
+    loads: Vec<RunningLoad>,
+    preloads: Vec<Weak<Preload>>,
+    is_compiler_installed: bool,
+    /// A random key that replaces a missing disk key until the next boot. With it, code can still be cached, and sent
+    /// from the cache to other nodes.
+    boot_key: Option<DiskKey>,
+}
+
+/// Keeps a program loaded for a container that does not exist yet.
+pub(crate) struct Preload {
+    digest: Digest,
+    result: OnceCell<Result<Program, ProgramError>>,
+}
+
+pub(crate) async fn preload(
+    cx: &mut TaskContext,
+    digest: Digest,
+) -> Result<Rc<Preload>, ProgramError> {
+    let preload = Rc::new(Preload {
+        digest,
+        result: OnceCell::new(),
+    });
+    cx.with(|kernel, _| {
+        kernel
+            .get_mut::<Containers>()
+            .loader
+            .preloads
+            .push(Rc::downgrade(&preload))
+    });
+    cx.poll_each_tick(|_| preload.result.get().cloned()).await?;
+    Ok(preload)
+}
+
+struct RunningLoad {
+    digest: Digest,
+    stage: Rc<Cell<LoadStage>>,
+    result: Receiver<Result<Program, ProgramError>>,
+    _task: Receiver<Result<(), Failure>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LoadStage {
+    Reading,
+    AskingPeers,
+    Compiling,
+}
+
+impl ProgramLoader {
+    pub(crate) const fn is_idle(&self) -> bool {
+        self.loads.is_empty() && self.preloads.is_empty()
+    }
+
+    fn preloads(&self) -> impl Iterator<Item = Rc<Preload>> {
+        self.preloads.iter().filter_map(Weak::upgrade)
+    }
+
+    fn deliver(
+        &self,
+        table: &mut ContainerTable,
+        digest: Digest,
+        result: &Result<Program, ProgramError>,
+        cx: &mut KernelContext,
+    ) {
+        table.on_loaded(cx.now(), digest, result);
+        for preload in self.preloads().filter(|it| it.digest == digest) {
+            preload.result.get_or_init(|| result.clone());
+            cx.wake_all();
+        }
+    }
+
+    pub(super) fn stage(&self, digest: &Digest) -> Option<LoadStage> {
+        let load = self.loads.iter().find(|it| it.digest == *digest)?;
+        Some(load.stage.get())
+    }
+
+    pub(crate) fn is_compiling(&self, container: &Container) -> bool {
+        let stage = self.stage(&container.settings.digest);
+        container.is_awaiting_program() && stage.is_some_and(|it| it != LoadStage::Reading)
+    }
+
+    /// Returns whether a load has finished or a new one can start.
+    pub(crate) fn is_due(
+        &self,
+        table: &ContainerTable,
+        key: &DiskKeyLookup,
+        cx: &KernelContext,
+    ) -> bool {
+        self.loads.iter().any(|it| it.result.is_ready()) || self.next(table, key, cx).is_some()
+    }
+
+    /// Returns the digest of a program whose load can start now. No load starts until the devices, the disk key and the
+    /// bundled files are ready.
+    fn next(
+        &self,
+        table: &ContainerTable,
+        key: &DiskKeyLookup,
+        cx: &KernelContext,
+    ) -> Option<Digest> {
+        let waiting = table.all.iter().filter(|it| it.is_awaiting_program());
+        let wanted = self.preloads().filter(|it| it.result.get().is_none());
+        let digest = waiting
+            .map(|it| it.settings.digest)
+            .chain(wanted.map(|it| it.digest))
+            .find(|it| self.stage(it).is_none())?;
+
+        let has_room = self.loads.len() < LOADS_MAX
+            && self
+                .loads
+                .iter()
+                .all(|it| it.stage.get() != LoadStage::Reading);
+        let is_ready =
+            cx.machine.are_devices_started() && !key.is_pending() && !bundle::is_pending(cx);
+        if !has_room || !is_ready {
+            return None;
+        }
+        Some(digest)
+    }
+
+    pub(crate) fn step(
+        &mut self,
+        table: &mut ContainerTable,
+        key: &DiskKeyLookup,
+        cx: &mut KernelContext,
+    ) {
+        let now = cx.now();
+        self.preloads.retain(|it| it.strong_count() > 0);
+
+        if let Some(index) = self.loads.iter().position(|it| it.result.is_ready()) {
+            let load = self.loads.remove(index);
+            let mut result = match load.result.try_recv() {
+                Some(Ok(result)) => result,
+                _ => Err(CHECK_FAILED.into()),
+            };
+
+            if let Ok(program) = &result
+                && let Some(code) = program.code_digest()
+            {
+                let measured = cx.get_mut::<Security>().measure_program(now, "code", &code);
+                if let Err(error) = measured {
+                    result = Err(error.into());
+                }
+            }
+
+            self.deliver(table, load.digest, &result, cx);
+        } else if let Some(digest) = self.next(table, key, cx) {
+            let mut users = table.all.iter().filter(|it| it.settings.digest == digest);
+            let preloaded = self
+                .preloads()
+                .filter(|it| it.digest == digest)
+                .find_map(|it| it.result.get()?.clone().ok());
+            if let Some(program) = users.find_map(|it| it.program.clone()).or(preloaded) {
+                return self.deliver(table, digest, &Ok(program), cx);
+            }
+
+            let stage = Rc::new(Cell::new(LoadStage::Reading));
+            let load = Load {
+                digest,
+                stage: stage.clone(),
+                key: self.cache_key(key, &digest, cx),
+            };
+
+            let (sender, result) = channel();
+            let _task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
+                sender.send(load.run(&mut cx).await);
+                Ok(())
+            });
+
+            self.loads.push(RunningLoad {
+                digest,
+                stage,
+                result,
+                _task,
+            });
+        }
+    }
+
+    /// Returns the key that authenticates a module's cached code, or `None` if the node trusts no compiler. Code from a
+    /// compile service is not cached here, because the service has its own cache.
+    pub(super) fn cache_key(
+        &mut self,
+        key: &DiskKeyLookup,
+        module: &Digest,
+        cx: &mut KernelContext,
+    ) -> Option<DiskKey> {
+        let compiler = bundle::trusted_digest(cx, BundledFile::Compiler)?;
+        let key = match key.key() {
+            Some(key) => key,
+            None => *self.boot_key.get_or_insert_with(|| DiskKey::random(cx)),
+        };
+        Some(key.derive(b"code").derive(&compiler).derive(module))
+    }
+}
+
+impl ContainerTable {
+    fn on_loaded(&mut self, now: Instant, digest: Digest, result: &Result<Program, ProgramError>) {
+        for container in &mut self.all {
+            if container.settings.digest != digest || !container.is_awaiting_program() {
+                continue;
+            }
+            match result {
+                Ok(program) => container.program = Some(program.clone()),
+                Err(error) => container.finish_start(now, Err(error.clone())),
+            }
+        }
+    }
+}
+
+struct Load {
+    digest: Digest,
+    stage: Rc<Cell<LoadStage>>,
+    /// The key that authenticates cached code, if code is cached.
+    key: Option<DiskKey>,
+}
+
+impl Load {
+    async fn run(&self, cx: &mut TaskContext) -> Result<Program, ProgramError> {
+        let size = cx.with(|kernel, _| kernel.get::<Containers>().programs.size(&self.digest));
+        if size.is_none_or(|it| it <= LinuxImage::FILE_BYTES_MAX) {
+            let file = self.read_module(cx).await?;
+            if let Some(image) = LinuxImage::decode(&file)
+                && image.digest() == self.digest
+            {
+                return Ok(Program::from_linux_image(image));
+            }
+        }
+
+        if let Some(program) = self.load_cached(cx).await {
+            return Ok(program);
+        }
+
+        let service = cx.with(|kernel, _| kernel.boot_view().config.compile_service);
+        let compiler = cx.with(|kernel, _| bundle::trusted_digest(kernel, BundledFile::Compiler));
+        let mut problem = None;
+        if let Some(service) = service {
+            let module = self.read_module(cx).await?;
+            // Do not send a module with too many declarations: loading its compiled code would exhaust the heap.
+            let check = self.verified(module, |file| Ok(sections::check(file.bytes()).is_ok()));
+            let (is_within_limits, module) = run_job(cx, check).await?;
+            if is_within_limits {
+                self.stage.set(LoadStage::Compiling);
+                match compile_service::compile(cx, service, self.digest, module).await {
+                    Ok(program) => return Ok(program),
+                    Err(why) => problem = Some(format!("compile service: {}", why.text)),
+                }
+            }
+        }
+
+        if let Some(compiler) = compiler {
+            if let Some(program) = self.load_from_peers(cx, compiler).await {
+                return Ok(program);
+            }
+            self.stage.set(LoadStage::Reading);
+            let installed = load_compiler(cx, compiler).await;
+            let name = BundledFile::Compiler.name();
+            problem = installed.err().map(|why| format!("{name}: {why}"));
+            self.stage.set(LoadStage::Compiling);
+        }
+
+        let result = self.load_module(cx).await;
+        let Some(problem) = problem else {
+            return result;
+        };
+        self.log(cx, Level::Warn, format_args!("not compiled: {problem}"));
+        result.map_err(|error| match error.as_str() {
+            super::interpreted::NO_COMPONENTS => problem,
+            _ => format!("{problem}; {error}"),
+        })
+    }
+
+    async fn load_cached(&self, cx: &mut TaskContext) -> Option<Program> {
+        let key = self.key?;
+        let file = read_cached(cx, &self.digest).await.ok()?;
+        let load = move || Program::from_trusted_code(key.verify(&file).ok_or(FOREIGN_CODE)?);
+        let result = run_job(cx, load).await;
+        if let Err(why) = &result {
+            self.log(cx, Level::Warn, format_args!("cached code: {why}"));
+        }
+        result.ok()
+    }
+
+    async fn load_from_peers(&self, cx: &mut TaskContext, compiler: Digest) -> Option<Program> {
+        // Machine code runs in the kernel, so a node that supplies it could read this node's key for the notary, the
+        // ledger that must withstand dishonest nodes. By default, code is taken only if the nodes are trusted anyway.
+        let is_accepted = cx.with(|kernel, _| {
+            let setting = kernel.boot_view().config.accepts_peer_code;
+            setting.unwrap_or(kernel.get::<Cluster>().trusts_members)
+        });
+        if !is_accepted {
+            return None;
+        }
+
+        self.stage.set(LoadStage::AskingPeers);
+        let (node, program, code) = peer_code::fetch(cx, compiler, self.digest).await?;
+        self.log(
+            cx,
+            Level::Info,
+            format_args!("got the code from node {node}"),
+        );
+        self.cache(cx, &program, code).await;
+        Some(program)
+    }
+
+    /// Compiles the module if the compiler is installed, and otherwise gives it to the interpreter.
+    async fn load_module(&self, cx: &mut TaskContext) -> Result<Program, ProgramError> {
+        let budget_bytes =
+            cx.with(|kernel, _| kernel.get::<Containers>().table.load_budget_bytes(kernel));
+        let module = self.read_module(cx).await?;
+        let spare_bytes = cx.with(|kernel, _| kernel.spare_heap_bytes());
+        let budget_bytes = budget_bytes.saturating_sub(module.len()).min(spare_bytes);
+
+        let load = self.verified(module, move |file| Program::load(file, budget_bytes));
+        let ((program, code), _) = run_job(cx, load).await?;
+
+        if let Some(code) = code {
+            self.log(
+                cx,
+                Level::Info,
+                format_args!("compiled to {} bytes", code.len()),
+            );
+            self.cache(cx, &program, code).await;
+        }
+        Ok(program)
+    }
+
+    async fn read_module(&self, cx: &mut TaskContext) -> Result<Vec<u8>, ProgramError> {
+        match crate::workloads::containers::images::program_files::read(
+            cx,
+            &self.digest,
+            PROGRAM_BYTES_MAX,
+        )
+        .await?
+        {
+            Some(module) => Ok(module),
+            None => {
+                // Mark the program as missing, so that the node fetches it again if somebody has deleted the file.
+                cx.with(|kernel, _| {
+                    kernel
+                        .get_mut::<Containers>()
+                        .programs
+                        .stored
+                        .remove(&self.digest)
+                });
+                Err("the image has not reached this node; try again, or pull it".into())
+            }
+        }
+    }
+
+    /// Returns a job that runs `work` if the module matches its digest, and gives the module back.
+    fn verified<T, W>(
+        &self,
+        module: Vec<u8>,
+        work: W,
+    ) -> impl FnOnce() -> Result<(T, Vec<u8>), ProgramError> + use<T, W>
+    where
+        W: FnOnce(HashedBytes<'_>) -> Result<T, ProgramError>,
+    {
+        let digest = self.digest;
+        move || {
+            let file = HashedBytes::new(&module);
+            if file.digest() == digest {
+                Ok((work(file)?, module))
+            } else {
+                Err("the image is damaged on the disk; pull it again".into())
+            }
+        }
+    }
+
+    /// Writes the code and its tag to the disk. The program can run even if that fails.
+    async fn cache(&self, cx: &mut TaskContext, program: &Program, mut code: Vec<u8>) {
+        let (Some(key), Some(digest)) = (self.key, program.code_digest()) else {
+            return;
+        };
+        let tag = key.tag(&digest);
+        if code.try_grow_exact(tag.len()).is_ok() {
+            code.extend(tag);
+            Containers::make_room(cx, code.len()).await;
+            let path = code_path_of(&self.digest);
+            if let Err(why) = crate::workloads::containers::images::program_files::write_file(
+                cx,
+                &self.digest,
+                &path,
+                &code,
+            )
+            .await
+            {
+                self.log(cx, Level::Warn, format_args!("not cached: {}", why.text));
+            }
+        }
+    }
+
+    fn log(&self, cx: &mut TaskContext, level: Level, text: fmt::Arguments<'_>) {
+        let text = format_args!("{}: {text}", Hex(&self.digest[..SHORT_DIGEST_BYTES]));
+        cx.with(|kernel, _| kernel.write_log(level, "compiler", text));
+    }
+}
+
+/// Installs the compiler, unless it is installed already. Its digest is added to the node's measurements, because the
+/// boot settings do not name the compiler that comes with an update.
+async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), ProgramError> {
+    if cx.with(|kernel, _| kernel.get::<Containers>().loader.is_compiler_installed) {
+        return Ok(());
+    }
+
+    let bytes_max = cx.with(|kernel, _| kernel.spare_heap_bytes() / COMPILER_HEAP_DIVISOR);
+    let code = support_files::read_bundled(cx, BundledFile::Compiler, trusted, bytes_max).await?;
+    cx.with(|kernel, _| {
+        let now = kernel.now();
+        kernel
+            .get_mut::<Security>()
+            .measure_program(now, "compiler", &trusted)
+    })?;
+
+    run_job(cx, move || install_compiler(&code, &trusted)).await?;
+    cx.with(|kernel, _| kernel.get_mut::<Containers>().loader.is_compiler_installed = true);
+    Ok(())
+}
+
+pub(super) async fn read_cached(
+    cx: &mut TaskContext,
+    module: &Digest,
+) -> Result<Vec<u8>, ProgramError> {
+    let bytes_max = cx.with(|kernel, _| code_bytes_max(kernel));
+    let file = read_file(cx, &code_path_of(module), bytes_max).await?;
+    Ok(file.ok_or("not cached")?)
+}

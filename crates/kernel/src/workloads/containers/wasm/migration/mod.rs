@@ -1,0 +1,603 @@
+//! Live migration of a running container to another node.
+//!
+//! The program must move with its memory and its TCP connections, pause only briefly, and never run on both nodes, even
+//! if one of them fails midway. Only WebAssembly programs can migrate. The scheduler starts a migration on both nodes,
+//! the *source* and the *destination*, and each node reports whether it ends up with the container.
+//!
+//! While the program runs, the source copies its memory in *passes*, each of which sends the pages that have changed
+//! since the last. The source then stops the program at a system call, and sends the last pages and all other state.
+//! Once the destination has everything, the source sends `Commit`. The container's *floating address* moves with it, so
+//! its connections survive. An HTTP *handler* has no memory to copy, and is stopped between two requests.
+//!
+//! Limits: a node takes part in one migration at a time.
+//!
+//! Invariants: at most one of the two nodes ever runs the program again. The source resumes the program after a failure
+//! before `Commit`, but never after it. The destination does not call the program's entry point before `Commit`.
+
+pub(super) mod interpreted;
+#[cfg(target_os = "none")]
+pub(crate) mod native;
+pub mod saved;
+pub mod wire;
+
+use self::wire::{MigrationMessage, MigrationStream};
+use super::program::ProgramError;
+use crate::cluster::Cluster;
+use crate::net::network::Network;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::container::State;
+use crate::workloads::containers::container::{Container, InstanceSlot};
+use crate::workloads::containers::probe::Probes;
+use crate::workloads::containers::{ContainerTable, Lookup};
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use rayos_base::membership::is_on_cluster_network;
+use rayos_base::time::{Duration, Instant};
+use rayos_peer::bulk::BulkService;
+use rayos_wasi::transit::{DirtyPageScanner, EngineMigration, MigrationGoal};
+use rayos_workloads::state::{MigrationOutcome, MigrationStats};
+use saved::{SavedContainer, SavedLinks};
+use wire::{UNEXPECTED_MESSAGE, VERSION, bulk_streams, decode};
+
+const ENDED: &str = "the container has stopped";
+const SHORT_OF_MEMORY: &str = "its node is short of memory";
+
+/// Once a copy pass finds no more than this many dirty pages, the program is stopped for the final pass.
+const CONVERGED_PAGES: usize = 8;
+/// The maximum number of copy passes. It is reached if a program changes its memory faster than the pages can be
+/// copied.
+const PASSES_MAX: u32 = 6;
+/// How long a migration may go without progress. This is longer than a handler's request may take.
+const TIMEOUT: Duration = Duration::from_secs(12);
+/// Maximum time without progress while the program is stopped and clients wait.
+const STOPPED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The scheduler's description of a migration, for one node.
+pub struct MigrationTicket {
+    pub number: u32,
+    pub container: String,
+    pub is_source: bool,
+    pub other_node: u8,
+    pub destination: IpAddr,
+}
+
+pub struct Migration {
+    side: Side,
+    transfer: Transfer,
+}
+
+enum Side {
+    Source(MigrationSource),
+    Destination(MigrationDestination),
+}
+
+/// State common to both sides.
+struct Transfer {
+    ticket: MigrationTicket,
+    wire: MigrationStream,
+    progress_at: Instant,
+    /// The container's probes, while they are suspended.
+    probes: Option<Probes>,
+    failure: Option<ProgramError>,
+    outcome: Option<MigrationOutcome>,
+    must_remove: bool,
+}
+
+/// The migration that this node takes part in, if any.
+#[derive(Default)]
+pub struct MigrationSlot(Option<Box<Migration>>);
+
+impl MigrationSlot {
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Begins a migration. At the destination, the container must have been added in this tick.
+    pub fn begin(&mut self, now: Instant, ticket: MigrationTicket) {
+        let side = if ticket.is_source {
+            Side::Source(MigrationSource::default())
+        } else {
+            Side::Destination(MigrationDestination::Starting)
+        };
+        let transfer = Transfer {
+            ticket,
+            wire: MigrationStream::default(),
+            progress_at: now,
+            probes: None,
+            failure: None,
+            outcome: None,
+            must_remove: false,
+        };
+        self.0 = Some(Box::new(Migration { side, transfer }));
+    }
+
+    /// Requests that the migration be cancelled. The outcome shows whether the cancellation succeeded.
+    pub fn cancel(&mut self, why: String) {
+        if let Some(migration) = &mut self.0 {
+            migration.transfer.failure.get_or_insert(why);
+        }
+    }
+
+    pub fn take_outcome(&mut self) -> Option<MigrationOutcome> {
+        let transfer = &self.0.as_ref()?.transfer;
+        if transfer.outcome.is_none() || transfer.must_remove {
+            return None;
+        }
+        self.0.take()?.transfer.outcome
+    }
+
+    /// Advances the migration. Call after starting programs and before running their slices.
+    pub(crate) fn step(&mut self, table: &mut ContainerTable, cx: &mut KernelContext) {
+        let Some(migration) = &mut self.0 else {
+            return;
+        };
+        if migration.transfer.outcome.is_none() {
+            let container = table.find(&migration.transfer.ticket.container).ok();
+            migration.step(container, cx);
+        }
+
+        let name = &migration.transfer.ticket.container;
+        if migration.transfer.must_remove {
+            // The program goes on running on the other node, so the end of this copy must not be logged as an exit.
+            if let Ok(container) = table.find(name) {
+                container.stdout.log = None;
+            }
+            let is_removed = match table.find_scheduled(name) {
+                Some(_) => table.maybe_stop_and_remove(cx.now(), name),
+                None => true,
+            };
+            migration.transfer.must_remove = !is_removed;
+        }
+    }
+}
+
+impl Container {
+    /// Whether the container's state can be saved.
+    pub fn can_migrate(&self) -> bool {
+        let is_prepared = self
+            .program
+            .as_ref()
+            .is_some_and(|it| it.exports(rayos_wasi::transit::ASYNCIFY_STATE));
+        // An address in a virtual network belongs to one node.
+        let needs_its_node = !self.volumes.is_empty() || self.settings.network.is_some();
+        !needs_its_node && (self.settings.is_handler || is_prepared)
+    }
+
+    /// Returns the container's floating address if the peer `to` can reach that address. Connections from a floating
+    /// address survive a migration.
+    pub(crate) fn floating_source(&self, to: IpAddr, cx: &KernelContext) -> Option<IpAddr> {
+        let network = cx.get::<Network>();
+        let is_node = network.stack().is_local_address(to)
+            || cx
+                .get::<Cluster>()
+                .peers()
+                .any(|it| it.address.address == to);
+        let has_route = network.is_floating(to) || (is_node && is_on_cluster_network(to));
+        self.address
+            .filter(|own| has_route && network.stack().is_local_address(*own))
+    }
+}
+
+impl Migration {
+    fn step(&mut self, mut container: Option<&mut Container>, cx: &mut KernelContext) {
+        let Self { side, transfer } = self;
+        if transfer.failure.is_none() {
+            let container = container.as_deref_mut();
+            let stepped = match side {
+                Side::Source(it) => it.step(transfer, container, cx),
+                Side::Destination(it) => it.step(transfer, container, cx),
+            };
+            transfer.failure = stepped.err();
+        }
+
+        let is_on_worker = container
+            .as_ref()
+            .is_some_and(|it| matches!(it.instance, InstanceSlot::OnWorker(_)));
+        if !is_on_worker && let Some(why) = transfer.failure.take() {
+            transfer
+                .wire
+                .send(&MigrationMessage::Failed(why.clone()), &[]);
+            let outcome = match side {
+                Side::Source(it) => it.on_failure(why, transfer, container, cx),
+                Side::Destination(MigrationDestination::Resuming { broken }) => {
+                    MigrationOutcome::Arrived { broken: *broken }
+                }
+                Side::Destination(_) => MigrationOutcome::Missed(why),
+            };
+            transfer.outcome = Some(outcome);
+            cx.with(Network::release_held_segments);
+        }
+
+        if let Some(MigrationOutcome::Left(_) | MigrationOutcome::Missed(_)) = transfer.outcome {
+            transfer.must_remove = true;
+        }
+        match transfer.outcome {
+            None => transfer.flush(cx),
+            Some(_) => transfer.wire.close(cx),
+        }
+    }
+}
+
+impl Transfer {
+    fn flush(&mut self, cx: &mut KernelContext) {
+        if self.wire.flush(cx) {
+            self.progress_at = cx.now();
+        }
+    }
+
+    fn receive(
+        &mut self,
+        cx: &mut KernelContext,
+    ) -> Result<Option<(MigrationMessage, Vec<u8>)>, ProgramError> {
+        let message = self.wire.receive(cx)?;
+        if message.is_some() {
+            self.progress_at = cx.now();
+        }
+        Ok(message)
+    }
+
+    fn suspend_probes(&mut self, container: &mut Container) {
+        container.probes.cancel();
+        self.probes = Some(core::mem::take(&mut container.probes));
+    }
+
+    fn resume_probes(&mut self, container: &mut Container) {
+        if let Some(probes) = self.probes.take() {
+            container.probes = probes;
+        }
+    }
+
+    /// Routes the container's address to the destination node. The other nodes learn the route from the scheduler's
+    /// next plan.
+    fn move_address(&self, container: &Container, cx: &mut KernelContext) {
+        let route = container.address.map(|it| (it, self.ticket.destination));
+        cx.get_mut::<Network>()
+            .update_floating_routes(|routes| routes.extend(route));
+        cx.with(Network::release_held_segments);
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+enum Stage {
+    #[default]
+    Offered,
+    Greeted,
+    Copying,
+    /// Waiting for the destination to acknowledge the pass.
+    Copied,
+    /// Waiting for the program's next system call, or the end of a handler's request.
+    Stopping,
+    /// The program is stopped for the final copy pass.
+    Stopped,
+    Sent,
+    HandedOver,
+}
+
+#[derive(Default)]
+pub struct MigrationSource {
+    stage: Stage,
+    passes: u32,
+    /// Pages sent in the latest pass.
+    pages: usize,
+    /// The last time the program was known to be running.
+    ran_at: Instant,
+    links: SavedLinks,
+}
+
+impl MigrationSource {
+    fn step(
+        &mut self,
+        transfer: &mut Transfer,
+        container: Option<&mut Container>,
+        cx: &mut KernelContext,
+    ) -> Result<(), ProgramError> {
+        let now = cx.now();
+        transfer.wire.accept(transfer.ticket.other_node, cx)?;
+        let message = transfer.receive(cx)?.map(|(message, _)| message);
+        let running = container.filter(|it| it.state == State::Running);
+
+        match (self.stage, message, running) {
+            (Stage::HandedOver, Some(MigrationMessage::Running), _) => {
+                transfer.outcome = Some(MigrationOutcome::Left(Some(MigrationStats {
+                    pause_ns: now.since(self.ran_at).as_nanos(),
+                    sent_bytes: transfer.wire.sent_bytes,
+                    connections: self.links.used.len(),
+                })));
+            }
+            // Defer removing the container until the downtime is over, unless it could be restarted in the meantime.
+            (Stage::HandedOver, None, frozen) => transfer.must_remove = frozen.is_none(),
+            (_, _, None) => return Err(ENDED.into()),
+            (
+                Stage::Offered,
+                Some(MigrationMessage::Hello {
+                    version: VERSION,
+                    migration,
+                }),
+                Some(container),
+            ) if migration == transfer.ticket.number => {
+                if cx.spare_heap_bytes()
+                    <= 2 * DirtyPageScanner::heap_bytes_needed(container.reserved_bytes)
+                {
+                    return Err(SHORT_OF_MEMORY.into());
+                }
+                self.stage = Stage::Greeted;
+            }
+            (Stage::Sent, Some(MigrationMessage::Complete), Some(container)) => {
+                transfer.wire.send(&MigrationMessage::Commit, &[]);
+                container.links.reset_all(cx.get_mut::<Network>().tcp_mut());
+                transfer.move_address(container, cx);
+                self.stage = Stage::HandedOver;
+            }
+            (_, Some(_), _) => return Err(UNEXPECTED_MESSAGE.into()),
+            (_, None, Some(container)) => while self.maybe_advance(transfer, container, cx)? {},
+        }
+
+        let waited = now.since(transfer.progress_at);
+        match self.stage {
+            Stage::Offered => Ok(()),
+            stage if stage >= Stage::Stopped && waited > STOPPED_TIMEOUT => {
+                Err("the destination does not answer".into())
+            }
+            _ if waited > TIMEOUT => Err("the program has made no system call for 12 s".into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Moves to the next stage if the current one is complete. Returns whether it did.
+    fn maybe_advance(
+        &mut self,
+        transfer: &mut Transfer,
+        container: &mut Container,
+        cx: &mut KernelContext,
+    ) -> Result<bool, ProgramError> {
+        let now = cx.now();
+        // Wait for a running probe, because migrating would break its connection.
+        let is_probed =
+            !container.links.pipes.is_empty() && now.since(transfer.progress_at) < STOPPED_TIMEOUT;
+        let Some(instance) = container.instance() else {
+            return Ok(false);
+        };
+        let is_handler = instance.handler().is_some();
+        let transit = &mut instance.wasi_mut().transit;
+
+        self.stage = match self.stage {
+            Stage::Greeted if is_handler => Stage::Copied,
+            Stage::Greeted if transit.is_none() => {
+                let scanner = DirtyPageScanner::new(u64::from_le_bytes(cx.random_bytes()));
+                *transit = Some(Box::new(EngineMigration::for_source(scanner)));
+                Stage::Copying
+            }
+            Stage::Copied if is_probed || !transfer.wire.is_acknowledged(cx) => return Ok(false),
+            Stage::Copied if self.pages > CONVERGED_PAGES && self.passes < PASSES_MAX => {
+                self.pages = 0;
+                Stage::Copying
+            }
+            Stage::Copied => {
+                if let Some(transit) = transit {
+                    transit.goal = MigrationGoal::Stop;
+                    transit.wants_batch = true;
+                } else if let Some(handler) = instance.handler() {
+                    handler.is_held = true;
+                }
+                transfer.suspend_probes(container);
+                container.run_now(now);
+                self.ran_at = now;
+                transfer.progress_at = now;
+                Stage::Stopping
+            }
+            Stage::Stopping => {
+                let is_saved = transit.as_ref().is_some_and(|it| it.call.is_some());
+                if !is_saved && !instance.handler().is_some_and(|it| it.has_stopped()) {
+                    self.ran_at = now;
+                    return Ok(false);
+                }
+                transfer.progress_at = now;
+                Stage::Stopped
+            }
+            Stage::Copying | Stage::Stopped => {
+                if !is_handler {
+                    let has_pass_ended = self.maybe_end_pass(transfer, container, cx)?;
+                    if !has_pass_ended {
+                        return Ok(false);
+                    }
+                }
+                self.on_pass(transfer, container, cx)?
+            }
+            _ => return Ok(false),
+        };
+        Ok(true)
+    }
+
+    /// Sends the pages that the engine has collected, and requests the next batch. Returns whether the pass is
+    /// complete.
+    fn maybe_end_pass(
+        &mut self,
+        transfer: &mut Transfer,
+        container: &mut Container,
+        cx: &mut KernelContext,
+    ) -> Result<bool, ProgramError> {
+        let instance = container.instance().ok_or(ENDED)?;
+        let transit = instance.wasi_mut().transit.as_mut().ok_or(ENDED)?;
+        if let Some(mut batch) = transit.batch.take() {
+            let bytes = core::mem::take(&mut batch.bytes);
+            let ends_pass = batch.ends_pass;
+            self.pages += batch.numbers.len();
+            transfer.wire.send(&MigrationMessage::Pages(batch), &bytes);
+            if ends_pass {
+                return Ok(true);
+            }
+        }
+        transfer.flush(cx);
+        if transfer.wire.is_flushed() && !transit.wants_batch {
+            transit.wants_batch = true;
+            container.run_now(cx.now());
+        }
+        Ok(false)
+    }
+
+    fn on_pass(
+        &mut self,
+        transfer: &mut Transfer,
+        container: &mut Container,
+        cx: &mut KernelContext,
+    ) -> Result<Stage, ProgramError> {
+        self.passes += 1;
+        if self.stage == Stage::Copying {
+            return Ok(Stage::Copied);
+        }
+        let is_ready = transfer.probes.as_ref().is_some_and(|it| it.is_ready());
+        let (bytes, links) = container.save(is_ready, cx)?;
+        transfer.wire.send(&MigrationMessage::State, &bytes);
+        self.links = links;
+        Ok(Stage::Sent)
+    }
+
+    fn on_failure(
+        &self,
+        why: ProgramError,
+        transfer: &mut Transfer,
+        container: Option<&mut Container>,
+        cx: &mut KernelContext,
+    ) -> MigrationOutcome {
+        if self.stage == Stage::HandedOver {
+            return MigrationOutcome::Left(None);
+        }
+        if let Some(container) = container {
+            let now = cx.now();
+            container
+                .links
+                .restore(now, &self.links, cx.get_mut::<Network>().tcp_mut());
+            transfer.resume_probes(container);
+            container.thaw(now);
+        }
+        MigrationOutcome::Kept(why)
+    }
+}
+
+pub enum MigrationDestination {
+    /// The program is being loaded.
+    Starting,
+    Receiving,
+    Complete(Box<SavedContainer>),
+    /// Waiting for the program to re-enter its system call.
+    Resuming {
+        broken: usize,
+    },
+}
+
+impl MigrationDestination {
+    fn step(
+        &mut self,
+        transfer: &mut Transfer,
+        container: Option<&mut Container>,
+        cx: &mut KernelContext,
+    ) -> Result<(), ProgramError> {
+        let container = container.ok_or(ENDED)?;
+        match (&*self, container.state) {
+            (Self::Starting, State::Starting) => return Ok(()),
+            (Self::Starting, State::Running) => self.send_hello(transfer, container, cx)?,
+            (_, State::Running) => {}
+            (_, State::Paused | State::Stopping) => return Err(ENDED.into()),
+            _ => return Err(format!("at the destination: {}", container.exit_reason)),
+        }
+
+        while !matches!(self, Self::Resuming { .. }) {
+            if !self.maybe_receive(transfer, container, cx)? {
+                break;
+            }
+        }
+
+        if let Self::Resuming { broken } = *self
+            && container
+                .instance()
+                .is_some_and(|it| it.wasi_mut().transit.is_none())
+        {
+            transfer.wire.send(&MigrationMessage::Running, &[]);
+            transfer.outcome = Some(MigrationOutcome::Arrived { broken });
+        }
+        Ok(())
+    }
+
+    fn send_hello(
+        &mut self,
+        transfer: &mut Transfer,
+        container: &mut Container,
+        cx: &mut KernelContext,
+    ) -> Result<(), ProgramError> {
+        let instance = container.instance().ok_or(ENDED)?;
+        match instance.handler() {
+            Some(handler) => handler.is_held = true,
+            None => {
+                instance.wasi_mut().transit = Some(Box::new(EngineMigration::for_destination()))
+            }
+        }
+        transfer.suspend_probes(container);
+
+        let now = cx.now();
+        let ticket = &transfer.ticket;
+        let stream = bulk_streams(cx)?.open(now, ticket.other_node, BulkService::Containers);
+        transfer.wire.stream = Some(stream.map_err(|it| it.to_string())?);
+        transfer.wire.send(
+            &MigrationMessage::Hello {
+                version: VERSION,
+                migration: ticket.number,
+            },
+            &[],
+        );
+        *self = Self::Receiving;
+        Ok(())
+    }
+
+    /// Handles the next message once the engine has applied the previous pages. Returns whether a message was handled.
+    fn maybe_receive(
+        &mut self,
+        transfer: &mut Transfer,
+        container: &mut Container,
+        cx: &mut KernelContext,
+    ) -> Result<bool, ProgramError> {
+        let now = cx.now();
+        let Some(instance) = container.instance() else {
+            return Ok(false);
+        };
+        let transit = &mut instance.wasi_mut().transit;
+        if transit.as_ref().is_some_and(|it| it.batch.is_some()) {
+            return Ok(false);
+        }
+        let Some((message, payload)) = transfer.receive(cx)? else {
+            return Ok(false);
+        };
+
+        let previous = core::mem::replace(self, Self::Receiving);
+        match (previous, message, transit) {
+            (Self::Receiving, MigrationMessage::Pages(mut batch), Some(transit)) => {
+                batch.bytes = payload;
+                transit.batch = Some(batch);
+                container.run_now(now);
+            }
+            (Self::Receiving, MigrationMessage::State, _) => {
+                let (saved, rest) = decode(&payload)?;
+                if container.settings.needs_credential() {
+                    let (secret, _) = decode::<String>(rest)?;
+                    container.adopt_credential(&secret, cx);
+                }
+                *self = Self::Complete(saved);
+                // Start holding segments now, because packets forwarded by the source may arrive before `Commit`.
+                cx.get_mut::<Network>()
+                    .hold_segments(container.address.ok_or(ENDED)?);
+                transfer.wire.send(&MigrationMessage::Complete, &[]);
+            }
+            (Self::Complete(saved), MigrationMessage::Commit, _) => {
+                transfer.resume_probes(container);
+                let broken = container.restore(now, *saved, cx.get_mut::<Network>().tcp_mut());
+                container.thaw(now);
+                transfer.move_address(container, cx);
+                *self = Self::Resuming { broken };
+            }
+            _ => return Err(UNEXPECTED_MESSAGE.into()),
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,229 @@
+//! Serialisable state of a stopped container, except its memory.
+
+use super::wire::{STATE_COPIES, encode};
+use crate::net::network::Network;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::Lookup;
+use crate::workloads::containers::container::{Container, InstanceSlot};
+use crate::workloads::containers::network::links::{ConnectionLinks, Link, Pipe};
+use crate::workloads::containers::wasm::handler::HandlerClients;
+use crate::workloads::containers::wasm::program::{Instance, ProgramError};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::sorted::SortedMap;
+use rayos_base::time::Instant;
+use rayos_socket::packet::Endpoint;
+use rayos_tcp::{SavedConnection, SavedPort, Tcp};
+use rayos_wasi::transit::{MigrationGoal, SavedCall};
+use rayos_wasi::{DialState, Errno, SavedWasiContext};
+use serde::{Deserialize, Serialize};
+
+/// The data that `Container::save` encodes.
+pub type SavedContainer = (
+    SavedWasiContext,
+    Option<HandlerClients>,
+    SavedLinks,
+    SavedMetadata,
+);
+
+#[derive(Serialize, Deserialize)]
+pub struct SavedMetadata {
+    call: Option<SavedCall>,
+    resolved: SortedMap<String, IpAddr>,
+    peers: Vec<Ipv4Addr>,
+    /// Slots of the connections that cannot migrate.
+    broken: Vec<usize>,
+    uptime_ns: u64,
+    restarts: u32,
+    is_ready: bool,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct SavedLinks {
+    /// Each saved TCP connection, after the slot and the port of its `Link`.
+    pub used: Vec<(usize, u16, SavedConnection)>,
+    ports: Vec<SavedPort>,
+}
+
+impl ConnectionLinks {
+    /// Removes the connections with the local address `address` from TCP, and returns their saved state.
+    fn save(&mut self, now: Instant, address: IpAddr, ports: &[u16], tcp: &mut Tcp) -> SavedLinks {
+        let mut used = Vec::new();
+        self.streams.retain(|link| {
+            let is_floating = tcp
+                .endpoints(link.stream)
+                .is_some_and(|(own, _)| own.address == address);
+            if !is_floating {
+                return true;
+            }
+            let Some(saved) = tcp.save_connection(now, link.stream) else {
+                return true;
+            };
+            used.push((link.slot, link.port, saved));
+            false
+        });
+
+        let ports = ports
+            .iter()
+            .map(|&port| tcp.save_port(now, Endpoint { address, port }));
+        SavedLinks {
+            used,
+            ports: ports.collect(),
+        }
+    }
+
+    /// Restores the saved connections, and returns the number that did not fit.
+    pub(super) fn restore(&mut self, now: Instant, saved: &SavedLinks, tcp: &mut Tcp) -> usize {
+        let before = self.streams.len();
+        for &(slot, port, ref connection) in &saved.used {
+            match tcp.restore_connection(now, connection) {
+                Some(stream) => self.streams.push(Link { slot, stream, port }),
+                None => self.add_broken(slot),
+            }
+        }
+        for port in &saved.ports {
+            tcp.restore_port(now, port);
+        }
+        let restored = self.streams.len() - before;
+        saved.used.len() - restored
+    }
+
+    /// Makes the connection appear closed by the peer.
+    fn add_broken(&mut self, slot: usize) {
+        self.pipes.push((slot, Pipe::pair().0));
+    }
+
+    pub(super) fn reset_all(&mut self, tcp: &mut Tcp) {
+        for link in self.streams.drain(..) {
+            tcp.abort(link.stream);
+            tcp.release(link.stream);
+        }
+    }
+}
+
+impl Container {
+    pub fn instance(&mut self) -> Option<&mut Instance> {
+        match &mut self.instance {
+            InstanceSlot::Idle(instance) => Some(instance),
+            _ => None,
+        }
+    }
+
+    /// Schedules a slice at once, so that the CPU limit does not extend the downtime.
+    pub(super) const fn run_now(&mut self, now: Instant) {
+        self.due = Some(now);
+        self.throttled_until = now;
+    }
+
+    /// Resumes the program after it was stopped.
+    pub(super) fn thaw(&mut self, now: Instant) {
+        let Some(instance) = self.instance() else {
+            return;
+        };
+        if let Some(handler) = instance.handler() {
+            handler.is_held = false;
+        } else if let Some(transit) = &mut instance.wasi_mut().transit {
+            transit.goal = MigrationGoal::Run;
+            transit.wants_batch = false;
+        }
+        self.run_now(now);
+    }
+
+    /// Saves the container. From now on, packets for its address are held, and its connections exist only in the
+    /// returned state.
+    pub(super) fn save(
+        &mut self,
+        is_ready: bool,
+        cx: &mut KernelContext,
+    ) -> Result<(Vec<u8>, SavedLinks), ProgramError> {
+        let now = cx.now();
+        let spare_bytes = cx.spare_heap_bytes();
+        let (InstanceSlot::Idle(instance), Some(address)) = (&mut self.instance, self.address)
+        else {
+            return Err(super::ENDED.into());
+        };
+
+        // Check the heap first, while the connections are still in TCP and nothing has to be undone.
+        let network = cx.get_mut::<Network>();
+        let connections = network
+            .tcp()
+            .connections()
+            .filter(|(_, it)| it.local.address == address);
+        let queued = connections.map(|(_, it)| {
+            size_of::<SavedConnection>() + it.send_queue_bytes + it.receive_queue_bytes
+        });
+        let buffered = instance.handler().map_or(0, |it| it.buffered_bytes());
+        let state_bytes = queued.sum::<usize>() + buffered + instance.wasi_mut().saved_state_size();
+        if STATE_COPIES * state_bytes > spare_bytes {
+            return Err(super::SHORT_OF_MEMORY.into());
+        }
+
+        network.hold_segments(address);
+        let ports = Vec::from_iter(self.settings.node_ports());
+        let links = self.links.save(now, address, &ports, network.tcp_mut());
+
+        let pipes = self.links.pipes.iter().map(|(slot, _)| *slot);
+        let wasi = instance.wasi_mut();
+        let metadata = SavedMetadata {
+            call: wasi.transit.as_ref().and_then(|it| it.call.clone()),
+            resolved: self.outgoing.resolved.clone(),
+            peers: self.outgoing.peers.clone(),
+            broken: pipes
+                .chain(self.links.streams.iter().map(|it| it.slot))
+                .collect(),
+            uptime_ns: now.since(self.started).as_nanos(),
+            restarts: self.restarts,
+            is_ready,
+        };
+
+        let mut bytes = encode(&wasi.save());
+        let clients = instance.handler().map(|it| &it.clients);
+        bytes.extend(encode(&(clients, &links, metadata)));
+        if let Some(credential) = &self.credential {
+            bytes.extend(encode(&credential.secret));
+        }
+        Ok((bytes, links))
+    }
+
+    /// Restores a saved container, and returns the number of connections that were broken.
+    pub(super) fn restore(&mut self, now: Instant, saved: SavedContainer, tcp: &mut Tcp) -> usize {
+        let (wasi, clients, links, metadata) = saved;
+        self.links.reset_all(tcp);
+
+        if let InstanceSlot::Idle(instance) = &mut self.instance {
+            if let Some((handler, clients)) = instance.handler().zip(clients) {
+                handler.adopt_clients(now, clients);
+            }
+            let own = instance.wasi_mut();
+            own.restore(wasi);
+            if let Some(transit) = &mut own.transit {
+                transit.call = metadata.call;
+            }
+
+            for &slot in &metadata.broken {
+                self.links.add_broken(slot);
+                if let Ok(it) = own.connections.get(slot)
+                    && it.dial == DialState::Connecting
+                {
+                    it.dial = DialState::Done;
+                    it.error = Some(Errno::ConnectionRefused);
+                }
+            }
+        }
+
+        if metadata.is_ready {
+            for probe in &mut self.probes.0 {
+                probe.record_result(now, true);
+            }
+        }
+
+        self.restarts = metadata.restarts;
+        self.outgoing.resolved = metadata.resolved;
+        self.outgoing.peers = metadata.peers;
+        self.started = Instant::from_nanos(now.as_nanos().saturating_sub(metadata.uptime_ns));
+
+        let lost_links = self.links.restore(now, &links, tcp);
+        metadata.broken.len() + lost_links
+    }
+}

@@ -1,0 +1,143 @@
+//! Shares machine code among the nodes that have the same compiler.
+//!
+//! Before a node compiles a WebAssembly module, it asks each other node in turn for the machine code, and waits for a
+//! node that is loading the same module. If several nodes ask at once, the one with the lowest number compiles.
+//!
+//! Limits: each upload holds the code of one module in memory.
+//! Invariant: a node verifies the authentication tag of cached code before it sends the code, so write access to one
+//! disk gives no access to other nodes.
+
+use super::disk_key::DiskKey;
+use super::loader::{FOREIGN_CODE, LoadStage, read_cached};
+use super::program::Program;
+use crate::cluster::Cluster;
+use crate::cluster::fetch::{Download, Fetch, FetchRequest, FileHeader, Upload};
+use crate::storage::bundle;
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::{Containers, Lookup};
+use crate::workloads::loading::{code_bytes_max, run_job};
+use alloc::vec::Vec;
+use rayos_base::digest::{Digest, HashedBytes};
+use rayos_base::heap::TryGrow;
+use rayos_base::time::Duration;
+use rayos_boot::BundledFile;
+use rayos_peer::cipher::TAG_BYTES;
+
+/// How long to wait for another node that is compiling the same program.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3600);
+
+enum CodeOffer {
+    Missing,
+    Busy,
+    /// The disk cache may have the code. This key verifies its authentication tag.
+    Cached(DiskKey),
+}
+
+impl Containers {
+    pub(crate) async fn upload_code(
+        cx: &mut TaskContext,
+        mut upload: Upload,
+        compiler: Digest,
+        module: Digest,
+    ) -> Result<(), Failure> {
+        let offer = |containers: &mut Self, kernel: &mut KernelContext| {
+            containers.code_offer(upload.node(), compiler, &module, kernel)
+        };
+        let offer = cx.with(|kernel, _| kernel.with(offer));
+        let sent = match offer {
+            CodeOffer::Busy => return Ok(()),
+            CodeOffer::Missing => Ok(()),
+            CodeOffer::Cached(key) => send_verified(cx, &mut upload, &module, key).await,
+        };
+        upload.finish(cx, sent).await
+    }
+
+    fn code_offer(
+        &mut self,
+        client: u8,
+        compiler: Digest,
+        module: &Digest,
+        cx: &mut KernelContext,
+    ) -> CodeOffer {
+        if bundle::trusted_digest(cx, BundledFile::Compiler) != Some(compiler) {
+            return CodeOffer::Missing;
+        }
+        match self.loader.stage(module) {
+            Some(LoadStage::AskingPeers) if client < cx.config.current().node() => {
+                CodeOffer::Missing
+            }
+            Some(_) => CodeOffer::Busy,
+            None => match self.loader.cache_key(&self.disk_key, module, cx) {
+                Some(key) if self.programs.contains(module) => CodeOffer::Cached(key),
+                _ => CodeOffer::Missing,
+            },
+        }
+    }
+}
+
+async fn send_verified(
+    cx: &mut TaskContext,
+    upload: &mut Upload,
+    module: &Digest,
+    key: DiskKey,
+) -> Result<(), Failure> {
+    let file = read_cached(cx, module).await?;
+    let (header, file) = run_job(cx, move || {
+        let code = key.verify(&file).ok_or(FOREIGN_CODE)?;
+        let header = FileHeader {
+            digest: code.digest(),
+            size: code.bytes().len(),
+        };
+        Ok((header, file))
+    })
+    .await?;
+    upload.write(cx, header, &file[..header.size]).await
+}
+
+/// Asks the other nodes for the module's machine code. Returns the number of the first node that has it, the loaded
+/// program, and the code.
+pub(crate) async fn fetch(
+    cx: &mut TaskContext,
+    compiler: Digest,
+    module: Digest,
+) -> Option<(u8, Program, Vec<u8>)> {
+    let request = FetchRequest::Code { compiler, module };
+    let all_nodes = cx.with(|kernel, _| kernel.get::<Cluster>().joined_nodes());
+    let own = cx.with(|kernel, _| kernel.config.current().node());
+    // Ask the lower nodes a second time: one of them may have begun to compile meanwhile, without waiting for this
+    // node.
+    let lower_nodes = Vec::from_iter(all_nodes.iter().copied().filter(|node| *node < own));
+    for nodes in [all_nodes, lower_nodes] {
+        let mut fetch = Fetch::new(request, nodes, PEER_TIMEOUT);
+        while let Some(download) = fetch.next_download(cx).await {
+            let node = download.node;
+            let Some(code) = read_code(cx, download).await else {
+                continue;
+            };
+            let load = move || {
+                let program = Program::from_trusted_code(HashedBytes::new(&code))?;
+                Ok((node, program, code))
+            };
+            if let Ok(loaded) = run_job(cx, load).await {
+                return Some(loaded);
+            }
+        }
+    }
+    None
+}
+
+async fn read_code(cx: &mut TaskContext, mut download: Download) -> Option<Vec<u8>> {
+    if download.size > cx.with(|kernel, _| code_bytes_max(kernel)) {
+        return None;
+    }
+    let mut code = Vec::new();
+    // Reserve room for the authentication tag, so that the code can be cached without being copied.
+    code.try_grow_exact(download.size + TAG_BYTES).ok()?;
+    loop {
+        let chunk = download.read(cx).await.ok()?;
+        if chunk.is_empty() {
+            return Some(code);
+        }
+        code.extend_from_slice(&chunk);
+    }
+}
