@@ -6,7 +6,7 @@
 use rayos_base::time::{Duration, Instant};
 
 /// A tick that has lasted this long leaves its samplers and commands to the next one.
-const LONG_TICK: Duration = Duration::from_millis(20);
+const LONG_TICK: Duration = Duration::from_millis(10);
 /// If ticks are so slow that the first sampler is due in each, the others go ahead after this time.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
