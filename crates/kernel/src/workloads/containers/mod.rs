@@ -70,9 +70,10 @@ pub(crate) use self::project::{ProjectName, directory_volume, is_directory_volum
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(crate) use self::service::as_strs;
 pub(crate) use self::service::mounts::{VolumeMount, mount_option};
+pub(crate) use self::service::restart_policy::RestartPolicy;
 pub(crate) use self::service::settings::ContainerOptions;
 pub use self::service::settings::ContainerSettings;
-pub(crate) use self::service::settings::{GRACE_SECONDS_MAX, RestartPolicy, ScheduledReplica};
+pub(crate) use self::service::settings::{GRACE_SECONDS_MAX, ScheduledReplica};
 pub use self::throttle::ProgramUsage;
 pub(crate) use self::volumes::backup::{ProjectParts, pull_secret_key, volume_groups};
 pub(super) use self::volumes::growth::change_local;

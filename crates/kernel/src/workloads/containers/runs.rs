@@ -5,7 +5,7 @@
 
 use super::ContainerTable;
 use super::container::State;
-use super::service::settings::RestartPolicy;
+use super::service::restart_policy::RestartPolicy;
 use alloc::string::String;
 use rayos_base::fixed::Text;
 use rayos_base::sort::IndirectSort;

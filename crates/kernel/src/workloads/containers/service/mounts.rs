@@ -153,7 +153,7 @@ impl ContainerSettings {
     }
 
     /// Returns the names of the volumes that start with a copy of a directory.
-    pub(super) fn imported_volumes(&self) -> impl Iterator<Item = &Name> {
+    pub(crate) fn imported_volumes(&self) -> impl Iterator<Item = &Name> {
         let imported = self.volumes.iter().filter(|it| !it.is_noimport);
         imported.map(|it| &it.volume)
     }

@@ -10,6 +10,7 @@
 
 use super::docker_syntax;
 use super::mounts::VolumeMount;
+use super::restart_policy::RestartPolicy;
 use super::stdio_options::{STDIO, StdioSettings};
 use crate::workloads::containers::images::stem;
 use crate::workloads::containers::logs::parse_age;
@@ -22,7 +23,6 @@ use crate::workloads::name::{self, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::fmt;
 use core::net::IpAddr;
 use core::num::NonZeroU32;
 use rayos_base::digest::Digest;
@@ -243,47 +243,6 @@ const LINUX: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--memory-reservation SIZE" "reserve memory without limiting it (Linux)",
         SIZE => it.memory_reservation_bytes = usize::try_from(positive_size(word)?).ok()?;
 };
-
-/// Whether a program is restarted after it has ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RestartPolicy {
-    Never,
-    /// Starts the program again only if it was running when its node failed, rebooted or was drained. This is the
-    /// policy of a Compose service that names none. Docker's clients see it as `no`.
-    OnNodeFailure,
-    /// Restarts the program after a failure, at most this many times if a limit is given.
-    OnFailure(Option<NonZeroU32>),
-    Always,
-}
-
-impl RestartPolicy {
-    fn parse(text: &str) -> Option<Self> {
-        Some(match text {
-            "no" | "never" | "false" => Self::Never,
-            // These two policies are the same here, because a stop is stored in the configuration, and no reboot undoes
-            // it.
-            "always" | "unless-stopped" => Self::Always,
-            "on-node-failure" => Self::OnNodeFailure,
-            "on-failure" => Self::OnFailure(None),
-            _ => {
-                let count = text.strip_prefix("on-failure:")?.parse().ok()?;
-                Self::OnFailure(NonZeroU32::new(count))
-            }
-        })
-    }
-}
-
-impl fmt::Display for RestartPolicy {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Never => formatter.write_str("never"),
-            Self::OnNodeFailure => formatter.write_str("on-node-failure"),
-            Self::OnFailure(None) => formatter.write_str("on-failure"),
-            Self::OnFailure(Some(count)) => write!(formatter, "on-failure:{count}"),
-            Self::Always => formatter.write_str("always"),
-        }
-    }
-}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScheduledReplica {
