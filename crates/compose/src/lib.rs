@@ -46,5 +46,5 @@ pub use scalars::{
     words as split_words,
 };
 pub use support::{
-    LOG_KEYS, check_support, is_default, is_supported_security_option, log_size, remedy,
+    LOG_KEYS, check_support, is_default, is_supported_security_option, log_bytes, remedy,
 };

@@ -3,7 +3,7 @@
 use crate::errors::ComposeErrors;
 use crate::model::{Located, Mount, MountSource, OtherKeys, Project, Service};
 use crate::scalars;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 
 /// Keys that describe a service, or concern only Docker's own tools.
 const DESCRIPTIVE_KEYS: &[&str] = &[
@@ -24,7 +24,7 @@ const DESCRIPTIVE_KEYS: &[&str] = &[
     "volumes.bind.selinux",
 ];
 
-/// The keys of `logging` that have an effect, in the order of the parameters of `log_size`.
+/// The keys of `logging` that have an effect, in the order of the parameters of `log_bytes`.
 pub const LOG_KEYS: [&str; 3] = [
     "logging.driver",
     "logging.options.max-size",
@@ -52,20 +52,23 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("runtime", "runc"),
 ];
 
-/// Returns the value of `--log-size` for Docker's log driver and its options, which are empty if missing. An invalid
-/// size is passed on, so that the option refuses it.
-pub fn log_size(driver: &str, max_size: &str, max_file: &str) -> Option<String> {
+/// Returns how much output to keep for Docker's log driver and its options, which are empty if missing. `None` stands
+/// for the default. Fails if `max_size` is no size.
+pub fn log_bytes(
+    driver: &str,
+    max_size: &str,
+    max_file: &str,
+) -> Result<Option<u64>, &'static str> {
     if driver == "none" {
-        return Some("0".into());
+        return Ok(Some(0));
     } else if matches!(max_size, "" | "0" | "-1") {
-        return None;
+        return Ok(None);
     }
-    let Ok(file_bytes) = scalars::size(max_size) else {
-        return Some(max_size.into());
-    };
+
+    let file_bytes = scalars::size(max_size)?;
     let default_files = if driver == "local" { 5 } else { 1 };
     let files = max_file.parse::<u64>().unwrap_or(default_files).max(1);
-    Some(file_bytes.saturating_mul(files).to_string())
+    Ok(Some(file_bytes.saturating_mul(files)))
 }
 
 const IN_MACHINE: &str = "remove it, because containers run in virtual machines";

@@ -28,9 +28,11 @@ pub struct Configuration {
     indexes: IndexCache,
 }
 
-/// Values that were built from all rows of one kind, each with the name of that kind.
+/// The name of a kind, and a value that was built from all rows of that kind.
+type CachedIndex = (&'static str, Rc<dyn Any>);
+
 #[derive(Clone, Default)]
-struct IndexCache(Rc<RefCell<Vec<(&'static str, Rc<dyn Any>)>>>);
+struct IndexCache(Rc<RefCell<Vec<CachedIndex>>>);
 
 impl IndexCache {
     /// Returns the cache for a configuration in which the rows of `kind` have changed.
@@ -105,8 +107,9 @@ impl Configuration {
 
     /// Like `put`, through one of the [views](Kind::views) of the type's kind.
     pub fn put_of<T: Resource>(&mut self, kind: Kind, name: &str, resource: &T) {
-        let json = serde_json::to_value(resource).unwrap_or_default();
+        let mut json = serde_json::to_value(resource).unwrap_or_default();
         invariant!(json.is_object(), "a resource is a struct or a map");
+        T::remove_defaults(&mut json);
         self.set_raw(self.key(kind, name), Some(json.to_string()));
     }
 

@@ -18,6 +18,8 @@ use toml_parser::lexer::TokenKind;
 /// The deepest nesting of brackets, and the most dots in a key. The parser recurses, and kernel stacks are small.
 const DEPTH_MAX: usize = 6;
 const NAME_BYTES_MAX: usize = 253;
+/// The most keys of one table that are decoded one by one to find the line of an error.
+const SEARCHED_KEYS_MAX: usize = 32;
 /// Upper bounds on the heap that parsing needs for a token, for each of its bytes, and for a table.
 const HEAP_PER_TOKEN: usize = 384;
 const HEAP_PER_BYTE: usize = 16;
@@ -109,7 +111,8 @@ impl<'a> ConfigFile<'a> {
             .chain(words)
             .fold(table, |item, segment| {
                 let element = || item.get_ref().get(segment.parse::<usize>().ok()?);
-                item.get_ref().get(segment).or_else(element).unwrap_or(item)
+                let found = find_field(item, segment).or_else(element);
+                found.unwrap_or(item)
             });
         self.error(item, message)
     }
@@ -229,18 +232,20 @@ impl<'a> ConfigFile<'a> {
     ) -> Result<String, Failure> {
         let mut json = MappedJson::default();
         json.push(item);
-        let value = (schema.normalize)(&json.text).map_err(|error| {
-            let text = error.to_string();
-            let message = text
-                .rsplit_once(" at line ")
-                .map_or(text.as_str(), |it| it.0);
+        let mut value = (schema.normalize)(&json.text).map_err(|error| {
+            let message = message_of(&error);
             let offset = json.offsets.get(error.line().saturating_sub(2));
-            self.error_at(
-                offset.copied().unwrap_or_default(),
-                format_args!("{key}: {message}"),
-            )
+            let mut offset = offset.copied().unwrap_or_default();
+            // Serde decodes flattened fields after it has read the whole table, so it blames the table for them.
+            if offset == item.span().start {
+                offset = find_invalid_field(schema, item, &message).span().start;
+            }
+            self.error_at(offset, format_args!("{key}: {message}"))
         })?;
+
+        // The keys are checked first, because the file may spell out a default.
         self.check_keys(item.get_ref(), &value)?;
+        (schema.remove_defaults)(&mut value);
         Ok(value.to_string())
     }
 
@@ -290,6 +295,56 @@ impl<'a> ConfigFile<'a> {
             .count();
         Failure::malformed(format_args!("line {line}: {message}"))
     }
+}
+
+/// Looks for a key in a table, and then in the tables directly inside it.
+fn find_field<'t, 'a>(table: &'t Item<'a>, key: &str) -> Option<&'t Item<'a>> {
+    let groups = table.get_ref().as_table()?.iter().map(|(_, group)| group);
+    let mut tables = [table].into_iter().chain(groups);
+    tables.find_map(|it| it.get_ref().get(key))
+}
+
+/// Returns the innermost field of a resource that fails with `message` when it is decoded without the other fields. If
+/// there is none, returns the resource's table.
+fn find_invalid_field<'t, 'a>(
+    schema: &Schema,
+    resource: &'t Item<'a>,
+    message: &str,
+) -> &'t Item<'a> {
+    let fails_alike = |path: &[&str], json: &str| {
+        let mut nested = String::from(json);
+        for key in path.iter().rev() {
+            nested = format!("{{{}:{nested}}}", Value::from(*key));
+        }
+        (schema.normalize)(&nested).is_err_and(|error| message_of(&error) == message)
+    };
+
+    let mut item = resource;
+    let mut path: Vec<&str> = Vec::new();
+    // If even an empty table fails, as with a missing field, then none of the table's keys is the cause.
+    while let Some(table) = item.get_ref().as_table()
+        && !fails_alike(&path, "{}")
+    {
+        let mut fields = table.iter().take(SEARCHED_KEYS_MAX);
+        let found = fields.find(|(key, value)| {
+            let mut inner = path.clone();
+            inner.push(&**key.get_ref());
+            let mut json = MappedJson::default();
+            json.push(value);
+            fails_alike(&inner, &json.text)
+        });
+        let Some((key, value)) = found else { break };
+        path.push(&**key.get_ref());
+        item = value;
+    }
+    item
+}
+
+/// Returns the text of an error without its position in the JSON.
+fn message_of(error: &serde_json::Error) -> String {
+    let mut text = error.to_string();
+    text.truncate(text.rfind(" at line ").unwrap_or(text.len()));
+    text
 }
 
 /// JSON with a line for each value, so that the line of an error leads back to the TOML.

@@ -70,17 +70,9 @@ fn table(resource: &ResourceKey, json: &str, schemas: &[Schema]) -> String {
         Visibility::Public => {
             for (name, value) in fields(&serde_json::from_str(json).unwrap_or_default()) {
                 match value {
-                    Value::Array(items) if !items.is_empty() => {
-                        text += &format!("{name} = [\n");
-                        text.extend(items.iter().map(|item| format!("  {},\n", inline(item))));
-                        text += "]\n";
-                    }
-                    Value::Object(map) if fields(map).next().is_some() => {
-                        text.extend(
-                            fields(map).map(|(inner, value)| {
-                                format!("{name}.{inner} = {}\n", inline(value))
-                            }),
-                        );
+                    Value::Array(items) if !items.is_empty() => push_array(&mut text, &name, items),
+                    Value::Object(group) if fields(group).next().is_some() => {
+                        push_group(&mut text, &name, group)
                     }
                     _ => text += &format!("{name} = {}\n", inline(value)),
                 }
@@ -88,6 +80,24 @@ fn table(resource: &ResourceKey, json: &str, schemas: &[Schema]) -> String {
         }
     }
     text
+}
+
+/// Writes a nested table with dotted keys, as in `resources.memory = "16M"`.
+fn push_group(text: &mut String, name: &str, group: &Map<String, Value>) {
+    for (inner, value) in fields(group) {
+        let path = format!("{name}.{inner}");
+        match value {
+            Value::Array(items) if items.len() > 1 => push_array(text, &path, items),
+            _ => text.extend([path.as_str(), " = ", &inline(value), "\n"]),
+        }
+    }
+}
+
+/// Writes each item on its own line, so that a diff shows only the items that change.
+fn push_array(text: &mut String, name: &str, items: &[Value]) {
+    text.extend([name, " = [\n"]);
+    text.extend(items.iter().map(|item| format!("  {},\n", inline(item))));
+    text.push_str("]\n");
 }
 
 /// Returns the fields that are set; TOML has no null.

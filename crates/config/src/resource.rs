@@ -15,6 +15,7 @@ use serde_json::Value;
 ///
 /// Its fields are the keys in the file, and are stored by name. A field that is added later needs a default; older
 /// kernels ignore it. Do not skip fields when serialising: a key that is not written back counts as a typing mistake.
+/// To keep defaults out of the stored form, implement `remove_defaults`.
 pub trait Resource: Serialize + DeserializeOwned {
     const KIND: Kind;
 
@@ -22,6 +23,9 @@ pub trait Resource: Serialize + DeserializeOwned {
     fn claims(&self) -> Vec<Claim> {
         Vec::new()
     }
+
+    /// Removes from the resource's JSON the keys that need not be stored, because decoding fills them in again.
+    fn remove_defaults(_json: &mut Value) {}
 }
 
 /// The nodes to which a resource applies.
@@ -121,6 +125,7 @@ pub struct Schema {
     pub kind: Kind,
     /// Decodes a resource and encodes it again, with its defaults filled in.
     pub(crate) normalize: fn(&str) -> serde_json::Result<Value>,
+    pub(crate) remove_defaults: fn(&mut Value),
     decode_claims: fn(&str) -> Option<Vec<Claim>>,
 }
 
@@ -129,6 +134,7 @@ impl Schema {
         Self {
             kind: T::KIND,
             normalize: |json| serde_json::to_value(&serde_json::from_str::<T>(json)?),
+            remove_defaults: T::remove_defaults,
             decode_claims: |json| Some(serde_json::from_str::<T>(json).ok()?.claims()),
         }
     }

@@ -24,7 +24,40 @@ impl Resource for Password {
     const KIND: Kind = Kind::named("password").secret();
 }
 
-const SCHEMAS: &[Schema] = &[Schema::of::<Server>(), Schema::of::<Password>()];
+/// A resource with a flattened group, whose empty lists are not stored.
+#[derive(Default, Serialize, Deserialize)]
+struct App {
+    #[serde(flatten)]
+    groups: AppGroups,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct AppGroups {
+    network: AppNetwork,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct AppNetwork {
+    aliases: Vec<String>,
+    ports: Vec<u16>,
+}
+
+impl Resource for App {
+    const KIND: Kind = Kind::named("app");
+
+    fn remove_defaults(json: &mut serde_json::Value) {
+        let network = json["network"].as_object_mut().unwrap();
+        network.retain(|_, list| !list.as_array().unwrap().is_empty());
+    }
+}
+
+const SCHEMAS: &[Schema] = &[
+    Schema::of::<Server>(),
+    Schema::of::<Password>(),
+    Schema::of::<App>(),
+];
 const HEAP_BYTES: usize = 1 << 20;
 
 fn server(port: u16, rules: &[&str]) -> Server {
@@ -76,6 +109,14 @@ fn errors_name_their_line() {
             "line 4: unknown key \"rule\"",
         ),
         (
+            "[app.a]\nnetwork.aliases = []\nnetwork.ports = 80",
+            "line 4: app.a: invalid type",
+        ),
+        (
+            "[app.a]\nnetwork.port = []",
+            "line 3: unknown key \"port\"; expected one of aliases, ports",
+        ),
+        (
             "[sever.a]",
             "line 2: unknown kind \"sever\"; did you mean \"server\"?",
         ),
@@ -95,6 +136,25 @@ fn errors_name_their_line() {
     }
 
     assert!(ConfigFile::parse("", SCHEMAS, HEAP_BYTES).is_err());
+}
+
+#[test]
+fn a_default_may_be_written_but_is_not_stored() {
+    let text = "version = 1\n[app.a]\nnetwork.aliases = []\nnetwork.ports = [80, 81]\n";
+    let file = ConfigFile::parse(text, SCHEMAS, HEAP_BYTES).unwrap();
+    let mut config = Configuration::new(1);
+    file.apply_to(&mut config);
+    assert_eq!(
+        export(&config, SCHEMAS),
+        "version = 1\n\n[app.a]\nnetwork.ports = [\n  80,\n  81,\n]\n"
+    );
+
+    let mut rewritten = config.clone();
+    rewritten.put("a", &config.get::<App>("a").unwrap());
+    assert!(rewritten == config);
+
+    let error = config.error::<App>("a", "too many").at("ports");
+    assert_eq!(file.locate(&error).text, "line 4: app.a: too many");
 }
 
 #[test]

@@ -4,6 +4,7 @@ use alloc::string::String;
 use rayos_base::failure::Failure;
 use rayos_base::verdict::Verdict;
 use rayos_http::{HttpError, StatusCode};
+use rayos_service::SpecError;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ApiError {
@@ -52,6 +53,12 @@ impl From<Failure> for ApiError {
             Verdict::Succeeded | Verdict::Failed => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::new(status, failure.text)
+    }
+}
+
+impl From<SpecError> for ApiError {
+    fn from(error: SpecError) -> Self {
+        Self::bad_request(error.message)
     }
 }
 

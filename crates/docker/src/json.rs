@@ -4,8 +4,9 @@
 
 use crate::ApiError;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The size limit of a JSON body.
@@ -15,6 +16,26 @@ const OBJECTS_MAX: usize = 512;
 const VALUES_MAX: usize = 4096;
 /// The parser is recursive, and the kernel's stack is small.
 const DEPTH_MAX: usize = 10;
+
+/// JSON that is stored only to be shown to clients again. It is kept as text, because the configuration file has no
+/// `null`, and because parsed JSON takes much more memory.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct JsonText(String);
+
+impl JsonText {
+    pub(crate) fn new(value: &Value) -> Self {
+        Self(value.to_string())
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    pub(crate) fn to_value(&self) -> Value {
+        parse(self.0.as_bytes()).unwrap_or_default()
+    }
+}
 
 /// An empty text is `null`.
 pub fn parse(bytes: &[u8]) -> Result<Value, ApiError> {
@@ -139,4 +160,22 @@ pub fn pairs(object: &Value, name: &str) -> Result<Vec<(String, String)>, ApiErr
         pairs.push((key.clone(), text.into()));
     }
     Ok(pairs)
+}
+
+/// Returns an array, or `null` for an empty list, which is how Docker's Go code encodes it.
+pub fn list_or_null<T: Into<Value>>(items: Vec<T>) -> Value {
+    if items.is_empty() {
+        Value::Null
+    } else {
+        items.into()
+    }
+}
+
+/// Returns an object of strings, or `null` if there are no pairs.
+pub fn pairs_or_null<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>) -> Value {
+    let mut object = Value::Null;
+    for (key, value) in pairs {
+        object[key] = value.as_str().into();
+    }
+    object
 }

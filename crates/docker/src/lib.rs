@@ -28,6 +28,7 @@ pub mod networks;
 pub mod ports;
 mod query;
 mod request;
+mod requested;
 mod route;
 pub mod streams;
 pub mod system;
@@ -41,6 +42,7 @@ pub use filters::Filters;
 pub use query::Query;
 pub use rayos_http::StatusCode;
 pub use request::{ApiVersion, HEAD_BYTES_MAX, Request, SHORT_ID_DIGITS};
+pub use requested::RequestedSettings;
 pub use route::{
     ArchiveRoute, ContainerRoute, ImageRoute, LifecycleRoute, NetworkRoute, Route, StreamRoute,
     SystemRoute, VolumeRoute,

@@ -1,17 +1,21 @@
 //! The mounts in a request to create a container.
 
 use crate::ApiError;
-use crate::json::{field, flag, list, number, pairs, text, texts};
+use crate::json::{
+    JsonText, field, flag, list, list_or_null, number, pairs, pairs_or_null, text, texts,
+};
+use crate::requested::{is_default, map_bytes, text_bytes};
 use crate::volumes::check_driver;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::excerpt;
+use rayos_base::sorted::SortedMap;
 use rayos_compose::join_path;
 use rayos_compose::model::{Mount, MountSource};
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
-pub const HOST_CONFIG_KEYS: [&str; 5] = ["Binds", "Mounts", "Tmpfs", "VolumesFrom", "VolumeDriver"];
 const MOUNTS_MAX: usize = 128;
 /// No valid source is as deep.
 const DEPTH_MAX: usize = 512;
@@ -254,6 +258,125 @@ impl MountRequests {
     }
 }
 
+/// The mounts of a container as its client has written them.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct RequestedMounts {
+    /// `Binds`, each as `[SOURCE:]TARGET[:OPTIONS]`.
+    #[serde(skip_serializing_if = "is_default")]
+    binds: Vec<String>,
+    /// `Mounts`.
+    #[serde(skip_serializing_if = "is_default")]
+    entries: Vec<MountEntry>,
+    /// `Tmpfs`: paths with their options.
+    #[serde(skip_serializing_if = "is_default")]
+    tmpfs: SortedMap<String, String>,
+    /// `VolumesFrom`, each as `CONTAINER[:MODE]`.
+    #[serde(skip_serializing_if = "is_default")]
+    volumes_from: Vec<String>,
+    /// `VolumeDriver`.
+    #[serde(skip_serializing_if = "is_default")]
+    driver: String,
+    /// The keys of `Config.Volumes`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub declared_paths: Vec<String>,
+}
+
+/// An entry of `HostConfig.Mounts`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct MountEntry {
+    /// A volume or a path. It is empty for an anonymous volume and for a tmpfs.
+    #[serde(skip_serializing_if = "is_default")]
+    source: String,
+    /// The other fields of the entry.
+    fields: JsonText,
+}
+
+impl RequestedMounts {
+    pub fn parse(body: &Value) -> Result<Self, ApiError> {
+        let host = field(body, "HostConfig");
+        let mut entries = Vec::new();
+        for object in list(host, "Mounts")? {
+            entries.push(MountEntry::parse(object)?);
+        }
+
+        let declared = field(body, "Volumes").as_object().into_iter().flatten();
+        Ok(Self {
+            binds: texts(host, "Binds")?,
+            entries,
+            tmpfs: SortedMap::from_iter(pairs(host, "Tmpfs")?),
+            volumes_from: texts(host, "VolumesFrom")?,
+            driver: text(host, "VolumeDriver")?.into(),
+            declared_paths: Vec::from_iter(declared.map(|(path, _)| path.clone())),
+        })
+    }
+
+    /// Whether the client has mounted a volume by this name.
+    pub fn names_volume(&self, name: &str) -> bool {
+        let mut binds = self.binds.iter().filter_map(|it| it.split_once(':'));
+        binds.any(|(source, _)| source == name) || self.entries.iter().any(|it| it.source == name)
+    }
+
+    /// Returns the entries of `Binds` and `Mounts`, so that inspect can show their sources and modes.
+    pub fn requests(&self) -> Vec<MountRequest> {
+        let parser = MountRequests::default();
+        let binds = self.binds.iter().map(|it| parser.parse_bind(it));
+        let entries = self
+            .entries
+            .iter()
+            .map(|it| parser.parse_mount(&it.to_json()));
+        binds.chain(entries).flatten().collect()
+    }
+
+    /// Adds the fields for mounts to the `HostConfig` of inspect.
+    pub fn describe(&self, host: &mut Value) {
+        let entries = Vec::from_iter(self.entries.iter().map(MountEntry::to_json));
+        host["Binds"] = list_or_null(self.binds.clone());
+        host["Mounts"] = list_or_null(entries);
+        host["Tmpfs"] = pairs_or_null(&self.tmpfs);
+        host["VolumesFrom"] = list_or_null(self.volumes_from.clone());
+        host["VolumeDriver"] = self.driver.as_str().into();
+    }
+
+    pub(crate) fn size_bytes(&self) -> usize {
+        let mut bytes = map_bytes(&self.tmpfs) + self.driver.len();
+        for texts in [&self.binds, &self.volumes_from, &self.declared_paths] {
+            bytes += texts.iter().map(|it| text_bytes(it)).sum::<usize>();
+        }
+        for entry in &self.entries {
+            bytes += text_bytes(&entry.source) + text_bytes(entry.fields.as_str());
+        }
+        bytes
+    }
+}
+
+impl MountEntry {
+    fn parse(object: &Value) -> Result<Self, ApiError> {
+        let source = text(object, "Source")?;
+        let mut fields = Map::new();
+        for (key, value) in object.as_object().into_iter().flatten() {
+            if source.is_empty() || !key.eq_ignore_ascii_case("Source") {
+                fields.insert(key.clone(), value.clone());
+            }
+        }
+        Ok(Self {
+            source: source.into(),
+            fields: JsonText::new(&Value::Object(fields)),
+        })
+    }
+
+    fn to_json(&self) -> Value {
+        let mut entry = self.fields.to_value();
+        if let Value::Object(fields) = &mut entry
+            && !self.source.is_empty()
+        {
+            fields.insert("Source".into(), self.source.as_str().into());
+        }
+        entry
+    }
+}
+
 fn starts_with_drive(path: &str) -> bool {
     matches!(path.as_bytes(), [letter, b':', b'/' | b'\\', ..] if letter.is_ascii_alphabetic())
 }
@@ -327,6 +450,30 @@ mod tests {
         assert_eq!(spellings(r"C:\Users\al\src\db:/1"), ["~/src/db", "../db"]);
         assert_eq!(spellings(r"C:\Users\bo:/1"), ["../../../bo"]);
         assert!(spellings(r"C:\Users\al\src\shop\db:/1").is_empty());
+    }
+
+    #[test]
+    fn stored_mounts_come_back_as_they_were_written() {
+        let host = json!({
+            "Binds": ["data:/a/:ro,z"],
+            "Mounts": [
+                { "Type": "volume", "Source": "logs", "Target": "/b", "VolumeOptions": { "Labels": null } },
+                { "Type": "tmpfs", "Source": null, "Target": "/c", "ReadOnly": false },
+            ],
+            "Tmpfs": { "/d": "" },
+            "VolumesFrom": null,
+            "VolumeDriver": "",
+        });
+        let parsed = RequestedMounts::parse(&json!({ "HostConfig": host })).unwrap();
+        let stored = serde_json::to_string(&parsed).unwrap();
+        let requested: RequestedMounts = serde_json::from_str(&stored).unwrap();
+
+        let mut shown = Value::Null;
+        requested.describe(&mut shown);
+        assert_eq!(shown, host);
+        assert_eq!(requested.requests()[0].mode, "ro,z");
+        let names = ["data", "logs", "dat"].map(|it| requested.names_volume(it));
+        assert_eq!(names, [true, true, false]);
     }
 
     fn in_directory(path: &str) -> MountRequests {

@@ -1,5 +1,6 @@
 //! Exposed and published ports.
 
+use crate::requested::{is_default, text_bytes};
 use crate::{ApiError, json};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -8,13 +9,16 @@ use core::fmt;
 use core::net::IpAddr;
 use core::ops::RangeInclusive;
 use rayos_base::failure::excerpt;
+use rayos_base::sorted::SortedMap;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 /// For the exposed ports of a container, and for its published ones.
 const PORTS_MAX: usize = 128;
 const ALL_ADDRESSES: &str = "0.0.0.0";
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub struct ContainerPort {
     pub number: u16,
     pub is_udp: bool,
@@ -44,6 +48,20 @@ impl fmt::Display for ContainerPort {
     }
 }
 
+impl From<ContainerPort> for String {
+    fn from(port: ContainerPort) -> Self {
+        port.to_string()
+    }
+}
+
+impl TryFrom<String> for ContainerPort {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        Self::parse(&text).map_err(|error| error.message)
+    }
+}
+
 fn invalid_port(text: &str) -> ApiError {
     let text = excerpt(text);
     ApiError::bad_request(format!(
@@ -63,6 +81,62 @@ pub struct PortBinding {
     pub host_ports: Option<RangeInclusive<u16>>,
 }
 
+/// The ports of a container as its client has asked for them. Ansible compares their spelling.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RequestedPorts {
+    /// The ports that the image or the request exposes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub exposed: Vec<ContainerPort>,
+    /// `PortBindings`.
+    #[serde(skip_serializing_if = "is_default")]
+    bindings: SortedMap<ContainerPort, Vec<HostBinding>>,
+    /// `PublishAllPorts`.
+    #[serde(rename = "publish-all", skip_serializing_if = "is_default")]
+    pub publishes_all: bool,
+}
+
+/// An entry of `PortBindings`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct HostBinding {
+    /// `HostIp`. Empty stands for all addresses.
+    #[serde(skip_serializing_if = "is_default")]
+    address: String,
+    /// `HostPort`: a port or a range. Empty or `0` leaves the choice to the cluster.
+    #[serde(skip_serializing_if = "is_default")]
+    port: String,
+}
+
+impl RequestedPorts {
+    /// Returns the host ports that the client has chosen itself.
+    pub fn fixed_host_ports(&self) -> Vec<RangeInclusive<u16>> {
+        let bindings = self.bindings.values().flatten();
+        let published = bindings.filter(|it| !is_loopback(&it.address));
+        Vec::from_iter(published.filter_map(|it| parse_range(&it.port).ok()?))
+    }
+
+    /// `HostConfig.PortBindings` of `inspect`.
+    pub fn bindings_json(&self) -> Value {
+        let mut map = Map::new();
+        for (port, bindings) in &self.bindings {
+            let entries = bindings
+                .iter()
+                .map(|it| binding_json(&it.address, &it.port));
+            map.insert(port.to_string(), entries.collect());
+        }
+        map.into()
+    }
+
+    pub(crate) fn size_bytes(&self) -> usize {
+        let mut bytes = (self.exposed.len() + self.bindings.len()) * size_of::<ContainerPort>();
+        for binding in self.bindings.values().flatten() {
+            bytes += text_bytes(&binding.address) + text_bytes(&binding.port);
+        }
+        bytes
+    }
+}
+
 /// The ports in the body of `create`.
 #[derive(Default)]
 pub struct PortsRequest {
@@ -70,9 +144,7 @@ pub struct PortsRequest {
     pub bindings: Vec<PortBinding>,
     /// Those that are bound to loopback. They are meant for a proxy on the host, so here they are only exposed.
     pub loopback: Vec<ContainerPort>,
-    /// `PortBindings` as the client has spelt it, which Ansible compares.
-    pub spelling: Map<String, Value>,
-    pub publishes_all: bool,
+    pub requested: RequestedPorts,
 }
 
 impl PortsRequest {
@@ -87,11 +159,13 @@ impl PortsRequest {
             let entries = json::list(json::field(host, "PortBindings"), key)?;
             request.bind(port, entries)?;
         }
-        request.publishes_all = json::flag(host, "PublishAllPorts")?;
+
+        request.requested.exposed = [image_ports, &request.exposed[..]].concat();
+        request.requested.publishes_all = json::flag(host, "PublishAllPorts")?;
         for &port in request.exposed.iter().chain(image_ports) {
             let is_bound = request.loopback.contains(&port)
                 || request.bindings.iter().any(|it| it.port == port);
-            if request.publishes_all && !is_bound {
+            if request.requested.publishes_all && !is_bound {
                 add(
                     &mut request.bindings,
                     PortBinding {
@@ -119,14 +193,17 @@ impl PortsRequest {
             )?;
         }
 
-        let mut spelling = Vec::new();
+        let mut requested = Vec::new();
         for entry in entries {
             let address = json::text(entry, "HostIp")?;
             let range = json::text(entry, "HostPort")?;
             let host_ports = parse_range(range)?;
-            spelling.push(binding_json(address, range));
+            requested.push(HostBinding {
+                address: address.into(),
+                port: range.into(),
+            });
 
-            if address.parse::<IpAddr>().is_ok_and(|it| it.is_loopback()) {
+            if is_loopback(address) {
                 add(&mut self.loopback, port)?;
                 add(&mut self.exposed, port)?;
                 continue;
@@ -145,9 +222,13 @@ impl PortsRequest {
             add(&mut self.bindings, PortBinding { port, host_ports })?;
         }
 
-        self.spelling.insert(port.to_string(), spelling.into());
+        self.requested.bindings.insert(port, requested);
         Ok(())
     }
+}
+
+fn is_loopback(address: &str) -> bool {
+    address.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
 }
 
 fn too_many_ports() -> ApiError {
@@ -253,7 +334,24 @@ mod tests {
         let request = PortsRequest::parse(&body, &[]).unwrap();
         assert_eq!(request.exposed, [ContainerPort::parse("80").unwrap()]);
         assert!(request.bindings.is_empty());
-        assert_eq!(Value::from(request.spelling), bindings);
+        assert_eq!(request.requested.bindings_json(), bindings);
+        assert!(request.requested.fixed_host_ports().is_empty());
+    }
+
+    #[test]
+    fn the_stored_ports_tell_fixed_host_ports_from_open_ones() {
+        let bindings = json!({
+            "53/udp": [{ "HostIp": "::", "HostPort": "5-6" }],
+            "80/tcp": [{ "HostIp": "", "HostPort": "" }],
+            "81/tcp": [],
+        });
+        let body = json!({ "HostConfig": { "PortBindings": bindings } });
+        let request = PortsRequest::parse(&body, &[]).unwrap();
+
+        let stored = serde_json::to_string(&request.requested).unwrap();
+        let requested: RequestedPorts = serde_json::from_str(&stored).unwrap();
+        assert_eq!(requested.fixed_host_ports(), [5..=6]);
+        assert_eq!(requested.bindings_json(), bindings);
     }
 
     #[test]

@@ -7,9 +7,11 @@
 //! - text in single quotes, where `\r` and `\n` are the only escapes
 //! - `|` between messages
 //! - `@name` for a WebAssembly program of the simulator
+//! - `$spec` for the default `ServiceSpec` in postcard's encoding, so that a new field changes no seed
 
 use crate::{SEPARATOR, Target, messages};
 use rayos_base::digest::parse_hex;
+use rayos_service::ServiceSpec;
 
 pub struct Entry {
     pub is_accepted: bool,
@@ -72,6 +74,9 @@ impl Target {
 fn parse_word(word: &str) -> Option<Vec<u8>> {
     if word == "|" {
         return Some(SEPARATOR.into());
+    }
+    if word == "$spec" {
+        return postcard::to_allocvec(&ServiceSpec::default()).ok();
     }
     if let Some(name) = word.strip_prefix('@') {
         return rayos_sim::programs::compile(name).ok();

@@ -4,6 +4,7 @@ use crate::process::SIGTERM;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt;
 use core::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
@@ -112,86 +113,118 @@ impl LinuxOptions {
             || self.sysctls.iter().any(|(key, _)| !is_namespaced(key))
             || self.tmpfs_mounts.iter().any(|it| it.flags & MS_NODEV == 0)
     }
+}
 
-    /// Adds a tmpfs mount, given as `PATH[:OPTION,...]`. Returns `None` if the text is invalid.
-    pub fn add_tmpfs(&mut self, text: &str) -> Option<()> {
-        let (path, options) = text.split_once(':').unwrap_or((text, ""));
+/// The options of mount(8) that set or clear a flag, each as the pair of both.
+const MOUNT_FLAGS: [(u32, &str, &str); 5] = [
+    (MS_RDONLY, "ro", "rw"),
+    (MS_NOSUID, "nosuid", "suid"),
+    (MS_NODEV, "nodev", "dev"),
+    (MS_NOEXEC, "noexec", "exec"),
+    (MS_NOATIME, "noatime", "relatime"),
+];
+/// The flags that Docker gives a tmpfs by default.
+const TMPFS_FLAGS: u32 = MS_NOSUID | MS_NODEV | MS_NOEXEC;
+
+impl TmpfsMount {
+    /// Returns a mount with Docker's default flags, or `None` if `path` cannot be a mount point.
+    pub fn new(
+        path: &str,
+        is_read_only: bool,
+        size_bytes: Option<u64>,
+        mode: Option<u32>,
+    ) -> Option<Self> {
         let path = path.trim_end_matches('/');
         let has_dots = path.split('/').any(|it| matches!(it, "." | ".."));
-        let is_known = self.tmpfs_mounts.iter().any(|it| it.path == path);
-        if !path.starts_with('/') || has_dots || is_known {
+        if !path.starts_with('/') || has_dots {
             return None;
         }
 
-        let mut mount = TmpfsMount {
+        let mut options = Vec::new();
+        options.extend(size_bytes.map(|it| format!("size={it}")));
+        options.extend(mode.map(|it| format!("mode={it:o}")));
+        Some(Self {
             path: path.into(),
-            flags: MS_NOSUID | MS_NODEV | MS_NOEXEC,
-            options: Vec::new(),
-        };
+            flags: TMPFS_FLAGS | if is_read_only { MS_RDONLY } else { 0 },
+            options,
+        })
+    }
+
+    /// Parses `PATH[:OPTION,...]`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (path, options) = text.split_once(':').unwrap_or((text, ""));
+        Self::with_options(path, options)
+    }
+
+    /// Returns a mount at `path` with `options`, which are separated by commas as for mount(8).
+    pub fn with_options(path: &str, options: &str) -> Option<Self> {
+        let mut mount = Self::new(path, false, None, None)?;
         for option in options.split_terminator(',') {
-            match option {
-                "ro" => mount.flags |= MS_RDONLY,
-                "rw" => mount.flags &= !MS_RDONLY,
-                "nosuid" => mount.flags |= MS_NOSUID,
-                "suid" => mount.flags &= !MS_NOSUID,
-                "nodev" => mount.flags |= MS_NODEV,
-                "dev" => mount.flags &= !MS_NODEV,
-                "noexec" => mount.flags |= MS_NOEXEC,
-                "exec" => mount.flags &= !MS_NOEXEC,
-                "noatime" => mount.flags |= MS_NOATIME,
-                "relatime" => mount.flags &= !MS_NOATIME,
-                _ => mount.options.push(tmpfs_option(option)?),
+            let mut flags = MOUNT_FLAGS.into_iter();
+            match flags.find(|(_, set, clear)| option == *set || option == *clear) {
+                Some((flag, set, _)) if option == set => mount.flags |= flag,
+                Some((flag, ..)) => mount.flags &= !flag,
+                None => mount.options.push(tmpfs_option(option)?),
             }
         }
-        self.tmpfs_mounts.push(mount);
-        Some(())
+        Some(mount)
     }
+}
 
-    pub fn set_shm_size(&mut self, text: &str) -> Option<()> {
-        self.shm_bytes = binary_size(text).filter(|bytes| *bytes > 0)?;
-        Some(())
+impl fmt::Display for TmpfsMount {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut options = Vec::new();
+        for (flag, set, clear) in MOUNT_FLAGS {
+            if self.flags & flag != TMPFS_FLAGS & flag {
+                options.push(if self.flags & flag == 0 { clear } else { set });
+            }
+        }
+        options.extend(self.options.iter().map(String::as_str));
+
+        formatter.write_str(&self.path)?;
+        if !options.is_empty() {
+            write!(formatter, ":{}", options.join(","))?;
+        }
+        Ok(())
     }
+}
 
-    /// Adds a resource limit, given as `NAME=SOFT[:HARD]`. Returns `None` if the text is invalid.
-    pub fn add_ulimit(&mut self, text: &str) -> Option<()> {
-        let parse = |limit: &str| match limit {
-            "-1" => Some(u64::MAX),
-            _ => limit.parse().ok(),
+impl Ulimit {
+    /// Returns the limit of the resource `name`, such as `nofile`. As in Docker, -1 means no limit.
+    pub fn new(name: &str, soft: i64, hard: i64) -> Option<Self> {
+        if soft < -1 || hard < -1 {
+            return None;
+        }
+        let limit = Self {
+            resource: position(RESOURCES, name)?,
+            soft: soft.cast_unsigned(),
+            hard: hard.cast_unsigned(),
         };
+        let is_too_high = name == "nofile" && limit.hard > OPEN_FILES_MAX;
+        (limit.soft <= limit.hard && !is_too_high).then_some(limit)
+    }
+
+    /// Parses `NAME=SOFT[:HARD]`.
+    pub fn parse(text: &str) -> Option<Self> {
         let (name, limits) = text.split_once('=')?;
         let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
-        let limit = Ulimit {
-            resource: position(RESOURCES, name)?,
-            soft: parse(soft)?,
-            hard: parse(hard)?,
-        };
-        if limit.soft > limit.hard || (name == "nofile" && limit.hard > OPEN_FILES_MAX) {
-            return None;
-        }
-        self.ulimits.push(limit);
-        Some(())
+        Self::new(name, soft.parse().ok()?, hard.parse().ok()?)
     }
 
-    /// Adds a sysctl, given as `KEY=VALUE`. Unlike in Docker, any key is allowed, because it only affects the Linux
-    /// kernel in the container's VM, and not the node.
-    pub fn add_sysctl(&mut self, text: &str) -> Option<()> {
-        let (key, value) = text.split_once('=')?;
-        if !is_dotted_name(key) || !key.contains('.') || value.is_empty() {
-            return None;
-        }
-        self.sysctls.push((key.replace('.', "/"), value.into()));
-        Some(())
+    /// The name of the resource, such as `nofile`.
+    pub fn name(&self) -> &'static str {
+        let mut names = RESOURCES.split(' ');
+        names.nth(self.resource as usize).unwrap_or_default()
     }
+}
 
-    /// Adds an entry for `/etc/hosts`, given as `NAME:IP` or `NAME=IP`.
-    pub fn add_host(&mut self, text: &str) -> Option<()> {
-        let (name, address) = text.split_once([':', '='])?;
-        let address = address.trim_matches(['[', ']']).parse().ok()?;
-        if !is_dotted_name(name) {
-            return None;
+impl fmt::Display for Ulimit {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}={}", self.name(), self.soft.cast_signed())?;
+        if self.hard != self.soft {
+            write!(formatter, ":{}", self.hard.cast_signed())?;
         }
-        self.hosts.push((name.into(), address));
-        Some(())
+        Ok(())
     }
 }
 

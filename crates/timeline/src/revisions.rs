@@ -143,15 +143,30 @@ fn service_event(name: &str, old: &Value, new: &Value, command: &str) -> Timelin
     TimelineEvent::new(kind, name, text)
 }
 
+/// Returns the keys of a service that differ. Those in a group, such as `resources.memory`, come without the group's
+/// name, so they read like the options of the shell.
 fn changed_keys<'a>(old: &'a Value, new: &'a Value) -> Vec<&'a str> {
     let mut keys = Vec::new();
-    for (key, _) in [old, new]
-        .into_iter()
-        .filter_map(Value::as_object)
-        .flatten()
-    {
+    for key in differing_keys(old, new) {
+        if SCALE_KEYS.contains(&key) {
+            continue;
+        }
+        let is_group = key != "cron" && (old[key].is_object() || new[key].is_object());
+        if is_group {
+            keys.extend(differing_keys(&old[key], &new[key]));
+        } else {
+            keys.push(key);
+        }
+    }
+    keys
+}
+
+fn differing_keys<'a>(old: &'a Value, new: &'a Value) -> Vec<&'a str> {
+    let objects = [old, new].into_iter().filter_map(Value::as_object);
+    let mut keys = Vec::new();
+    for (key, _) in objects.flatten() {
         let key = key.as_str();
-        if old[key] != new[key] && !SCALE_KEYS.contains(&key) && !keys.contains(&key) {
+        if old[key] != new[key] && !keys.contains(&key) {
             keys.push(key);
         }
     }

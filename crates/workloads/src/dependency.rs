@@ -6,12 +6,13 @@
 //! The cluster follows that label only when it *resumes* a container: when it starts the container again on its own,
 //! after a failover, a reboot or a drain. Nobody has validated the label, so the work and the wait are both bounded.
 
-use super::state::{Dependency, DependencyCondition, Replica, ScheduleState, ServiceTemplate};
+use super::state::{Replica, ScheduleState, ServiceTemplate};
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
+use rayos_service::lifecycle::{Dependency, DependencyCondition};
 
 /// How long a container that is resumed waits for its dependencies. Then it starts without them.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(120);

@@ -54,6 +54,6 @@ limits! {
     SERVED_REPLICAS_MAX = 30;
     /// The maximum number of ports that scheduled services publish. Each is open on every node.
     PUBLISHED_PORTS_MAX = 64;
-    /// The maximum size of a service's options in bytes. Every plan includes the options.
+    /// The maximum size of a service's encoded options in bytes. Every plan includes the options.
     SERVICE_OPTIONS_BYTES_MAX = 16 << 10;
 }

@@ -4,46 +4,9 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 use core::net::IpAddr;
+use rayos_service::network::NetworkMembership;
 use serde::{Deserialize, Serialize};
-
-/// A service's place in one network. Its host names are in lower case.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct NetworkMembership {
-    pub network: String,
-    pub aliases: Vec<String>,
-    /// Virtual addresses at which the other members reach it.
-    pub addresses: Vec<IpAddr>,
-    /// Names of other members, each with the alias that only this service has for it.
-    pub links: Vec<(String, String)>,
-}
-
-impl NetworkMembership {
-    pub fn new(network: &str) -> Self {
-        Self {
-            network: network.into(),
-            ..Self::default()
-        }
-    }
-}
-
-/// Prints the value of `--join`.
-impl fmt::Display for NetworkMembership {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.network)?;
-        for alias in &self.aliases {
-            write!(formatter, ",alias={alias}")?;
-        }
-        for address in &self.addresses {
-            write!(formatter, ",ip={address}")?;
-        }
-        for (target, alias) in &self.links {
-            write!(formatter, ",link={target}:{alias}")?;
-        }
-        Ok(())
-    }
-}
 
 /// Decides which services reach each other by name.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

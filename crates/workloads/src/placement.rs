@@ -2,10 +2,11 @@
 
 use super::colocation::ColocationGroup;
 use super::state::{
-    LinuxMemory, NodeNumber, Placement, PlacementStrategy, Replica, ReplicaStatus, Requirements,
-    Resources, Rollout, ScheduleState, ServiceTemplate, short_id,
+    LinuxMemory, NodeNumber, PlacementStrategy, Replica, ReplicaStatus, Requirements, Resources,
+    Rollout, ScheduleState, ServiceTemplate, short_id,
 };
 use alloc::vec::Vec;
+use rayos_service::placement::GroupPolicy;
 
 type Dimension = fn(&Resources) -> u64;
 
@@ -252,8 +253,8 @@ impl<'a> PlacementRequest<'a> {
     /// Whether the placement rule of either replica forbids sharing a node.
     fn conflicts_with(self, member: &Replica) -> bool {
         let rules = [self.needs.placement, member.needs.placement];
-        rules.contains(&Placement::AntiAffinity)
-            || (rules.contains(&Placement::Partition) && member.service != self.service)
+        rules.contains(&GroupPolicy::AntiAffinity)
+            || (rules.contains(&GroupPolicy::Partition) && member.service != self.service)
     }
 
     fn rejection(
@@ -316,9 +317,9 @@ impl<'a> PlacementRequest<'a> {
             cpu + memory + share(NETWORK, NETWORK(&node.load)) + share(GPUS, 0) + share(DISK, 0);
 
         let by_group = match self.needs.placement {
-            Placement::Spread | Placement::AntiAffinity => node.members,
+            GroupPolicy::Spread | GroupPolicy::AntiAffinity => node.members,
             // Pack `Partition` replicas too: spreading one service would leave no nodes for the group's other services.
-            Placement::Cluster | Placement::Partition => -node.members,
+            GroupPolicy::Cluster | GroupPolicy::Partition => -node.members,
         };
         let by_strategy = match strategy {
             PlacementStrategy::Balanced => all,

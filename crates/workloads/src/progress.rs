@@ -128,7 +128,8 @@ fn placement(state: &ScheduleState, request: PlacementRequest<'_>) -> RolloutPro
 mod tests {
     use super::*;
     use crate::planner::bound_plan;
-    use crate::state::{Dependency, DependencyCondition, ProbeStatus, Readiness, ReplicaCrash};
+    use crate::state::{ProbeStatus, Readiness, ReplicaCrash};
+    use rayos_service::lifecycle::{Dependency, DependencyCondition};
 
     #[test]
     fn the_failing_check_of_an_image_matters_only_to_those_who_ask_or_have_a_choice() {

@@ -12,6 +12,7 @@ use super::retained::RetainedReplica;
 use super::run::{RunRequest, RunStatus};
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::{vec, vec::Vec};
 use core::net::{IpAddr, Ipv4Addr};
 use core::ops::Range;
@@ -22,20 +23,22 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Instant;
 use rayos_redis::state::system::{FieldCondition, TableUpdate};
 use rayos_redis::state::value::Hash;
+use rayos_service::ServiceSpec;
+use rayos_service::lifecycle::Dependency;
+use rayos_service::name::NAME_BYTES_MAX;
+use rayos_service::placement::{GroupPolicy, Placement};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub const DESIRED_STATE: &str = "schedule:requests";
 const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
-/// The format version, stored as the first byte of every value. Change it when the types in `state.rs` change.
+/// The format version, stored as the first byte of every value. Change it when a type in `state.rs`, or
+/// `ServiceSpec`, changes.
 const FORMAT: u8 = 9;
 
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
-
-/// The longest name of a service or a replica.
-pub const NAME_BYTES_MAX: usize = 32;
 
 /// The connection count reported for a VM, whose connections are unknown.
 pub const UNKNOWN_CONNECTIONS: usize = usize::MAX;
@@ -86,22 +89,6 @@ impl Resources {
 }
 
 named_enum! {
-    /// How the replicas of a group relate to each other.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-    pub enum Placement {
-        /// Replicas run on as many nodes as possible.
-        #[default]
-        Spread => "spread",
-        /// Replicas run on as few nodes as possible.
-        Cluster => "cluster",
-        /// Different services of the group never share a node.
-        Partition => "partition",
-        /// No two replicas of the group share a node.
-        AntiAffinity => "anti-affinity",
-    }
-}
-
-named_enum! {
     /// Chooses among nodes that are equally good for a group.
     #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
     #[serde(rename_all = "lowercase")]
@@ -144,32 +131,13 @@ pub enum Binding {
     Node,
 }
 
-/// A service that a replica waits for before it starts.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Dependency {
-    pub service: String,
-    pub condition: DependencyCondition,
-}
-
-named_enum! {
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-    pub enum DependencyCondition {
-        /// A replica passes all its probes, or has exited with code 0.
-        Ready => "ready",
-        /// All replicas have exited with code 0.
-        Completed => "completed",
-        /// A replica runs, or has exited with code 0.
-        Started => "started",
-    }
-}
-
 /// A replica's placement requirements.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Requirements {
     pub binding: Binding,
     pub resources: Resources,
     pub group: String,
-    pub placement: Placement,
+    pub placement: GroupPolicy,
     /// The only node that the replica may run on.
     pub node: Option<NodeNumber>,
     /// The replicas of a pod are never on two nodes.
@@ -201,12 +169,17 @@ impl Requirements {
 pub struct ServiceTemplate {
     /// Identifies this version by a hash of its content. Replicas of any other revision are replaced.
     pub revision: u32,
+    /// The service's name. It is part of the content, so that two services never have the same revision.
+    pub name: String,
     pub needs: Requirements,
     pub dependencies: Vec<Dependency>,
     pub image: String,
     pub digest: Digest,
-    /// Options of `containers run` or `vm create`.
-    pub options: Vec<String>,
+    /// The specification is shared, because every plan copies the templates. For a virtual machine, it has only the
+    /// placement.
+    pub spec: Arc<ServiceSpec>,
+    /// The sorted options of `vm create`, or empty for a service of containers.
+    pub vm_options: Vec<String>,
     /// Whether the service has a port to which the mesh sends requests.
     pub is_served: bool,
     /// The ports that every node opens for the service, each with the container's port that it leads to.
@@ -222,19 +195,19 @@ impl ServiceTemplate {
         !self.ports.is_empty() || self.peer_scope.is_some()
     }
 
-    /// Encodes all but the revision and the order of different options, which a resource does not keep.
+    /// Encodes what tells one version from another. The fields that are left out follow from the others.
     pub fn content(&self) -> Vec<u8> {
-        let words_per_option = if self.needs.is_machine() { 1 } else { 2 };
-        let mut options = Vec::from_iter(self.options.chunks(words_per_option));
-        let count = options.iter().take_while(|it| it[0] != "--").count();
-        let arguments = options.split_off(count);
-        options.sort_indirect_by_key(|it| &it[0]);
+        let mut spec = ServiceSpec::clone(&self.spec);
+        // `needs` has the placement with its defaults filled in, so spelling out a default is no new version.
+        spec.placement = Placement::default();
         if self.needs.binding == Binding::Cluster {
-            // Nodes take these from the configuration, so a change replaces no replica.
-            options.retain(|it| !matches!(it[0].as_str(), "--log-size" | "--log-age"));
+            // Nodes take the log's limits from the configuration, so a change replaces no replica.
+            spec.resources.log_bytes = None;
+            spec.resources.log_age = None;
         }
-        options.extend(arguments);
-        encode(&(&self.needs, &self.image, self.digest, options))
+
+        let program = (&self.image, self.digest, &self.vm_options);
+        encode(&(&self.name, &self.needs, program, spec))
     }
 }
 

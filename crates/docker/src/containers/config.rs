@@ -1,45 +1,67 @@
-//! Translates `Config` and `HostConfig` into options, and back.
+//! Reads `Config` and `HostConfig` into a specification, and writes them back.
 
-use super::fields::{CONFIG, Fields, HOST_CONFIG, OTHER_CONFIG, OTHER_HOST_CONFIG, Rule};
-use super::formats::{Format, refusal};
-use crate::{ApiError, json};
+use super::fields::{
+    CONFIG, Fields, HOST_CONFIG, OTHER_CONFIG, OTHER_HOST_CONFIG, Rule, Translation,
+};
+use super::labels::apply_labels;
+use super::values::{Field, cpu_share, refusal};
+use crate::json::JsonText;
+use crate::{ApiError, RequestedSettings, json};
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::mem::discriminant;
 use rayos_base::failure::excerpt;
-use rayos_base::sorted::SortedMap;
-use rayos_compose::{is_default, log_size, split_words};
+use rayos_compose::{is_default, log_bytes};
+use rayos_service::lifecycle::RestartPolicy;
+use rayos_service::options::OptionSet;
+use rayos_service::process::variable_name;
+use rayos_service::{ServiceSpec, SpecError};
 use serde_json::{Value, json};
 
 const OTHER_LOG_DRIVERS: &str = "syslog journald gelf fluentd awslogs splunk gcplogs";
 const DEFAULT_CPU_PERIOD_US: u64 = 100_000;
+/// The fields that may hold passwords.
+const SECRET_FIELDS: &str = "Annotations Cmd Entrypoint Env Healthcheck LogConfig";
 
-/// An option of `schedule run` and its value, which is empty for a flag. Each argument is a value of `--`.
-pub type RunOption = (String, String);
-
-/// A container's settings, without its labels, mounts and networks.
-#[derive(Default, Debug)]
+/// A container's settings. Its volumes, networks and ports depend on the cluster's state, and are left to the caller.
+#[derive(Clone, Debug)]
 pub struct ContainerConfig {
-    pub options: Vec<RunOption>,
-    /// The JSON of fields, by their names. Other keys are left alone.
-    pub annotations: SortedMap<String, String>,
+    pub spec: ServiceSpec,
+    pub requested: RequestedSettings,
     pub warnings: Vec<String>,
 }
 
 impl ContainerConfig {
-    /// Reads the body of create. `image` is the object `config` of the image.
+    pub const fn new(spec: ServiceSpec, requested: RequestedSettings) -> Self {
+        Self {
+            spec,
+            requested,
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Returns the settings of a request without fields.
+    fn blank() -> Self {
+        let mut spec = ServiceSpec::default();
+        spec.lifecycle.restart = RestartPolicy::Never;
+        Self::new(spec, RequestedSettings::default())
+    }
+
+    /// Reads the body of create. `image` is the object `config` of the image. The caller validates the specification
+    /// again when it has added the ports, which the options in labels may depend on.
     pub fn parse(body: &Value, image: &Value) -> Result<Self, ApiError> {
-        let host = json::field(body, "HostConfig");
-        let mut config = Self::default();
+        let mut config = Self::blank();
         config.set_fields(body, CONFIG, OTHER_CONFIG)?;
-        config.set_fields(host, HOST_CONFIG, OTHER_HOST_CONFIG)?;
-        config.set_cpu_quota(host)?;
+        config.set_host_config(json::field(body, "HostConfig"), OTHER_HOST_CONFIG)?;
+
         // Unlike `[""]`, `[]` removes the image's entry point and keeps its command.
         let entrypoint = json::field(body, "Entrypoint").as_array();
-        if entrypoint.is_some_and(Vec::is_empty) && config.values("--").is_empty() {
-            config.set("--", json::texts(image, "Cmd")?);
+        if entrypoint.is_some_and(Vec::is_empty) && config.spec.process.arguments.is_empty() {
+            config.spec.process.arguments = json::texts(image, "Cmd")?;
         }
+        config.spec.validate()?;
+
         let variables = json::texts(body, "Env")?;
         for inherited in json::texts(image, "Env")? {
             let name = variable_name(&inherited);
@@ -49,32 +71,37 @@ impl ContainerConfig {
                     .push(format!("{name} keeps the value that the image gives it"));
             }
         }
+
+        apply_labels(body, &mut config.spec)?;
         Ok(config)
     }
 
-    /// Applies the body of update, and keeps only the options that change.
-    pub fn into_update(mut self, body: &Value) -> Result<Self, ApiError> {
-        let old = Self {
-            options: core::mem::take(&mut self.options),
-            ..Self::default()
-        };
-        self.set_fields(body, HOST_CONFIG, "")?;
-        self.set_cpu_quota(body)?;
-        // Unlike with other limits, 0 lifts this one.
-        if json::field(body, "PidsLimit")
-            .as_i64()
-            .is_some_and(|it| it <= 0)
-        {
-            self.set("--pids-limit", Vec::from(["-1".into()]));
-        }
+    /// Applies the body of update. A field that cannot change while a container runs may only repeat its value.
+    pub fn into_updated(self, body: &Value) -> Result<Self, ApiError> {
+        let mut new = self.clone();
+        new.set_host_config(body, "")?;
+
         for (_, rule) in HOST_CONFIG {
-            if let Rule::Translated(option, format) = *rule
-                && self.json_of(option, format) == old.json_of(option, format)
+            if let Rule::Translated(Translation { key, write, .. }) = *rule
+                && write(&new) != write(&self)
+                && OptionSet::Changeable
+                    .options()
+                    .all(|it| it.name[2..] != *key)
             {
-                self.set(option, Vec::new());
+                return Err(ApiError::bad_request(format!(
+                    "cannot change --{key}; create the container again"
+                )));
             }
         }
-        Ok(self)
+
+        new.spec.validate()?;
+        Ok(new)
+    }
+
+    fn set_host_config(&mut self, host: &Value, others: &str) -> Result<(), ApiError> {
+        self.set_fields(host, HOST_CONFIG, others)?;
+        self.set_log_config(json::field(host, "LogConfig"))?;
+        self.set_cpu_quota(host)
     }
 
     fn set_fields(&mut self, object: &Value, fields: Fields, others: &str) -> Result<(), ApiError> {
@@ -94,24 +121,22 @@ impl ContainerConfig {
                     .push(format!("{} is unknown, and has no effect", excerpt(key)));
             }
         }
-        self.set_log_config(json::field(object, "LogConfig"))
+        Ok(())
     }
 
     fn set_field(&mut self, object: &Value, name: &str, rule: Rule) -> Result<(), ApiError> {
         let given = json::field(object, name);
+        if let Rule::Translated(Translation { key, read, .. }) = rule
+            && !given.is_null()
+        {
+            read(self, &Field { object, name, key })?;
+        }
+        if is_zero(given) {
+            return Ok(());
+        }
+
         let derived = match rule {
-            Rule::Translated(option, format) => {
-                let values = format.to_values(object, name)?;
-                if values.iter().any(|it| it.contains('\0')) {
-                    return Err(ApiError::bad_request(format!("{name} contains a NUL")));
-                }
-                if !values.is_empty() {
-                    self.annotations.remove(name);
-                }
-                self.set(option, values);
-                self.json_of(option, format)
-            }
-            _ if is_zero(given) => return Ok(()),
+            Rule::Translated(Translation { write, .. }) => write(self),
             Rule::Refused(_, key) if !given.as_str().is_some_and(|it| is_default(key, it)) => {
                 return Err(refusal(name, key));
             }
@@ -123,7 +148,8 @@ impl ContainerConfig {
             Rule::Descriptive(kind) | Rule::Refused(kind, _) => kind.zero(),
         };
 
-        // The client's spelling is kept only if it cannot be derived from the options.
+        // The client's spelling is kept only if it cannot be derived from the specification.
+        self.requested.spellings.remove(name);
         let mut spelled = derived.clone();
         overlay(&mut spelled, given);
         let is_list_of_one = given.is_string() && derived.is_array();
@@ -135,7 +161,9 @@ impl ContainerConfig {
         if !has_right_type {
             return Err(ApiError::bad_request(format!("{name} has the wrong type")));
         }
-        self.annotations.insert(name.into(), given.to_string());
+        self.requested
+            .spellings
+            .insert(name.into(), JsonText::new(given));
         Ok(())
     }
 
@@ -146,31 +174,34 @@ impl ContainerConfig {
             if quota > 0 {
                 return Err(ApiError::bad_request("set either NanoCpus or CpuQuota"));
             }
-            self.annotations.remove("CpuQuota");
+            self.requested.cpu_quota_us = 0;
         } else if quota < 0 {
-            self.set("--cpu", Vec::from(["none".into()]));
+            self.spec.resources.cpu = None;
         } else if (quota != 0 || period != 0)
-            && let Some(share) = self.quota_share()
+            && let Some(percent) = self.quota_percent()
         {
-            self.set("--cpu", Vec::from([share]));
+            self.spec.resources.cpu = Some(cpu_share(percent)?);
         }
         Ok(())
     }
 
-    /// The value of `--cpu` that `CpuQuota` and `CpuPeriod` stand for.
-    fn quota_share(&self) -> Option<String> {
-        let positive = |name: &str| self.spelling(name).as_u64().filter(|it| *it > 0);
-        let period = positive("CpuPeriod").unwrap_or(DEFAULT_CPU_PERIOD_US);
-        let percent = positive("CpuQuota")?.saturating_mul(100).div_ceil(period);
-        Some(format!("{percent}%"))
+    /// The share of one core that `CpuQuota` and `CpuPeriod` stand for.
+    fn quota_percent(&self) -> Option<u64> {
+        let positive = |number: i64| u64::try_from(number).ok().filter(|it| *it > 0);
+        let quota = positive(self.requested.cpu_quota_us)?;
+        let period = positive(self.requested.cpu_period_us).unwrap_or(DEFAULT_CPU_PERIOD_US);
+        Some(quota.saturating_mul(100).div_ceil(period))
     }
 
     fn set_log_config(&mut self, log: &Value) -> Result<(), ApiError> {
         let driver = json::text(log, "Type")?;
         let option = |name| json::text(json::field(log, "Config"), name);
-        if let Some(size) = log_size(driver, option("max-size")?, option("max-file")?) {
-            self.set("--log-size", Vec::from([size]));
+        let max_size = option("max-size")?;
+        let bytes = log_bytes(driver, max_size, option("max-file")?);
+        if let Some(bytes) = bytes.map_err(|_| SpecError::invalid("log-size", max_size))? {
+            self.spec.resources.log_bytes = Some(bytes);
         }
+
         if OTHER_LOG_DRIVERS.split(' ').any(|it| it == driver) {
             self.warnings.push(format!(
                 "the log driver {driver} has no effect; the node keeps the output"
@@ -184,27 +215,12 @@ impl ContainerConfig {
         Ok(())
     }
 
-    fn set(&mut self, option: &str, values: Vec<String>) {
-        self.options.retain(|(name, _)| name != option);
-        self.options
-            .extend(values.into_iter().map(|value| (option.into(), value)));
-    }
-
-    fn values(&self, option: &str) -> Vec<String> {
-        let named = self.options.iter().filter(|(name, _)| name == option);
-        named.map(|(_, value)| value.clone()).collect()
-    }
-
-    fn json_of(&self, option: &str, format: Format) -> Value {
-        format.to_json(&self.values(option))
-    }
-
     /// The program and its arguments.
     pub fn command(&self, image: &Value) -> Vec<String> {
         let inherited = |name| json::texts(image, name).unwrap_or_default();
-        let arguments = self.values("--");
-        match self.values("--entrypoint").last() {
-            Some(text) => [split_words(text).unwrap_or_default(), arguments].concat(),
+        let arguments = self.spec.process.arguments.clone();
+        match self.spec.process.entrypoint.clone() {
+            Some(entrypoint) => [entrypoint, arguments].concat(),
             None if arguments.is_empty() => [inherited("Entrypoint"), inherited("Cmd")].concat(),
             None => [inherited("Entrypoint"), arguments].concat(),
         }
@@ -212,16 +228,18 @@ impl ContainerConfig {
 
     /// The image as the client has named it.
     pub fn image_reference(&self, default: &str) -> String {
-        self.spelling("Image").as_str().unwrap_or(default).into()
+        self.requested.image.as_deref().unwrap_or(default).into()
     }
 
-    /// Removes what may hold passwords. A spelling is not shown without its option.
+    /// Removes what may hold passwords from `Config`, `HostConfig` and the command.
     pub fn redact(&mut self) {
-        for option in ["--", "--entrypoint", "--env", "--health"] {
-            self.set(option, Vec::new());
+        self.spec.process.entrypoint = None;
+        self.spec.process.arguments.clear();
+        self.spec.process.environment.clear();
+        self.spec.health.check = None;
+        for name in SECRET_FIELDS.split(' ') {
+            self.requested.spellings.remove(name);
         }
-        self.annotations.remove("LogConfig");
-        self.annotations.remove("Annotations");
     }
 
     /// Returns `Config`, with what it inherits from the image.
@@ -238,7 +256,8 @@ impl ContainerConfig {
                 config[name] = value;
             }
         }
-        let own = self.values("--env");
+
+        let own = &self.spec.process.environment;
         let mut variables = json::texts(&config, "Env").unwrap_or_default();
         for variable in json::texts(image, "Env").unwrap_or_default() {
             if own
@@ -258,9 +277,10 @@ impl ContainerConfig {
         let mut log = json!({ "Type": "json-file", "Config": {} });
         overlay(&mut log, &host["LogConfig"]);
         host["LogConfig"] = log;
-        if let Some(share) = self.quota_share() {
-            // The shell may have changed the option since.
-            let is_current = Format::NanoCpus.to_json(&[share]) == host["NanoCpus"];
+
+        if let Some(percent) = self.quota_percent() {
+            // The shell may have changed the share since.
+            let is_current = self.spec.resources.cpu_percent() == Some(percent);
             let unused = if is_current { "NanoCpus" } else { "CpuQuota" };
             host[unused] = 0.into();
         }
@@ -275,28 +295,37 @@ impl ContainerConfig {
     }
 
     fn field_json(&self, name: &str, rule: Rule) -> Value {
-        let spelling = self.spelling(name);
         let mut value = match rule {
-            Rule::Translated(option, format) => {
-                let derived = self.json_of(option, format);
-                let values = format.to_values(&json!({ name: spelling }), name);
-                // The shell may have changed the option since.
-                if format.to_json(&values.unwrap_or_default()) != derived {
-                    return derived;
-                }
-                derived
-            }
+            Rule::Translated(Translation { write, .. }) => write(self),
             Rule::Descriptive(kind) | Rule::Ineffective(kind, _) | Rule::Refused(kind, _) => {
                 kind.zero()
             }
         };
-        overlay(&mut value, &spelling);
+        let Some(spelling) = self.requested.spellings.get(name) else {
+            return value;
+        };
+
+        // The shell may have changed the value since, and then the spelling stands for an old value.
+        let spelling = spelling.to_value();
+        let is_current = match rule {
+            Rule::Translated(translation) => normalized(translation, name, &spelling) == value,
+            _ => true,
+        };
+        if is_current {
+            overlay(&mut value, &spelling);
+        }
         value
     }
+}
 
-    fn spelling(&self, name: &str) -> Value {
-        let text = self.annotations.get(name).map_or("", String::as_str);
-        json::parse(text.as_bytes()).unwrap_or_default()
+/// Returns the JSON that is written for the value which `spelling` stands for, or `null` if the spelling is invalid.
+fn normalized(translation: Translation, name: &str, spelling: &Value) -> Value {
+    let Translation { key, read, write } = translation;
+    let object = &json!({ name: spelling });
+    let mut config = ContainerConfig::blank();
+    match read(&mut config, &Field { object, name, key }) {
+        Ok(()) => write(&config),
+        Err(_) => Value::Null,
     }
 }
 
@@ -306,10 +335,6 @@ pub fn check_platform(platform: &str) -> Result<(), ApiError> {
         return Err(refusal(platform, "platform"));
     }
     Ok(())
-}
-
-fn variable_name(variable: &str) -> &str {
-    variable.split('=').next().unwrap_or_default()
 }
 
 fn is_zero(value: &Value) -> bool {

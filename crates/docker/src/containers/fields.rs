@@ -2,20 +2,47 @@
 
 use self::JsonType::{Boolean, List, Number, Object, Text};
 use self::Rule::{Descriptive, Ineffective, Refused, Translated};
-use super::formats::Format;
+use super::config::ContainerConfig;
+use super::values::{
+    Field, JsonForm, read_pids_limit, read_security_options, read_variables, write_security_options,
+};
+use crate::ApiError;
 use alloc::vec::Vec;
 use serde_json::{Map, Value};
 
 #[derive(Clone, Copy)]
 pub(super) enum Rule {
-    /// It becomes this option.
-    Translated(&'static str, Format),
+    /// It has a field of its own in `ContainerConfig`.
+    Translated(Translation),
     /// It concerns only clients, or describes what RayOS does anyway.
     Descriptive(JsonType),
     /// The program works without it. The text is for the warning.
     Ineffective(JsonType, &'static str),
     /// It is treated like this key of a Compose file.
     Refused(JsonType, &'static str),
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Translation {
+    /// The key of the specification's field, which is also the name of its option in the shell.
+    pub(super) key: &'static str,
+    pub(super) read: fn(&mut ContainerConfig, &Field<'_>) -> Result<(), ApiError>,
+    pub(super) write: fn(&ContainerConfig) -> Value,
+}
+
+/// Returns the rule for a field that is stored at this path of a `ContainerConfig`. By default, the type of the stored
+/// value chooses the reader and the writer.
+macro_rules! translated {
+    ($key:literal, $($part:ident).+) => {
+        translated!($key, $($part).+, JsonForm::read, JsonForm::write)
+    };
+    ($key:literal, $($part:ident).+, $read:path, $write:path) => {
+        Translated(Translation {
+            key: $key,
+            read: |config, field| $read(&mut config.$($part).+, field),
+            write: |config| $write(&config.$($part).+),
+        })
+    };
 }
 
 #[derive(Clone, Copy)]
@@ -49,21 +76,47 @@ pub(super) const CONFIG: Fields = &[
     ("AttachStderr", Descriptive(Boolean)),
     ("AttachStdin", Descriptive(Boolean)),
     ("AttachStdout", Descriptive(Boolean)),
-    ("Cmd", Translated("--", Format::Texts)),
+    ("Cmd", translated!("args", spec.process.arguments)),
     ("Domainname", Refused(Text, "domainname")),
-    ("Entrypoint", Translated("--entrypoint", Format::Command)),
-    ("Env", Translated("--env", Format::Variables)),
-    ("Healthcheck", Translated("--health", Format::Healthcheck)),
-    ("Hostname", Translated("--hostname", Format::Text)),
-    ("Image", Descriptive(Text)),
+    (
+        "Entrypoint",
+        translated!("entrypoint", spec.process.entrypoint),
+    ),
+    (
+        "Env",
+        translated!(
+            "env",
+            spec.process.environment,
+            read_variables,
+            JsonForm::write
+        ),
+    ),
+    ("Healthcheck", translated!("health", spec.health.check)),
+    ("Hostname", translated!("hostname", spec.network.hostname)),
+    ("Image", translated!("image", requested.image)),
     ("OnBuild", Descriptive(List)),
-    ("OpenStdin", Translated("--interactive", Format::Flag)),
-    ("StdinOnce", Translated("--stdin-once", Format::Flag)),
-    ("StopSignal", Translated("--stop-signal", Format::Text)),
-    ("StopTimeout", Translated("--stop-timeout", Format::Seconds)),
-    ("Tty", Translated("--tty", Format::Flag)),
-    ("User", Translated("--user", Format::Text)),
-    ("WorkingDir", Translated("--workdir", Format::Text)),
+    (
+        "OpenStdin",
+        translated!("interactive", spec.process.is_interactive),
+    ),
+    (
+        "StdinOnce",
+        translated!("stdin-once", spec.process.is_stdin_once),
+    ),
+    (
+        "StopSignal",
+        translated!("stop-signal", spec.process.stop_signal),
+    ),
+    (
+        "StopTimeout",
+        translated!("stop-timeout", spec.process.stop_timeout),
+    ),
+    ("Tty", translated!("tty", spec.process.has_terminal)),
+    ("User", translated!("user", spec.process.user)),
+    (
+        "WorkingDir",
+        translated!("workdir", spec.process.working_directory),
+    ),
 ];
 
 pub(super) const HOST_CONFIG: Fields = &[
@@ -74,17 +127,23 @@ pub(super) const HOST_CONFIG: Fields = &[
     ("BlkioDeviceWriteIOps", Refused(List, "devices")),
     ("BlkioWeight", Ineffective(Number, "disks have no weights")),
     ("BlkioWeightDevice", Refused(List, "devices")),
-    ("CapAdd", Translated("--cap-add", Format::Texts)),
-    ("CapDrop", Translated("--cap-drop", Format::Texts)),
+    (
+        "CapAdd",
+        translated!("cap-add", spec.security.added_capabilities),
+    ),
+    (
+        "CapDrop",
+        translated!("cap-drop", spec.security.dropped_capabilities),
+    ),
     ("Cgroup", Refused(Text, "cgroup_parent")),
     ("CgroupParent", Refused(Text, "cgroup_parent")),
     ("CgroupnsMode", Refused(Text, "cgroup")),
     ("ContainerIDFile", Descriptive(Text)),
     ("CpuCount", Refused(Number, "cpu_count")),
     ("CpuPercent", Refused(Number, "cpu_percent")),
-    // Together, these two become `--cpu`.
-    ("CpuPeriod", Descriptive(Number)),
-    ("CpuQuota", Descriptive(Number)),
+    // Together, these two become the share of the processors.
+    ("CpuPeriod", translated!("cpu", requested.cpu_period_us)),
+    ("CpuQuota", translated!("cpu", requested.cpu_quota_us)),
     ("CpuRealtimePeriod", Refused(Number, "cpu_period")),
     ("CpuRealtimeRuntime", Refused(Number, "cpu_quota")),
     ("CpuShares", Ineffective(Number, PROCESSORS)),
@@ -96,41 +155,66 @@ pub(super) const HOST_CONFIG: Fields = &[
     ("Dns", Refused(List, "dns")),
     ("DnsOptions", Refused(List, "dns_opt")),
     ("DnsSearch", Refused(List, "dns_search")),
-    ("ExtraHosts", Translated("--add-host", Format::Texts)),
-    ("GroupAdd", Translated("--group-add", Format::Texts)),
-    ("Init", Translated("--init", Format::Flag)),
+    (
+        "ExtraHosts",
+        translated!("add-host", spec.network.extra_hosts),
+    ),
+    ("GroupAdd", translated!("group-add", spec.security.groups)),
+    ("Init", translated!("init", spec.process.has_init)),
     ("IpcMode", Refused(Text, "ipc")),
     ("Isolation", Refused(Text, "isolation")),
     ("KernelMemory", Ineffective(Number, MEMORY)),
     ("LogConfig", Descriptive(Object)),
     ("MaskedPaths", Refused(List, "isolation")),
-    ("Memory", Translated("--memory", Format::Number)),
+    ("Memory", translated!("memory", spec.resources.memory_bytes)),
     (
         "MemoryReservation",
-        Translated("--memory-reservation", Format::Number),
+        translated!(
+            "memory-reservation",
+            spec.resources.memory_reservation_bytes
+        ),
     ),
     // There is no swap.
     ("MemorySwap", Descriptive(Number)),
     ("MemorySwappiness", Descriptive(Number)),
-    ("NanoCpus", Translated("--cpu", Format::NanoCpus)),
+    ("NanoCpus", translated!("cpu", spec.resources.cpu)),
     ("OomKillDisable", Refused(Boolean, "oom_kill_disable")),
     ("OomScoreAdj", Ineffective(Number, MEMORY)),
     ("PidMode", Refused(Text, "pid")),
-    ("PidsLimit", Translated("--pids-limit", Format::Number)),
+    (
+        "PidsLimit",
+        translated!(
+            "pids-limit",
+            spec.resources.pids_limit,
+            read_pids_limit,
+            JsonForm::write
+        ),
+    ),
     ("Privileged", Refused(Boolean, "privileged")),
     ("ReadonlyPaths", Refused(List, "isolation")),
-    ("ReadonlyRootfs", Translated("--read-only", Format::Flag)),
-    ("RestartPolicy", Translated("--restart", Format::Restart)),
+    (
+        "ReadonlyRootfs",
+        translated!("read-only", spec.mounts.has_read_only_root),
+    ),
+    (
+        "RestartPolicy",
+        translated!("restart", spec.lifecycle.restart),
+    ),
     ("Runtime", Refused(Text, "runtime")),
     (
         "SecurityOpt",
-        Translated("--no-new-privileges", Format::Security),
+        translated!(
+            "no-new-privileges",
+            spec.security.forbids_new_privileges,
+            read_security_options,
+            write_security_options
+        ),
     ),
-    ("ShmSize", Translated("--shm-size", Format::Number)),
+    ("ShmSize", translated!("shm-size", spec.resources.shm_bytes)),
     ("StorageOpt", Refused(Object, "storage_opt")),
-    ("Sysctls", Translated("--sysctl", Format::Pairs)),
+    ("Sysctls", translated!("sysctl", spec.security.sysctls)),
     ("UTSMode", Refused(Text, "uts")),
-    ("Ulimits", Translated("--ulimit", Format::Ulimits)),
+    ("Ulimits", translated!("ulimit", spec.resources.ulimits)),
     ("UsernsMode", Refused(Text, "userns_mode")),
 ];
 

@@ -1,13 +1,14 @@
 //! A container's labels, the options that they stand for, and its name.
 
-use super::RunOption;
 use crate::{ApiError, json};
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::failure::excerpt;
 use rayos_base::sorted::SortedMap;
+use rayos_service::network::MetricsEndpoint;
+use rayos_service::options::OptionSet;
+use rayos_service::{ServiceSpec, SpecError, TextForm};
 use serde_json::Value;
 
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
@@ -27,15 +28,16 @@ pub fn merged_labels(body: &Value, image: &Value) -> Result<SortedMap<String, St
     Ok(labels)
 }
 
-/// Reads the labels `rayos.OPTION` and `rayos.OPTION.SUFFIX`. Those of an image do not count: it could grant itself secrets.
-pub fn label_options(body: &Value) -> Result<Vec<RunOption>, ApiError> {
+/// Applies the labels for Prometheus, and the labels `rayos.OPTION` and `rayos.OPTION.SUFFIX`, whose values are in the
+/// shell's syntax. The labels of an image do not count, because the image could grant itself secrets.
+pub(super) fn apply_labels(body: &Value, spec: &mut ServiceSpec) -> Result<(), ApiError> {
     let labels = json::pairs(body, "Labels")?;
-    let metrics = metrics_option(&|name| {
+    spec.network.metrics = metrics_endpoint(&|name| {
         let (_, value) = labels.iter().find(|(key, _)| key == name)?;
         Some(value.clone())
-    });
-    let mut options = Vec::from_iter(metrics.map(|it| (String::from("--metrics"), it)));
-    for (key, value) in labels {
+    })?;
+
+    for (key, value) in &labels {
         let Some(rest) = key.strip_prefix("rayos.") else {
             continue;
         };
@@ -43,22 +45,38 @@ pub fn label_options(body: &Value) -> Result<Vec<RunOption>, ApiError> {
         if LABEL_OPTIONS.split(", ").all(|it| it != option) {
             return Err(ApiError::bad_request(format!(
                 "unknown label {}; the options are {LABEL_OPTIONS}",
-                excerpt(&key)
+                excerpt(key)
             )));
         }
-        options.push((format!("--{option}"), value));
+        spec.apply_option(
+            &format!("--{option}"),
+            Some(value.as_str()),
+            OptionSet::Scheduled,
+        )?;
     }
-    Ok(options)
+    Ok(())
 }
 
-/// Returns the value of `--metrics` that the labels `prometheus.io/...` stand for, with the defaults of Prometheus.
-pub fn metrics_option(label: &dyn Fn(&str) -> Option<String>) -> Option<String> {
-    if label("prometheus.io/scrape")? != "true" {
-        return None;
+/// Returns the endpoint that the labels `prometheus.io/...` stand for, with the defaults of Prometheus.
+pub fn metrics_endpoint(
+    label: &dyn Fn(&str) -> Option<String>,
+) -> Result<Option<MetricsEndpoint>, SpecError> {
+    if label("prometheus.io/scrape").as_deref() != Some("true") {
+        return Ok(None);
     }
+
     let port = label("prometheus.io/port").unwrap_or("80".into());
     let path = label("prometheus.io/path").unwrap_or("metrics".into());
-    Some(format!("{port}/{}", path.trim_start_matches('/')))
+    let path = format!("/{}", path.trim_start_matches('/'));
+    let invalid = || SpecError::invalid("metrics", &format!("{port}{path}"));
+    let endpoint = MetricsEndpoint {
+        port: port.parse().map_err(|_| invalid())?,
+        path: path.clone(),
+    };
+    if !endpoint.is_valid() {
+        return Err(invalid());
+    }
+    Ok(Some(endpoint))
 }
 
 /// Names a container after its image, such as `nginx-1f2e3d4c`.

@@ -1,7 +1,9 @@
 //! Tests of the translation of containers.
 
 use super::*;
-use crate::{ApiError, Filters, json};
+use crate::{ApiError, Filters, RequestedSettings, json};
+use rayos_service::ServiceSpec;
+use rayos_service::lifecycle::RestartPolicy;
 use serde_json::{Value, json};
 
 fn value(text: &str) -> Value {
@@ -12,15 +14,88 @@ fn parse(text: &str) -> Result<ContainerConfig, ApiError> {
     ContainerConfig::parse(&value(text), &Value::Null)
 }
 
-fn options(config: &ContainerConfig) -> Vec<String> {
-    let options = config.options.iter();
-    options
-        .map(|(name, value)| format!("{name} {value}"))
-        .collect()
+/// Returns the body of create that consists of what inspect shows for the example.
+fn inspected_example() -> Value {
+    let config = ContainerConfig::new(ServiceSpec::example(), RequestedSettings::default());
+    let mut body = config.config_json(&Value::Null);
+    body["HostConfig"] = config.host_config_json();
+    body
+}
+
+/// The options of the example that `ContainerConfig` neither reads nor writes. The caller sets some of them from the
+/// request's mounts, networks and ports.
+const NOT_READ: &str = "--depends-on --exclusive --expose --internal --ip --join --log-age --network --network-alias \
+    --node-time-zone --pod --port --project --project-network --tmpfs --volume";
+/// The options that create reads from labels or from `LogConfig`, which inspect shows only as the client wrote them.
+const NOT_WRITTEN: &str = "--bandwidth --bucket --connect --disk --gpus --group --handler --http-port --key-prefix \
+    --liveness --log-size --metrics --node --placement --priority --readiness --scrape --secret --startup --tenant";
+
+#[test]
+fn create_reads_back_what_inspect_writes() {
+    let config = ContainerConfig::parse(&inspected_example(), &Value::Null).unwrap();
+
+    let mut missing = Vec::from_iter(NOT_READ.split(' ').chain(NOT_WRITTEN.split(' ')));
+    missing.sort_unstable();
+    assert_eq!(config.spec.differences_from_example(), missing);
+    assert!(config.warnings.is_empty(), "{config:?}");
 }
 
 #[test]
-fn the_defaults_of_clients_give_no_option_and_no_warning() {
+fn labels_set_the_options_for_which_docker_has_no_field() {
+    let mut body = inspected_example();
+    body["HostConfig"]["LogConfig"]["Config"] = json!({ "max-size": "2m", "max-file": "3" });
+    for (key, text) in [
+        ("prometheus.io/scrape", "true"),
+        ("prometheus.io/port", "81"),
+        ("prometheus.io/path", "/stats"),
+        ("rayos.bandwidth", "1000"),
+        ("rayos.bucket.1", "photos"),
+        ("rayos.bucket.2", "invoices"),
+        ("rayos.connect.1", "db.example:5432"),
+        ("rayos.connect.2", "[fd00::1]:80"),
+        ("rayos.disk", "1G"),
+        ("rayos.gpus", "1"),
+        ("rayos.group", "shop-all"),
+        ("rayos.handler", "cgi"),
+        ("rayos.http-port", "81"),
+        ("rayos.key-prefix.1", "shop:"),
+        ("rayos.key-prefix.2", "cart:"),
+        ("rayos.liveness", "/live,port=81,period=3s"),
+        ("rayos.node", "2"),
+        ("rayos.placement", "anti-affinity"),
+        ("rayos.priority", "7"),
+        ("rayos.readiness", "tcp,port=80"),
+        ("rayos.scrape", "all"),
+        ("rayos.secret.1", "key"),
+        ("rayos.secret.2", "token:/etc/token"),
+        ("rayos.startup", "exec:ready now,delay=2s"),
+        ("rayos.tenant", "2"),
+    ] {
+        body["Labels"][key] = text.into();
+    }
+
+    let config = ContainerConfig::parse(&body, &Value::Null).unwrap();
+    let missing = Vec::from_iter(NOT_READ.split(' '));
+    assert_eq!(config.spec.differences_from_example(), missing);
+}
+
+#[test]
+fn only_what_the_client_has_set_is_stored() {
+    let body =
+        r#"{"Image":"a","Tty":true,"AttachStdout":true,"HostConfig":{"CpuQuota":0,"Memory":9}}"#;
+    let requested = parse(body).unwrap().requested;
+
+    let stored = serde_json::to_value(&requested).unwrap();
+    assert_eq!(
+        stored,
+        json!({ "image": "a", "spellings": { "AttachStdout": "true" } })
+    );
+    let read: RequestedSettings = serde_json::from_value(stored).unwrap();
+    assert_eq!(read, requested);
+}
+
+#[test]
+fn the_defaults_of_clients_give_no_setting_and_no_warning() {
     let config = parse(
         r#"{"Hostname":"","Tty":false,"Env":null,"Cmd":null,"Entrypoint":null,"Volumes":{},"Future":0,
         "HostConfig":{"LogConfig":{"Type":"","Config":{}},"RestartPolicy":{"Name":"","MaximumRetryCount":0},
@@ -28,10 +103,9 @@ fn the_defaults_of_clients_give_no_option_and_no_warning() {
         "Ulimits":[],"IOMaximumIOps":0,"NetworkMode":"default","Runtime":"io.containerd.wasmtime.v1"}}"#,
     )
     .unwrap();
-    assert!(
-        config.options.is_empty() && config.warnings.is_empty(),
-        "{config:?}"
-    );
+    assert_eq!(config.spec, parse("{}").unwrap().spec);
+    assert_eq!(config.spec.lifecycle.restart, RestartPolicy::Never);
+    assert!(config.warnings.is_empty(), "{config:?}");
 }
 
 #[test]
@@ -56,7 +130,7 @@ fn fields_come_back_as_they_were_given_and_only_other_spellings_are_stored() {
         }
     }
     assert_eq!(
-        Vec::from_iter(config.annotations.keys()),
+        Vec::from_iter(config.requested.spellings.keys()),
         ["Env", "NanoCpus", "RestartPolicy"]
     );
 }
@@ -70,7 +144,7 @@ fn a_spelling_does_not_hide_a_change_in_the_shell() {
         ("never", "no"),
         ("on-node-failure", "no"),
     ] {
-        config.options[0].1 = policy.into();
+        config.spec.lifecycle.restart = RestartPolicy::parse(policy).unwrap();
         assert_eq!(config.host_config_json()["RestartPolicy"]["Name"], shown);
     }
 }
@@ -83,6 +157,8 @@ fn a_field_without_effect_is_refused_or_warned_about() {
         (r#""Devices":[{}]"#, true, "no device"),
         (r#""SecurityOpt":["seccomp={}"]"#, true, "not supported"),
         (r#""LogConfig":{"Type":"a"}"#, true, "no log driver"),
+        (r#""Memory":-2"#, true, "invalid --memory"),
+        (r#""CapAdd":["FLY"]"#, true, "invalid --cap-add"),
         (r#""CpuShares":"a""#, true, "wrong type"),
         (r#""CpuShares":2"#, false, "--cpus"),
         (r#""Future":1"#, false, "unknown"),
@@ -102,7 +178,7 @@ fn a_log_config_sets_the_size_of_the_log() {
         (r#"{"Type":"local","Config":{"max-size":"1m"}}"#, 5 << 20),
     ] {
         let config = parse(&format!(r#"{{"HostConfig":{{"LogConfig":{log}}}}}"#)).unwrap();
-        assert_eq!(options(&config), [format!("--log-size {bytes}")]);
+        assert_eq!(config.spec.resources.log_bytes, Some(bytes));
     }
 }
 
@@ -142,29 +218,57 @@ fn redaction_also_hides_spellings() {
 }
 
 #[test]
-fn an_update_has_only_the_options_that_change() {
+fn an_update_changes_only_what_it_names() {
     let old = parse(
-        r#"{"HostConfig":{"Memory":9,"MemoryReservation":8,"NanoCpus":333000000,"PidsLimit":5}}"#,
-    );
+        r#"{"HostConfig":{"Memory":9,"MemoryReservation":8,"NanoCpus":333000000,"PidsLimit":5,
+        "RestartPolicy":{"Name":"always"}}}"#,
+    )
+    .unwrap();
+    let mut expected = old.spec.clone();
+    expected.resources.memory_bytes = Some(10);
+    expected.resources.pids_limit = None;
+
     let body = value(
         r#"{"Memory":10,"MemoryReservation":8,"NanoCpus":0,"PidsLimit":-1,"RestartPolicy":{"Name":""}}"#,
     );
-    let update = old.unwrap().into_update(&body).unwrap();
-    assert_eq!(options(&update), ["--memory 10", "--pids-limit -1"]);
-    assert!(update.annotations.contains_key("NanoCpus"));
+    let new = old.into_updated(&body).unwrap();
+    assert_eq!(new.spec, expected);
+    assert_eq!(new.host_config_json()["NanoCpus"], 333_000_000);
+}
+
+#[test]
+fn an_update_refuses_what_cannot_change_in_place() {
+    for (body, message) in [
+        (
+            json!({"CapAdd": ["ALL"]}),
+            "cannot change --cap-add; create",
+        ),
+        (
+            json!({"MemoryReservation": 8}),
+            "cannot change --memory-res",
+        ),
+        (json!({"Memory": i64::MAX}), "invalid --memory"),
+    ] {
+        let error = parse("{}").unwrap().into_updated(&body).unwrap_err();
+        assert_eq!(error.status, crate::StatusCode::BAD_REQUEST);
+        assert!(error.message.starts_with(message), "{error:?}");
+    }
 }
 
 #[test]
 fn labels_name_only_some_options() {
-    let body = |key: &str, text: &str| json!({"Labels": {key: text}});
-    assert_eq!(
-        label_options(&body("rayos.connect.db", "db:1")).unwrap()[0].0,
-        "--connect"
-    );
-    assert!(label_options(&body("rayos.project", "other")).is_err());
-    let scrape = |text: &str| label_options(&body("prometheus.io/scrape", text)).unwrap();
-    assert_eq!(scrape("true")[0].1, "80/metrics");
-    assert!(scrape("false").is_empty());
+    let labelled = |key: &str, text: &str| parse(&json!({"Labels": {key: text}}).to_string());
+    assert!(labelled("rayos.project", "other").is_err());
+
+    let scrape = |text: &str| {
+        labelled("prometheus.io/scrape", text)
+            .unwrap()
+            .spec
+            .network
+            .metrics
+    };
+    assert_eq!(scrape("true").unwrap().to_string(), "80/metrics");
+    assert_eq!(scrape("false"), None);
 }
 
 #[test]
@@ -210,11 +314,11 @@ fn the_status_has_the_age_and_the_health() {
 #[test]
 fn a_cpu_quota_is_a_share_of_its_period() {
     let config = parse(r#"{"HostConfig":{"CpuQuota":25000}}"#).unwrap();
-    assert_eq!(options(&config), ["--cpu 25%"]);
+    assert_eq!(config.spec.resources.cpu_percent(), Some(25));
     assert_eq!(config.host_config_json()["CpuQuota"], 25000);
     assert_eq!(config.host_config_json()["NanoCpus"], 0);
-    let update = config.into_update(&json!({"CpuPeriod": 50000})).unwrap();
-    assert_eq!(options(&update), ["--cpu 50%"]);
-    let lifted = update.into_update(&json!({"CpuQuota": -1})).unwrap();
-    assert_eq!(options(&lifted), ["--cpu none"]);
+    let update = config.into_updated(&json!({"CpuPeriod": 50000})).unwrap();
+    assert_eq!(update.spec.resources.cpu_percent(), Some(50));
+    let lifted = update.into_updated(&json!({"CpuQuota": -1})).unwrap();
+    assert_eq!(lifted.spec.resources.cpu, None);
 }

@@ -57,19 +57,19 @@ pub const HARNESSES: &[(&str, Harness)] = &[
 
 /// The body also serves as the image's configuration, as a network and as an update.
 fn docker_create(input: &[u8]) -> Option<()> {
-    use rayos_docker::containers::{ContainerConfig, label_options, merged_labels};
+    use rayos_docker::containers::{ContainerConfig, merged_labels};
     let body = rayos_docker::json::parse(input).ok()?;
     let _ = rayos_docker::networks::NetworkRequest::parse(&body);
     let _ = rayos_docker::networks::NetworkingRequest::parse(&body);
     let _ = rayos_docker::mounts::MountRequests::parse(&body);
+    let _ = rayos_docker::mounts::RequestedMounts::parse(&body).map(|it| it.requests());
     let _ = rayos_docker::ports::PortsRequest::parse(&body, &[]);
-    let mut config = ContainerConfig::parse(&body, &body).ok()?;
-    config.options.extend(label_options(&body).ok()?);
+    let config = ContainerConfig::parse(&body, &body).ok()?;
     merged_labels(&body, &body).ok()?;
     config.command(&body);
     config.config_json(&body);
     config.host_config_json();
-    accepted(config.into_update(&body["HostConfig"]))
+    accepted(config.into_updated(&body["HostConfig"]))
 }
 
 fn docker_request(input: &[u8]) -> Option<()> {

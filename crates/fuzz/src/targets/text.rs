@@ -11,13 +11,14 @@ use rayos_kernel::api::agent::{AGENT_REQUEST_BYTES_MAX, GuestAgent};
 use rayos_kernel::boot::cloud;
 use rayos_kernel::config::Config;
 use rayos_kernel::subsystem::ConfigState;
-use rayos_kernel::workloads::containers::ContainerSettings;
 use rayos_kernel::workloads::containers::service::compose;
 use rayos_kernel::workloads::vm;
 use rayos_monitoring::alert::rule::AlertRule;
 use rayos_notify::smtp::{SmtpEvent, SmtpSession};
 use rayos_notify::{AlertReceiver, Notification, ReceiverConfig, ReceiverSecrets};
 use rayos_objects::s3::S3Client;
+use rayos_service::ServiceSpec;
+use rayos_service::options::{CommandLine, OptionSet};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("settings", |it| {
@@ -42,7 +43,13 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(project.ok()?.services)
     }),
     ("container", |it| {
-        accepted(ContainerSettings::parse("a", &words(it)?))
+        let mut spec = ServiceSpec::default();
+        let line = CommandLine::split(&words(it)?);
+        spec.apply(&line, OptionSet::Scheduled).ok()?;
+        store_spec(&spec)
+    }),
+    ("service-json", |it| {
+        store_spec(&serde_json::from_slice(it).ok()?)
     }),
     ("vm", |it| {
         accepted(vm::settings::VmSettings::parse("vm", &words(it)?))
@@ -98,6 +105,21 @@ pub const HARNESSES: &[(&str, Harness)] = &[
 
 fn words(input: &[u8]) -> Option<Vec<&str>> {
     Some(text(input)?.split(' ').collect())
+}
+
+/// Returns `Some` if the specification is valid. It must then survive the configuration (JSON) and the plan (postcard).
+fn store_spec(spec: &ServiceSpec) -> Option<()> {
+    spec.validate().ok()?;
+
+    let mut json = serde_json::to_value(spec).unwrap();
+    ServiceSpec::remove_defaults(&mut json);
+    let from_json: ServiceSpec = serde_json::from_str(&json.to_string()).unwrap();
+    assert_eq!(from_json, *spec);
+
+    let bytes = postcard::to_allocvec(spec).unwrap();
+    let from_postcard: ServiceSpec = postcard::from_bytes(&bytes).unwrap();
+    assert_eq!(from_postcard, *spec);
+    Some(())
 }
 
 /// The messages are `meta-data`, `network-config` and `user-data`.

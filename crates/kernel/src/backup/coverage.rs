@@ -78,7 +78,7 @@ pub(super) fn record(
         ..BackupRecord::default()
     };
 
-    for project in inventory::settings(cx).filter_map(|it| it.project.as_ref()) {
+    for project in inventory::settings(cx).filter_map(|it| it.project()) {
         if new.projects.iter().all(|it| it != project.as_str()) {
             new.projects.push(project.as_str().into());
         }

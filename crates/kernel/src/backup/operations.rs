@@ -522,8 +522,8 @@ fn resources_by_node(config: &Configuration) -> SortedMap<u8, Vec<String>> {
         }
     }
     for (name, service) in ServiceResource::all(config, Binding::Cluster) {
-        if let Ok(spec) = service.spec(config, Binding::Cluster, name)
-            && let Some(node) = spec.needs.node
+        if let Ok(definition) = service.definition(config, Binding::Cluster, name)
+            && let Some(node) = definition.needs.node
         {
             add(node, format!("service {name}"));
         }

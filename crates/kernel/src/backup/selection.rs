@@ -3,7 +3,7 @@
 use super::{Lookup, volumes};
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::{
-    Containers, ProjectCatalog, ProjectName, ProjectParts, pull_secret_key, storage_names,
+    Containers, ProjectCatalog, ProjectParts, pull_secret_key, storage_names,
 };
 use crate::workloads::vm::Guests;
 use alloc::format;
@@ -14,6 +14,7 @@ use rayos_base::digest::Digest;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::Configuration;
 use rayos_objects::node::ObjectNode;
+use rayos_service::project::ProjectName;
 use rayos_volumes::{VolumeError, is_valid_name};
 
 #[derive(Default)]

@@ -16,7 +16,6 @@ pub(crate) mod limits;
 pub mod load;
 mod loading;
 pub(crate) mod logs;
-pub(crate) mod name;
 pub(crate) mod real_time;
 pub(crate) mod reclaim;
 pub mod schedule;
@@ -24,3 +23,5 @@ pub(crate) mod snapshots;
 pub(crate) mod stdout;
 pub(crate) mod support_files;
 pub mod vm;
+
+pub(crate) use rayos_service::name;

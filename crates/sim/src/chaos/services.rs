@@ -394,7 +394,7 @@ fn replicas(sim: &Sim, service: &str) -> Vec<Replica> {
                 replicas.push(Replica {
                     node,
                     name: program.name.to_string(),
-                    environment: container.settings.environment.clone(),
+                    environment: container.settings.spec.process.environment.clone(),
                 });
             }
         }

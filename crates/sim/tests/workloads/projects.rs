@@ -147,6 +147,6 @@ secrets: {key: {file: ./key.txt}}";
         &format!("services:\n a:{keys}\n  deploy: {{node: x}}"),
     );
     node.expect(apply, "42 errors line 2: image is missing");
-    node.expect(apply, "line 42: unknown key key39 line 43: invalid node");
+    node.expect(apply, "line 42: unknown key key39 line 43: invalid --node");
     node.expect(&format!("{apply} | json"), r#"errors","report":[{"#);
 }

@@ -112,7 +112,7 @@ fn a_damaged_image_is_refused_and_fetched_from_another_node() {
 #[test]
 fn workloads_wait_for_their_image_and_secret() {
     let mut world = cluster();
-    let keys = "image = 'sleep'\nsecret = 'key'\nmemory = '128K'\n";
+    let keys = "image = 'sleep'\nmounts.secret = ['key']\nresources.memory = '128K'\n";
     apply(
         &mut world,
         &format!(
@@ -152,12 +152,13 @@ fn a_file_replaces_only_what_it_changes() {
     world.exec_ok(0, "containers pause own");
     wait_for(&mut world, 0, "schedule", "running");
 
-    let service = "[service.web]\nimage = 'web'\nexpose = 80\nmemory = '128K'\nliveness = '/'\nreadiness = 'tcp'\n";
-    let container =
-        "[node.1.service.own]\nimage = 'web'\nport = 8081\nmemory = '128K'\ncpu = '50%'\n";
+    let service = "[service.web]\nimage = 'web'\nnetwork.expose = [80]\nresources.memory = '128K'\n\
+        health = {liveness = '/', readiness = 'tcp'}\n";
+    let container = "[node.1.service.own]\nimage = 'web'\nnetwork.port = ['8081']\n\
+        resources = {memory = '128K', cpu = '50%'}\n";
     let file = |more: &str| {
         format!(
-            "{}{service}priority = 2\nargs = ['x']\n{more}{container}{more}",
+            "{}{service}placement.priority = 2\nprocess.args = ['x']\n{more}{container}{more}",
             image("web")
         )
     };
@@ -167,7 +168,7 @@ fn a_file_replaces_only_what_it_changes() {
     assert_contains(&world.exec_ok(0, "containers show own"), "paused");
     assert!(!world.exec_ok(0, "schedule containers").contains("web-2"));
 
-    apply(&mut world, &file("env = 'A=1'\n"));
+    apply(&mut world, &file("process.env = ['A=1']\n"));
     wait_for(
         &mut world,
         0,
@@ -195,10 +196,18 @@ fn errors_in_a_file_name_their_line() {
         ),
         (
             "[service.a]\nimage = 'web'\nmemroy = 1",
-            "line 6: service.a: unknown key",
+            "line 6: unknown key \"memroy\"",
         ),
         (
-            "[node.2.service.a]\nimage = 'web'\ncpu = 0",
+            "[service.a]\nimage = 'web'\nresources.memroy = '1M'",
+            "line 6: unknown key \"memroy\"",
+        ),
+        (
+            "[service.a]\nimage = 'web'\nprocess.workdir = 'srv'",
+            "line 6: service.a: invalid --workdir",
+        ),
+        (
+            "[node.2.service.a]\nimage = 'web'\nresources.cpu = '0%'",
             "line 6: node.2.service.a: invalid",
         ),
         ("[node.1.service.'a b']\nimage = 'web'", "invalid --name"),
@@ -243,7 +252,7 @@ fn an_update_that_was_rolled_back_can_be_repeated() {
 fn a_linux_service_with_a_local_volume_has_one_replica() {
     let mut world = single();
     let image = image("sleep");
-    let service = "[service.db]\nimage = 'sleep'\nvolume = 'data:/data'\nnode = 1\nreplicas = 2\n";
+    let service = "[service.db]\nimage = 'sleep'\nmounts.volume = ['data:/data']\nplacement.node = 1\nreplicas = 2\n";
     let answer = apply(&mut world, &format!("{image}linux = true\n{service}"));
     assert_contains(&answer, "a Linux service with --volume can have 1");
 }

@@ -4,6 +4,7 @@ use super::model::CAPACITY;
 use crate::dependency::awaited_job;
 use crate::planner::next_plan;
 use crate::state::*;
+use rayos_service::lifecycle::{Dependency, DependencyCondition};
 
 fn cluster() -> ScheduleState {
     let mut state = ScheduleState::default();

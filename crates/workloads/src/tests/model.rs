@@ -10,6 +10,7 @@ use crate::run::{RunState, RunStatus};
 use crate::state::*;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
+use rayos_service::placement::GroupPolicy;
 use std::collections::BTreeMap;
 
 pub(super) const STEPS_PER_S: u64 = 4;
@@ -139,7 +140,7 @@ impl Model {
             desired
                 .services
                 .values_mut()
-                .for_each(|it| it.template.needs.placement = Placement::Cluster);
+                .for_each(|it| it.template.needs.placement = GroupPolicy::Cluster);
         }
         self.log.push(Write::Desired(desired));
     }

@@ -8,6 +8,7 @@ use crate::planner::next_plan;
 use crate::state::*;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
+use rayos_service::placement::GroupPolicy;
 use std::collections::BTreeSet;
 
 pub(super) fn service(group: &str, replicas: usize, memory_bytes: u64) -> Service {
@@ -47,7 +48,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
         );
         let needs = &mut new.template.needs;
         needs.resources.cpu_percent = prng.below(50);
-        needs.placement = Placement::ALL[prng.below(4) as usize];
+        needs.placement = GroupPolicy::ALL[prng.below(4) as usize];
         needs.priority = prng.below(3) as u8;
         needs.is_exclusive = prng.one_in(2);
         model.update_desired(|desired| desired.services.extend([(name.into(), new)]));
@@ -143,8 +144,8 @@ fn can_share_node<'a>(model: &Model, names: impl Iterator<Item = &'a String>) ->
     let is_satisfied = |(name, needs): &(&String, &Requirements)| {
         let mut group = all.iter().filter(|it| it.1.group == needs.group);
         match needs.placement {
-            Placement::AntiAffinity => group.count() == 1,
-            Placement::Partition => group.all(|it| it.0 == *name),
+            GroupPolicy::AntiAffinity => group.count() == 1,
+            GroupPolicy::Partition => group.all(|it| it.0 == *name),
             _ => true,
         }
     };

@@ -95,6 +95,8 @@ async fn put(
         directory: path.into(),
         owner: container
             .settings
+            .spec
+            .process
             .user
             .clone()
             .filter(|_| query.flag("copyUIDGID")),

@@ -4,19 +4,19 @@ use super::exchange::Exchange;
 use super::{images, inspect, mounts, networking};
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use crate::workloads::containers::images::catalog::FoundImage;
-use crate::workloads::containers::service::run_options::take_placement;
-use crate::workloads::containers::{
-    ContainerOptions, ContainerSettings, ProjectName, RestartPolicy, as_strs, limit_to_author,
-};
+use crate::workloads::containers::{ContainerSettings, limit_to_author};
 use crate::workloads::schedule::lifecycle::{self, ContainerRecord};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_config::Configuration;
 use rayos_docker::containers::{
-    ContainerConfig, PROJECT_LABEL, check_platform, generated_name, label_options, merged_labels,
+    ContainerConfig, PROJECT_LABEL, check_platform, generated_name, merged_labels,
 };
+use rayos_docker::mounts::RequestedMounts;
 use rayos_docker::{ApiError, ContainerRoute, SHORT_ID_DIGITS, StatusCode, json};
+use rayos_service::lifecycle::RestartPolicy;
+use rayos_service::project::ProjectName;
 use serde_json::{Value, json};
 
 pub(super) async fn handle(
@@ -39,7 +39,6 @@ struct NewContainer {
     image: FoundImage,
     record: ContainerRecord,
     settings: ContainerSettings,
-    placement: Vec<(String, String)>,
     warnings: Vec<String>,
 }
 
@@ -55,30 +54,22 @@ async fn create(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
     let network_owner = Box::pin(networking::find_owner(cx, exchange, &body)).await?;
     let inherited = network_owner
         .as_ref()
-        .and_then(|it| it.settings.project.clone());
+        .and_then(|it| it.settings.project().cloned());
     let project = project_of(cx, exchange, &body).await?.or(inherited);
     let project_name = project.as_ref().map(ToString::to_string);
     let change = exchange.authorize(project_name.as_deref())?;
     let image = Box::pin(images::find(cx, exchange, reference)).await?;
     let mut new = NewContainer::parse(cx, exchange, &body, image)?;
-    new.settings.project = project;
+    new.settings.spec.project = project;
 
-    let mounts = Box::pin(mounts::plan(
-        cx,
-        exchange,
-        &body,
-        project_name.as_deref(),
-        new.image.digest,
-    ))
-    .await?;
-    new.settings
-        .apply_options(&as_strs(&mounts.options), ContainerOptions::All)?;
-    new.record.annotations.extend(mounts.annotations.clone());
+    let mounts = Box::pin(mounts::plan(cx, exchange, &body, &new.settings)).await?;
+    new.settings.spec.mounts.clone_from(&mounts.mounts);
+    new.record.requested.mounts = RequestedMounts::parse(&body)?;
     let caller = cx.caller();
     limit_to_author(cx, caller, &change, &mut new.settings).await?;
 
-    let is_pinned = new.placement.iter().any(|(key, _)| key == "node");
-    if is_pinned && !new.settings.volumes.is_empty() {
+    let is_pinned = new.settings.spec.placement.node.is_some();
+    if is_pinned && !new.settings.spec.mounts.volumes.is_empty() {
         return Err(ApiError::bad_request(
             "a container with volumes cannot be pinned to a node; remove that label, or use schedule run",
         ));
@@ -98,11 +89,8 @@ async fn create(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
 /// does not count, because the user has decided.
 fn lacks_restart_policy(body: &Value) -> bool {
     let is_service = json::field(body, "Labels")["com.docker.compose.oneoff"] == "False";
-    is_service && restart_policy_name(json::field(body, "HostConfig")).is_empty()
-}
-
-fn restart_policy_name(host_config: &Value) -> &str {
-    json::text(json::field(host_config, "RestartPolicy"), "Name").unwrap_or_default()
+    let policy = json::field(json::field(body, "HostConfig"), "RestartPolicy");
+    is_service && json::text(policy, "Name").is_ok_and(str::is_empty)
 }
 
 async fn project_of(
@@ -134,44 +122,36 @@ impl NewContainer {
         body: &Value,
         image: FoundImage,
     ) -> Result<Self, ApiError> {
-        let mut config = ContainerConfig::parse(body, &image.config)?;
+        let config = ContainerConfig::parse(body, &image.config)?;
         if image.is_linux && config.command(&image.config).is_empty() {
             return Err(ApiError::bad_request("no command specified"));
         }
-        config.options.extend(label_options(body)?);
-        let placement = take_placement(&mut config.options);
 
         let mut record = cx.with(|kernel, _| {
             let generated = generated_name(&image.name, &kernel.random_bytes::<4>());
             lifecycle::new_record(kernel, exchange.query().get("name").unwrap_or(&generated))
         });
-        record.annotations = config.annotations;
+        record.requested = config.requested;
         record.auto_remove = json::flag(json::field(body, "HostConfig"), "AutoRemove")?;
         record.labels = merged_labels(body, &image.config)?;
         record.check()?;
 
-        let mut settings = ContainerSettings::parse(&image.name, &[])?;
+        let mut settings = ContainerSettings::new(&image.name, RestartPolicy::Never);
         settings.digest = image.digest;
-        settings.apply_run_options(&config.options, ContainerOptions::All)?;
+        settings.spec = config.spec;
         // The cluster looks like one Docker host, and that host has not stopped when one of its nodes fails.
         if lacks_restart_policy(body) && !record.auto_remove {
-            settings.restart = RestartPolicy::OnNodeFailure;
+            settings.spec.lifecycle.restart = RestartPolicy::OnNodeFailure;
         }
         if image.is_linux {
             settings.pin_reservation();
-            if settings.hostname.is_none() {
-                settings.apply_option(
-                    "--hostname",
-                    record.id.get(..SHORT_ID_DIGITS),
-                    ContainerOptions::All,
-                )?;
-            }
+            let hostname = &mut settings.spec.network.hostname;
+            hostname.get_or_insert_with(|| record.id[..SHORT_ID_DIGITS].into());
         }
         Ok(Self {
             image,
             record,
             settings,
-            placement,
             warnings: config.warnings,
         })
     }
@@ -197,22 +177,14 @@ impl NewContainer {
                 body,
                 &image_ports,
                 settings,
-                &mut record.annotations,
+                &mut record.requested,
             );
             networks.as_ref().map_err(to_failure)?;
             mounts.create_volumes(config)?;
             check(settings, record, self.image.is_linux)
         };
 
-        let result = lifecycle::create(
-            cx,
-            change,
-            &self.record,
-            &self.settings,
-            &self.placement,
-            &mut edit,
-        )
-        .await;
+        let result = lifecycle::create(cx, change, &self.record, &self.settings, &mut edit).await;
 
         // Return a networking error first, because only the original has the HTTP status that the client expects.
         self.warnings.extend(networks?);
@@ -232,15 +204,11 @@ async fn update(
     let mut warnings = Vec::new();
     let mut edit =
         |_: &mut Configuration, settings: &mut ContainerSettings, record: &mut ContainerRecord| {
-            let old = inspect::config_of(settings, &record.annotations);
-            let update = old.into_update(&body).map_err(|it| to_failure(&it))?;
-            settings.apply_run_options(&update.options, ContainerOptions::Changeable)?;
-            // The update omits this change, because `OnNodeFailure` also reads as `no`.
-            if restart_policy_name(&body) == "no" {
-                settings.restart = RestartPolicy::Never;
-            }
-            record.annotations = update.annotations;
-            warnings = update.warnings;
+            let old = ContainerConfig::new(settings.spec.clone(), record.requested.clone());
+            let new = old.into_updated(&body).map_err(|it| to_failure(&it))?;
+            settings.spec = new.spec;
+            record.requested = new.requested;
+            warnings = new.warnings;
             check(settings, record, view.is_linux)
         };
     lifecycle::update(cx, &change, &view, &mut edit).await?;
@@ -254,7 +222,7 @@ fn check(
     record: &ContainerRecord,
     is_linux: bool,
 ) -> Result<(), Failure> {
-    if record.auto_remove && settings.restart != RestartPolicy::Never {
+    if record.auto_remove && settings.spec.lifecycle.restart != RestartPolicy::Never {
         return Err(Failure::malformed(format_args!(
             "a container with AutoRemove cannot have a restart policy"
         )));

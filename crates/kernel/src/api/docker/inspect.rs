@@ -3,9 +3,7 @@
 use super::exchange::Exchange;
 use super::{images, mounts, networking};
 use crate::subsystem::{KernelContext, TaskContext};
-use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::images::catalog::{ImageContents, image_id};
-use crate::workloads::containers::service::record::Labels;
 use crate::workloads::schedule::inventory::{self, ContainerView, RunStatus};
 use crate::workloads::schedule::remote::health::{HealthLog, fetch_health_log};
 use crate::workloads::schedule::remote::sizes::RootSizes;
@@ -27,16 +25,8 @@ use rayos_http::JSON_CONTENT_TYPE;
 use rayos_workloads::run::{Health, RunState};
 use serde_json::{Value, json};
 
-pub(super) fn config_of(settings: &ContainerSettings, annotations: &Labels) -> ContainerConfig {
-    ContainerConfig {
-        options: settings.run_options(),
-        annotations: annotations.clone(),
-        warnings: Vec::new(),
-    }
-}
-
 fn visible_config(exchange: &Exchange, view: &ContainerView) -> ContainerConfig {
-    let mut config = config_of(&view.settings, &view.annotations);
+    let mut config = ContainerConfig::new(view.settings.spec.clone(), (*view.requested).clone());
     if !exchange.scope().sees_settings() {
         config.redact();
     }
@@ -136,7 +126,7 @@ fn describe(
     answer["HostConfig"] = config.host_config_json();
     answer["HostConfig"]["AutoRemove"] = view.auto_remove.into();
     if view.is_linux {
-        answer["HostConfig"]["ShmSize"] = view.settings.linux.shm_bytes.into();
+        answer["HostConfig"]["ShmSize"] = config.spec.resources.shm_bytes_or_default().into();
     }
 
     mounts::inspect(cx.config.current(), view, &mut answer);

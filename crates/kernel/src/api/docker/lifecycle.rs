@@ -3,7 +3,6 @@
 use super::exchange::Exchange;
 use super::networking::reassign_ports;
 use crate::subsystem::{KernelContext, TaskContext};
-use crate::workloads::containers::GRACE_SECONDS_MAX;
 use crate::workloads::schedule::events::{Event, EventLog};
 use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
 use crate::workloads::schedule::lifecycle::{self, LifecycleError, WaitCondition};
@@ -18,6 +17,7 @@ use rayos_docker::lifecycle::{EVENT_FILTERS, EventMessage};
 use rayos_docker::{ApiError, LifecycleRoute, Query, StatusCode};
 use rayos_http::JSON_CONTENT_TYPE;
 use rayos_oci::signal_number;
+use rayos_service::process::GRACE_SECONDS_MAX;
 use rayos_workloads::run::{RunState, StopOptions};
 use serde_json::json;
 
@@ -173,7 +173,7 @@ fn stop_options(query: &Query, view: &ContainerView) -> Result<StopOptions, ApiE
             )));
         }
     };
-    let own_seconds = view.settings.linux.grace_seconds;
+    let own_seconds = view.settings.spec.process.grace_seconds();
     let has_other_timeout = view.is_linux
         && options
             .seconds

@@ -10,7 +10,7 @@
 //! - A container that this API creates is *retained*: it is a service of its own with at most one replica, and keeps
 //!   its ID and files while it is stopped. The replicas of ordinary services are listed as containers too.
 //! - The *inventory* is this node's list of all containers in the cluster, each as a `ContainerView`.
-//! - A container's *annotations* keep the parts of the create request that `inspect` must return as they were sent.
+//! - A container's `RequestedSettings` keep the parts of the create request that its specification does not have.
 
 mod access;
 mod archive;

@@ -2,17 +2,17 @@
 //!
 //! Docker's bind mounts name paths on the host, but a container here may run on any node, and no node has the client's
 //! files. So each bind mount becomes a subpath of the *project's directory*, a volume into which the user copies the
-//! files. `plan` translates a request into options of the container, and `MountPlan::warnings` tells the user which
+//! files. `plan` translates a request into the container's `Mounts`, and `MountPlan::warnings` tells the user which
 //! sources have yet to be copied.
 
 use super::exchange::Exchange;
 use super::volumes::{VolumeTable, parse_project};
 use crate::subsystem::{Failure, TaskContext};
+use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::images::defaults;
 use crate::workloads::containers::images::image_with_digest;
 use crate::workloads::containers::volumes::anonymous::{subpath_for, unmounted_image_paths};
 use crate::workloads::containers::volumes::catalog::{VolumeEntry, VolumeResource};
-use crate::workloads::containers::{ProjectName, VolumeMount, is_directory_volume, mount_option};
 use crate::workloads::schedule::directory::client::{DIRECTORY_MODE, PROJECTS_PATH, ProjectFile};
 use crate::workloads::schedule::inventory::ContainerView;
 use crate::workloads::schedule::volumes;
@@ -26,22 +26,22 @@ use rayos_compose::{project_path, quote_word};
 use rayos_config::Configuration;
 use rayos_docker::ApiError;
 use rayos_docker::archive::PROJECT_MOUNT;
-use rayos_docker::json::field;
-use rayos_docker::mounts::{HOST_CONFIG_KEYS, MountRequest, MountRequests};
+use rayos_docker::mounts::{MountRequest, MountRequests};
 use rayos_docker::volumes::{DRIVER, check_driver};
+use rayos_oci::TmpfsMount;
 use rayos_oci::files::{PathError, PathOperation, PathResponse, PathResult};
+use rayos_service::SpecError;
+use rayos_service::mounts::{Mounts, VolumeMount};
+use rayos_service::project::{ProjectName, is_directory_volume};
 use serde_json::{Value, json};
 
-/// The key of the container's annotation that keeps the mounts of the create request, for `inspect`.
-const ANNOTATION: &str = "mounts";
 /// The project whose directory has the bind mounts of the containers that belong to no project.
 const DEFAULT_PROJECT: &str = "default";
 const BLANK_DIRECTORIES_MAX: usize = 64;
 
 pub(super) struct MountPlan {
-    /// Words such as `--volume` and `data:/data`.
-    pub options: Vec<String>,
-    pub annotations: Vec<(String, String)>,
+    /// All mounts of the new container.
+    pub mounts: Mounts,
     project: Option<ProjectName>,
     /// The project whose directory has the sources of bind mounts.
     directory: ProjectName,
@@ -80,16 +80,15 @@ pub(super) async fn plan(
     cx: &mut TaskContext,
     exchange: &Exchange,
     body: &Value,
-    project: Option<&str>,
-    image: Digest,
+    settings: &ContainerSettings,
 ) -> Result<MountPlan, ApiError> {
     let mut requests = MountRequests::parse(body)?;
     let mut table = VolumeTable::read(cx, exchange).await;
+    let project = settings.project();
     let mut plan = MountPlan {
-        options: Vec::new(),
-        annotations: Vec::from_iter(annotation(body)),
-        project: project.map(parse_project).transpose()?,
-        directory: parse_project(project.unwrap_or(DEFAULT_PROJECT))?,
+        mounts: settings.spec.mounts.clone(),
+        project: project.cloned(),
+        directory: parse_project(project.map_or(DEFAULT_PROJECT, ProjectName::as_str))?,
         requests: MountRequests::default(),
         new_volumes: Vec::new(),
     };
@@ -107,8 +106,9 @@ pub(super) async fn plan(
     }
 
     for (path, options) in &requests.tmpfs {
-        let options = if options.is_empty() { "rw" } else { options };
-        plan.set("--tmpfs", format!("{path}:{options}"));
+        let invalid = || SpecError::invalid("tmpfs", &format!("{path}:{options}"));
+        let tmpfs = TmpfsMount::with_options(path, options).ok_or_else(invalid)?;
+        plan.mounts.tmpfs.push(tmpfs);
     }
 
     let mut targets = Vec::from_iter(requests.targets().cloned());
@@ -116,25 +116,25 @@ pub(super) async fn plan(
     for from in requests.volumes_from.iter().rev() {
         let other = exchange.find_container(cx, &from.container).await?;
         plan.check_project(&other.name, other.project.as_deref())?;
-        for mut mount in other.settings.volumes.iter().cloned() {
+        for mut mount in other.settings.spec.mounts.volumes.iter().cloned() {
             if let Some(volume) = table.visible().find(|it| it.key == mount.volume) {
                 plan.check_volume(volume)?;
             }
             if !targets.contains(&mount.path) {
                 mount.is_read_only |= from.is_read_only;
                 mount.is_noimport = true;
-                plan.set("--volume", mount.to_string());
-                targets.push(mount.path);
+                targets.push(mount.path.clone());
+                plan.mounts.volumes.push(mount);
             }
         }
     }
 
-    let of_image = unmounted_image_paths(&defaults::read(cx, image).await?, &targets);
+    let of_image = unmounted_image_paths(&defaults::read(cx, settings.digest).await?, &targets);
     for path in requests.declared_paths.iter().chain(&of_image) {
         if !targets.contains(path) {
             let mount = plan.volume_mount(cx, &mut table, "", &[], path)?;
-            plan.set("--volume", mount.to_string());
-            targets.push(mount.path);
+            targets.push(mount.path.clone());
+            plan.mounts.volumes.push(mount);
         }
     }
 
@@ -145,26 +145,7 @@ pub(super) async fn plan(
     Ok(plan)
 }
 
-fn annotation(body: &Value) -> Option<(String, String)> {
-    let is_set = |value: &Value| ![json!(null), json!(""), json!([]), json!({})].contains(value);
-    let mut kept = Value::Null;
-    for key in HOST_CONFIG_KEYS {
-        let value = field(field(body, "HostConfig"), key);
-        if is_set(value) {
-            kept["HostConfig"][key] = value.clone();
-        }
-    }
-    if is_set(field(body, "Volumes")) {
-        kept["Volumes"] = field(body, "Volumes").clone();
-    }
-    is_set(&kept).then(|| (ANNOTATION.into(), kept.to_string()))
-}
-
 impl MountPlan {
-    fn set(&mut self, option: &str, value: String) {
-        self.options.extend([option.into(), value]);
-    }
-
     /// For a bind source such as `~/data` or `../data`, looks for data that `schedule apply` has stored under another
     /// spelling of the path, and mounts that data if it exists.
     async fn adopt_sources(
@@ -212,12 +193,8 @@ impl MountPlan {
             wanted.source,
             MountSource::Bind(_) | MountSource::Tmpfs { .. }
         ) {
-            if let Some((option, value)) =
-                mount_option(&self.directory, wanted).map_err(ApiError::bad_request)?
-            {
-                self.set(option, value);
-            }
-            return Ok(());
+            let added = self.mounts.add_bind_or_tmpfs(&self.directory, wanted);
+            return added.map_err(ApiError::bad_request);
         }
 
         let mut mount =
@@ -233,7 +210,7 @@ impl MountPlan {
         {
             mount.subpath = subpath_for(&mount.path);
         }
-        self.set("--volume", mount.to_string());
+        self.mounts.volumes.push(mount);
         Ok(())
     }
 
@@ -415,22 +392,13 @@ fn bind_subpath(mount: &Mount) -> Option<String> {
     }
 }
 
-fn original_request(container: &ContainerView) -> Value {
-    let text = container.annotations.get(ANNOTATION);
-    text.and_then(|it| serde_json::from_str(it).ok())
-        .unwrap_or_default()
-}
-
 /// Returns the value of `Mounts` for the answers of list and inspect.
 pub(super) fn mount_points(config: &Configuration, container: &ContainerView) -> Value {
-    let requests = MountRequests::parse(&original_request(container)).unwrap_or_default();
+    let requests = container.requested.mounts.requests();
     let settings = &container.settings;
     let mut points = Vec::new();
-    for mount in &settings.volumes {
-        let request = requests
-            .mounts
-            .iter()
-            .find(|it| it.mount.target == mount.path);
+    for mount in &settings.spec.mounts.volumes {
+        let request = requests.iter().find(|it| it.mount.target == mount.path);
         let mut point = if is_directory_volume(&mount.volume) {
             let project = container.project.as_deref().unwrap_or(DEFAULT_PROJECT);
             let stored = format!("{PROJECTS_PATH}{project}/{}", mount.subpath);
@@ -443,7 +411,7 @@ pub(super) fn mount_points(config: &Configuration, container: &ContainerView) ->
                 "Propagation": propagation.unwrap_or("rprivate"),
             })
         } else {
-            let volume = VolumeResource::of(config, &mount.volume, settings.project.as_ref());
+            let volume = VolumeResource::of(config, &mount.volume, settings.project());
             json!({
                 "Type": "volume",
                 "Name": volume.name,
@@ -463,22 +431,13 @@ pub(super) fn mount_points(config: &Configuration, container: &ContainerView) ->
 
 /// Adds `Mounts`, `Config.Volumes` and the keys of `HostConfig` to the answer of inspect.
 pub(super) fn inspect(config: &Configuration, container: &ContainerView, answer: &mut Value) {
-    let request = original_request(container);
-    for key in HOST_CONFIG_KEYS {
-        answer["HostConfig"][key] = request["HostConfig"][key].clone();
-    }
-    answer["HostConfig"]["VolumeDriver"] = request["HostConfig"]["VolumeDriver"]
-        .as_str()
-        .unwrap_or_default()
-        .into();
-    let declared = request["Volumes"]
-        .as_object()
-        .into_iter()
-        .flat_map(|it| it.keys());
+    let requested = &container.requested.mounts;
+    requested.describe(&mut answer["HostConfig"]);
+
     let image = image_with_digest(config, container.settings.digest).unwrap_or_default();
     let of_image = unmounted_image_paths(&image, &[]);
     answer["Config"]["Volumes"] = Value::Null;
-    for path in declared.chain(&of_image) {
+    for path in requested.declared_paths.iter().chain(&of_image) {
         answer["Config"]["Volumes"][path] = json!({});
     }
     answer["Mounts"] = mount_points(config, container);

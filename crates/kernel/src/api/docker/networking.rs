@@ -5,7 +5,7 @@ use crate::security::users::Scope;
 use crate::subsystem::{ConfigChange, TaskContext};
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::network::peers::{ConfinedProject, NO_NETWORK};
-use crate::workloads::name::Name;
+use crate::workloads::name::{self, NAME_BYTES_MAX};
 use crate::workloads::schedule::compose_ports::PortTable;
 use crate::workloads::schedule::inventory::ContainerView;
 use crate::workloads::schedule::lifecycle;
@@ -19,20 +19,19 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
 use rayos_base::verdict::Verdict;
 use rayos_config::Configuration;
+use rayos_docker::json::{list_or_null, pairs_or_null};
 use rayos_docker::networks::{
     EndpointRequest, NetworkingRequest, SHARED_IS_EXCLUSIVE, ipam_config, network_owner,
 };
 use rayos_docker::ports::{ContainerPort, PortMapping, PortsRequest, port_list, port_map};
-use rayos_docker::{ApiError, json};
+use rayos_docker::{ApiError, RequestedSettings, json};
 use rayos_fabric::containers::replica_address;
-use rayos_workloads::peers::NetworkMembership;
+use rayos_service::TextForm;
+use rayos_service::network::{NETWORKS_MAX, NetworkMembership};
 use rayos_workloads::state::slot_of;
 use rayos_workloads::virtual_address::service_address;
 use serde_json::{Value, json};
 
-/// The key of the container's annotation that keeps the network mode, links and ports as the create request spelled
-/// them. Its value is a JSON object.
-const ANNOTATION: &str = "networking";
 const NONE_IS_EXCLUSIVE: &str = "a container cannot be in the network none and in another";
 
 pub(super) fn is_visible(scope: &Scope, network: &NetworkView) -> bool {
@@ -95,14 +94,14 @@ pub(super) async fn join_pod(
     settings: &mut ContainerSettings,
 ) -> Result<(), ApiError> {
     let name = &owner.name;
-    if owner.settings.project != settings.project {
+    if owner.settings.project() != settings.project() {
         return Err(ApiError::conflict(format!(
             "cannot share the network of {name}, which is in another project"
         )));
     }
 
-    if owner.settings.pod.is_some() {
-        settings.pod.clone_from(&owner.settings.pod);
+    if let Some(pod) = &owner.settings.spec.placement.pod {
+        settings.spec.placement.pod = Some(pod.clone());
         return Ok(());
     }
 
@@ -114,13 +113,16 @@ pub(super) async fn join_pod(
 
     // Name the pod after the owner's ID. When Compose recreates the owner, both containers exist for a while with the
     // same ports, so they need different pods.
-    let short = Name::truncated(&owner.id);
-    settings.pod = settings.name_in_project(&short).or(Some(short));
+    let short = &owner.id[..NAME_BYTES_MAX];
+    let pod = settings
+        .name_in_project(short)
+        .or_else(|| name::parse(short));
     lifecycle::update(cx, change, owner, &mut |_, theirs, _| {
-        theirs.pod.clone_from(&settings.pod);
+        theirs.spec.placement.pod.clone_from(&pod);
         Ok(())
     })
     .await?;
+    settings.spec.placement.pod = pod;
     Ok(())
 }
 
@@ -154,12 +156,12 @@ pub(super) fn configure(
     body: &Value,
     image_ports: &[String],
     settings: &mut ContainerSettings,
-    annotations: &mut SortedMap<String, String>,
+    requested: &mut RequestedSettings,
 ) -> Result<Vec<String>, ApiError> {
     let mut warnings = Vec::new();
     let all = networks::list(config);
     let mut request = NetworkingRequest::parse(body)?;
-    let links = Vec::from_iter(request.links.iter().map(link_text));
+    let links = request.links.clone();
     if request.mode == NO_NETWORK && request.endpoints.iter().any(|it| it.network != NO_NETWORK) {
         return Err(ApiError::bad_request(NONE_IS_EXCLUSIVE));
     }
@@ -170,11 +172,11 @@ pub(super) fn configure(
         // Compose lists each link both in `HostConfig` and in the endpoint, so drop the duplicates.
         request.links.retain(|it| !endpoint.links.contains(it));
         endpoint.links.append(&mut request.links);
-        connect(network, &endpoint, settings, annotations)?;
+        connect(network, &endpoint, settings, requested)?;
     }
     networks::update_isolation(&all, settings);
 
-    let mut exposed = Vec::from_iter(
+    let exposed = Vec::from_iter(
         image_ports
             .iter()
             .filter_map(|it| ContainerPort::parse(it).ok()),
@@ -184,7 +186,7 @@ pub(super) fn configure(
     if network_owner(&request.mode).is_some() && !(ports.bindings.is_empty() && links.is_empty()) {
         return Err(ApiError::bad_request(SHARED_IS_EXCLUSIVE));
     }
-    if settings.is_internal && !ports.bindings.is_empty() {
+    if settings.spec.network.is_internal && !ports.bindings.is_empty() {
         warnings.push("no port is published, because all its networks are internal".into());
     } else {
         publish(config, &ports, &labels, settings, &mut warnings)?;
@@ -195,23 +197,16 @@ pub(super) fn configure(
         ));
     }
     for port in ports.exposed.iter().filter(|it| !it.is_udp) {
-        if settings.listening_ports().all(|it| it != port.number) {
-            settings.exposed.push(port.number);
-        }
+        settings.spec.network.expose(port.number);
     }
     let service = settings
         .compose_service(&labels)
         .unwrap_or_else(|| settings.name.clone());
     settings.follow_routes_to(config, &service);
-    exposed.extend(ports.exposed);
-    let spelling = json!({
-        "NetworkMode": request.mode,
-        "Links": links,
-        "PortBindings": ports.spelling,
-        "PublishAllPorts": ports.publishes_all,
-        "ExposedPorts": Vec::from_iter(exposed.iter().map(ToString::to_string)),
-    });
-    annotations.insert(ANNOTATION.into(), spelling.to_string());
+
+    requested.network_mode = Some(request.mode);
+    requested.links = links;
+    requested.ports = ports.requested;
     Ok(warnings)
 }
 
@@ -252,9 +247,7 @@ pub(super) async fn reassign_ports(
     if view.is_enabled || !view.settings.is_retained {
         return Ok(());
     }
-    let body = json!({ "HostConfig": annotation(&view.annotations, ANNOTATION) });
-    let bindings = PortsRequest::parse(&body, &[])?.bindings;
-    let fixed = Vec::from_iter(bindings.into_iter().filter_map(|it| it.host_ports));
+    let fixed = view.requested.ports.fixed_host_ports();
     let is_fixed = |port: u16| fixed.iter().any(|it| it.contains(&port));
     let is_needed = cx.with(|kernel, _| {
         let mut draft = ContainerSettings::clone(&view.settings);
@@ -274,15 +267,11 @@ fn link_text((target, alias): &(String, String)) -> String {
     format!("{target}:{alias}")
 }
 
-fn driver_options_key(network: &str) -> String {
-    format!("driver-options-{network}")
-}
-
 pub(super) fn connect(
     network: &NetworkView,
     endpoint: &EndpointRequest,
     settings: &mut ContainerSettings,
-    annotations: &mut SortedMap<String, String>,
+    requested: &mut RequestedSettings,
 ) -> Result<(), Failure> {
     let name = &network.resource.name;
     if network.key == HOST_NETWORK {
@@ -290,7 +279,7 @@ pub(super) fn connect(
             "the network host is not supported; publish ports"
         )));
     }
-    if !network.admits(settings.project.as_ref()) {
+    if !network.admits(settings.project()) {
         let owner = network.resource.project.as_deref().unwrap_or_default();
         let text = format_args!(
             "network {name} is private to the project {owner}; remove it, or choose another name"
@@ -300,49 +289,56 @@ pub(super) fn connect(
 
     // Search `memberships` directly. The method `membership` would also find the default network that a project gives
     // to a container which has no network yet.
-    if settings
-        .memberships
-        .iter()
-        .any(|it| it.network == network.key)
-    {
+    let memberships = &mut settings.spec.network.memberships;
+    if memberships.iter().any(|it| it.network == network.key) {
         let text = format_args!("endpoint already exists in network {name}");
         return Err(Failure::with_verdict(Verdict::Forbidden, text));
     }
 
-    let spelling = annotation(annotations, ANNOTATION);
-    let mode = spelling["NetworkMode"].as_str().unwrap_or_default();
+    let mode = requested.network_mode.as_deref().unwrap_or_default();
     if network_owner(mode).is_some() {
         return Err(Failure::malformed(format_args!("{SHARED_IS_EXCLUSIVE}")));
     }
     let has_no_network = mode == NO_NETWORK;
-    if !settings.memberships.is_empty() && (has_no_network || network.key == NO_NETWORK) {
+    if !memberships.is_empty() && (has_no_network || network.key == NO_NETWORK) {
         return Err(Failure::malformed(format_args!("{NONE_IS_EXCLUSIVE}")));
     }
 
     network.check_addresses(&endpoint.addresses)?;
-    let membership = NetworkMembership {
-        network: network.key.clone(),
-        aliases: endpoint.aliases.clone(),
-        addresses: endpoint.addresses.clone(),
-        links: endpoint.links.clone(),
-    };
-    if settings.join(&membership.to_string()).is_none() {
+    let membership = membership_of(network, endpoint);
+    if memberships.len() >= NETWORKS_MAX || !membership.is_valid() {
         return Err(Failure::malformed(format_args!(
             "cannot join {name}: too many networks, or invalid or too many aliases, addresses or links"
         )));
     }
 
+    memberships.push(membership);
     if !endpoint.driver_options.is_empty() {
-        let options = Value::from_iter(endpoint.driver_options.clone());
-        annotations.insert(driver_options_key(&network.key), options.to_string());
+        let options = SortedMap::from_iter(endpoint.driver_options.clone());
+        requested
+            .driver_options
+            .insert(network.key.clone(), options);
     }
     Ok(())
+}
+
+fn membership_of(network: &NetworkView, endpoint: &EndpointRequest) -> NetworkMembership {
+    let aliases = endpoint.aliases.iter().map(|it| it.to_ascii_lowercase());
+    let links = endpoint.links.iter();
+    let links =
+        links.map(|(target, alias)| (target.to_ascii_lowercase(), alias.to_ascii_lowercase()));
+    NetworkMembership {
+        network: network.key.clone(),
+        aliases: aliases.collect(),
+        addresses: endpoint.addresses.clone(),
+        links: links.collect(),
+    }
 }
 
 pub(super) fn disconnect(
     network: &NetworkView,
     settings: &mut ContainerSettings,
-    annotations: &mut SortedMap<String, String>,
+    requested: &mut RequestedSettings,
 ) -> Result<(), Failure> {
     if settings.membership(&network.key).is_none() {
         return Err(format!(
@@ -351,16 +347,11 @@ pub(super) fn disconnect(
         )
         .into());
     }
-    settings.memberships.retain(|it| it.network != network.key);
-    annotations.remove(&driver_options_key(&network.key));
-    Ok(())
-}
 
-fn annotation(annotations: &SortedMap<String, String>, key: &str) -> Value {
-    let parsed = annotations
-        .get(key)
-        .and_then(|it| json::parse(it.as_bytes()).ok());
-    parsed.unwrap_or_default()
+    let memberships = &mut settings.spec.network.memberships;
+    memberships.retain(|it| it.network != network.key);
+    requested.driver_options.remove(&network.key);
+    Ok(())
 }
 
 /// Whether the container has its addresses and ports.
@@ -392,39 +383,36 @@ fn virtual_address(config: &Configuration, view: &ContainerView) -> Ipv4Addr {
     } else {
         &view.service
     };
-    let project = view.settings.project.as_ref();
+    let project = view.settings.project();
     match project.and_then(|it| config.get::<ConfinedProject>(it.as_str())) {
         Some(ConfinedProject(block)) => block.address(name),
         None => service_address(name),
     }
 }
 
-/// Returns a JSON array, or `null` for an empty list, which is how Docker's Go code encodes it.
-fn list_or_null(items: Vec<String>) -> Value {
-    if items.is_empty() {
-        Value::Null
-    } else {
-        items.into()
-    }
-}
-
-fn endpoints(config: &Configuration, view: &ContainerView, spelling: &Value) -> Value {
+fn endpoints(config: &Configuration, view: &ContainerView) -> Value {
+    let mode = view.requested.network_mode.as_deref();
     let mut endpoints = json!({});
     for membership in view.settings.joined_networks() {
-        let is_disconnected =
-            membership.network == NO_NETWORK && spelling["NetworkMode"] != NO_NETWORK;
+        let is_disconnected = membership.network == NO_NETWORK && mode != Some(NO_NETWORK);
         if is_disconnected {
             continue;
         }
         let network = NetworkView::of_member(config, &view.settings, &membership.network);
         let address = address(config, view, &membership);
-        let aliases = [&view.settings.aliases[..], &membership.aliases[..]].concat();
+        let aliases = [
+            &view.settings.spec.network.aliases[..],
+            &membership.aliases[..],
+        ]
+        .concat();
+        let links = Vec::from_iter(membership.links.iter().map(link_text));
+        let driver_options = view.requested.driver_options.get(&network.key);
         endpoints[&network.resource.name] = json!({
             "NetworkID": network.id(),
             "Aliases": list_or_null(aliases),
-            "Links": list_or_null(membership.links.iter().map(link_text).collect()),
+            "Links": list_or_null(links),
             "IPAMConfig": ipam_config(&membership.addresses),
-            "DriverOpts": annotation(&view.annotations, &driver_options_key(&network.key)),
+            "DriverOpts": pairs_or_null(driver_options.into_iter().flatten()),
             "IPAddress": address.map(|it| it.to_string()).unwrap_or_default(),
             "IPPrefixLen": address.map_or(0, |_| 32),
             "Gateway": "", "EndpointID": "", "MacAddress": "",
@@ -434,42 +422,40 @@ fn endpoints(config: &Configuration, view: &ContainerView, spelling: &Value) -> 
     endpoints
 }
 
-fn mappings(settings: &ContainerSettings, spelling: &Value) -> Vec<PortMapping> {
-    let texts = json::texts(spelling, "ExposedPorts").unwrap_or_default();
-    let mut ports = Vec::from_iter(texts.iter().filter_map(|it| ContainerPort::parse(it).ok()));
-    ports.extend(settings.listening_ports().map(|number| ContainerPort {
+fn mappings(view: &ContainerView) -> Vec<PortMapping> {
+    let network = &view.settings.spec.network;
+    let mut ports = view.requested.ports.exposed.clone();
+    ports.extend(network.listening_ports().map(|number| ContainerPort {
         number,
         is_udp: false,
     }));
-    ports.extend(settings.udp_ports.iter().map(|&(_, number)| ContainerPort {
-        number,
+    ports.extend(network.udp_ports().map(|it| ContainerPort {
+        number: it.container,
         is_udp: true,
     }));
+
     let mut mappings = Vec::<PortMapping>::new();
     for port in ports {
         if mappings.iter().all(|it| it.port != port) {
-            let pairs = settings.published_pairs(port.is_udp).into_iter();
-            let own = pairs.filter(|(_, inner)| *inner == port.number);
-            let host_ports = own.map(|(outer, _)| outer).collect();
+            let published = network.published(port.is_udp);
+            let own = published.filter(|it| it.container == port.number);
+            let host_ports = own.map(|it| it.node).collect();
             mappings.push(PortMapping { port, host_ports });
         }
     }
     mappings
 }
 
-fn mode(spelling: &Value, endpoints: &Value) -> Value {
+fn mode(view: &ContainerView, endpoints: &Value) -> Value {
     let first = endpoints.as_object().and_then(|it| it.keys().next());
-    let mode = spelling["NetworkMode"]
-        .as_str()
-        .or(first.map(String::as_str));
-    mode.unwrap_or("default").into()
+    let mode = view.requested.network_mode.as_ref().or(first);
+    mode.map_or("default", String::as_str).into()
 }
 
 /// Adds the networks and ports to the answer of `inspect`.
 pub(super) fn describe(config: &Configuration, view: &ContainerView, answer: &mut Value) {
-    let spelling = annotation(&view.annotations, ANNOTATION);
-    let endpoints = endpoints(config, view, &spelling);
-    let mut mappings = mappings(&view.settings, &spelling);
+    let endpoints = endpoints(config, view);
+    let mut mappings = mappings(view);
     for mapping in &mappings {
         answer["Config"]["ExposedPorts"][mapping.port.to_string()] = json!({});
     }
@@ -479,33 +465,31 @@ pub(super) fn describe(config: &Configuration, view: &ContainerView, answer: &mu
         "Gateway": "", "MacAddress": "",
         "Networks": endpoints,
     });
-    let links = json::texts(&spelling, "Links").unwrap_or_default();
-    let links = links.iter().filter_map(|it| it.split_once(':'));
+
+    let requested = &view.requested;
+    let links = requested.links.iter();
     let links = links.map(|(target, alias)| format!("/{target}:/{}/{alias}", view.name));
     mappings.retain(|it| !it.host_ports.is_empty());
     let host = &mut answer["HostConfig"];
-    host["NetworkMode"] = mode(&spelling, &endpoints);
-    host["Links"] = list_or_null(links.collect());
-    host["PublishAllPorts"] = spelling["PublishAllPorts"]
-        .as_bool()
-        .unwrap_or_default()
-        .into();
-    host["PortBindings"] = spelling
-        .get("PortBindings")
-        .cloned()
-        .unwrap_or_else(|| port_map(&mappings));
+    host["NetworkMode"] = mode(view, &endpoints);
+    host["Links"] = list_or_null(Vec::from_iter(links));
+    host["PublishAllPorts"] = requested.ports.publishes_all.into();
+    host["PortBindings"] = if view.settings.is_retained {
+        requested.ports.bindings_json()
+    } else {
+        port_map(&mappings)
+    };
 }
 
 /// Adds the networks and ports to a container's entry in the answer of `list`.
 pub(super) fn summarize(config: &Configuration, view: &ContainerView, entry: &mut Value) {
-    let spelling = annotation(&view.annotations, ANNOTATION);
-    let endpoints = endpoints(config, view, &spelling);
-    let mappings = mappings(&view.settings, &spelling);
+    let endpoints = endpoints(config, view);
+    let mappings = mappings(view);
     entry["Ports"] = port_list(if is_attached(view) {
         &mappings[..]
     } else {
         &[]
     });
-    entry["HostConfig"]["NetworkMode"] = mode(&spelling, &endpoints);
+    entry["HostConfig"]["NetworkMode"] = mode(view, &endpoints);
     entry["NetworkSettings"]["Networks"] = endpoints;
 }

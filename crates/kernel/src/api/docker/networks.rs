@@ -4,7 +4,6 @@ use super::exchange::Exchange;
 use super::networking::{self, find_network, is_visible};
 use crate::security::users::Scope;
 use crate::subsystem::{Failure, TaskContext};
-use crate::workloads::containers::ProjectName;
 use crate::workloads::schedule::inventory::{self, ContainerView};
 use crate::workloads::schedule::lifecycle;
 use crate::workloads::schedule::networks::{self, ContainerNetworkResource, NetworkView};
@@ -19,6 +18,7 @@ use rayos_docker::containers::PROJECT_LABEL;
 use rayos_docker::networks::{EndpointRequest, NetworkRequest, network_defaults};
 use rayos_docker::time::rfc3339;
 use rayos_docker::{ApiError, NetworkRoute, StatusCode, json};
+use rayos_service::project::ProjectName;
 use serde_json::{Value, json};
 
 pub(super) async fn handle(
@@ -261,7 +261,7 @@ async fn delete(
     let has_job = cx.with(|kernel, _| {
         let mut joined = inventory::jobs(kernel)
             .iter()
-            .flat_map(|it| &it.memberships);
+            .flat_map(|it| &it.spec.network.memberships);
         joined.any(|it| it.network == network.key)
     });
     if has_job {
@@ -326,9 +326,9 @@ async fn set_endpoint(
     lifecycle::update(cx, &change, &container, &mut |config, settings, record| {
         match &endpoint {
             Some(endpoint) => {
-                networking::connect(network, endpoint, settings, &mut record.annotations)?
+                networking::connect(network, endpoint, settings, &mut record.requested)?
             }
-            None => networking::disconnect(network, settings, &mut record.annotations)?,
+            None => networking::disconnect(network, settings, &mut record.requested)?,
         }
         networks::update_isolation(&networks::list(config), settings);
         Ok(())

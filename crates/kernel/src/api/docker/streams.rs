@@ -96,7 +96,7 @@ async fn call(
 async fn logs(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
     let view = exchange.find_container(cx, name).await?;
     let query = exchange.query();
-    let encoder = OutputEncoder::for_logs(view.settings.stdio.has_terminal, query)?;
+    let encoder = OutputEncoder::for_logs(view.settings.spec.process.has_terminal, query)?;
     let until_ns = query.time("until")?.map(|it| it.as_nanos());
     let mut request = LogRead::default();
     request.query.tail = query.get("tail").and_then(|it| it.parse().ok());
@@ -163,7 +163,7 @@ async fn attach(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Ap
     }
 
     let query = exchange.query();
-    let has_terminal = view.settings.stdio.has_terminal;
+    let has_terminal = view.settings.spec.process.has_terminal;
     let has_input = query.flag("stdin");
     let replays_log = query.flag("logs");
     let keys = DetachKeys::parse(query.get("detachKeys").unwrap_or_default())?;

@@ -3,7 +3,6 @@
 use super::exchange::Exchange;
 use crate::security::users::Scope;
 use crate::subsystem::{Failure, TaskContext};
-use crate::workloads::containers::ProjectName;
 use crate::workloads::containers::service::record::Labels;
 use crate::workloads::containers::volumes::catalog::{
     self, ANONYMOUS_LABEL, VolumeEntry, VolumeResource,
@@ -22,6 +21,7 @@ use rayos_docker::time::rfc3339;
 use rayos_docker::volumes::{DRIVER, check_driver};
 use rayos_docker::{ApiError, ApiVersion, Filters, StatusCode, UNKNOWN, VolumeRoute};
 use rayos_http::JSON_CONTENT_TYPE;
+use rayos_service::project::ProjectName;
 use serde_json::{Value, json};
 
 /// How many bytes of a volume list are built in one step of the control loop.

@@ -181,8 +181,9 @@ fn final_size(cx: &KernelContext, volume: &DistributedVolume) -> u64 {
         return size_bytes;
     };
     let key = key_of_storage(&volume.name);
-    let limited = inventory::containers(cx).filter(|it| it.settings.disk_bytes.is_some());
-    let mut fixed_volumes = limited.flat_map(|it| it.settings.volume_names());
+    let limited =
+        inventory::containers(cx).filter(|it| it.settings.spec.resources.disk_bytes.is_some());
+    let mut fixed_volumes = limited.flat_map(|it| it.settings.spec.mounts.volume_names());
     if fixed_volumes.any(|it| Some(it.as_str()) == key) {
         return size_bytes;
     }

@@ -6,9 +6,9 @@ use super::Lookup;
 use crate::mesh::gateway::Mesh;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
+use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::volumes::catalog::{VolumeResource, key_of_storage};
-use crate::workloads::containers::{ContainerSettings, ProjectName};
 use crate::workloads::schedule::inventory::{self, ContainerKind};
 use crate::workloads::schedule::usage::{self, DockerServices};
 use alloc::string::String;
@@ -17,6 +17,7 @@ use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource};
 use rayos_monitoring::archive::{Metric, MetricArchive, Source, SubjectKind};
 use rayos_proxy::gateway::routes::MeshRoute;
+use rayos_service::project::ProjectName;
 use rayos_volumes::{BLOCK_BYTES, VolumeCounters, VolumeOwner};
 use rayos_workloads::state::Binding;
 
@@ -98,17 +99,17 @@ impl Owners {
         for name in config.of_kind(ServiceResource::KIND).into_keys() {
             if !self.services.projects.contains_key(name)
                 && let Some(resource) = ServiceResource::get(config, Binding::Cluster, name)
-                && let Ok(spec) = resource.spec(config, Binding::Cluster, name)
+                && let Ok(definition) = resource.definition(config, Binding::Cluster, name)
             {
-                self.add_service(config, name, &spec.settings);
+                self.add_service(config, name, &definition.settings);
             }
         }
     }
 
     fn add_service(&mut self, config: &Configuration, name: &str, settings: &ContainerSettings) {
-        let project = settings.project.as_ref();
+        let project = settings.project();
         self.services.add(name, project.map(ProjectName::as_str));
-        for key in settings.volume_names() {
+        for key in settings.spec.mounts.volume_names() {
             if self.volumes.project(key).is_none() {
                 self.add_volume(key, VolumeResource::of(config, key, project));
             }

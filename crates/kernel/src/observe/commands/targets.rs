@@ -6,7 +6,6 @@ use crate::net::network::Network;
 use crate::observe::Lookup;
 use crate::security::users::Scope;
 use crate::subsystem::*;
-use crate::workloads::containers::ProjectName;
 use crate::workloads::schedule::inventory;
 use crate::workloads::schedule::overview::ClusterOverview;
 use alloc::boxed::Box;
@@ -15,6 +14,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::report::{LazyLines, Report};
+use rayos_service::project::ProjectName;
 use rayos_socket::packet::Endpoint;
 use serde_json::json;
 
@@ -40,7 +40,7 @@ fn list(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     let scope = Scope::of(cx, call.subject);
     // A project that an admin allows to scrape all targets must be able to find them.
     let has_scraper = inventory::settings(cx)
-        .any(|it| it.is_scraper && scope.sees(it.project.as_ref().map(ProjectName::as_str)));
+        .any(|it| it.spec.network.is_scraper && scope.sees(it.project().map(ProjectName::as_str)));
     let visible = replicas
         .iter()
         .filter(|it| has_scraper || scope.sees(Some(it.project.as_str())));

@@ -19,8 +19,8 @@ use rayos_base::sorted::SortedMap;
 use rayos_base::subject::{Subject, UserId};
 use rayos_base::wall_time::WallTime;
 use rayos_config::{Configuration, ResourceError};
+use rayos_service::name::NAME_BYTES_MAX;
 use rayos_ssh::Fingerprint;
-use rayos_workloads::state::NAME_BYTES_MAX;
 
 const INVALID_NAME: &str =
     "a user name has up to 16 lower-case letters, digits, - or _, and starts with a letter";

@@ -7,7 +7,7 @@ use crate::security::users::Scope;
 use crate::storage::Storage;
 use crate::subsystem::*;
 use crate::system::Lookup;
-use crate::workloads::containers::{ProjectCatalog, ProjectName, routes_to, storage_names};
+use crate::workloads::containers::{ProjectCatalog, routes_to, storage_names};
 use crate::workloads::name::Name;
 use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
 use crate::workloads::schedule::overview::ClusterOverview;
@@ -21,6 +21,7 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
 use rayos_base::wall_time::WallTime;
 use rayos_proxy::gateway::MESH_PORT;
+use rayos_service::project::ProjectName;
 use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
 use rayos_workloads::run::RunState;
 
@@ -90,9 +91,9 @@ impl ProjectVolume {
 
 impl ProjectView {
     fn new(cx: &KernelContext, name: &ProjectName) -> Option<Self> {
-        let own = inventory::containers(cx).filter(|it| it.settings.project.as_ref() == Some(name));
+        let own = inventory::containers(cx).filter(|it| it.settings.project() == Some(name));
         let mut containers = Vec::from_iter(own.cloned());
-        if inventory::settings(cx).all(|it| it.project.as_ref() != Some(name)) {
+        if inventory::settings(cx).all(|it| it.project() != Some(name)) {
             return None;
         }
         containers.sort_indirect_by_key(|it| (it.service.clone(), it.number));
@@ -257,11 +258,11 @@ impl ProjectView {
             }
 
             for &host in &hosts {
-                for &port in &settings.ports {
-                    add("tcp", SocketAddr::new(host, port).to_string());
+                for port in settings.spec.network.tcp_ports() {
+                    add("tcp", SocketAddr::new(host, port.node).to_string());
                 }
-                for &(port, _) in settings.udp_ports.iter().filter(|_| host.is_ipv4()) {
-                    add("udp", SocketAddr::new(host, port).to_string());
+                for port in settings.spec.network.udp_ports().filter(|_| host.is_ipv4()) {
+                    add("udp", SocketAddr::new(host, port.node).to_string());
                 }
             }
         }

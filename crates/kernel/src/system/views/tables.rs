@@ -9,7 +9,7 @@ use crate::security::users::Scope;
 use crate::storage::Storage;
 use crate::subsystem::{ActionHandler, Call, Failure, KernelContext, READ_ONLY, TaskContext};
 use crate::system::Lookup;
-use crate::workloads::containers::{Containers, ProjectName};
+use crate::workloads::containers::Containers;
 use crate::workloads::schedule::overview::{ClusterOverview, WorkloadKind};
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -18,6 +18,7 @@ use alloc::vec::Vec;
 use rayos_base::report::{BlockKind, Report, Value};
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
+use rayos_service::project::ProjectName;
 use rayos_volumes::VolumeOwner;
 use rayos_workloads::state::NodeNumber;
 use serde::{Deserialize, Serialize};
@@ -234,7 +235,7 @@ fn add_containers(cx: &KernelContext, rows: &mut Rows) {
     let table = &cx.get::<Containers>().table;
     for row in &mut rows.all {
         let settings = table.get(row.text("name")).map(|it| &it.settings);
-        let project = settings.and_then(|it| it.project.as_ref());
+        let project = settings.and_then(|it| it.project());
         let scheduled = settings.and_then(|it| it.replica.as_ref());
         row.set("project", project.map_or("", ProjectName::as_str).into());
         row.set(

@@ -7,9 +7,8 @@ use super::images::image_name::parse_name;
 use super::images::prefetch::PulledImages;
 use super::images::pull::pull_by_name;
 use super::images::{self, Image, ImageResource, command_task, stem};
-use super::service::settings::ContainerOptions::{All, Changeable};
-use super::service::settings::ContainerSettings;
-use super::service::{RunOptions, ServiceResource, as_strs, check_dependencies, group_options};
+use super::service::settings::{ContainerSettings, NAME_OPTION, option_table};
+use super::service::{ServiceResource, check_dependencies};
 use super::volumes::anonymous;
 use super::wasm::program::{Program, ProgramError};
 use super::{Containers, Lookup};
@@ -18,7 +17,7 @@ use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
@@ -26,12 +25,14 @@ use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
 use rayos_config::Configuration;
 use rayos_fat::files::is_program_file;
+use rayos_service::options::{CommandLine, OptionSet};
 use rayos_workloads::state::Binding;
 
 /// The default memory limit of a user's small module. It suits a Rust program with its 1 MiB stack.
 const USER_MEMORY_BYTES: usize = 3 << 20;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
+const RUN_OPTIONS: Argument = options_of!(NAME_OPTION, option_table(OptionSet::Bound));
 
 pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
@@ -40,9 +41,9 @@ pub(super) const COMMANDS: CommandTable = &[command(
     "IMAGE is a stored image, a .wasm file of ls, or [HOST/]NAME:TAG in a registry. To upload a .wasm file: curl --oauth2-bearer TOKEN -T FILE http://NODE/images/NAME. The program's own arguments follow --. run creates a service that is bound to this node; for the cluster, see help schedule.",
     actions! {
         "list" [] "list containers", READ_ONLY, read_only(list);
-        "run" [required("IMAGE", ArgumentKind::File), options_of!(All.specs())]
+        "run" [required("IMAGE", ArgumentKind::File), RUN_OPTIONS]
             "run a program in a new container", ADMINISTER_FROM_FILE, mutating(|call, cx, _| new_container(call, cx, true));
-        "create" [required("IMAGE", ArgumentKind::File), options_of!(All.specs())]
+        "create" [required("IMAGE", ArgumentKind::File), RUN_OPTIONS]
             "create a container without starting it", ADMINISTER_FROM_FILE, mutating(|call, cx, _| new_container(call, cx, false));
         "show" [NAME] "show the settings of a container", AUDIT, read_only(inspect);
         "start" [NAME] "start a stopped container", ADMINISTER, mutating(|call, cx, _| Operation::Start.run(call, cx));
@@ -50,7 +51,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "restart" [NAME] "stop a container and start it again", ADMINISTER, mutating(|call, cx, _| Operation::Restart.run(call, cx));
         "pause" [NAME] "pause a container's program", ADMINISTER, mutating(pause);
         "resume" [NAME] "resume a paused program", ADMINISTER, mutating(resume);
-        "set" [NAME, options_of!(Changeable.specs())]
+        "set" [NAME, options_of!(option_table(OptionSet::Changeable))]
             "change the limits or the restart policy of a container", ADMINISTER, mutating(limit);
         "delete" [flag("--force"), NAME, any_number_of("NAME", ArgumentKind::Text)]
             "delete containers; --force stops them first", ADMINISTER_TO_FILE, mutating(delete);
@@ -72,7 +73,8 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             container.state.name()
         };
         let settings = &container.settings;
-        let ports = settings.published_ports().collect::<Vec<_>>().join(" ");
+        let ports = settings.spec.network.ports.iter().map(ToString::to_string);
+        let ports = Vec::from_iter(ports).join(" ");
         table.row(cells! {
             settings.name.as_str(),
             settings.image.as_str(),
@@ -117,10 +119,10 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
 
         let name = &settings.name;
         cx.with(|kernel, _| check_dependencies(kernel.config.current(), Binding::Node, &settings))?;
-        let resource = ServiceResource::of_container(&settings, if is_started { 1 } else { 0 })?;
+        let resource = ServiceResource::of_container(&settings, if is_started { 1 } else { 0 });
         let put = |config: &mut Configuration| resource.put(config, Binding::Node, name);
 
-        if !is_started || !settings.dependencies.is_empty() {
+        if !is_started || !settings.spec.lifecycle.dependencies.is_empty() {
             cx.with(|kernel, _| {
                 let table = &kernel.get::<Containers>().table;
                 table.check_name(&settings).and(table.check_pod(&settings))
@@ -221,9 +223,10 @@ pub(crate) async fn limit_to_author(
 ) -> Result<(), Failure> {
     let author = cx.with(|kernel, _| files::owner_for(kernel, subject));
     settings.restrict_imports(author, None);
-    if settings.memory_bytes == 0 && change.has_quota {
+    if settings.memory_bytes().is_none() && change.has_quota {
         let image = defaults::read(cx, settings.digest).await?;
-        settings.memory_bytes = cx.with(|kernel, _| default_memory_of_user(kernel, &image));
+        let bytes = cx.with(|kernel, _| default_memory_of_user(kernel, &image));
+        settings.spec.resources.memory_bytes = Some(bytes as u64);
     }
     Ok(())
 }
@@ -310,11 +313,11 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .value("sha256", Value::Format(format_args!("{digest}")));
 
     let limit_bytes = if container.is_linux() {
-        settings.memory_bytes
+        settings.memory_bytes().unwrap_or(0)
     } else {
         container.reserved_bytes
     };
-    let cpu_limit = match settings.cpu_percent {
+    let cpu_limit = match settings.spec.resources.cpu_percent() {
         Some(percent) => format!("{percent}%"),
         None => "none".into(),
     };
@@ -327,7 +330,7 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .text("cpu_limit", &cpu_limit)
         .value(
             "restart",
-            Value::Format(format_args!("{}", settings.restart)),
+            Value::Format(format_args!("{}", settings.spec.lifecycle.restart)),
         )
         .value("restarts", container.restarts)
         .value(
@@ -336,15 +339,9 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         );
 
     let mut table = report.table("options", columns![option value]);
-    let arguments = settings.to_arguments();
-    for option in group_options(&as_strs(&arguments)) {
-        if option[0] != "--" {
-            table.row(cells! { option[0], option[1..].concat().as_str() });
-        }
-    }
-    if !settings.arguments.is_empty() {
-        let words = rayos_compose::join_words(&settings.arguments);
-        table.row(cells! { "--", words.as_str() });
+    table.row(cells! { "--name", settings.name.as_str() });
+    for (option, value) in settings.spec.list_options() {
+        table.row(cells! { option, value.as_str() });
     }
     Ok(())
 }
@@ -442,7 +439,7 @@ pub(super) async fn wait_for_start(
         let container = kernel.get::<Containers>().table.get(name);
         let is_loading = container.is_some_and(Container::is_awaiting_program);
         let is_mounting = container.is_some_and(|it| {
-            it.starter.is_some() && (it.is_linux() || !it.settings.volumes.is_empty())
+            it.starter.is_some() && (it.is_linux() || !it.settings.spec.mounts.volumes.is_empty())
         });
         (!is_mounting && !is_loading).then_some(())
     })
@@ -492,12 +489,15 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         return Err("this container is a replica; update its service with schedule set".into());
     }
 
-    let is_later =
-        container.state.is_alive() && !container.is_linux() && arguments.contains(&"--memory");
     let mut settings = container.settings.clone();
-    settings.apply_options(arguments, Changeable)?;
-    let limit_of = |bytes: Option<u64>| bytes.unwrap_or(u64::MAX);
-    let is_lowered = limit_of(settings.disk_bytes) < limit_of(container.settings.disk_bytes);
+    let line = CommandLine::split(arguments);
+    settings.spec.apply(&line, OptionSet::Changeable)?;
+
+    let old = &container.settings.spec.resources;
+    let new = &settings.spec.resources;
+    let is_later =
+        container.state.is_alive() && !container.is_linux() && new.memory_bytes != old.memory_bytes;
+    let is_lowered = new.disk_bytes.unwrap_or(u64::MAX) < old.disk_bytes.unwrap_or(u64::MAX);
     if container.is_linux() && is_lowered {
         return Err("the volumes of a Linux container cannot shrink".into());
     }
@@ -507,7 +507,8 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         let resource = ServiceResource::get(config, Binding::Node, &settings.name);
         let mut resource =
             resource.ok_or("cannot change the temporary container of an exec command")?;
-        resource.run.options = RunOptions::new(&settings)?.options;
+        settings.spec.validate()?;
+        resource.spec = settings.spec.clone();
         resource.put(config, Binding::Node, &settings.name);
         Ok(if is_later {
             "the new memory limit takes effect when the container restarts".into()

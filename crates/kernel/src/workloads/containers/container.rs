@@ -16,8 +16,6 @@ use super::network::OutgoingState;
 use super::network::links::ConnectionLinks;
 use super::probe::{ProbeReport, Probes};
 use super::process::attach::AttachedClients;
-use super::service::mounts::VolumeMount;
-use super::service::restart_policy::RestartPolicy;
 use super::service::settings::ContainerSettings;
 use super::status::RunHistory;
 use super::tenants::{RightsSnapshot, TenantLease};
@@ -34,6 +32,8 @@ use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_fabric::containers::EndpointHandle;
 use rayos_oci::{SIGKILL, SIGTERM, signal_exit_code, start_failure_code};
+use rayos_service::lifecycle::RestartPolicy;
+use rayos_service::mounts::VolumeMount;
 use rayos_workloads::run::StopOptions;
 
 /// The initial delay before a restart. It doubles each time that the program ends soon after starting.
@@ -249,7 +249,8 @@ impl Container {
         let has_output = !self.clients.holds_output() && self.maybe_take_output();
 
         // A container limited to less than a whole core pauses after each slice.
-        let percent = self.settings.cpu_percent.unwrap_or(100).min(100);
+        let resources = &self.settings.spec.resources;
+        let percent = resources.cpu_percent().unwrap_or(100).min(100);
         let share = (percent >> halvings).max(1);
         let pause = Duration::from_nanos(elapsed.as_nanos() * (100 - share) / share);
         self.throttled_until = now + pause;
@@ -311,7 +312,7 @@ impl Container {
         self.is_provisional = false;
         self.is_shed = false;
 
-        let should_restart = match self.settings.restart {
+        let should_restart = match self.settings.spec.lifecycle.restart {
             _ if self.state == State::Stopping => false,
             RestartPolicy::Never | RestartPolicy::OnNodeFailure => false,
             RestartPolicy::OnFailure(limit) => {
@@ -349,7 +350,7 @@ impl Container {
         let has_crashed = self.has_run && self.ended_as == Some(State::Failed);
         let retries = self.restarts.saturating_sub(self.restarts_at_start);
         let has_retry = self.state == State::Restarting && retries < STARTUP_RESTARTS_MAX;
-        self.is_linux() && self.settings.project.is_some() && has_crashed && has_retry
+        self.is_linux() && self.settings.spec.project.is_some() && has_crashed && has_retry
     }
 
     /// Returns the limit for linear memory: the container's limit minus what the interpreter itself needs.
@@ -402,7 +403,7 @@ impl Container {
                 self.clients.on_started(1);
                 let probes = match self.program.as_ref().and_then(Program::linux_image) {
                     Some(image) => image.process.probes(&self.settings),
-                    None => self.settings.probes.clone(),
+                    None => self.settings.probes(),
                 };
                 self.probes = Probes::new(now, &probes, self.is_linux());
                 self.outgoing = OutgoingState::default();
@@ -415,7 +416,7 @@ impl Container {
                 // container's service.
                 if self.is_provisional && starter.as_ref().is_some_and(|it| !it.is_closed()) {
                     self.is_discarded = true;
-                    self.settings.restart = RestartPolicy::Never;
+                    self.settings.spec.lifecycle.restart = RestartPolicy::Never;
                 }
                 self.on_program_ended(now, State::Failed, format_args!("{error}"));
                 Err(error)
@@ -431,7 +432,7 @@ impl Container {
         let settings = &self.settings;
         self.links
             .meter
-            .configure(self.tenant(), settings.network_bytes_per_s);
+            .configure(self.tenant(), settings.spec.resources.network_bytes_per_s);
     }
 
     pub fn stop(&mut self, now: Instant) -> Result<(), &'static str> {

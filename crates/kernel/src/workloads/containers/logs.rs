@@ -1,37 +1,29 @@
 //! Connects containers to the logs of their services.
 
-use super::{Container, ContainerSettings, ContainerTable, Containers, Lookup, ProjectName};
+use super::{Container, ContainerSettings, ContainerTable, Containers, Lookup};
 use crate::storage::chunks::Chunks;
 use crate::subsystem::KernelContext;
 use crate::workloads::stdout::log_time_ns;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::quantity::parse_duration;
-use rayos_base::time::{Duration, Instant};
+use rayos_base::time::Instant;
 use rayos_monitoring::logs::{LogRetention, LogSelector, RecordKind, stream_name};
+use rayos_service::project::ProjectName;
 use rayos_workloads::state::Binding;
 
-/// Parses the value of `--log-age`, which is saved in whole seconds.
-pub(super) fn parse_age(text: &str) -> Option<Duration> {
-    let seconds = parse_duration(text)?.as_millis() / 1000;
-    (seconds > 0).then(|| Duration::from_secs(seconds))
-}
-
 impl ContainerSettings {
-    /// Calls `add` for each log option that differs from its default.
-    pub(super) fn log_options(&self, add: &mut dyn FnMut(&str, String)) {
+    pub(crate) fn log_retention(&self) -> LogRetention {
+        let resources = &self.spec.resources;
         let default = LogRetention::default();
-        if self.log.bytes != default.bytes {
-            add("--log-size", format!("{}", self.log.bytes));
-        }
-        if self.log.age != default.age {
-            add("--log-age", format!("{}s", self.log.age.as_millis() / 1000));
+        LogRetention {
+            bytes: resources.log_bytes.unwrap_or(default.bytes),
+            age: resources.log_age.unwrap_or(default.age),
         }
     }
 
     fn log_project(&self) -> &str {
-        self.project.as_ref().map_or("", ProjectName::as_str)
+        self.project().map_or("", ProjectName::as_str)
     }
 
     pub(crate) fn log_stream(&self, binding: Binding) -> String {
@@ -118,10 +110,8 @@ impl Containers {
                 stdout.origin.container = u64::from_le_bytes(cx.random_bytes());
                 cx.is_unsaved = true;
             }
-            stdout.log = Some(
-                self.logs
-                    .open(settings.log_stream(settings.binding()), settings.log),
-            );
+            let stream = settings.log_stream(settings.binding());
+            stdout.log = Some(self.logs.open(stream, settings.log_retention()));
         }
     }
 

@@ -23,7 +23,7 @@
 //!
 //! | folder | subject |
 //! |---|---|
-//! | `service` | what the user asks for: options, Compose files, and their stored form |
+//! | `service` | what the user asks for: definitions of services, Compose files, and their stored form |
 //! | `project` | the names in a project, and what belongs to it |
 //! | `images` | the names of programs, their files, and pulls from registries |
 //! | `wasm` | the WebAssembly runtime |
@@ -66,14 +66,9 @@ pub(super) use self::images::{ImageResource, command_task, configured_digests, i
 pub(crate) use self::network::http_port::{HttpPortResource, add_to_mesh, routes_to};
 pub(super) use self::pods::inherit_mounts;
 pub(crate) use self::project::contents::{ProjectCatalog, ProjectVolume};
-pub(crate) use self::project::{ProjectName, directory_volume, is_directory_volume};
 pub use self::secrets::SECRET_BYTES_MAX;
-pub(crate) use self::service::as_strs;
-pub(crate) use self::service::mounts::{VolumeMount, mount_option};
-pub(crate) use self::service::restart_policy::RestartPolicy;
-pub(crate) use self::service::settings::ContainerOptions;
 pub use self::service::settings::ContainerSettings;
-pub(crate) use self::service::settings::{GRACE_SECONDS_MAX, ScheduledReplica};
+pub(crate) use self::service::settings::ScheduledReplica;
 pub use self::throttle::ProgramUsage;
 pub(crate) use self::volumes::backup::{ProjectParts, pull_secret_key, volume_groups};
 pub(super) use self::volumes::growth::change_local;

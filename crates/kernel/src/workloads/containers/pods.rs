@@ -6,7 +6,6 @@
 
 use super::commands::Operation;
 use super::container::{Container, State};
-use super::service::mounts::VolumeMount;
 use super::service::settings::ContainerSettings;
 use super::{ContainerTable, Containers, Lookup};
 use crate::subsystem::*;
@@ -17,6 +16,7 @@ use rayos_base::metric::Usage;
 use rayos_base::report::Report;
 use rayos_base::sorted::SortedSet;
 use rayos_base::tenant::Tenant;
+use rayos_service::mounts::VolumeMount;
 
 limits! {
     /// The maximum number of containers in a pod. It is enough for a server and its sidecars.
@@ -38,7 +38,8 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 impl ContainerSettings {
     /// Whether this container shares ports and volumes with `other`.
     pub fn shares_with(&self, other: &Self) -> bool {
-        self.owner() == other.owner() || (self.pod.is_some() && self.pod == other.pod)
+        let pod = &self.spec.placement.pod;
+        self.owner() == other.owner() || (pod.is_some() && *pod == other.spec.placement.pod)
     }
 
     /// Returns the reason, if any, why this container cannot share a pod with `other`.
@@ -49,14 +50,13 @@ impl ContainerSettings {
             );
         }
 
-        if self.tenant != other.tenant && other.tenant == Tenant::KERNEL {
-            return Some("has a tenant of its own; leave out --tenant".into());
-        }
-        if self.tenant != other.tenant {
-            return Some(format!(
-                "belongs to tenant {0}; use --tenant {0}",
-                other.tenant
-            ));
+        let tenant = other.spec.security.tenant;
+        if self.spec.security.tenant != tenant {
+            return Some(if tenant == Tenant::KERNEL {
+                "has a tenant of its own; leave out --tenant".into()
+            } else {
+                format!("belongs to tenant {tenant}; use --tenant {tenant}")
+            });
         }
 
         if let Some(port) = self
@@ -67,8 +67,8 @@ impl ContainerSettings {
         }
 
         // The containers of a pod inherit each other's mounts, so volumes and mount points must match one to one.
-        for theirs in &other.volumes {
-            for own in &self.volumes {
+        for theirs in &other.spec.mounts.volumes {
+            for own in &self.spec.mounts.volumes {
                 let is_same_path = own.path == theirs.path;
                 let are_shared = !own.is_private && !theirs.is_private;
                 if are_shared && own.has_source_of(theirs) != is_same_path {
@@ -85,18 +85,18 @@ impl ContainerTable {
     fn pods(&self) -> SortedSet<&str> {
         self.all
             .iter()
-            .filter_map(|it| it.settings.pod.as_deref())
+            .filter_map(|it| it.settings.spec.placement.pod.as_deref())
             .collect()
     }
 
     fn members(&self, pod: &str) -> impl Iterator<Item = &Container> + Clone {
         let own = self.all.iter().filter(|it| it.settings.parent.is_none());
-        own.filter(move |it| it.settings.pod.as_deref() == Some(pod))
+        own.filter(move |it| it.settings.spec.placement.pod.as_deref() == Some(pod))
     }
 
     /// Checks that a new container fits into its pod.
     pub(super) fn check_pod(&self, settings: &ContainerSettings) -> Result<(), Failure> {
-        let (Some(pod), None) = (&settings.pod, &settings.parent) else {
+        let (Some(pod), None) = (&settings.spec.placement.pod, &settings.parent) else {
             return Ok(());
         };
         if self.members(pod).count() >= POD_CONTAINERS_MAX {
@@ -114,14 +114,17 @@ impl ContainerTable {
 
     /// The container's own volumes, followed by those of the other containers in its pod.
     pub(super) fn volumes_of(&self, settings: &ContainerSettings) -> Vec<VolumeMount> {
-        let mut volumes = settings.volumes.clone();
+        let mut volumes = settings.spec.mounts.volumes.clone();
         // A scheduled replica inherits nothing here: the pod's other containers may not be on this node yet, and the
         // planner knows only the volumes that a service names.
         if settings.replica.is_some() {
             return volumes;
         }
-        let members = settings.pod.iter().flat_map(|pod| self.members(pod));
-        inherit_mounts(&mut volumes, members.flat_map(|it| &it.settings.volumes));
+
+        let pod = &settings.spec.placement.pod;
+        let members = pod.iter().flat_map(|pod| self.members(pod));
+        let others = members.flat_map(|it| &it.settings.spec.mounts.volumes);
+        inherit_mounts(&mut volumes, others);
         volumes
     }
 

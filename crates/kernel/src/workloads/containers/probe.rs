@@ -8,19 +8,19 @@
 //!
 //! Invariant: a probe makes one attempt at a time, and each attempt has a result by the time it times out.
 
-use super::ContainerTable;
 use super::container::{Container, InstanceSlot, State};
 use super::network::links::Pipe;
-use super::service::docker_syntax::{parse_go_duration, unquoted};
+use super::{ContainerSettings, ContainerTable};
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::num::NonZeroU32;
 use rayos_base::fixed::Text;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
-use rayos_compose::{join_words, split_words};
 use rayos_http::probe::{HealthThresholds, ProbeError, ProbeExchange, ProbeIo, ServerHealth};
+use rayos_service::health::{self, Health, ProbeAction};
 use rayos_socket::stream::StreamState;
 
 /// How long a program may take to become ready before its rollout fails.
@@ -40,10 +40,6 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const FAILURES: u32 = 3;
 const RECORDS_MAX: usize = 5;
 const RECORD_OUTPUT_BYTES_MAX: usize = 1024;
-/// The most `KEY=VALUE` settings in one probe option. It bounds the time that `ProbeSettings::inherit` takes.
-const SETTINGS_MAX: usize = 16;
-pub(super) const SPAN_MIN: Duration = Duration::from_millis(100);
-pub(super) const SPAN_MAX: Duration = Duration::from_secs(24 * 3600);
 
 pub enum ProbeResult {
     Passed,
@@ -117,8 +113,8 @@ pub struct Probe {
 impl Probes {
     /// Creates the probes of a program that starts now.
     pub fn new(now: Instant, settings: &[ProbeSettings], is_linux: bool) -> Self {
-        let enabled = settings.iter().filter(|it| it.is_enabled());
-        Self(enabled.map(|it| Probe::new(now, it, is_linux)).collect())
+        let probes = settings.iter().map(|it| Probe::new(now, it, is_linux));
+        Self(probes.collect())
     }
 
     /// How long the program may take to become ready.
@@ -163,7 +159,7 @@ impl Probes {
     /// Updates the port probe with `open`, the ports on which a Linux container is listening.
     pub(super) fn on_listening(&mut self, now: Instant, open: &[u16]) {
         for probe in &mut self.0 {
-            let ProbeAction::Listen { ports, is_optional } = &probe.settings.action else {
+            let ProbeMethod::Listen { ports, is_optional } = &probe.settings.method else {
                 continue;
             };
             let is_awaited = |port: &u16| ports.is_empty() || ports.contains(port);
@@ -282,7 +278,7 @@ impl Probe {
 
     fn step(&mut self, now: Instant, begin: &mut BeginAttempt<'_>) -> Option<ProbeReport> {
         if let Some(attempt) = &mut self.attempt {
-            return attempt.poll(now, self.due, &self.settings.action);
+            return attempt.poll(now, self.due, &self.settings.method);
         }
         if now < self.due {
             return None;
@@ -354,7 +350,7 @@ impl ProbeAttempt {
     /// Begins a TCP or HTTP attempt on a new connection.
     pub fn from_pipe(mut pipe: Pipe, now: Instant, settings: &ProbeSettings) -> Self {
         let deadline = now + settings.timeout;
-        let ProbeAction::Http(path) = &settings.action else {
+        let ProbeMethod::Http(path) = &settings.method else {
             return Self::Connection(pipe, ProbeExchange::tcp(deadline));
         };
         let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n");
@@ -363,7 +359,7 @@ impl ProbeAttempt {
         Self::Connection(pipe, exchange)
     }
 
-    fn poll(&mut self, now: Instant, due: Instant, action: &ProbeAction) -> Option<ProbeReport> {
+    fn poll(&mut self, now: Instant, due: Instant, method: &ProbeMethod) -> Option<ProbeReport> {
         let result = match self {
             Self::Program(response) if now >= due && !response.is_ready() => {
                 Err(ProbeError::TimedOut)
@@ -373,9 +369,9 @@ impl ProbeAttempt {
                 return Some(response.try_recv()?.unwrap_or_else(cancelled));
             }
             Self::Connection(pipe, exchange) => {
-                let state = match action {
-                    ProbeAction::Tcp if !pipe.is_accepted() => StreamState::Connecting,
-                    ProbeAction::Http(_) if pipe.is_peer_finished() => StreamState::Closed,
+                let state = match method {
+                    ProbeMethod::Tcp if !pipe.is_accepted() => StreamState::Connecting,
+                    ProbeMethod::Http(_) if pipe.is_peer_finished() => StreamState::Closed,
                     _ => StreamState::Open,
                 };
                 exchange.poll(now, state, pipe)?
@@ -417,7 +413,7 @@ named_enum! {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ProbeAction {
+pub enum ProbeMethod {
     /// Passes if a connection is accepted.
     Tcp,
     /// Passes if a GET of this path returns 2xx or 3xx.
@@ -426,22 +422,14 @@ pub enum ProbeAction {
     Exec(Vec<String>),
     /// Passes if the container listens on one of `ports`, or on any port if `ports` is empty. An optional probe also
     /// passes after `OPTIONAL_PORT_TIMEOUT`, so it only delays readiness.
-    Listen {
-        ports: Vec<u16>,
-        is_optional: bool,
-    },
-    /// The command of the image's health check, if it has one.
-    Inherited,
-    Disabled,
+    Listen { ports: Vec<u16>, is_optional: bool },
 }
 
+/// A probe that is turned on, with the defaults of its kind filled in.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProbeSettings {
     pub kind: ProbeKind,
-    /// The probe as the value of its option, such as `/ping,period=5s`. Docker's `--health-*` options are merged into
-    /// it.
-    pub text: String,
-    pub action: ProbeAction,
+    pub method: ProbeMethod,
     /// The container port to probe. `None` selects the container's first port.
     pub port: Option<u16>,
     pub delay: Duration,
@@ -453,102 +441,65 @@ pub struct ProbeSettings {
     start_interval: Option<Duration>,
 }
 
-/// Splits the value of a probe option, such as `tcp,period=5s`, into its action and its settings.
-fn split_parts(text: &str) -> impl Iterator<Item = &str> {
-    text.split(unquoted(|it| it == ','))
-}
-
-/// Returns the value of a probe option, `exec:ARGUMENTS`, that runs `command`.
-pub(super) fn exec_text(command: &[String]) -> String {
-    format!("exec:{}", join_words(command))
-}
-
 impl ProbeSettings {
-    pub(super) const fn new(kind: ProbeKind, action: ProbeAction) -> Self {
+    /// Returns the probes of `health` that are turned on.
+    pub(super) fn all(health: &Health) -> Vec<Self> {
+        let probes = [
+            (ProbeKind::Startup, &health.startup),
+            (ProbeKind::Liveness, &health.liveness),
+            (ProbeKind::Readiness, &health.readiness),
+            (ProbeKind::Health, &health.check),
+        ];
+        probes
+            .into_iter()
+            .filter_map(|(kind, probe)| Self::resolve(kind, probe.as_ref()?))
+            .collect()
+    }
+
+    pub(super) fn port_probe(ports: Vec<u16>, is_optional: bool) -> Self {
+        let method = ProbeMethod::Listen { ports, is_optional };
+        Self::new(ProbeKind::Port, method, &health::Probe::default())
+    }
+
+    /// Returns `None` if the probe is turned off, or has no action.
+    fn resolve(kind: ProbeKind, probe: &health::Probe) -> Option<Self> {
+        let method = match &probe.action {
+            ProbeAction::Inherited | ProbeAction::Disabled => return None,
+            ProbeAction::Tcp => ProbeMethod::Tcp,
+            ProbeAction::Http(path) => ProbeMethod::Http(path.clone()),
+            ProbeAction::Exec(command) => ProbeMethod::Exec(command.clone()),
+        };
+        Some(Self::new(kind, method, probe))
+    }
+
+    fn new(kind: ProbeKind, method: ProbeMethod, given: &health::Probe) -> Self {
         let (period, timeout) = match kind {
             ProbeKind::Health => (HEALTH_PERIOD, HEALTH_TIMEOUT),
             _ => (PERIOD, TIMEOUT),
         };
         Self {
             kind,
-            text: String::new(),
-            action,
-            port: None,
-            delay: Duration::ZERO,
-            period,
-            timeout,
-            failure_threshold: FAILURES,
-            start_period: Duration::ZERO,
-            start_interval: None,
+            method,
+            port: given.port,
+            delay: given.delay.unwrap_or(Duration::ZERO),
+            period: given.period.unwrap_or(period),
+            timeout: given.timeout.unwrap_or(timeout),
+            failure_threshold: given.failures.map_or(FAILURES, NonZeroU32::get),
+            start_period: given.start_period.unwrap_or(Duration::ZERO),
+            start_interval: given.start_interval,
         }
-    }
-
-    pub fn parse(kind: ProbeKind, text: &str) -> Option<Self> {
-        if split_parts(text).skip(1).count() > SETTINGS_MAX {
-            return None;
-        }
-
-        let is_health = kind == ProbeKind::Health;
-        let mut parts = split_parts(text);
-        let action = match parts.next()? {
-            "image" if is_health => ProbeAction::Inherited,
-            "none" if is_health => ProbeAction::Disabled,
-            "tcp" => ProbeAction::Tcp,
-            path if path.starts_with('/') && !path.contains(char::is_whitespace) => {
-                ProbeAction::Http(path.into())
-            }
-            other => ProbeAction::Exec(split_words(other.strip_prefix("exec:")?).ok()?),
-        };
-
-        let mut settings = Self::new(kind, action);
-        settings.text = text.into();
-        for part in parts {
-            let (key, value) = part.split_once('=')?;
-            let span = |min| parse_go_duration(value).filter(|it| (min..=SPAN_MAX).contains(it));
-            match key {
-                "port" => settings.port = Some(value.parse().ok()?),
-                "delay" => settings.delay = span(Duration::ZERO)?,
-                "period" => settings.period = span(SPAN_MIN)?,
-                "timeout" => settings.timeout = span(SPAN_MIN)?,
-                "start-period" if is_health => settings.start_period = span(Duration::ZERO)?,
-                "start-interval" if is_health => settings.start_interval = Some(span(SPAN_MIN)?),
-                "failures" => {
-                    settings.failure_threshold = value.parse().ok().filter(|it| *it > 0)?
-                }
-                _ => return None,
-            }
-        }
-        Some(settings)
-    }
-
-    /// Returns this probe with the action and the settings that it does not specify taken from `base`.
-    pub(super) fn inherit(&self, base: &Self) -> Option<Self> {
-        let mut inherited = split_parts(&base.text);
-        let base_action = inherited.next()?;
-        let mut own = split_parts(&self.text);
-        let mut action = own.next()?;
-        if self.action == ProbeAction::Inherited {
-            action = base_action;
-        }
-        let own = Vec::from_iter(own);
-        let mut parts = Vec::from([action]);
-        for setting in inherited {
-            let key = setting.split_inclusive('=').next()?;
-            if !own.iter().any(|it| it.starts_with(key)) {
-                parts.push(setting);
-            }
-        }
-        parts.extend(own);
-        Self::parse(self.kind, &parts.join(","))
-    }
-
-    pub(super) const fn is_enabled(&self) -> bool {
-        !matches!(self.action, ProbeAction::Inherited | ProbeAction::Disabled)
     }
 
     /// Returns the index, among the container's listening `ports`, of the port that the probe connects to.
-    pub fn listener_index(&self, mut ports: impl Iterator<Item = u16>) -> Option<usize> {
+    fn listener_index(&self, mut ports: impl Iterator<Item = u16>) -> Option<usize> {
         ports.position(|port| self.port.is_none_or(|wanted| wanted == port))
+    }
+}
+
+impl ContainerSettings {
+    /// Returns the probes of a WebAssembly program. Those of a Linux container also depend on its image.
+    pub(super) fn probes(&self) -> Vec<ProbeSettings> {
+        ProbeSettings::all(&self.spec.health)
     }
 }
 
@@ -602,8 +553,8 @@ impl ContainerTable {
 impl Container {
     /// Whether the container's options define a health check. A check that only the image defines does not count.
     pub fn has_own_health_check(&self) -> bool {
-        let mut probes = self.settings.probes.iter();
-        probes.any(|it| it.kind == ProbeKind::Health && it.is_enabled())
+        let check = self.settings.spec.health.check.as_ref();
+        check.is_some_and(health::Probe::is_enabled)
     }
 
     fn probe_report(&self) -> ProbeReport {
@@ -623,7 +574,7 @@ impl Container {
 
     fn step_probes(&mut self, now: Instant, added: &mut Vec<Self>) -> u64 {
         self.probes.step(now, &mut |probe| {
-            let ProbeAction::Exec(arguments) = &probe.action else {
+            let ProbeMethod::Exec(arguments) = &probe.method else {
                 let listener = probe.listener_index(self.settings.listening_ports())?;
                 let pipe = self.links.connect(listener, None)?;
                 return Some(ProbeAttempt::from_pipe(pipe, now, probe));
@@ -652,13 +603,16 @@ impl Container {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rayos_service::TextForm;
 
     fn at(seconds: u64) -> Instant {
         Instant::ZERO + Duration::from_secs(seconds)
     }
 
     fn probes(kind: ProbeKind, text: &str) -> Probes {
-        Probes::new(at(0), &[ProbeSettings::parse(kind, text).unwrap()], false)
+        let probe = health::Probe::parse_text(text).unwrap();
+        let settings = ProbeSettings::resolve(kind, &probe).unwrap();
+        Probes::new(at(0), &[settings], false)
     }
 
     /// Simulates a program that answers every probe with `response` during the given range of seconds.
@@ -747,10 +701,8 @@ mod tests {
     #[test]
     fn a_port_probe_makes_no_attempts_and_gives_up_only_if_it_is_optional() {
         for is_optional in [false, true] {
-            let ports = Vec::from([80, 443]);
-            let action = ProbeAction::Listen { ports, is_optional };
-            let mut probes =
-                Probes::new(at(0), &[ProbeSettings::new(ProbeKind::Port, action)], true);
+            let settings = ProbeSettings::port_probe(Vec::from([80, 443]), is_optional);
+            let mut probes = Probes::new(at(0), &[settings], true);
             assert_eq!(probes.next_deadline(), None);
             probes.on_listening(at(119), &[81]);
             assert!(!probes.is_ready());

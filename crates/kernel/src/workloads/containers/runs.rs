@@ -5,10 +5,10 @@
 
 use super::ContainerTable;
 use super::container::State;
-use super::service::restart_policy::RestartPolicy;
 use alloc::string::String;
 use rayos_base::fixed::Text;
 use rayos_base::sort::IndirectSort;
+use rayos_service::lifecycle::RestartPolicy;
 use rayos_workloads::state::Binding;
 
 /// The most bytes of exit reasons that are saved in total, because they share disk space with the configuration.
@@ -47,7 +47,7 @@ impl ContainerTable {
             let (state, reason) = match State::parse(state) {
                 Some(state) if !state.is_alive() => (state, reason.as_str()),
                 _ if !container.is_enabled => (State::Stopped, "stopped"),
-                _ if container.settings.restart != RestartPolicy::Never => continue,
+                _ if container.settings.spec.lifecycle.restart != RestartPolicy::Never => continue,
                 _ => (State::Stopped, "the node was restarted"),
             };
             container.state = state;

@@ -6,8 +6,6 @@
 
 use super::Lookup;
 use super::images::{ImageResource, command_task};
-use super::project::ProjectName;
-use super::service::mounts::is_subpath;
 use super::service::resource::remove_everywhere;
 use super::service::{all_containers, all_services};
 use super::wasm::program::ProgramError;
@@ -21,11 +19,12 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 use rayos_base::metric::Usage;
 use rayos_base::report::Report;
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Base64Bytes, Claim, Configuration, Kind, Resource, ResourceError};
+use rayos_service::mounts::SecretMount;
+use rayos_service::project::ProjectName;
 use rayos_wasi::{InodeContent, InodeId, WasiContext};
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +35,6 @@ limits! {
 
 /// Maximum size of a secret. It is large enough for a 4096-bit RSA key in PEM format.
 pub const SECRET_BYTES_MAX: usize = 4096;
-const FILE_NAME_BYTES_MAX: usize = 255;
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
@@ -60,42 +58,6 @@ impl Resource for Secret {
 
     fn claims(&self) -> Vec<Claim> {
         [Claim::new("secrets", CONTAINER_SECRETS_MAX, 1)].into()
-    }
-}
-
-/// A secret, and the name of its file in `/run/secrets`, or an absolute path.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SecretMount {
-    pub name: Name,
-    pub file: String,
-}
-
-impl SecretMount {
-    /// Parses `NAME[:FILE]`.
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        let (name, file) = text.split_once(':').unwrap_or((text, text));
-        let is_file_name = |it: &str| is_subpath(it) && !it.contains('/');
-        let short = file
-            .strip_prefix("/run/secrets/")
-            .filter(|it| is_file_name(it));
-        let file = short.unwrap_or(file);
-        let is_valid = is_file_name(file) || file.strip_prefix('/').is_some_and(is_subpath);
-        if !is_valid || file.len() > FILE_NAME_BYTES_MAX {
-            return None;
-        }
-        Some(Self {
-            name: name::parse(name)?,
-            file: file.into(),
-        })
-    }
-}
-
-impl fmt::Display for SecretMount {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.file == self.name.as_str() {
-            return f.write_str(&self.file);
-        }
-        write!(f, "{}:{}", self.name, self.file)
     }
 }
 
@@ -160,7 +122,7 @@ fn users(config: &Configuration) -> SortedMap<String, Vec<(&'static str, Name)>>
         .map(|it| ("container", it));
     let mut users = SortedMap::<String, Vec<_>>::new();
     for (kind, user) in containers.chain(all_services(config).map(|it| ("service", it))) {
-        for secret in &user.secrets {
+        for secret in &user.spec.mounts.secrets {
             users
                 .entry(secret.name.as_str().into())
                 .or_default()
@@ -256,7 +218,7 @@ fn create(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRes
 
 fn visible_services(config: &Configuration, scope: &Scope) -> Vec<String> {
     let own = all_services(config).filter(|service| {
-        let project = service.project.as_ref();
+        let project = service.project();
         scope.sees(project.map(ProjectName::as_str))
     });
     own.map(|it| String::from(it.name.as_str())).collect()

@@ -117,7 +117,7 @@ impl Container {
             text += "; it restarts";
         }
         let mut event = TimelineEvent::new(kind, settings.service().as_str(), text);
-        event.project = settings.project.as_ref().map(ToString::to_string);
+        event.project = settings.project().map(ToString::to_string);
         Some(event)
     }
 

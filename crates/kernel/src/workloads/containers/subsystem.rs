@@ -64,10 +64,8 @@ impl Containers {
                 if container.program.is_none() && !self.programs.contains(&settings.digest) {
                     Some(("image", settings.image.as_str()))
                 } else {
-                    let secret = settings
-                        .secrets
-                        .iter()
-                        .find(|it| !config.contains::<Secret>(&it.name));
+                    let mut secrets = settings.spec.mounts.secrets.iter();
+                    let secret = secrets.find(|it| !config.contains::<Secret>(&it.name));
                     secret.map(|it| ("secret", it.name.as_str()))
                 };
 
@@ -151,7 +149,7 @@ impl Containers {
         let is_linux = program.linux_image().is_some();
         settings.check_image_kind(is_linux).map_err(|it| it.text)?;
         container.reserved_bytes = match program.linux_image() {
-            None if settings.is_handler && settings.stdio.is_interactive => {
+            None if settings.spec.process.is_handler && settings.spec.process.is_interactive => {
                 return Err(
                     "the input of a --handler is its request; leave out --interactive".into(),
                 );
@@ -160,7 +158,7 @@ impl Containers {
                 settings.memory_limit(min_bytes, shape.default_memory_bytes().unwrap_or(0), free)?
             }
             Some(_) if settings.parent.is_some() => 0,
-            Some(_) if (1..min_bytes).contains(&settings.memory_bytes) => {
+            Some(_) if settings.memory_bytes().is_some_and(|it| it < min_bytes) => {
                 return Err(format!(
                     "a Linux container needs at least {} MiB; raise --memory",
                     min_bytes >> 20
@@ -353,9 +351,9 @@ impl SliceScheduler {
             return;
         }
         let needs_short = |it: &Container| {
-            it.lacks_volume
-                || (it.settings.cpu_percent.is_some_and(|percent| percent < 100)
-                    && matches!(it.instance, InstanceSlot::OnWorker(_)))
+            let percent = it.settings.spec.resources.cpu_percent();
+            let is_limited = percent.is_some_and(|percent| percent < 100);
+            it.lacks_volume || (is_limited && matches!(it.instance, InstanceSlot::OnWorker(_)))
         };
         if is_throttled || cx.jobs.pending_count() > 1 || all.iter().any(needs_short) {
             self.contended_until = cx.now() + CONTENTION_HOLD;
@@ -426,7 +424,7 @@ fn instance(
         Vec::new()
     };
     let settings = &container.settings;
-    environment.extend(settings.variables());
+    environment.extend_from_slice(&settings.spec.process.environment);
 
     let ports = settings.listening_ports().count();
     if ports > 0 && !container.is_linux() {
@@ -434,12 +432,12 @@ fn instance(
     }
 
     let mut arguments = Vec::from([settings.owner().to_string()]);
-    arguments.extend(settings.arguments.iter().cloned());
+    arguments.extend(settings.spec.process.arguments.iter().cloned());
     let mut wasi = WasiContext::new(WasiConfig {
         arguments,
         environment,
         ports,
-        file_bytes: if settings.disk_bytes == Some(0) {
+        file_bytes: if settings.spec.resources.disk_bytes == Some(0) {
             0
         } else {
             FILE_BYTES
@@ -451,11 +449,12 @@ fn instance(
     });
 
     wasi.connections.ports = settings.listening_ports().collect();
-    wasi.is_input_open = settings.stdio.is_interactive;
+    wasi.is_input_open = settings.spec.process.is_interactive;
     wasi.store = container.store_access();
-    secrets::inject(cx.config.current(), &settings.secrets, &mut wasi)?;
+    let mounts = &settings.spec.mounts;
+    secrets::inject(cx.config.current(), &mounts.secrets, &mut wasi)?;
 
-    let instance = if settings.is_handler {
+    let instance = if settings.spec.process.is_handler {
         program.instantiate_http_handler(wasi, container.memory_bytes_max())
     } else {
         program.instantiate(wasi, container.memory_bytes_max())

@@ -36,17 +36,18 @@ impl Container {
         self.lease
             .as_deref()
             .copied()
-            .unwrap_or(self.settings.tenant)
+            .unwrap_or(self.settings.spec.security.tenant)
     }
 
     fn needs(&self) -> CapabilitySet {
+        let network = &self.settings.spec.network;
         let mut needs = CapabilitySet::NONE;
         if self.settings.listening_ports().next().is_some()
-            || !self.settings.udp_ports.is_empty()
-            || !self.settings.destinations.is_empty()
-            || self.settings.network.is_some()
-            || self.settings.project.is_some()
-            || !self.settings.memberships.is_empty()
+            || network.udp_ports().next().is_some()
+            || !network.destinations.is_empty()
+            || network.virtual_network.is_some()
+            || self.settings.project().is_some()
+            || !network.memberships.is_empty()
             || self.settings.needs_credential()
             || self.is_linux()
         {
@@ -61,14 +62,9 @@ impl Container {
     pub fn check_rights(&mut self, cx: &mut KernelContext) -> Result<(), ProgramError> {
         self.checked = Some(self.rights(cx));
         let settings = &self.settings;
-        let udp_ports = settings.udp_ports.iter().map(|(port, _)| port);
-        for port in settings
-            .ports
-            .iter()
-            .chain(&settings.mesh_port)
-            .chain(udp_ports)
-        {
-            let held = self.check_capability(cx, Capability::Net, Some(*port));
+        let published = settings.spec.network.ports.iter().map(|it| it.node);
+        for port in published.chain(settings.mesh_port) {
+            let held = self.check_capability(cx, Capability::Net, Some(port));
             held.map_err(|why| format!("port {port}: {why}"))?;
         }
         for name in self.volumes.iter().map(|it| &it.volume) {
@@ -83,7 +79,7 @@ impl Container {
                 self.check_policy(cx, verb, Object::new(ObjectClass::File, &folder))?;
             }
         }
-        for secret in &settings.secrets {
+        for secret in &settings.spec.mounts.secrets {
             self.check_policy(cx, Verb::Read, Object::new(ObjectClass::Key, &secret.name))?;
         }
         Ok(())
@@ -124,7 +120,7 @@ impl Container {
         let mut quotas = cx.handlers.quotas(self.tenant());
         let quota = quotas.find(|it| it.resource == Resource::BlockSpace);
         let quota_bytes = quota.and_then(|it| it.limit).unwrap_or(u64::MAX);
-        let own_bytes = self.settings.disk_bytes.unwrap_or(u64::MAX);
+        let own_bytes = self.settings.spec.resources.disk_bytes.unwrap_or(u64::MAX);
         quota_bytes.min(own_bytes) as usize
     }
 

@@ -4,11 +4,12 @@
 
 use super::container::{Container, InstanceSlot, State};
 use super::wasm::program::ProgramError;
-use super::{ContainerTable, Containers, RestartPolicy, commands, images};
+use super::{ContainerTable, Containers, commands, images};
 use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
 use crate::workloads::name::Name;
 use rayos_base::failure::Failure;
 use rayos_base::time::{Duration, Instant};
+use rayos_service::lifecycle::RestartPolicy;
 
 #[derive(Default)]
 pub struct ContainerThrottle {
@@ -79,7 +80,7 @@ impl ContainerTable {
             is_paused: it.state == State::Paused,
             is_scheduled: it.settings.is_scheduled(),
             has_restart_policy: matches!(
-                it.settings.restart,
+                it.settings.spec.lifecycle.restart,
                 RestartPolicy::OnFailure(_) | RestartPolicy::Always
             ),
         })

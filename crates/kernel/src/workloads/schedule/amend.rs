@@ -8,16 +8,18 @@ use super::lifecycle::{self, LifecycleError};
 use crate::storage::commands::files::owner_for;
 use crate::subsystem::*;
 use crate::workloads::containers::images::defaults;
-use crate::workloads::containers::service::{ServiceResource, ServiceSpec, group_options};
+use crate::workloads::containers::service::settings::take_options;
+use crate::workloads::containers::service::{REPLICAS_OPTION, ServiceDefinition, ServiceResource};
 use crate::workloads::containers::volumes::anonymous::mount_or_warn;
-use crate::workloads::containers::{as_strs, command_task};
+use crate::workloads::containers::{ContainerSettings, command_task};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::report::Report;
-use rayos_base::sort::IndirectSort;
+use rayos_service::ServiceSpec;
+use rayos_service::options::{CommandLine, OptionSet};
 use rayos_workloads::run::StopOptions;
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
@@ -30,8 +32,8 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-const IMAGE: &[OptionSpec<()>] = choices! { _it, word;
-    "--image IMAGE" "the new program", "an image" => (!word.is_empty()).then_some(())?;
+const IMAGE: &[OptionSpec<Option<String>>] = choices! { it, word;
+    "--image IMAGE" "the new program", "an image" => *it = Some((!word.is_empty()).then_some(word)?.into());
 };
 
 fn set_options() -> Vec<OptionSpec<()>> {
@@ -39,17 +41,17 @@ fn set_options() -> Vec<OptionSpec<()>> {
     IMAGE.iter().map(OptionSpec::erased).chain(others).collect()
 }
 
-/// Returns the service that a command names, and its options as they would be typed.
-fn current(call: &Call, cx: &KernelContext) -> Result<(ServiceSpec, Vec<String>), Failure> {
+/// Returns the service that a command names, and its specification as it is stored, without the image's defaults.
+fn current(call: &Call, cx: &KernelContext) -> Result<(ServiceDefinition, ServiceSpec), Failure> {
     let name = call.arguments[0];
     let config = cx.config.current();
     let binding = binding_of(call, cx);
     let resource = ServiceResource::get(config, binding, name).ok_or(NO_SERVICE)?;
-    let spec = resource.spec(config, binding, name)?;
-    if spec.needs.is_machine() {
+    let definition = resource.definition(config, binding, name)?;
+    if definition.needs.is_machine() {
         return Err("the service runs virtual machines; see config export and schedule vm".into());
     }
-    Ok((spec, resource.container_words(name)?))
+    Ok((definition, resource.spec))
 }
 
 /// Returns a warning if the service's last update was rolled back automatically. The configuration then still has the
@@ -65,17 +67,6 @@ fn rollback_warning(name: &str, cx: &KernelContext) -> Option<String> {
     ))
 }
 
-/// Returns the key by which a new option replaces an old one: the option's name, and for `--env`, `--sysctl` and
-/// `--ulimit` also the name of the variable.
-fn key<'t>(option: &[&'t str]) -> (&'t str, Option<&'t str>) {
-    match *option {
-        [name @ ("--env" | "--sysctl" | "--ulimit"), variable] => {
-            (name, variable.split('=').next())
-        }
-        _ => (option[0], None),
-    }
-}
-
 fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     if changes.is_empty() {
         return Err(call.missing_argument(1));
@@ -83,38 +74,38 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     let own = changes.split(|it| *it == "--").next().unwrap_or_default();
     parse_options(own, &[&set_options()], &mut ())?;
 
-    let (old, words) = current(call, cx)?;
-    let words = as_strs(&words);
-    let mut changes = group_options(changes);
-    let image_option = changes.iter().rfind(|it| it[0] == "--image");
-    let image = image_option.map(|it| it[1]);
-    changes.retain(|it| it[0] != "--image");
+    let mut line = CommandLine::split(changes);
+    let mut image = None;
+    let mut replicas = None;
+    take_options(&mut line, IMAGE, &mut image)?;
+    take_options(&mut line, REPLICAS_OPTION, &mut replicas)?;
 
-    let mut merged = group_options(&words);
-    merged.retain(|old| changes.iter().all(|new| key(new) != key(old)));
-    merged.extend(changes);
-    merged.sort_indirect_by_key(|it| it[0] == "--");
-
+    let (old, mut spec) = current(call, cx)?;
+    spec.amend(&line, OptionSet::Scheduled)?;
+    let settings = ContainerSettings {
+        name: old.settings.name.clone(),
+        image: image.as_ref().unwrap_or(&old.settings.image).clone(),
+        spec,
+        ..ContainerSettings::default()
+    };
     let binding = old.needs.binding;
-    let mut spec = ServiceSpec::parse(
-        binding,
-        image.unwrap_or(&old.settings.image),
-        &merged.concat(),
-    )?;
+    let mut definition = ServiceDefinition::new(binding, settings)?;
+    definition.replicas = replicas;
     if old.is_exec_job() {
         return Err("change a job with --exec by cron create".into());
     } else if let Some(job) = old.job.clone() {
-        spec.become_job(job)?;
+        definition.become_job(job)?;
     }
 
     if image.is_some() {
-        return deploy(call, cx, spec);
+        return deploy(call, cx, definition);
     }
 
     let change = ConfigChange::by_caller(call, cx);
     // Keep the digest, because the image's tag may have moved since the service was deployed.
-    spec.settings.digest = old.settings.digest;
-    spec.settings
+    definition.settings.digest = old.settings.digest;
+    definition
+        .settings
         .restrict_imports(owner_for(cx, call.subject), Some(&old.settings));
     let warning = rollback_warning(call.arguments[0], cx);
 
@@ -123,17 +114,18 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
             cx.print_line(format_args!("{warning}"));
         }
         // A new `--volume` replaces all mounts, so the image's anonymous volumes must be added again.
-        if spec.settings.project.is_some() {
-            let image = defaults::read(&mut cx, spec.settings.digest).await?;
-            mount_or_warn(&mut cx, &mut spec, &image)?;
+        if definition.settings.project().is_some() {
+            let image = defaults::read(&mut cx, definition.settings.digest).await?;
+            mount_or_warn(&mut cx, &mut definition, &image)?;
         }
+        cx.with(|kernel, _| definition.adopt_image_defaults(kernel.config.current()));
 
-        if spec.has_distributed_volumes() {
+        if definition.has_distributed_volumes() {
             ensure_diststore(&mut cx).await?;
         }
 
         commit(&mut cx, &change, binding, &mut |config, state| {
-            revise_and_describe(config, state, &spec)
+            revise_and_describe(config, state, &definition)
         })
         .await
     })
@@ -168,14 +160,16 @@ fn restart(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
 }
 
 fn options(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (spec, words) = current(call, cx)?;
+    let (definition, spec) = current(call, cx)?;
+    let mut options = spec.list_options();
+    // The program's arguments stay last, as on a command line.
+    let end = options.iter().take_while(|it| it.0 != "--").count();
+    options.insert(end, ("--name", definition.settings.name.as_str().into()));
+
     let mut table = report.table("options", columns![option value]);
-    table.row(cells! { "--image", spec.settings.image.as_str() });
-    for option in group_options(&as_strs(&words))
-        .into_iter()
-        .filter(|it| **it != ["--"])
-    {
-        table.row(cells! { option[0], option[1..].join(" ").as_str() });
+    table.row(cells! { "--image", definition.settings.image.as_str() });
+    for (option, value) in options {
+        table.row(cells! { option, value.as_str() });
     }
     if let Some(warning) = rollback_warning(call.arguments[0], cx) {
         report.text("").line(warning.as_str());

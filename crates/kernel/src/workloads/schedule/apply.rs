@@ -17,10 +17,9 @@ use crate::security::users::Scope;
 use crate::subsystem::*;
 use crate::workloads::containers::linux::replication::wait_for_copies;
 use crate::workloads::containers::service::compose::{ComposeProject, ComposeService};
-use crate::workloads::containers::service::{ServiceResource, ServiceSpec, settings_of};
+use crate::workloads::containers::service::{ServiceDefinition, ServiceResource, settings_of};
 use crate::workloads::containers::{
-    ContainerState, Containers, ProjectName, PulledImages, RestartPolicy, confirm,
-    directory_volume, image_task, inherit_mounts, secrets,
+    ContainerState, Containers, PulledImages, confirm, image_task, inherit_mounts, secrets,
 };
 use alloc::boxed::Box;
 use alloc::format;
@@ -30,6 +29,8 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_config::Configuration;
+use rayos_service::lifecycle::RestartPolicy;
+use rayos_service::project::{ProjectName, directory_volume};
 use rayos_workloads::SERVICE_OPTIONS_BYTES_MAX;
 use rayos_workloads::progress::{RolloutProgress, rollout_progress};
 use rayos_workloads::state::{Binding, DesiredEntry, ScheduleState};
@@ -109,7 +110,7 @@ struct ProjectUpdate {
     binding: Binding,
     change: ConfigChange,
     /// The file's services, each after the services that it depends on.
-    services: Vec<ServiceSpec>,
+    services: Vec<ServiceDefinition>,
     /// The images with `pull_policy: always`.
     always_pulled: Vec<String>,
     secrets: SortedMap<String, Vec<u8>>,
@@ -144,21 +145,23 @@ impl ProjectUpdate {
         let mut services = Vec::new();
         for ComposeService {
             settings,
-            deploy,
+            replicas,
             anonymous_mounts,
             job,
             ..
         } in project.services
         {
             let name = settings.name.clone();
-            let spec = ServiceSpec::new(binding, settings, &deploy);
-            let mut spec = spec.map_err(|why| format!("service {name}: {}", why.text))?;
-            spec.anonymous_mounts = anonymous_mounts;
+            let service = ServiceDefinition::new(binding, settings);
+            let mut service = service.map_err(|why| format!("service {name}: {}", why.text))?;
+            service.replicas = replicas;
+            service.anonymous_mounts = anonymous_mounts;
             if let Some(job) = job {
-                spec.become_job(job)
+                service
+                    .become_job(job)
                     .map_err(|why| format!("service {name}: {why}"))?;
             }
-            services.push(spec);
+            services.push(service);
         }
 
         Ok(Self {
@@ -190,8 +193,8 @@ impl ProjectUpdate {
         let pulled =
             PulledImages::pull(cx, subject, &self.change, &images, &self.always_pulled).await?;
         let mut programs = Vec::new();
-        for spec in &mut self.services {
-            programs.push(prepare(cx, subject, &self.change, spec, &pulled).await?);
+        for service in &mut self.services {
+            programs.push(prepare(cx, subject, &self.change, service, &pulled).await?);
             cx.yield_now().await;
         }
 
@@ -248,7 +251,8 @@ impl ProjectUpdate {
     }
 
     fn check(&self, config: &Configuration) -> Result<(), Failure> {
-        for secret in self.services.iter().flat_map(|it| &it.settings.secrets) {
+        let mounts = self.services.iter().map(|it| &it.settings.spec.mounts);
+        for secret in mounts.flat_map(|it| &it.secrets) {
             if !self.secrets.contains_key(secret.name.as_str()) {
                 secrets::value(config, &secret.name)?;
             }
@@ -266,7 +270,7 @@ impl ProjectUpdate {
         }
 
         let mut services = settings_of(config, Binding::Cluster);
-        if services.any(|it| it.is_retained && it.project.as_ref() == Some(&self.project)) {
+        if services.any(|it| it.is_retained && it.project() == Some(&self.project)) {
             return Err(format!(
                 "project {} has Docker containers; use docker compose, or delete the project first",
                 self.project
@@ -290,11 +294,12 @@ impl ProjectUpdate {
             return Ok(());
         };
         let volume = directory_volume(&self.project)?;
-        for ServiceSpec {
+        for ServiceDefinition {
             settings, needs, ..
         } in &self.services
         {
-            let has_binds = settings.volumes.iter().any(|it| it.volume == volume);
+            let mounts = &settings.spec.mounts.volumes;
+            let has_binds = mounts.iter().any(|it| it.volume == volume);
             let is_here = self.binding == Binding::Node || needs.node == Some(node(cx));
             let why = match found.is_distributed() {
                 _ if !has_binds => continue,
@@ -316,8 +321,7 @@ impl ProjectUpdate {
     }
 
     fn members(&self, config: &Configuration, binding: Binding) -> Vec<String> {
-        let own =
-            settings_of(config, binding).filter(|it| it.project.as_ref() == Some(&self.project));
+        let own = settings_of(config, binding).filter(|it| it.project() == Some(&self.project));
         own.map(|it| it.name.to_string()).collect()
     }
 
@@ -348,18 +352,18 @@ impl ProjectUpdate {
         }
 
         let networks = networks::list(config);
-        for spec in &mut self.services {
-            let name = spec.settings.name.to_string();
+        for service in &mut self.services {
+            let name = service.settings.name.to_string();
             if let Some(old) = ServiceResource::get(config, binding, &name)
                 && old.replicas == 0
             {
-                spec.replicas.get_or_insert(old.stopped.unwrap_or(1));
+                service.replicas.get_or_insert(old.stopped.unwrap_or(1));
             }
-            networks::join_external(config, &networks, &mut spec.settings);
+            networks::join_external(config, &networks, &mut service.settings);
             if binding == Binding::Cluster {
-                spec.settings.follow_routes(config);
+                service.settings.follow_routes(config);
             }
-            changes.push((name, revise(config, state, spec)?));
+            changes.push((name, revise(config, state, service)?));
         }
 
         let mut edits = Vec::new();
@@ -465,9 +469,11 @@ impl ProjectUpdate {
 fn share_volumes_in_pods(services: &mut [ComposeService]) -> Result<(), String> {
     let mut by_pod = SortedMap::<String, Vec<_>>::new();
     for ComposeService { settings, .. } in services.iter() {
-        let Some(pod) = &settings.pod else { continue };
+        let Some(pod) = &settings.spec.placement.pod else {
+            continue;
+        };
         let shared = by_pod.entry(pod.to_string()).or_default();
-        for volume in &settings.volumes {
+        for volume in &settings.spec.mounts.volumes {
             if shared.len() < SHARED_VOLUMES_MAX && !shared.contains(volume) {
                 shared.push(volume.clone());
             }
@@ -477,7 +483,7 @@ fn share_volumes_in_pods(services: &mut [ComposeService]) -> Result<(), String> 
     // Copying the mounts to every service can take far more memory than the file, so check the size first.
     let mut copied_bytes = 0;
     for ComposeService { settings, .. } in services {
-        if let Some(pod) = &settings.pod {
+        if let Some(pod) = &settings.spec.placement.pod {
             let shared = &by_pod[pod.as_str()];
             for mount in shared {
                 copied_bytes += "--volume".len() + mount.to_string().len();
@@ -485,7 +491,7 @@ fn share_volumes_in_pods(services: &mut [ComposeService]) -> Result<(), String> 
             if copied_bytes > SERVICES_BYTES_MAX {
                 return Err(format!("pod {pod} shares too many volumes; split it"));
             }
-            inherit_mounts(&mut settings.volumes, shared.iter());
+            inherit_mounts(&mut settings.spec.mounts.volumes, shared.iter());
         }
     }
     Ok(())
@@ -596,7 +602,9 @@ fn maybe_restart_container(cx: &mut KernelContext, name: &str) -> bool {
         return false;
     };
     let is_due = match container.state {
-        ContainerState::Exited => container.settings.restart == RestartPolicy::Always,
+        ContainerState::Exited => {
+            container.settings.spec.lifecycle.restart == RestartPolicy::Always
+        }
         ContainerState::Restarting => container.ended_as != Some(ContainerState::Exited),
         state => !state.is_alive() || container.has_outdated_limit,
     };

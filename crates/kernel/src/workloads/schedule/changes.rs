@@ -10,12 +10,13 @@ use crate::storage::bundle;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::containers::images::{self, Image};
+use crate::workloads::containers::service::settings::{NAME_OPTION, option_table};
 use crate::workloads::containers::service::{
-    OPTIONS, ServiceResource, ServiceSpec, check_dependencies, placement_keys,
+    REPLICAS_OPTION, ServiceDefinition, ServiceResource, check_dependencies, is_placement_option,
 };
 use crate::workloads::containers::wasm::loader::Preload;
 use crate::workloads::containers::{
-    self, ContainerOptions, ContainerSettings, PulledImages, command_task, image_task,
+    self, ContainerSettings, PulledImages, command_task, image_task,
 };
 use crate::workloads::vm;
 use alloc::boxed::Box;
@@ -29,6 +30,7 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 use rayos_config::Configuration;
+use rayos_service::options::OptionSet;
 use rayos_workloads::REPLICAS_MAX;
 use rayos_workloads::state::{
     Binding, DESIRED_STATE, PlacementStrategy, ScheduleState, Service, ServiceTemplate,
@@ -38,11 +40,16 @@ pub(super) const RUN_OPTIONS: Argument = options_of!(run_options());
 
 /// The options of a service of containers.
 pub(super) fn run_options() -> Vec<OptionSpec<()>> {
-    let all = ContainerOptions::All.specs().into_iter();
-    placement_keys()
-        .into_iter()
-        .chain(all.map(OptionSpec::erased))
-        .collect()
+    let mut options = scheduling_options();
+    options.extend(NAME_OPTION.iter().map(OptionSpec::erased));
+    options.extend(option_table(OptionSet::Bound));
+    options
+}
+
+/// The options that services of containers and of virtual machines have in common.
+fn scheduling_options() -> Vec<OptionSpec<()>> {
+    let replicas = REPLICAS_OPTION.iter().map(OptionSpec::erased);
+    replicas.chain(option_table(OptionSet::Placement)).collect()
 }
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
@@ -50,7 +57,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     actions! {
         "run" [required("IMAGE", ArgumentKind::File), RUN_OPTIONS]
             "create a service, or replace its image and all its options", ADMINISTER_FROM_FILE, mutating(run);
-        "vm" [required("NAME", ArgumentKind::Text), options_of!(OPTIONS, vm::settings::OPTIONS)]
+        "vm" [required("NAME", ArgumentKind::Text), options_of!(scheduling_options(), vm::settings::OPTIONS)]
             "create or update a service of virtual machines", ADMINISTER_FROM_FILE, mutating(run);
         "scale" [SERVICE, required("REPLICAS", ArgumentKind::Number { min: 0, max: REPLICAS_MAX as u64 })]
             "change the number of replicas; 0 stops the service", ADMINISTER, mutating(scale);
@@ -119,31 +126,35 @@ pub(super) fn edit_schedule(
 fn run(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let first = call.text(0).unwrap_or_default();
     let options = call.arguments.get(1..).unwrap_or_default();
-    let spec = if call.action.name == "vm" {
-        ServiceSpec::parse_vm(first, options)?
+    let definition = if call.action.name == "vm" {
+        ServiceDefinition::parse_vm(first, options)?
     } else {
-        ServiceSpec::parse(Binding::Cluster, first, options)?
+        ServiceDefinition::parse(Binding::Cluster, first, options)?
     };
-    deploy(call, cx, spec)
+    deploy(call, cx, definition)
 }
 
 /// Creates or updates one service, without waiting for its replicas.
-pub(super) fn deploy(call: &Call, cx: &KernelContext, mut spec: ServiceSpec) -> CommandResult {
+pub(super) fn deploy(
+    call: &Call,
+    cx: &KernelContext,
+    mut definition: ServiceDefinition,
+) -> CommandResult {
     let subject = call.subject;
     let change = ConfigChange::by_caller(call, cx);
     image_task(async move |mut cx| {
         let pulled = PulledImages::default();
         // Set the project before `prepare`, which gives anonymous volumes only to a service in a project.
-        cx.with(|kernel, _| keep_project(kernel.config.current(), &mut spec));
-        cx.with(|kernel, _| confinement::adopt(kernel, subject, &mut spec.settings))?;
-        let _program = prepare(&mut cx, subject, &change, &mut spec, &pulled).await?;
+        cx.with(|kernel, _| keep_project(kernel.config.current(), &mut definition));
+        cx.with(|kernel, _| confinement::adopt(kernel, subject, &mut definition.settings))?;
+        let _program = prepare(&mut cx, subject, &change, &mut definition, &pulled).await?;
         commit(
             &mut cx,
             &change,
-            spec.needs.binding,
+            definition.needs.binding,
             &mut |config, state| {
-                keep_project(config, &mut spec);
-                revise_and_describe(config, state, &spec)
+                keep_project(config, &mut definition);
+                revise_and_describe(config, state, &definition)
             },
         )
         .await
@@ -156,27 +167,27 @@ pub(super) async fn prepare(
     cx: &mut TaskContext,
     subject: Subject,
     change: &ConfigChange,
-    spec: &mut ServiceSpec,
+    definition: &mut ServiceDefinition,
     pulled: &PulledImages,
 ) -> Result<Option<Rc<Preload>>, Failure> {
     cx.wait_until(files::is_storage_ready).await;
-    let binding = spec.needs.binding;
+    let binding = definition.needs.binding;
     let is_bound = binding == Binding::Node;
     if !is_bound {
         cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
     }
 
-    if spec.needs.is_machine() {
+    if definition.needs.is_machine() {
         return Ok(None);
     }
-    if spec.is_exec_job() {
-        let line = format!("job {}", spec.settings.name);
+    if definition.is_exec_job() {
+        let line = format!("job {}", definition.settings.name);
         cx.with(|kernel, _| kernel.authorize_scoped(subject, "containers exec", &line))?;
         return Ok(None);
     }
 
-    spec.has_quota = change.has_quota;
-    let settings = &mut spec.settings;
+    definition.has_quota = change.has_quota;
+    let settings = &mut definition.settings;
     cx.set_progress(format!("waiting for image {}", settings.image));
     if let Err(failure) = containers::resolve_image(cx, subject, change, settings, pulled).await {
         if is_bound || failure.verdict == Verdict::Forbidden {
@@ -193,13 +204,13 @@ pub(super) async fn prepare(
         cx.with(|kernel, _| keep_own_program(kernel.config.current(), binding, settings));
     }
 
-    let image = containers::images::defaults::read(cx, spec.settings.digest).await?;
-    containers::volumes::anonymous::mount_or_warn(cx, spec, &image)?;
-    spec.adopt_defaults_of(Some(&image));
-    if spec.has_distributed_volumes() {
+    let image = containers::images::defaults::read(cx, definition.settings.digest).await?;
+    containers::volumes::anonymous::mount_or_warn(cx, definition, &image)?;
+    definition.adopt_defaults_of(Some(&image));
+    if definition.has_distributed_volumes() {
         ensure_diststore(cx).await?;
     }
-    let settings = &spec.settings;
+    let settings = &definition.settings;
     if is_bound {
         containers::wait_for_program(cx, settings).await;
     }
@@ -210,7 +221,7 @@ pub(super) async fn prepare(
             .config
             .current()
             .contains::<ServiceResource>(&settings.name);
-        let stops_first = is_bound || (spec.needs.is_exclusive && is_update);
+        let stops_first = is_bound || (definition.needs.is_exclusive && is_update);
         let programs = &kernel.get::<containers::Containers>().programs;
         stops_first && bundle::has_compiler(kernel) && programs.contains(&settings.digest)
     });
@@ -229,7 +240,10 @@ fn own_image(
     settings: &ContainerSettings,
 ) -> Option<Image> {
     let old = ServiceResource::get(config, binding, &settings.name)?;
-    let old = old.spec(config, binding, &settings.name).ok()?.settings;
+    let old = old
+        .definition(config, binding, &settings.name)
+        .ok()?
+        .settings;
     is_name_of(&settings.image, &old.image).then_some(Image {
         name: old.image,
         digest: old.digest,
@@ -283,30 +297,35 @@ pub(super) async fn ensure_diststore(cx: &mut TaskContext) -> Result<(), Failure
 }
 
 /// Keeps an updated service in its project and its networks, because an update by `schedule run` names no project.
-fn keep_project(config: &Configuration, spec: &mut ServiceSpec) {
-    let binding = spec.needs.binding;
-    if spec.settings.project.is_none()
-        && let Some(old) = ServiceResource::get(config, binding, &spec.settings.name)
-        && let Ok(old) = old.spec(config, binding, &spec.settings.name)
-    {
-        // With no networks named, the service would join the project's default network, and reach different peers.
-        if old.settings.project.is_some() && spec.settings.names_no_network() {
-            spec.settings.project_networks = old.settings.project_networks;
-            spec.settings.memberships = old.settings.memberships;
-            spec.settings.network = old.settings.network;
-        }
-        if old.settings.project.is_some() {
-            spec.settings.is_internal |= old.settings.is_internal;
-            if spec.settings.aliases.is_empty() {
-                spec.settings.aliases = old.settings.aliases;
-            }
-            if spec.settings.addresses.is_empty() {
-                spec.settings.addresses = old.settings.addresses;
-            }
-            spec.settings.follow_routes(config);
-        }
-        spec.settings.project = old.settings.project;
+fn keep_project(config: &Configuration, definition: &mut ServiceDefinition) {
+    let binding = definition.needs.binding;
+    let settings = &mut definition.settings;
+    // A virtual machine cannot belong to a project.
+    if settings.project().is_some() || definition.needs.is_machine() {
+        return;
     }
+    let old = ServiceResource::get(config, binding, &settings.name);
+    let Some(old) = old.map(|it| it.spec).filter(|it| it.project.is_some()) else {
+        return;
+    };
+
+    let network = &mut settings.spec.network;
+    // With no networks named, the service would join the project's default network, and reach different peers.
+    if network.names_no_network() {
+        network.project_networks = old.network.project_networks;
+        network.memberships = old.network.memberships;
+        network.virtual_network = old.network.virtual_network;
+    }
+    network.is_internal |= old.network.is_internal;
+    if network.aliases.is_empty() {
+        network.aliases = old.network.aliases;
+    }
+    if network.addresses.is_empty() {
+        network.addresses = old.network.addresses;
+    }
+
+    settings.follow_routes(config);
+    settings.spec.project = old.project;
 }
 
 /// Lists the options that an update drops. Users easily forget that an update replaces all options.
@@ -314,14 +333,15 @@ fn dropped_options(old: Option<&ServiceTemplate>, new: &ServiceTemplate) -> Stri
     let Some(old) = old else {
         return String::new();
     };
-    let has =
-        |template: &ServiceTemplate, option: &str| template.options.iter().any(|it| it == option);
-    let options = ContainerOptions::All
-        .names()
-        .filter(|it| has(old, it) && !has(new, it));
-    options
-        .map(|option| format!(", without {option}"))
-        .collect()
+    let kept = new.spec.list_options();
+    let mut dropped = Vec::from_iter(old.spec.list_options().into_iter().map(|it| it.0));
+    dropped.dedup();
+    dropped.retain(|option| kept.iter().all(|it| it.0 != *option));
+
+    // These options also leave the list when the user sets them to their defaults, as in `--restart always`.
+    dropped.retain(|option| *option != "--restart" && !is_placement_option(option));
+    let phrases = dropped.iter().map(|option| format!(", without {option}"));
+    phrases.collect()
 }
 
 named_enum! {
@@ -339,17 +359,17 @@ named_enum! {
 pub(super) fn revise_and_describe(
     config: &mut Configuration,
     state: &ScheduleState,
-    spec: &ServiceSpec,
+    definition: &ServiceDefinition,
 ) -> Result<String, Failure> {
-    let name = spec.settings.name.as_str();
+    let name = definition.settings.name.as_str();
     let old = state.desired.services.get(name).map(|it| &it.template);
-    if old.is_none_or(|it| it.dependencies != spec.settings.dependencies) {
-        check_dependencies(config, spec.needs.binding, &spec.settings)?;
+    if old.is_none_or(|it| it.dependencies != definition.settings.spec.lifecycle.dependencies) {
+        check_dependencies(config, definition.needs.binding, &definition.settings)?;
     }
-    let change = revise(config, state, spec)?;
+    let change = revise(config, state, definition)?;
     Ok(format!(
         "{change} {name}{}",
-        dropped_options(old, &spec.template(0))
+        dropped_options(old, &definition.template(0))
     ))
 }
 
@@ -357,30 +377,31 @@ pub(super) fn revise_and_describe(
 pub(super) fn revise(
     config: &mut Configuration,
     state: &ScheduleState,
-    spec: &ServiceSpec,
+    definition: &ServiceDefinition,
 ) -> Result<ServiceChange, Failure> {
-    let name = spec.settings.name.as_str();
-    let binding = spec.needs.binding;
-    let template = spec.template(0);
+    let name = definition.settings.name.as_str();
+    let binding = definition.needs.binding;
+    let template = definition.template(0);
     let old = ServiceResource::get(config, binding, name);
     let known = state.desired.services.get(name);
-    let old_spec = old
+    let old_definition = old
         .as_ref()
-        .and_then(|it| it.spec(config, binding, name).ok());
+        .and_then(|it| it.definition(config, binding, name).ok());
 
-    if let Some(old) = &old_spec {
-        spec.settings.check_replaces(&old.settings)?;
-        check_retained(old, spec)?;
-        check_job(old, spec)?;
+    if let Some(old) = &old_definition {
+        definition.settings.check_replaces(&old.settings)?;
+        check_retained(old, definition)?;
+        check_job(old, definition)?;
     }
-    let has_new_retention = old_spec
+    let has_new_retention = old_definition
         .as_ref()
-        .is_some_and(|it| it.settings.log != spec.settings.log);
+        .is_some_and(|it| it.settings.log_retention() != definition.settings.log_retention());
 
     // Volumes of a pinned service are local, so on another node the service would start with a new, empty volume.
-    if let Some(old) = old_spec
-        && old.needs.node != spec.needs.node
-        && let Some(volume) = spec.settings.common_volume(&old.settings)
+    let mounts = &definition.settings.spec.mounts;
+    if let Some(old) = old_definition
+        && old.needs.node != definition.needs.node
+        && let Some(volume) = mounts.common_volume(&old.settings.spec.mounts)
     {
         return Err(format!(
             "cannot change --node of a service with the volume {volume}; keep it, or use a new volume"
@@ -388,7 +409,7 @@ pub(super) fn revise(
         .into());
     }
 
-    let replicas = spec
+    let replicas = definition
         .replicas
         .or(old.as_ref().map(|it| it.replicas))
         .unwrap_or(1);
@@ -412,12 +433,12 @@ pub(super) fn revise(
     };
 
     let service = Service { replicas, template };
-    let mut resource = ServiceResource::new(name, &service)?;
+    let mut resource = ServiceResource::new(&service)?;
     resource.container = old.as_ref().and_then(|it| it.container.clone());
-    if spec.replicas.is_none() {
+    if definition.replicas.is_none() {
         resource.stopped = old.as_ref().and_then(|it| it.stopped);
     }
-    if let Some(job) = &spec.job {
+    if let Some(job) = &definition.job {
         resource.set_job(job.clone(), old.as_ref());
         // Compare the resources, because a template includes neither a job's schedule nor its `exec` command.
         change = match &old {
@@ -440,7 +461,7 @@ pub(super) fn revise(
 
 /// Refuses to turn a job into a service or the reverse. A job that became a service by mistake would run at once, again
 /// and again.
-fn check_job(old: &ServiceSpec, new: &ServiceSpec) -> Result<(), String> {
+fn check_job(old: &ServiceDefinition, new: &ServiceDefinition) -> Result<(), String> {
     let name = &new.settings.name;
     match (&old.job, &new.job) {
         (Some(_), None) => Err(format!(
@@ -452,7 +473,7 @@ fn check_job(old: &ServiceSpec, new: &ServiceSpec) -> Result<(), String> {
 }
 
 /// Refuses an update that would have to replace a Docker container (a retained service), which keeps its identity.
-fn check_retained(old: &ServiceSpec, new: &ServiceSpec) -> Result<(), Failure> {
+fn check_retained(old: &ServiceDefinition, new: &ServiceDefinition) -> Result<(), Failure> {
     let mut settings = new.settings.clone();
     settings.is_retained = true;
     if !old.settings.is_retained || (old.settings.can_become(&settings) && new.replicas.is_none()) {
@@ -502,7 +523,7 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
         service.template = template
             .ok_or("the service has no earlier version to roll back to")?
             .clone();
-        let mut resource = ServiceResource::new(&name, &service)?;
+        let mut resource = ServiceResource::new(&service)?;
         resource.stopped = ServiceResource::get(config, binding, &name).and_then(|it| it.stopped);
         config.put(&name, &resource);
         Ok(format!("rolling back {name} to {}", service.template.image))

@@ -10,7 +10,7 @@ use super::{Lookup, Scheduler, gauge};
 use crate::cluster::kv::Database;
 use crate::storage::bundle;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
+use crate::workloads::containers::service::{ServiceDefinition, ServiceResource};
 use crate::workloads::containers::{CONTAINERS_MAX, Containers, ImageResource};
 use crate::workloads::demand::{Demand, is_uncharged};
 use crate::workloads::vm::{GUESTS_MAX, Guests};
@@ -52,19 +52,19 @@ impl Scheduler {
         for binding in [Binding::Cluster, Binding::Node] {
             for settings in super::ports::port_holders(config, binding) {
                 let key = ServiceResource::key(config, binding, &settings.name);
-                let claim = super::udp_ports::claim(settings.udp_ports.len());
+                let claim = super::udp_ports::claim(settings.spec.network.udp_ports().count());
                 claims.entry(key).or_default().extend(claim);
             }
         }
 
         let bytes_max = options_bytes_max(cx);
         for (name, service) in ServiceResource::all(config, Binding::Cluster) {
-            let Ok(spec) = service.spec(config, Binding::Cluster, name) else {
+            let Ok(definition) = service.definition(config, Binding::Cluster, name) else {
                 continue;
             };
             let key = config.key(ServiceResource::KIND, name);
             let own = claims.entry(key).or_default();
-            let template = spec.template(0);
+            let template = definition.template(0);
             let bytes = template.content().len();
             own.push(Claim::new(
                 "bytes for the options of services",
@@ -73,14 +73,14 @@ impl Scheduler {
             ));
 
             // A job with `exec` claims no more, because its command runs within the limits of the target service.
-            if spec.is_exec_job() {
+            if definition.is_exec_job() {
                 continue;
             }
             if !service.is_dormant() {
                 own.extend(super::ports::claims(&template, nodes.len(), cluster));
             }
 
-            let mut replica = replica_demand(cx, &template, spec.is_linux);
+            let mut replica = replica_demand(cx, &template, definition.is_linux);
             // Claim the larger of the two versions, because all replicas run the stable one again if an update fails.
             let rollout = self.state.plan.rollouts.get(name);
             if let Some(stable) = rollout.and_then(|it| it.stable.as_ref()) {
@@ -140,7 +140,9 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
     let linux_digests = SortedSet::from_iter(linux_images.map(|image| image.sha256));
     let mut demands = SortedMap::new();
     for (name, resource) in ServiceResource::all(config, Binding::Node) {
-        let Ok(ServiceSpec { settings, .. }) = resource.spec(config, Binding::Node, name) else {
+        let Ok(ServiceDefinition { settings, .. }) =
+            resource.definition(config, Binding::Node, name)
+        else {
             continue;
         };
         let key = ServiceResource::key(config, Binding::Node, name);
@@ -149,22 +151,23 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
 
         // A running container keeps its memory when its limit is lowered.
         let reserved_bytes = container.map_or(0, |it| it.reserved_bytes);
-        let needed_bytes = if is_linux || settings.memory_reservation_bytes > 0 {
+        let has_reservation = settings.spec.resources.memory_reservation_bytes.is_some();
+        let needed_bytes = if is_linux || has_reservation {
             settings.linux_reserved_bytes()
         } else {
-            settings.memory_bytes
+            settings.memory_bytes().unwrap_or(0)
         };
         let bytes = needed_bytes.max(reserved_bytes);
         let mut demand = Demand::of_container(cx, bytes, is_linux);
-        demand.ports = settings.ports.len();
-        if settings.network.is_some() {
+        demand.ports = settings.spec.network.tcp_ports().count();
+        if settings.spec.network.virtual_network.is_some() {
             demand.ports += settings.listening_ports().count();
         }
 
         let is_off = container.is_some_and(|it| !it.state.is_alive() && !it.is_pending);
         let current = cx.config.current();
         let keeps_limit =
-            container.is_some_and(|it| it.settings.memory_bytes == settings.memory_bytes);
+            container.is_some_and(|it| it.settings.memory_bytes() == settings.memory_bytes());
         // An admin's stopped container needs no memory. But a user who starts or enlarges it is charged for it.
         let stays_off =
             config.raw(&key) == current.raw(&key) || (resource.replicas == 0 && keeps_limit);

@@ -5,7 +5,7 @@ use super::images::{FetchFailure, nodes_with_image};
 use super::overview::ServiceState;
 use super::{Lookup, Scheduler};
 use crate::subsystem::*;
-use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
+use crate::workloads::containers::service::{ServiceDefinition, ServiceResource};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -383,9 +383,9 @@ fn resources(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 
 fn place(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let state = &cx.get::<Scheduler>().state;
-    let ServiceSpec {
+    let ServiceDefinition {
         settings, needs, ..
-    } = &ServiceSpec::parse(Binding::Cluster, "container", call.arguments)?;
+    } = &ServiceDefinition::parse(Binding::Cluster, "container", call.arguments)?;
     // `place` takes no image, so only an existing service of that name can tell whether the container is for Linux.
     let service = state.desired.services.get(settings.name.as_str());
     let request = PlacementRequest {

@@ -9,10 +9,10 @@
 
 use super::ports::reserved_for;
 use super::udp_ports;
+use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::service::compose::ComposeProject;
 use crate::workloads::containers::service::record::Labels;
 use crate::workloads::containers::service::{ServiceResource, all_containers};
-use crate::workloads::containers::{ContainerOptions, ContainerSettings};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -23,6 +23,7 @@ use rayos_compose::ComposeErrors;
 use rayos_config::Configuration;
 use rayos_http::virtual_hosts::{HTTPS_PORT, is_web_port};
 use rayos_proxy::resources::BalancerResource;
+use rayos_service::network::PublishedPort;
 use rayos_workloads::PUBLISHED_PORTS_MAX;
 use rayos_workloads::state::Binding;
 
@@ -40,26 +41,23 @@ pub(super) fn choose_ports(
     errors: &mut ComposeErrors,
 ) {
     let is_scheduled = project.binding(binding) == Binding::Cluster;
-    let mut table = PortTable::new(config, false, &|it, _| {
-        it.project.as_ref() == Some(&project.name)
-    });
+    let mut table = PortTable::new(config, false, &|it, _| it.project() == Some(&project.name));
 
     let mut open = Vec::new();
     for (service_index, service) in project.services.iter().enumerate() {
-        for (index, (port, origin)) in service
-            .settings
-            .ports
-            .iter()
-            .zip(&service.port_origins)
-            .enumerate()
-        {
-            if origin.is_any || reserved_for(*port).is_some() {
+        let ports = service.settings.spec.network.ports.iter();
+        for (index, (published, origin)) in ports.zip(&service.port_origins).enumerate() {
+            if published.is_udp {
+                continue;
+            }
+            let port = published.node;
+            if origin.is_any || reserved_for(port).is_some() {
                 open.push((service_index, index, origin.line));
                 continue;
             }
             let other = table
                 .users
-                .insert(*port, format!("service {}", service.settings.name));
+                .insert(port, format!("service {}", service.settings.name));
             // A service bound to this node may reuse the port, because the other user may be stopped or on another
             // node.
             if is_scheduled && let Some(other) = other {
@@ -87,7 +85,7 @@ pub(super) fn choose_ports(
         table
             .users
             .insert(port, format!("service {}", settings.name));
-        let wanted = core::mem::replace(&mut settings.ports[index], port);
+        let wanted = core::mem::replace(&mut settings.spec.network.ports[index].node, port);
 
         let name = &settings.name;
         if port != wanted {
@@ -146,7 +144,7 @@ impl PortTable {
 
         let mut add = |service: ContainerSettings, is_dormant: bool, labels: Labels| {
             let is_earlier = is_replaced(&service, &labels);
-            for (port, _) in service.published_pairs(is_udp) {
+            for port in service.spec.network.published(is_udp).map(|it| it.node) {
                 if is_earlier || is_dormant {
                     table.avoided.insert(port);
                 } else {
@@ -161,10 +159,10 @@ impl PortTable {
         };
 
         for (name, resource) in ServiceResource::all(config, Binding::Cluster) {
-            if let Ok(spec) = resource.spec(config, Binding::Cluster, name) {
+            if let Ok(service) = resource.definition(config, Binding::Cluster, name) {
                 let is_dormant = resource.is_dormant();
                 add(
-                    spec.settings,
+                    service.settings,
                     is_dormant,
                     resource.container.unwrap_or_default().labels,
                 );
@@ -240,9 +238,12 @@ impl PortTable {
         };
 
         self.users.insert(port, format!("service {name}"));
-        let protocol = if self.is_udp { "udp" } else { "tcp" };
-        let value = format!("{port}:{inner}/{protocol}");
-        settings.apply_option("--port", Some(&value), ContainerOptions::All)
+        settings.spec.network.ports.push(PublishedPort {
+            node: port,
+            container: inner,
+            is_udp: self.is_udp,
+        });
+        Ok(())
     }
 
     /// Chooses new host ports for a stopped container whose dynamic ports others have taken. Returns whether any port
@@ -252,10 +253,11 @@ impl PortTable {
         settings: &mut ContainerSettings,
         is_fixed: &dyn Fn(u16) -> bool,
     ) -> bool {
-        let tcp = Vec::from_iter(&mut settings.ports);
-        let udp = Vec::from_iter(settings.udp_ports.iter_mut().map(|(port, _)| port));
         let mut has_changed = false;
-        for (is_udp, mut ports) in [(false, tcp), (true, udp)] {
+        for is_udp in [false, true] {
+            let published = settings.spec.network.ports.iter_mut();
+            let of_protocol = published.filter(|it| it.is_udp == is_udp);
+            let mut ports = Vec::from_iter(of_protocol.map(|it| &mut it.node));
             ports.retain(|it| DYNAMIC_PORTS.contains(&**it) && !is_fixed(**it));
             if ports.is_empty() {
                 continue;
@@ -277,10 +279,10 @@ impl PortTable {
     /// Chooses the host port for a service's published port `index`. When the file is applied again, the service keeps
     /// the port that it has.
     fn choose(&self, settings: &ContainerSettings, index: usize) -> Option<u16> {
-        let wanted = settings.ports[index];
-        let inner = *settings.inner_ports.get(index)?;
+        let port = settings.spec.network.ports.get(index)?;
+        let wanted = port.node;
         let old = self.earlier.iter().find(|it| it.name == settings.name);
-        self.find(old, inner, &[wanted..=wanted, substitutes(wanted)])
+        self.find(old, port.container, &[wanted..=wanted, substitutes(wanted)])
     }
 
     /// Returns a free host port in `ranges`, if possible the one at which `old` publishes the container port `inner`.
@@ -290,8 +292,13 @@ impl PortTable {
         inner: u16,
         ranges: &[RangeInclusive<u16>],
     ) -> Option<u16> {
-        for (port, target) in old.iter().flat_map(|it| it.published_pairs(self.is_udp)) {
-            if target == inner && self.is_free(port) && ranges.iter().any(|it| it.contains(&port)) {
+        let networks = old.iter().map(|it| &it.spec.network);
+        for published in networks.flat_map(|it| it.published(self.is_udp)) {
+            let port = published.node;
+            if published.container == inner
+                && self.is_free(port)
+                && ranges.iter().any(|it| it.contains(&port))
+            {
                 return Some(port);
             }
         }

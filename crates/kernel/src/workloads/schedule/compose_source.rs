@@ -7,7 +7,6 @@ use super::compose_ports::choose_ports;
 use super::directory::client::{PROJECTS_PATH, ProjectFile};
 use crate::storage::commands::files;
 use crate::subsystem::{Failure, TaskContext};
-use crate::workloads::containers::directory_volume;
 use crate::workloads::containers::service::compose::{ComposeProject, input_of, translate};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -16,6 +15,7 @@ use rayos_base::sorted::SortedSet;
 use rayos_compose::{NeededFiles, load};
 use rayos_fat::files::FileAction;
 use rayos_oci::files::PathError;
+use rayos_service::project::directory_volume;
 use rayos_workloads::state::Binding;
 
 /// The maximum size of a Compose file together with the files that it names.
@@ -126,7 +126,10 @@ impl ComposeSource {
     ) -> Result<(), Failure> {
         let name = &project.name;
         let volume = directory_volume(name)?;
-        let mounts = project.services.iter().flat_map(|it| &it.settings.volumes);
+        let mounts = project
+            .services
+            .iter()
+            .flat_map(|it| &it.settings.spec.mounts.volumes);
         let binds = mounts.filter(|it| it.volume == volume);
         let sources = SortedSet::from_iter(binds.map(|it| it.subpath.as_str()));
         if sources.is_empty() {

@@ -19,10 +19,10 @@ use crate::workloads::containers::network::peers::{
 };
 use crate::workloads::containers::secrets::Secret;
 use crate::workloads::containers::service::{
-    ServiceResource, ServiceSpec, all_containers, all_services,
+    ServiceDefinition, ServiceResource, all_containers, all_services,
 };
 use crate::workloads::containers::volumes::catalog::VolumeResource;
-use crate::workloads::containers::{ContainerSettings, ImageResource, ProjectName};
+use crate::workloads::containers::{ContainerSettings, ImageResource};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cell::LazyCell;
@@ -31,13 +31,15 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_config::{Configuration, Resource, ResourceKey};
+use rayos_service::ServiceSpec;
+use rayos_service::project::ProjectName;
 use rayos_workloads::peers::PeerScope;
 use rayos_workloads::state::Binding;
 use rayos_workloads::virtual_address::AddressBlock;
 
 pub(super) fn project_of(config: &Configuration, service: &str) -> Option<String> {
     let key = ServiceResource::key(config, Binding::Cluster, service);
-    project_name(&spec_at(config, &key).ok()??.settings)
+    project_name(&definition_at(config, &key).ok()??.settings)
 }
 
 /// If a user with limits creates a service without a project, puts it into that user's only project. Fails unless the
@@ -51,8 +53,8 @@ pub(super) fn adopt(
     if scope.user_with_projects().is_none() {
         return Ok(());
     }
-    if settings.project.is_none() {
-        settings.project = scope.only_project().and_then(ProjectName::parse);
+    if settings.spec.project.is_none() {
+        settings.spec.project = scope.only_project().and_then(ProjectName::parse);
     }
     scope.check_project(project_name(settings).as_deref())?;
     Ok(())
@@ -195,7 +197,7 @@ fn host_names(config: &Configuration) -> SortedMap<String, SortedSet<String>> {
 }
 
 fn peer_scope_at(config: &Configuration, key: &ResourceKey) -> Result<Option<PeerScope>, Failure> {
-    Ok(spec_at(config, key)?.and_then(|it| it.settings.peer_scope()))
+    Ok(definition_at(config, key)?.and_then(|it| it.settings.peer_scope()))
 }
 
 fn container_name(config: &Configuration, key: &ResourceKey) -> Option<String> {
@@ -235,10 +237,12 @@ fn check_service(
     key: &ResourceKey,
     may_run: &dyn Fn(&ContainerSettings) -> bool,
 ) -> Result<(), Failure> {
-    let old = spec_at(cx.config.current(), key)?;
-    let new = spec_at(draft, key)?;
-    for spec in old.iter().chain(&new) {
-        if project_name(&spec.settings).is_none_or(|it| !user.has_project(&it)) {
+    let old = definition_at(cx.config.current(), key)?;
+    let new = definition_at(draft, key)?;
+    for definition in old.iter().chain(&new) {
+        let is_own = project_name(&definition.settings).is_some_and(|it| user.has_project(&it));
+        // Refuse virtual machines, because nothing below checks their disks and networks.
+        if !is_own || definition.needs.is_machine() {
             return Err(outside_limits("service", &key.name));
         }
     }
@@ -280,11 +284,19 @@ fn has_had_image(cx: &KernelContext, settings: &ContainerSettings) -> bool {
 fn excess_options(
     user: &User,
     config: &Configuration,
-    spec: &ServiceSpec,
+    definition: &ServiceDefinition,
 ) -> Vec<(&'static str, String)> {
-    let ServiceSpec {
+    let ServiceDefinition {
         settings, needs, ..
-    } = spec;
+    } = definition;
+    let ServiceSpec {
+        mounts,
+        network,
+        security,
+        lifecycle,
+        placement,
+        ..
+    } = &settings.spec;
     let owns = |name: &str| user.owns(name);
     let mut excess = Vec::new();
     let mut require = |is_allowed: bool, option: &'static str, value: &dyn Display| {
@@ -296,70 +308,76 @@ fn excess_options(
     require(owns(&settings.name), "--name", &settings.name);
     require(owns(&needs.group), "--group", &needs.group);
     require(needs.priority == 0, "--priority", &needs.priority);
-    require(!settings.is_scraper, "--scrape", &"all");
+    require(!network.is_scraper, "--scrape", &"all");
     require(
-        settings.tenant == Tenant::KERNEL,
+        security.tenant == Tenant::KERNEL,
         "--tenant",
-        &settings.tenant.index(),
+        &security.tenant.index(),
     );
 
-    for (option, name) in [("--pod", &settings.pod), ("--network", &settings.network)] {
+    for (option, name) in [
+        ("--pod", &placement.pod),
+        ("--network", &network.virtual_network),
+    ] {
         if let Some(name) = name {
             require(owns(name), option, name);
         }
     }
-    for network in settings.memberships.iter().map(|it| &it.network) {
-        let is_own_bridge = network == BRIDGE_NETWORK && settings.project.is_some();
+    for name in network.memberships.iter().map(|it| &it.network) {
+        let is_own_bridge = name == BRIDGE_NETWORK && settings.project().is_some();
         require(
-            is_own_bridge || network == NO_NETWORK || owns(network),
+            is_own_bridge || name == NO_NETWORK || owns(name),
             "--join",
-            network,
+            name,
         );
     }
     // Refuse a fixed address in a network that the user does not own, because it would be denied to all others there.
-    for joined in settings.memberships.iter().filter(|it| !owns(&it.network)) {
+    for joined in network.memberships.iter().filter(|it| !owns(&it.network)) {
         require(joined.addresses.is_empty(), "--join", joined);
     }
 
-    for mount in &settings.volumes {
+    for mount in &mounts.volumes {
         let is_own = match config.get::<VolumeResource>(&mount.volume) {
             Some(volume) => volume.project.is_some_and(|it| user.has_project(&it)),
             None => owns(&mount.volume),
         };
         require(is_own, "--volume", mount);
     }
-    for secret in &settings.secrets {
+    for secret in &mounts.secrets {
         require(owns(&secret.name), "--secret", &secret.name);
     }
 
-    for dependency in &settings.dependencies {
+    for dependency in &lifecycle.dependencies {
         require(
             owns(&dependency.service),
             "--depends-on",
             &dependency.service,
         );
     }
-    for destination in &settings.destinations {
+    for destination in &network.destinations {
         require(owns(&destination.host), "--connect", destination);
     }
-    for prefix in &settings.key_prefixes {
+    for prefix in &security.key_prefixes {
         require(user.allows_key(prefix.as_bytes()), "--key-prefix", prefix);
     }
-    for bucket in &settings.buckets {
+    for bucket in &security.buckets {
         require(user.allows_bucket(bucket), "--bucket", bucket);
     }
 
     // A service on UDP port 53 would answer in place of the mesh's name server.
-    let serves_dns = settings.udp_ports.iter().any(|(port, _)| *port == 53);
+    let serves_dns = network.udp_ports().any(|it| it.node == 53);
     require(!serves_dns, "--port", &"53/udp");
     excess
 }
 
 fn project_name(settings: &ContainerSettings) -> Option<String> {
-    settings.project.as_ref().map(ToString::to_string)
+    settings.project().map(ToString::to_string)
 }
 
-fn spec_at(config: &Configuration, key: &ResourceKey) -> Result<Option<ServiceSpec>, Failure> {
+fn definition_at(
+    config: &Configuration,
+    key: &ResourceKey,
+) -> Result<Option<ServiceDefinition>, Failure> {
     let binding = match key.node {
         Some(_) => Binding::Node,
         None => Binding::Cluster,
@@ -367,6 +385,6 @@ fn spec_at(config: &Configuration, key: &ResourceKey) -> Result<Option<ServiceSp
     let view = config.for_node(key.node.unwrap_or(0));
     let resource = ServiceResource::get(&view, binding, &key.name);
     resource
-        .map(|it| it.spec(&view, binding, &key.name))
+        .map(|it| it.definition(&view, binding, &key.name))
         .transpose()
 }

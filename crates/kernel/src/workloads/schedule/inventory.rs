@@ -103,10 +103,15 @@ impl Inventory {
         let jobs = self
             .jobs
             .iter()
-            .map(|it| (it.log_stream(Binding::Cluster), it.log));
-        own.map(|it| (it.settings.log_stream(it.binding()), it.settings.log))
-            .chain(jobs)
-            .collect()
+            .map(|it| (it.log_stream(Binding::Cluster), it.log_retention()));
+        own.map(|it| {
+            (
+                it.settings.log_stream(it.binding()),
+                it.settings.log_retention(),
+            )
+        })
+        .chain(jobs)
+        .collect()
     }
 
     fn read(&mut self, config: &Configuration) {

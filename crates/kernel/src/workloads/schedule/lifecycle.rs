@@ -19,7 +19,7 @@ use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::images::defaults;
 pub(crate) use crate::workloads::containers::service::record::ContainerRecord;
-use crate::workloads::containers::service::{ReplicaChange, ServiceResource, ServiceSpec};
+use crate::workloads::containers::service::{ReplicaChange, ServiceDefinition, ServiceResource};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -76,13 +76,12 @@ pub(crate) async fn create(
     change: &ConfigChange,
     record: &ContainerRecord,
     settings: &ContainerSettings,
-    placement: &[(String, String)],
     edit: &mut ContainerEdit<'_>,
 ) -> LifecycleResult<ContainerView> {
     record.check()?;
     cx.wait_until(is_storage_ready).await;
     cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
-    if !settings.volumes.is_empty() {
+    if !settings.spec.mounts.volumes.is_empty() {
         Box::pin(ensure_diststore(cx)).await?;
     }
 
@@ -95,10 +94,10 @@ pub(crate) async fn create(
         let mut settings = settings.clone();
         name_service(config, &record, &mut settings)?;
         edit(config, &mut settings, &mut record)?;
-        let mut spec = ServiceSpec::new(Binding::Cluster, settings, placement)?;
-        spec.has_quota = change.has_quota;
-        spec.adopt_defaults_of(Some(&image));
-        Ok(put(config, &spec, 0, record)?)
+        let mut definition = ServiceDefinition::new(Binding::Cluster, settings)?;
+        definition.has_quota = change.has_quota;
+        definition.adopt_defaults_of(Some(&image));
+        Ok(put(config, &definition, 0, record)?)
     })
     .await?;
     wait_for_node(cx, &record.id).await
@@ -114,15 +113,13 @@ pub(crate) async fn update(
 ) -> LifecycleResult<ContainerView> {
     configure(cx, change, Binding::Cluster, &mut |config, _| {
         let (resource, mut record) = retained_resource(config, view)?;
-        let mut old = resource.spec(config, Binding::Cluster, &view.service)?;
-        let had_limit = old.settings.memory_bytes > 0;
+        let mut old = resource.definition(config, Binding::Cluster, &view.service)?;
+        let had_limit = old.settings.memory_bytes().is_some();
         edit(config, &mut old.settings, &mut record)?;
-        let mut spec = ServiceSpec::new(Binding::Cluster, old.settings, &[])?;
-        spec.has_quota = change.has_quota && had_limit;
-        spec.adopt_image_defaults(config);
-        // Keep the placement options. The rest of `needs` may be outdated, but is not stored in the resource.
-        spec.needs = old.needs;
-        Ok(put(config, &spec, resource.replicas, record)?)
+        let mut definition = ServiceDefinition::new(Binding::Cluster, old.settings)?;
+        definition.has_quota = change.has_quota && had_limit;
+        definition.adopt_image_defaults(config);
+        Ok(put(config, &definition, resource.replicas, record)?)
     })
     .await?;
     wait_for_node(cx, &view.id).await
@@ -141,7 +138,7 @@ pub(crate) async fn rename(
     configure(cx, change, Binding::Cluster, &mut |config, _| {
         check_name_is_free(config, name)?;
         let (resource, mut record) = retained_resource(config, view)?;
-        let mut spec = resource.spec(config, Binding::Cluster, &view.service)?;
+        let mut definition = resource.definition(config, Binding::Cluster, &view.service)?;
         record.name = name.into();
         record.check()?;
 
@@ -152,15 +149,14 @@ pub(crate) async fn rename(
                 &view.service,
             ));
             ServiceResource::remove(config, Binding::Cluster, &view.service);
-            name_service(config, &record, &mut spec.settings)?;
-            spec.needs.group = spec.settings.name.to_string();
+            name_service(config, &record, &mut definition.settings)?;
             if let Some(owner) = owner {
-                let key = ServiceResource::key(config, Binding::Cluster, &spec.settings.name);
+                let key = ServiceResource::key(config, Binding::Cluster, &definition.settings.name);
                 config.set_owner(&key, &owner);
             }
         }
 
-        Ok(put(config, &spec, resource.replicas, record)?)
+        Ok(put(config, &definition, resource.replicas, record)?)
     })
     .await?;
     wait_for_node(cx, &view.id).await.map(drop)
@@ -551,13 +547,13 @@ fn retained_resource(
 
 fn put(
     config: &mut Configuration,
-    spec: &ServiceSpec,
+    definition: &ServiceDefinition,
     replicas: usize,
     record: ContainerRecord,
 ) -> Result<(), Failure> {
-    let name = spec.settings.name.as_str();
-    let template = spec.template(0);
-    let mut resource = ServiceResource::new(name, &Service { replicas, template })?;
+    let name = definition.settings.name.as_str();
+    let template = definition.template(0);
+    let mut resource = ServiceResource::new(&Service { replicas, template })?;
     resource.stopped =
         ServiceResource::get(config, Binding::Cluster, name).and_then(|it| it.stopped);
     resource.container = Some(record);
@@ -588,7 +584,7 @@ fn name_service(
     settings: &mut ContainerSettings,
 ) -> LifecycleResult {
     let free = record
-        .service_names(settings.project.as_ref())
+        .service_names(settings.project())
         .find(|it| !config.contains::<ServiceResource>(it));
     settings.name = free.ok_or_else(|| LifecycleError::NameInUse(record.name.clone()))?;
     Ok(())

@@ -5,13 +5,13 @@ use super::inventory::{self, ContainerKind};
 use super::projects::{NO_PROJECT, PROJECT};
 use crate::security::users::Scope;
 use crate::subsystem::*;
-use crate::workloads::containers::ProjectName;
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::service::record::key_of;
 use crate::workloads::logs::{OPTIONS, show};
 use alloc::format;
 use rayos_base::report::Report;
 use rayos_monitoring::logs::LogSelector;
+use rayos_service::project::ProjectName;
 
 pub(super) const COMMANDS: CommandTable = &[
     extend_command(
@@ -47,11 +47,11 @@ fn service_logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
         };
         return show(cx, source, options, Some(NO_SERVICE));
     };
-    let spec = resource.spec(config, binding, name)?;
-    if spec.needs.is_machine() {
+    let definition = resource.definition(config, binding, name)?;
+    if definition.needs.is_machine() {
         return Err("the service runs virtual machines; see vm console on their nodes".into());
     }
-    let mut source = spec.settings.log_selector(binding);
+    let mut source = definition.settings.log_selector(binding);
     source.container = resource.container.map(|it| key_of(&it.id));
     show(cx, source, options, None)
 }
@@ -85,7 +85,7 @@ fn project_logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
         project: Some(project.as_str().into()),
         ..LogSelector::default()
     };
-    let exists = inventory::settings(cx).any(|it| it.project.as_ref() == Some(&project));
+    let exists = inventory::settings(cx).any(|it| it.project() == Some(&project));
     show(
         cx,
         source,

@@ -145,7 +145,7 @@ impl MachineAgent {
             return Ok(());
         };
 
-        let mut settings = VmSettings::parse(&name, &template.options)?;
+        let mut settings = VmSettings::parse(&name, &template.vm_options)?;
         if settings.mac.is_none() {
             // Derive a stable MAC address, so that the machine keeps its DHCP lease after the node reboots.
             let [a, b, c, d, ..] = sha256(&[name.as_bytes(), &template.revision.to_le_bytes()]);

@@ -5,9 +5,9 @@ use super::subsystem::node;
 use super::{Lookup, Scheduler};
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
-use crate::workloads::containers::RestartPolicy;
 use alloc::format;
 use alloc::string::String;
+use rayos_service::lifecycle::RestartPolicy;
 use rayos_workloads::state::{Binding, Replica};
 use rayos_workloads::update::ReadyCounts;
 
@@ -34,7 +34,7 @@ pub(crate) fn ready_counts(cx: &KernelContext) -> ReadyCounts {
     // Skip this node's own containers without a restart policy, because they stay stopped after any reboot.
     for container in cx.get::<Containers>().table.listed() {
         let settings = &container.settings;
-        if !settings.is_scheduled() && settings.restart == RestartPolicy::Never {
+        if !settings.is_scheduled() && settings.spec.lifecycle.restart == RestartPolicy::Never {
             counts.remove(settings.name.as_str());
         }
     }

@@ -8,9 +8,9 @@
 //! Invariant: a project owns the keys of its networks, and no project owns any other key.
 
 use crate::net::fabric::NetworkResource;
+use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::network::peers::{BRIDGE_NETWORK, NO_NETWORK};
 use crate::workloads::containers::service::{all_containers, all_services};
-use crate::workloads::containers::{ContainerSettings, ProjectName};
 use crate::workloads::name::{self, NAME_BYTES_MAX};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -22,9 +22,10 @@ use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError};
 use rayos_docker::containers::PROJECT_LABEL;
 use rayos_docker::networks::subnets;
+use rayos_service::network::NetworkMembership;
+use rayos_service::project::ProjectName;
 use rayos_socket::address::Prefix;
 use rayos_workloads::SCHEDULED_SERVICES_MAX;
-use rayos_workloads::peers::NetworkMembership;
 use serde::{Deserialize, Serialize};
 
 /// Docker's host network. It is listed because clients expect it, but no container can join it.
@@ -184,7 +185,8 @@ impl NetworkView {
 
     /// Returns the network `key`, which the service `member` has joined. Unlike `list`, this parses no other services.
     pub(crate) fn of_member(config: &Configuration, member: &ContainerSettings, key: &str) -> Self {
-        match (config.get::<ContainerNetworkResource>(key), &member.project) {
+        let stored = config.get::<ContainerNetworkResource>(key);
+        match (stored, member.project()) {
             (Some(resource), _) => Self {
                 key: key.into(),
                 resource,
@@ -214,7 +216,7 @@ impl NetworkView {
 pub(crate) fn list(config: &Configuration) -> SortedMap<String, NetworkView> {
     let mut all = SortedMap::<String, NetworkView>::new();
     for settings in all_services(config).chain(all_containers(config)) {
-        let Some(project) = &settings.project else {
+        let Some(project) = settings.project() else {
             continue;
         };
         // A job with `exec` has no image. It must not keep a network in existence after `docker compose down`.
@@ -226,7 +228,7 @@ pub(crate) fn list(config: &Configuration) -> SortedMap<String, NetworkView> {
                 .entry(key.to_string())
                 .or_insert_with(|| NetworkView::of_project(project, &key));
             // A service is internal only if all its networks are.
-            view.resource.internal |= settings.is_internal;
+            view.resource.internal |= settings.spec.network.is_internal;
         }
     }
 
@@ -251,16 +253,12 @@ pub(crate) fn update_isolation(
     all: &SortedMap<String, NetworkView>,
     settings: &mut ContainerSettings,
 ) {
-    settings.memberships.retain(|it| it.network != NO_NETWORK);
-    let mut networks = settings
-        .memberships
-        .iter()
-        .filter_map(|it| all.get(&it.network));
-    settings.is_internal = networks.all(|it| it.resource.internal);
-    if settings.memberships.is_empty() {
-        settings
-            .memberships
-            .push(NetworkMembership::new(NO_NETWORK));
+    let own = &mut settings.spec.network;
+    own.memberships.retain(|it| it.network != NO_NETWORK);
+    let mut networks = own.memberships.iter().filter_map(|it| all.get(&it.network));
+    own.is_internal = networks.all(|it| it.resource.internal);
+    if own.memberships.is_empty() {
+        own.memberships.push(NetworkMembership::new(NO_NETWORK));
     }
 }
 
@@ -271,7 +269,7 @@ pub(super) fn join_external(
     all: &SortedMap<String, NetworkView>,
     settings: &mut ContainerSettings,
 ) {
-    let Some(name) = settings.network.clone() else {
+    let Some(name) = settings.spec.network.virtual_network.clone() else {
         return;
     };
     if config.contains::<NetworkResource>(&name) {
@@ -279,12 +277,11 @@ pub(super) fn join_external(
     }
     let mut candidates = all.values().filter(|it| !it.is_built_in());
     if let Some(network) = candidates.find(|it| it.resource.name == name.as_str())
-        && network.admits(settings.project.as_ref())
+        && network.admits(settings.project())
     {
-        settings.network = None;
-        settings.is_internal |= network.resource.internal && settings.project_networks.is_empty();
-        settings
-            .memberships
-            .push(NetworkMembership::new(&network.key));
+        let own = &mut settings.spec.network;
+        own.virtual_network = None;
+        own.is_internal |= network.resource.internal && own.project_networks.is_empty();
+        own.memberships.push(NetworkMembership::new(&network.key));
     }
 }

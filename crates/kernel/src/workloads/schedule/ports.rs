@@ -15,11 +15,8 @@ use crate::net::directory::{
 };
 use crate::net::network::Network;
 use crate::net::tls::NODE_TLS_PORT;
-use crate::workloads::containers::network::peers::parse_metrics;
-use crate::workloads::containers::service::{
-    ServiceResource, all_containers, group_options, settings_where,
-};
-use crate::workloads::containers::{ContainerSettings, as_strs};
+use crate::workloads::containers::ContainerSettings;
+use crate::workloads::containers::service::{ServiceResource, all_containers, settings_where};
 use crate::workloads::demand::Demand;
 use alloc::format;
 use alloc::string::String;
@@ -83,8 +80,8 @@ pub(super) fn conflict(user: Option<String>, service: &ContainerSettings, port: 
 
 /// Checks that nothing else has a port that a scheduled service publishes.
 pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
-    let services =
-        Vec::from_iter(port_holders(config, Binding::Cluster).filter(|it| !it.ports.is_empty()));
+    let mut services = Vec::from_iter(port_holders(config, Binding::Cluster));
+    services.retain(|it| it.spec.network.tcp_ports().next().is_some());
     if services.is_empty() {
         return Ok(());
     }
@@ -94,15 +91,15 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
         users.insert(balancer.port.get(), Some(format!("load balancer {name}")));
     }
     for container in all_containers(config) {
-        for &port in &container.ports {
-            users.insert(port, Some(format!("container {}", container.name)));
+        for port in container.spec.network.tcp_ports() {
+            users.insert(port.node, Some(format!("container {}", container.name)));
         }
     }
 
     let mut count = 0;
     for service in &services {
         let name = service.name.as_str();
-        for &port in &service.ports {
+        for port in service.spec.network.tcp_ports().map(|it| it.node) {
             count += 1;
             let why = if is_web_port(port) {
                 format!(
@@ -117,7 +114,8 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
             } else {
                 continue;
             };
-            return Err(config.error::<ServiceResource>(name, why).at("port"));
+            let error = config.error::<ServiceResource>(name, why);
+            return Err(error.at("network").at("port"));
         }
     }
     Ok(())
@@ -140,10 +138,9 @@ pub(super) fn claims(template: &ServiceTemplate, node_count: usize, cluster: Dem
 /// The number of listeners that a replica takes on its node.
 pub(super) fn listener_count(template: &ServiceTemplate) -> usize {
     let mut count = usize::from(template.is_served) + usize::from(template.has_proxy_port());
-    if option_value(template, "--network").is_some()
-        && let Ok(settings) = ContainerSettings::parse(&template.image, &as_strs(&template.options))
-    {
-        count += settings.listening_ports().count();
+    let network = &template.spec.network;
+    if network.virtual_network.is_some() {
+        count += network.listening_ports().count();
     }
     count
 }
@@ -197,9 +194,9 @@ pub(super) fn container_names(config: &Configuration) -> NamesByService {
     let mut all = SortedMap::new();
     for (service, resource) in ServiceResource::all(config, Binding::Cluster) {
         if let Some(record) = &resource.container
-            && let Ok(spec) = resource.spec(config, Binding::Cluster, service)
+            && let Ok(definition) = resource.definition(config, Binding::Cluster, service)
         {
-            let compose_service = spec.settings.compose_service(&record.labels);
+            let compose_service = definition.settings.compose_service(&record.labels);
             let names = ContainerNames {
                 name: record.name.clone(),
                 short_id: record.id.chars().take(SHORT_ID_DIGITS).collect(),
@@ -468,19 +465,19 @@ fn scrape_targets(
 ) -> Vec<ScrapeTarget> {
     let targets = state.plan.replicas.iter().filter_map(|replica| {
         let template = state.plan.template(replica)?;
-        let (port, path) = parse_metrics(option_value(template, "--metrics")?)?;
+        let own = &template.spec.network;
+        let metrics = own.metrics.as_ref()?;
         if state.gone.contains(&replica.node) || state.is_completed(replica) || replica.is_leaving()
         {
             return None;
         }
 
         let endpoint = if state.is_linux(replica.revision) {
-            Endpoint::new(routed_address(replica).into(), port)
+            Endpoint::new(routed_address(replica).into(), metrics.port)
         } else {
             // Only a WebAssembly replica's mesh port can be scraped, because its other ports need a PROXY header.
-            let served =
-                option_value(template, "--http-port").or(option_value(template, "--expose"))?;
-            if !template.is_served || served.parse::<u16>() != Ok(port) {
+            let served = own.http_port.or(own.exposed.first().copied())?;
+            if !template.is_served || served != metrics.port {
                 return None;
             }
             Endpoint::new(
@@ -492,7 +489,7 @@ fn scrape_targets(
         let container = names.get(&replica.service);
         Some(ScrapeTarget {
             endpoint,
-            path: path.into(),
+            path: metrics.path.clone(),
             node: replica.node,
             project: project_of(template).unwrap_or_default().into(),
             service: container
@@ -502,19 +499,6 @@ fn scrape_targets(
         })
     });
     targets.collect()
-}
-
-/// Returns the first value of one option of a template. Parsing all settings of each replica would take too long, as
-/// this runs on every change of the state.
-fn option_value<'a>(template: &'a ServiceTemplate, option: &str) -> Option<&'a str> {
-    if template.options.iter().all(|it| it != option) {
-        return None;
-    }
-    let words = as_strs(&template.options);
-    let group = group_options(&words)
-        .into_iter()
-        .find(|it| it[0] == option)?;
-    group.get(1).copied()
 }
 
 /// Returns the proxy endpoints of a service's ready WebAssembly replicas whose version passes `is_suitable`.

@@ -17,8 +17,7 @@ use crate::workloads::containers::service::record::is_one_off;
 use crate::workloads::containers::service::{ServiceResource, settings_of};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
-    ContainerSettings, ProjectCatalog, ProjectName, ProjectVolume, command_task, confirm,
-    is_directory_volume, storage_names,
+    ContainerSettings, ProjectCatalog, ProjectVolume, command_task, confirm, storage_names,
 };
 use crate::workloads::logs;
 use alloc::format;
@@ -27,6 +26,7 @@ use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_monitoring::logs::LogSelector;
+use rayos_service::project::{ProjectName, is_directory_volume};
 use rayos_volumes::{VolumeError, VolumeOwner};
 use rayos_workloads::dependency::start_order;
 use rayos_workloads::state::{Binding, ScheduleState};
@@ -300,13 +300,13 @@ impl Project {
         let name = Self::name_of(call)?;
         for binding in BINDINGS {
             let mut members = Vec::from_iter(settings_of(cx.config.current(), binding));
-            members.retain(|it| it.project.as_ref() == Some(&name));
+            members.retain(|it| it.project() == Some(&name));
             if members.is_empty() {
                 continue;
             }
             let graph = members
                 .iter()
-                .map(|it| (it.name.as_str(), &it.dependencies[..]));
+                .map(|it| (it.name.as_str(), &it.spec.lifecycle.dependencies[..]));
             let order = start_order(&Vec::from_iter(graph));
             let order = order.map_err(|_| "depends_on leads to a cycle; see config export")?;
             return Ok(Self {
@@ -330,7 +330,7 @@ impl Project {
     /// Whether `--volumes` deletes the volume.
     fn owns(&self, cx: &KernelContext, volume: &ProjectVolume) -> bool {
         let has_binding = if volume.is_mounted {
-            let mut mounts = self.services.iter().flat_map(|it| &it.volumes);
+            let mut mounts = self.services.iter().flat_map(|it| &it.spec.mounts.volumes);
             mounts.any(|it| it.volume == volume.key)
         } else {
             is_directory_volume(&volume.key) || binding_of_unmounted(cx, volume) == self.binding
@@ -459,22 +459,23 @@ impl Project {
         let config = cx.config.current();
         for binding in BINDINGS {
             for (name, resource) in ServiceResource::all(config, binding) {
-                let Ok(spec) = resource.spec(config, binding, name) else {
+                let Ok(definition) = resource.definition(config, binding, name) else {
                     continue;
                 };
-                let mut mounted = spec.settings.volumes.iter().map(|it| it.volume.as_str());
+                let mounts = &definition.settings.spec.mounts;
+                let mut mounted = mounts.volumes.iter().map(|it| it.volume.as_str());
                 let Some(volume) = mounted.find(|it| volumes.iter().any(|own| own == it)) else {
                     continue;
                 };
                 if binding != self.binding || self.service_names().all(|it| it != name) {
                     return Err(format!("service {name} also uses the volume {volume}").into());
                 }
-                for volume in spec.settings.volume_names() {
+                for volume in mounts.volume_names() {
                     if volumes.iter().any(|own| *own == volume.as_str()) {
-                        check_location(cx, volume, spec.has_distributed_volumes())?;
+                        check_location(cx, volume, definition.has_distributed_volumes())?;
                     }
                 }
-                if let Some(node) = spec.needs.node
+                if let Some(node) = definition.needs.node
                     && node != super::subsystem::node(cx)
                 {
                     return Err(

@@ -13,7 +13,6 @@ use crate::net::network::Network;
 use crate::workloads::containers::wasm::migration::MigrationTicket;
 use crate::workloads::containers::{
     Container, ContainerSettings, ContainerState, ContainerTable, Containers, ScheduledReplica,
-    as_strs,
 };
 use crate::workloads::name::Name;
 use crate::workloads::stdout::StdoutBuffer;
@@ -26,6 +25,7 @@ use rayos_base::fixed::Text;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_oci::start_failure_code;
+use rayos_service::ServiceSpec;
 use rayos_workloads::dependency::{awaited_on_resume, awaited_service};
 use rayos_workloads::lease::{NodeLeases, ReplicaAction};
 use rayos_workloads::migrator::WorkloadMigration;
@@ -153,7 +153,7 @@ impl Reconciler<'_> {
         if container.revision != Some(replica.revision) {
             let template = self.state.plan.template(replica);
             match template.map(|it| settings_for(replica, it)) {
-                Some(Ok(settings)) if container.settings.can_become(&settings) => {
+                Some(settings) if container.settings.can_become(&settings) => {
                     change_limits(container, settings);
                     container.revision = Some(replica.revision);
                 }
@@ -217,7 +217,7 @@ impl Reconciler<'_> {
         let is_down = !container.state.is_alive() && !container.has_unreported_exit;
 
         if is_new_run || container.revision != Some(template.revision) {
-            let mut settings = settings_for(&replica, template)?;
+            let mut settings = settings_for(&replica, template);
             settings.is_retained = true;
             if is_down && settings.digest != container.settings.digest {
                 container.program = None;
@@ -336,28 +336,30 @@ impl Reconciler<'_> {
 
 /// Whether a new container may need the ports, volumes or memory of an old one.
 fn succeeds(new: &ContainerSettings, old: &ContainerSettings) -> bool {
+    let has_port = |port: u16| old.spec.network.tcp_ports().any(|it| it.node == port);
     new.shares_with(old)
-        || (new.project.is_some() && new.project == old.project)
-        || new.ports.iter().any(|it| old.ports.contains(it))
-        || new.common_volume(old).is_some()
+        || (new.project().is_some() && new.project() == old.project())
+        || new.spec.network.tcp_ports().any(|it| has_port(it.node))
+        || new.spec.mounts.common_volume(&old.spec.mounts).is_some()
 }
 
-fn settings_for(
-    replica: &Replica,
-    template: &ServiceTemplate,
-) -> Result<ContainerSettings, Failure> {
-    let mut settings = ContainerSettings::parse(&template.image, &as_strs(&template.options))?;
-    settings.digest = template.digest;
-    settings.has_distributed_volumes = replica.needs.can_change_node();
+fn settings_for(replica: &Replica, template: &ServiceTemplate) -> ContainerSettings {
+    let mut settings = ContainerSettings {
+        name: Name::truncated(&replica.name()),
+        image: template.image.clone(),
+        digest: template.digest,
+        spec: ServiceSpec::clone(&template.spec),
+        has_distributed_volumes: replica.needs.can_change_node(),
+        ..ContainerSettings::default()
+    };
     if replica.needs.binding == Binding::Cluster {
-        settings.name = Name::truncated(&replica.name());
         settings.replica = Some(ScheduledReplica {
             service: Name::truncated(&replica.service),
             id: replica.id,
         });
         super::ports::assign(&mut settings, template, replica.id);
     }
-    Ok(settings)
+    settings
 }
 
 fn add<'a>(
@@ -366,7 +368,7 @@ fn add<'a>(
     template: &ServiceTemplate,
     table: &'a mut ContainerTable,
 ) -> Result<&'a mut Container, Failure> {
-    let container = table.add(now, settings_for(replica, template)?)?;
+    let container = table.add(now, settings_for(replica, template))?;
     container.revision = Some(replica.revision);
     if container.settings.is_scheduled() {
         container.address = Some(address_of(replica.id));
@@ -375,7 +377,7 @@ fn add<'a>(
 }
 
 fn change_limits(container: &mut Container, settings: ContainerSettings) {
-    if container.settings.memory_bytes != settings.memory_bytes {
+    if container.settings.memory_bytes() != settings.memory_bytes() {
         container.has_outdated_limit = true;
     }
     if container.settings != settings {

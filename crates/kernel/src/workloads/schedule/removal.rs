@@ -154,8 +154,9 @@ impl Dependents {
                     self.stranded
                         .push(format!("{kind} {name} can run on no other node"));
                 }
-                let spec = service.spec(&config, binding, name);
-                for volume in spec.iter().flat_map(|it| it.settings.volume_names()) {
+                let definition = service.definition(&config, binding, name);
+                let mounts = definition.iter().map(|it| &it.settings.spec.mounts);
+                for volume in mounts.flat_map(|it| it.volume_names()) {
                     let text = format!("local volume {volume} of {name} has no other copy");
                     self.stranded.push(text);
 

@@ -15,12 +15,10 @@ use crate::net::directory::KnownProjects;
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::containers::network::peers::ConfinedProject;
 use crate::workloads::containers::service::record::{ContainerRecord, is_one_off, key_of};
-use crate::workloads::containers::service::{
-    ServiceResource, ServiceSpec, all_services, has_exclusive_resource,
-};
+use crate::workloads::containers::service::{ServiceDefinition, ServiceResource, all_services};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
-    ContainerSettings, ContainerTable, Containers, HttpPortResource, ImageResource, RestartPolicy,
+    ContainerSettings, ContainerTable, Containers, HttpPortResource, ImageResource,
 };
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -31,10 +29,12 @@ use rayos_base::time::Instant;
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use rayos_cron::Job;
 use rayos_proxy::resources::BalancerResource;
+use rayos_service::ServiceSpec;
+use rayos_service::lifecycle::{Dependency, RestartPolicy};
 use rayos_workloads::dependency::{ComposeContainer, resume_order, start_order};
 use rayos_workloads::run::RunRequest;
 use rayos_workloads::state::{
-    Binding, Dependency, DesiredState, NodeNumber, PlacementPolicy, PlacementStrategy, Service,
+    Binding, DesiredState, NodeNumber, PlacementPolicy, PlacementStrategy, Service,
     ServiceTemplate, encode,
 };
 use rayos_workloads::update::{TurnStage, UpdateTurn};
@@ -102,34 +102,38 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
         Binding::Node
     };
 
-    let mut specs = Vec::new();
+    let mut definitions = Vec::new();
     let mut volume_users = VolumeUsers::new();
     let mut table = ContainerTable::default();
     for (name, resource) in ServiceResource::all(config, binding) {
         let error = |why: Failure| service_error(config, binding, name, why);
-        let mut spec = resource.spec(config, binding, name).map_err(error)?;
-        spec.replicas = Some(resource.replicas);
-        if let Some(job) = &spec.job {
+        let definition = resource.definition(config, binding, name);
+        let mut definition =
+            definition.map_err(|why| at_invalid_key(error(why), &resource.spec))?;
+        definition.replicas = Some(resource.replicas);
+        if let Some(job) = &definition.job {
             Job::new(job).map_err(|why| error(why.into()).at("cron"))?;
         }
 
-        check_replicas(&spec, &specs).map_err(|why| error(why.into()).at("replicas"))?;
-        check_sharing(&spec, &specs, &volume_users).map_err(|why| error(why.into()))?;
+        check_replicas(&definition, &definitions)
+            .map_err(|why| error(why.into()).at("replicas"))?;
+        check_sharing(&definition, &definitions, &volume_users).map_err(|why| error(why.into()))?;
         table
-            .add(Instant::ZERO, spec.settings.clone())
+            .add(Instant::ZERO, definition.settings.clone())
             .map_err(error)?;
 
-        for volume in spec.settings.volume_names() {
+        for volume in definition.settings.spec.mounts.volume_names() {
             let users = volume_users.entry(volume.to_string()).or_default();
-            users.push(specs.len());
+            users.push(definitions.len());
         }
-        specs.push(spec);
+        definitions.push(definition);
     }
 
-    let settings = specs.iter().map(|it| &it.settings);
-    let graph = Vec::from_iter(settings.map(|it| (it.name.as_str(), &it.dependencies[..])));
+    let settings = definitions.iter().map(|it| &it.settings);
+    let graph =
+        Vec::from_iter(settings.map(|it| (it.name.as_str(), &it.spec.lifecycle.dependencies[..])));
     if let Err(index) = start_order(&graph) {
-        let name = &specs[index].settings.name;
+        let name = &definitions[index].settings.name;
         return Err(service_error(
             config,
             binding,
@@ -139,9 +143,9 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     }
 
     if binding == Binding::Node {
-        check_pods_are_own(config, &specs)?;
+        check_pods_are_own(config, &definitions)?;
     }
-    check_addresses(config, binding, &specs)?;
+    check_addresses(config, binding, &definitions)?;
     super::networks::check(config)?;
     super::udp_ports::check(config)?;
     super::ports::check(config)
@@ -151,23 +155,20 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
 fn check_addresses(
     config: &Configuration,
     binding: Binding,
-    specs: &[ServiceSpec],
+    definitions: &[ServiceDefinition],
 ) -> Result<(), ResourceError> {
     let mut scopes = Vec::new();
-    for ServiceSpec {
+    for ServiceDefinition {
         settings, replicas, ..
-    } in specs
+    } in definitions
     {
         let is_dormant = settings.is_retained && *replicas == Some(0);
         let Some(own) = settings.peer_scope().filter(|_| !is_dormant) else {
             continue;
         };
 
-        for joined in settings
-            .memberships
-            .iter()
-            .filter(|it| !it.addresses.is_empty())
-        {
+        let memberships = settings.spec.network.memberships.iter();
+        for joined in memberships.filter(|it| !it.addresses.is_empty()) {
             super::networks::NetworkView::of_member(config, settings, &joined.network)
                 .check_addresses(&joined.addresses)
                 .map_err(|why| service_error(config, binding, &settings.name, why))?;
@@ -184,20 +185,23 @@ fn check_addresses(
 
 /// Checks that no pod has both bound and scheduled services. A scheduled pod could not start on a node that has its own
 /// pod of the same name.
-fn check_pods_are_own(config: &Configuration, bound: &[ServiceSpec]) -> Result<(), ResourceError> {
+fn check_pods_are_own(
+    config: &Configuration,
+    bound: &[ServiceDefinition],
+) -> Result<(), ResourceError> {
     if bound.iter().all(|it| it.needs.pod.is_none()) {
         return Ok(());
     }
-    for pod in all_services(config).filter_map(|it| it.pod) {
-        if let Some(spec) = bound
+    for pod in all_services(config).filter_map(|it| it.spec.placement.pod) {
+        if let Some(definition) = bound
             .iter()
-            .find(|it| it.settings.pod.as_ref() == Some(&pod))
+            .find(|it| it.settings.spec.placement.pod.as_ref() == Some(&pod))
         {
             let why = format!("pod {pod} cannot have both bound and scheduled services");
             return Err(service_error(
                 config,
                 Binding::Node,
-                &spec.settings.name,
+                &definition.settings.name,
                 why.into(),
             ));
         }
@@ -214,39 +218,49 @@ fn service_error(
     ResourceError::new(ServiceResource::key(config, binding, name), why)
 }
 
+/// Narrows an error of the validator down to its key, so that an error in a file names the key's line.
+fn at_invalid_key(error: ResourceError, spec: &ServiceSpec) -> ResourceError {
+    match spec.validate() {
+        Err(invalid) if invalid.message == error.failure.text => error.at(invalid.key),
+        _ => error,
+    }
+}
+
 /// For each volume, the indices of the services that mount it.
 type VolumeUsers = SortedMap<String, Vec<usize>>;
 
 /// Checks what a service has in common with others: a pod or a volume.
 fn check_sharing(
-    spec: &ServiceSpec,
-    others: &[ServiceSpec],
+    definition: &ServiceDefinition,
+    others: &[ServiceDefinition],
     volume_users: &VolumeUsers,
 ) -> Result<(), String> {
     let mut common_volumes = alloc::vec![None; others.len()];
-    for volume in spec.settings.volume_names() {
+    for volume in definition.settings.spec.mounts.volume_names() {
         for &index in volume_users.get(volume.as_str()).into_iter().flatten() {
             common_volumes[index].get_or_insert(volume);
         }
     }
 
     for (other, common_volume) in others.iter().zip(common_volumes) {
-        let own = &spec.settings;
+        let own = &definition.settings;
         let theirs = &other.settings;
-        let is_same_node = spec.needs.node == other.needs.node;
-        let are_placed_alike = is_same_node && spec.needs.priority == other.needs.priority;
-        if spec.needs.shares_pod_with(&other.needs) && !are_placed_alike {
+        let is_same_node = definition.needs.node == other.needs.node;
+        let are_placed_alike = is_same_node && definition.needs.priority == other.needs.priority;
+        if definition.needs.shares_pod_with(&other.needs) && !are_placed_alike {
             return Err("the services of a pod need the same --node and --priority".into());
         }
-        let is_same_project = own.project == theirs.project;
+        let is_same_project = own.project() == theirs.project();
         let Some(volume) = common_volume else {
             continue;
         };
-        let is_distributed = spec.has_distributed_volumes() || other.has_distributed_volumes();
+        let is_distributed =
+            definition.has_distributed_volumes() || other.has_distributed_volumes();
         // Linux containers that share a volume share a virtual machine. One that compromises the kernel of that machine
         // gets all its volumes and networks.
-        let share_kernel = is_same_node && (spec.is_linux || other.is_linux);
-        let trust_each_other = is_same_project && own.tenant == theirs.tenant;
+        let share_kernel = is_same_node && (definition.is_linux || other.is_linux);
+        let trust_each_other =
+            is_same_project && own.spec.security.tenant == theirs.spec.security.tenant;
         let condition = if is_distributed && !are_placed_alike {
             "--node and --priority"
         } else if share_kernel && !trust_each_other {
@@ -262,40 +276,42 @@ fn check_sharing(
     Ok(())
 }
 
-fn check_replicas(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), String> {
-    let replicas = spec.replicas.unwrap_or_default();
+fn check_replicas(
+    definition: &ServiceDefinition,
+    others: &[ServiceDefinition],
+) -> Result<(), String> {
+    let replicas = definition.replicas.unwrap_or_default();
     let total = others
         .iter()
         .filter_map(|it| it.replicas)
         .fold(replicas, usize::saturating_add);
 
-    let is_bound = spec.needs.binding == Binding::Node;
+    let settings = &definition.settings;
+    let has_port = settings.served_port().is_some() || !settings.spec.network.ports.is_empty();
+    let is_bound = definition.needs.binding == Binding::Node;
     let why = if !is_bound && others.len() >= SCHEDULED_SERVICES_MAX {
         format!("too many services (at most {SCHEDULED_SERVICES_MAX})")
     } else if total > REPLICAS_MAX {
         format!("too many replicas: all services together can have {REPLICAS_MAX}")
     } else if replicas <= 1 {
         return Ok(());
-    } else if spec.settings.is_retained {
+    } else if settings.is_retained {
         "too many replicas: a Docker container has 1; use docker compose up --scale".into()
-    } else if spec.job.is_some() {
+    } else if definition.job.is_some() {
         "too many replicas: a job has 1".into()
     } else if is_bound {
         "too many replicas: a service that is bound to its node can have 1; use schedule run".into()
-    } else if (spec.settings.served_port().is_some()
-        || spec.settings.published_ports().next().is_some())
-        && replicas > SERVED_REPLICAS_MAX
-    {
+    } else if has_port && replicas > SERVED_REPLICAS_MAX {
         format!(
             "too many replicas: a service with --expose or --port can have {SERVED_REPLICAS_MAX}"
         )
-    } else if spec.needs.is_machine() && has_exclusive_resource(&spec.template(0).options) {
+    } else if definition.has_disk_or_mac() {
         "too many replicas: a machine with --disk or --mac can have 1".into()
-    } else if spec.needs.pod.is_some() {
+    } else if definition.needs.pod.is_some() {
         "too many replicas: a service with --pod can have 1".into()
-    } else if spec.has_distributed_volumes() {
+    } else if definition.has_distributed_volumes() {
         "too many replicas: a service with --volume and without --node can have 1".into()
-    } else if spec.is_linux && !spec.settings.volumes.is_empty() {
+    } else if definition.is_linux && !settings.spec.mounts.volumes.is_empty() {
         "too many replicas: a Linux service with --volume can have 1".into()
     } else {
         return Ok(());
@@ -370,20 +386,20 @@ fn read_jobs(
             continue;
         };
         // `read_services` reports this error.
-        let Ok(spec) = resource.spec(config, Binding::Cluster, name) else {
+        let Ok(definition) = resource.definition(config, Binding::Cluster, name) else {
             continue;
         };
 
         match Job::new(settings) {
             Ok(mut job) => {
-                job.project = spec.settings.project.as_ref().map(|it| it.as_str().into());
+                job.project = definition.settings.project().map(|it| it.as_str().into());
                 job.is_stopped = resource.replicas == 0;
                 if let Some(service) = &settings.exec {
                     job.exec_services
                         .extend(compose_containers(names, service).cloned());
                 }
                 jobs.insert(name.into(), job);
-                job_settings.push(spec.settings);
+                job_settings.push(definition.settings);
             }
             Err(why) => errors.push(config.error::<ServiceResource>(name, why)),
         }
@@ -399,25 +415,25 @@ fn read_services(
     let mut services = Vec::new();
     let mut from_compose = Vec::new();
     for (name, resource) in ServiceResource::all(config, binding) {
-        let spec = resource.spec(config, binding, name);
-        if let (Ok(spec), Some(record)) = (&spec, &resource.container) {
-            from_compose.extend(compose_container(name, &spec.settings, record));
+        let definition = resource.definition(config, binding, name);
+        if let (Ok(definition), Some(record)) = (&definition, &resource.container) {
+            from_compose.extend(compose_container(name, &definition.settings, record));
         }
 
-        let is_linux = spec.as_ref().is_ok_and(|it| it.is_linux);
+        let is_linux = definition.as_ref().is_ok_and(|it| it.is_linux);
         let request = resource.container.as_ref().map(|record| RunRequest {
             container: key_of(&record.id),
             number: record.run,
-            has_restart_policy: spec
+            has_restart_policy: definition
                 .as_ref()
-                .is_ok_and(|it| it.settings.restart != RestartPolicy::Never),
+                .is_ok_and(|it| it.settings.spec.lifecycle.restart != RestartPolicy::Never),
             stop: record.stop.unwrap_or_default(),
         });
 
-        let template = match spec {
-            Ok(spec) if spec.is_exec_job() => continue,
-            Ok(spec) => {
-                let mut template = spec.template(0);
+        let template = match definition {
+            Ok(definition) if definition.is_exec_job() => continue,
+            Ok(definition) => {
+                let mut template = definition.template(0);
                 let [a, b, c, d, ..] = sha256(&[&template.content(), &encode(&resource.retry)]);
                 template.revision = u32::from_le_bytes([a, b, c, d]);
                 Some(template)
@@ -462,7 +478,7 @@ fn compose_container(
     let depends_on = labels.get("com.docker.compose.depends_on");
     Some(ComposeContainer {
         name: name.into(),
-        project: settings.project.as_ref()?.to_string(),
+        project: settings.project()?.to_string(),
         service: labels.get("com.docker.compose.service")?.clone(),
         depends_on: depends_on.cloned().unwrap_or_default(),
     })
@@ -560,10 +576,11 @@ mod tests {
     #[test]
     fn a_volume_puts_no_other_project_or_tenant_into_a_machine() {
         let linux = |option: &str| {
-            let mut spec =
-                ServiceSpec::parse(Binding::Cluster, "a", &["--volume=v:/v", option]).unwrap();
-            spec.is_linux = true;
-            spec
+            let mut definition =
+                ServiceDefinition::parse(Binding::Cluster, "a", &["--volume=v:/v", option])
+                    .unwrap();
+            definition.is_linux = true;
+            definition
         };
         let users = VolumeUsers::from([("v".into(), Vec::from([0]))]);
         let results = ["--name=b", "--project=p", "--tenant=1"]

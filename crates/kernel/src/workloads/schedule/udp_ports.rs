@@ -38,7 +38,7 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     for binding in [Binding::Cluster, Binding::Node] {
         for service in port_holders(config, binding) {
             let name = service.name.as_str();
-            for &(port, _) in &service.udp_ports {
+            for port in service.spec.network.udp_ports().map(|it| it.node) {
                 count += 1;
                 let why = if let Some(purpose) = reserved_for(port) {
                     format!("port {port}/udp is reserved for {purpose}; publish another")
@@ -50,7 +50,7 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
                     continue;
                 };
                 let key = ServiceResource::key(config, binding, name);
-                return Err(ResourceError::new(key, why).at("port"));
+                return Err(ResourceError::new(key, why).at("network").at("port"));
             }
         }
     }

@@ -2,9 +2,7 @@
 
 use super::{Lookup, Scheduler};
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::{
-    Container, ContainerState, Containers, ProjectName, RestartPolicy,
-};
+use crate::workloads::containers::{Container, ContainerState, Containers};
 use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
 use alloc::string::String;
@@ -12,6 +10,8 @@ use rayos_base::measurement::Value::{Counter, Gauge, TimeCounter};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_monitoring::archive::{Metric, MetricArchive, Source, TOTAL};
+use rayos_service::lifecycle::RestartPolicy;
+use rayos_service::project::ProjectName;
 
 /// The age at which a container of `docker run` gets its own metric series. The many short-lived containers of a CI
 /// server thus get none.
@@ -26,7 +26,7 @@ pub(crate) fn record(cx: &KernelContext, docker: &DockerServices, archive: &mut 
         let settings = &container.settings;
         let service = service_of(cx, docker, container);
         let source = Source {
-            project: settings.project.as_ref().map(ProjectName::as_str),
+            project: settings.project().map(ProjectName::as_str),
             subject: service.as_deref().unwrap_or(TOTAL),
             instance: &settings.name,
         };
@@ -71,7 +71,7 @@ fn service_of(cx: &KernelContext, docker: &DockerServices, container: &Container
     if compose_service.is_some() {
         return compose_service.clone();
     }
-    let restarts = !matches!(settings.restart, RestartPolicy::Never);
+    let restarts = !matches!(settings.spec.lifecycle.restart, RestartPolicy::Never);
     let is_old = cx.now().since(container.started) >= LONG_LIVED;
     (restarts || is_old).then(|| service.clone())
 }

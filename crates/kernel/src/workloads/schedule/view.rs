@@ -14,6 +14,7 @@ use alloc::{vec, vec::Vec};
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::sorted::SortedMap;
 use rayos_config::Configuration;
+use rayos_docker::RequestedSettings;
 use rayos_workloads::run::{RunState, RunStatus};
 use rayos_workloads::state::{Binding, NodeNumber, ReplicaId, ScheduleState, replica_name};
 
@@ -44,7 +45,7 @@ pub(crate) struct ContainerView {
     pub node: Option<NodeNumber>,
     pub project: Option<String>,
     pub labels: Rc<Labels>,
-    pub annotations: Rc<Labels>,
+    pub requested: Rc<RequestedSettings>,
     /// When a Docker container was created. For the other kinds, this is the time of the last start, or 0.
     pub created_unix_ns: u64,
     /// The settings of the container's service.
@@ -73,8 +74,8 @@ impl ContainerView {
         name: &str,
     ) -> Option<Vec<Self>> {
         let resource = ServiceResource::get(config, binding, name)?;
-        let spec = resource.spec(config, binding, name).ok()?;
-        if spec.needs.is_machine() || spec.job.is_some() {
+        let definition = resource.definition(config, binding, name).ok()?;
+        if definition.needs.is_machine() || definition.job.is_some() {
             return None;
         }
 
@@ -87,12 +88,12 @@ impl ContainerView {
             replica: String::new(),
             replica_id: None,
             node: None,
-            project: spec.settings.project.as_ref().map(ToString::to_string),
+            project: definition.settings.project().map(ToString::to_string),
             labels: Rc::default(),
-            annotations: Rc::default(),
+            requested: Rc::default(),
             created_unix_ns: 0,
-            is_linux: spec.is_linux,
-            settings: Rc::new(spec.settings),
+            is_linux: definition.is_linux,
+            settings: Rc::new(definition.settings),
             auto_remove: false,
             is_enabled: resource.replicas > 0,
             request: 0,
@@ -113,7 +114,7 @@ impl ContainerView {
                 name: record.name,
                 kind: ContainerKind::Retained,
                 labels: Rc::new(record.labels),
-                annotations: Rc::new(record.annotations),
+                requested: Rc::new(record.requested),
                 created_unix_ns: record.created_unix_ns,
                 auto_remove: record.auto_remove,
                 request: record.run,

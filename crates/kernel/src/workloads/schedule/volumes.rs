@@ -94,13 +94,13 @@ pub(crate) async fn delete_anonymous(
     change: &ConfigChange,
     container: &ContainerView,
 ) -> Result<(), Failure> {
-    let settings = &container.settings;
-    let has_asked_for = |name: &str| container.annotations.values().any(|it| it.contains(name));
-    if settings.volumes.is_empty() {
+    let mounts = &container.settings.spec.mounts.volumes;
+    let has_asked_for = |name: &str| container.requested.mounts.names_volume(name);
+    if mounts.is_empty() {
         return Ok(());
     }
     for volume in cx.with(|kernel, _| catalog::list(kernel)) {
-        let was_mounted = settings.volumes.iter().any(|it| it.volume == volume.key);
+        let was_mounted = mounts.iter().any(|it| it.volume == volume.key);
         let was_named = has_asked_for(&volume.resource.name) || has_asked_for(&volume.key);
         if was_mounted
             && !was_named

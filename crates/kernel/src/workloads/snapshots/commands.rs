@@ -186,10 +186,8 @@ fn check_unused(cx: &KernelContext, volumes: &[String]) -> Result<(), Failure> {
 
 fn check_stopped(cx: &KernelContext, volumes: &[String]) -> Result<(), Failure> {
     for service in running_services(cx.config.current()) {
-        let mut used = service
-            .volumes
-            .iter()
-            .flat_map(|mount| storage_names(&mount.volume));
+        let mounts = service.spec.mounts.volumes.iter();
+        let mut used = mounts.flat_map(|mount| storage_names(&mount.volume));
         if let Some(volume) = used.find(|it| volumes.contains(it)) {
             let name = &service.name;
             return Err(

@@ -3,7 +3,7 @@
 use super::Lookup;
 use crate::cluster::objects::ObjectStore;
 use crate::subsystem::{Failure, KernelContext};
-use crate::workloads::containers::{ProjectCatalog, ProjectName, ProjectVolume, storage_names};
+use crate::workloads::containers::{ProjectCatalog, ProjectVolume, storage_names};
 use crate::workloads::name;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -12,6 +12,7 @@ use core::cell::OnceCell;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_objects::node::ObjectNode;
 use rayos_objects::volume::SNAPSHOT_VOLUMES_MAX;
+use rayos_service::project::ProjectName;
 use rayos_volumes::{VolumeError, is_valid_name};
 
 /// The name prefix of scheduled snapshots.

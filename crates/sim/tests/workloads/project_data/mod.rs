@@ -140,13 +140,10 @@ impl Site {
         let config = self.world.kernel(0).cx().config.current();
         let (_, service) = config.iter().find(|(key, _)| key.kind == "service")?;
         let service: Value = serde_json::from_str(service).unwrap();
-        let options = match &service["volume"] {
-            Value::Array(options) => options.clone(),
-            single => vec![single.clone()],
-        };
+        let options = service["mounts"]["volume"].as_array().into_iter().flatten();
 
         let mut mounts = Mounts::new();
-        for option in options.iter().filter_map(Value::as_str) {
+        for option in options.filter_map(Value::as_str) {
             let volume = option.split(['/', ':']).next().unwrap();
             let path = option.split(':').nth(1).unwrap();
             mounts.insert(path.into(), format!("ext4.{volume}"));

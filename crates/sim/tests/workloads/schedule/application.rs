@@ -166,13 +166,11 @@ fn the_commands_of_a_compose_file_keep_their_words() {
     let project =
         rayos_kernel::workloads::containers::service::compose::parse("a.yml", file, |_| None);
     let services = project.unwrap().services;
+    let [a, b] = [0, 1].map(|it| &services[it].settings.spec);
+    assert_eq!(a.process.arguments, ["nginx", "daemon off;", "it's"]);
     assert_eq!(
-        services[0].settings.arguments,
-        ["nginx", "daemon off;", "it's"]
-    );
-    assert_eq!(
-        services[0].settings.probes[0].text,
+        a.health.check.as_ref().unwrap().to_string(),
         "exec:/bin/sh -c 'echo ${A}, b'"
     );
-    assert_eq!(services[1].settings.arguments, ["sh", "-c", "echo a"]);
+    assert_eq!(b.process.arguments, ["sh", "-c", "echo a"]);
 }

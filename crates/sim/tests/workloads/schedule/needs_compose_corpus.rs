@@ -52,7 +52,10 @@ fn apply(directory: &Path, name: &str) -> Result<String, String> {
     }
     // The simulator has no Linux to serve /projects, and nothing on the exchange partition can be mounted.
     let text = text.replace("- .:", "- ./absent:");
-    let mounts = project.services.iter().flat_map(|it| &it.settings.volumes);
+    let mounts = project
+        .services
+        .iter()
+        .flat_map(|it| &it.settings.spec.mounts.volumes);
     let bound = Vec::from_iter(mounts.map(|it| directory.join(it.subpath.as_str())));
     let mut world = boot();
     copy_directory(&mut world, directory, name, &bound);

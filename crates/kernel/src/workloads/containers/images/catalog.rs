@@ -120,7 +120,7 @@ impl ImageCatalog {
 
         let mut used = Vec::new();
         for settings in all_services(config).chain(all_containers(config)) {
-            let project = settings.project.as_ref().map(ToString::to_string);
+            let project = settings.project().map(ToString::to_string);
             let is_machine = settings.digest == Digest::default();
             if !is_machine && scope.sees(project.as_deref()) {
                 let image = Image {

@@ -267,7 +267,7 @@ pub(crate) fn resolve_reference(config: &Configuration, text: &str) -> Result<Im
 /// Returns the digests of the programs that one node's configuration needs for its images and its bound services.
 pub(crate) fn configured_digests(config: &Configuration) -> SortedSet<Digest> {
     let used = ServiceResource::all(config, Binding::Node)
-        .filter_map(|(_, container)| container.run.image)
+        .filter_map(|(_, container)| container.image)
         .filter_map(|reference| resolve_reference(config, &reference).ok());
     all(config).chain(used).map(|it| it.digest).collect()
 }

@@ -10,7 +10,6 @@ use super::rootfs::root_disk;
 use super::{INIT_LIMITS, receive};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::images::catalog::ImageContents;
-use crate::workloads::containers::project::is_directory_volume;
 use crate::workloads::containers::{ContainerSettings, Containers, Lookup};
 use crate::workloads::vm::sandbox::RootDisk;
 use alloc::boxed::Box;
@@ -19,6 +18,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_oci::HostRequest;
 use rayos_oci::archive::{AbsentMount, ArchiveEvent, ArchiveOperation, ArchiveSpec};
+use rayos_service::project::is_directory_volume;
 use rayos_vmm::devices::vsock::VsockStream;
 
 pub(crate) struct FileCopy {
@@ -48,7 +48,7 @@ impl FileCopy {
 
         // A copy may write to read-only bind mounts. With Docker, users would edit the source on the host, but here
         // there is no such host.
-        for (mount, source) in mounts.iter_mut().zip(&settings.volumes) {
+        for (mount, source) in mounts.iter_mut().zip(&settings.spec.mounts.volumes) {
             mount.is_read_only &= !is_directory_volume(&source.volume);
         }
 
@@ -60,7 +60,7 @@ impl FileCopy {
         let spec = ArchiveSpec {
             root,
             mounts,
-            has_read_only_root: settings.linux.has_read_only_root,
+            has_read_only_root: settings.spec.mounts.has_read_only_root,
             image_slot: image_disk.map(|it| member.slot_of(&it)).transpose()?,
             operation,
             absent_mounts,
@@ -116,7 +116,7 @@ fn new_member(
         cx,
         settings,
         root,
-        settings.tenant,
+        settings.spec.security.tenant,
         INIT_LIMITS,
     ))
 }

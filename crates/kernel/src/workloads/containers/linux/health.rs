@@ -1,13 +1,11 @@
 //! An image's `HEALTHCHECK`, and the watchdog of a virtual machine.
 
-use crate::workloads::containers::probe::{
-    ProbeKind, ProbeSettings, SPAN_MAX, SPAN_MIN, exec_text,
-};
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::num::NonZeroU32;
 use rayos_base::time::{Duration, Instant};
 use rayos_oci::REPORT_INTERVAL_SECONDS_MAX;
+use rayos_service::health::{PROBE_SPANS, Probe, ProbeAction};
 use serde::{Deserialize, Serialize};
 
 const SILENCE_MAX: Duration = Duration::from_secs(6 * REPORT_INTERVAL_SECONDS_MAX);
@@ -26,29 +24,27 @@ pub(super) struct ImageHealthcheck {
 }
 
 impl ImageHealthcheck {
-    pub(super) fn to_probe(&self) -> Option<ProbeSettings> {
-        let mut text = match self.test.as_deref().unwrap_or_default() {
-            [form, command @ ..] if form == "CMD" => exec_text(command),
+    pub(super) fn to_probe(&self) -> Probe {
+        let action = match self.test.as_deref().unwrap_or_default() {
+            [form, command @ ..] if form == "CMD" => ProbeAction::Exec(command.to_vec()),
             [form, script, ..] if form == "CMD-SHELL" => {
-                exec_text(&["/bin/sh".into(), "-c".into(), script.clone()])
+                ProbeAction::shell(core::slice::from_ref(script))
             }
-            _ => "none".into(),
+            _ => ProbeAction::Disabled,
         };
-        for (key, nanos) in [
-            ("period", self.interval),
-            ("timeout", self.timeout),
-            ("start-period", self.start_period),
-            ("start-interval", self.start_interval),
-        ] {
-            if nanos > 0 {
-                let span = Duration::from_nanos(nanos).clamp(SPAN_MIN, SPAN_MAX);
-                text += &format!(",{key}={}ms", span.as_millis());
-            }
+        let span = |nanos: u64| {
+            let span = Duration::from_nanos(nanos).clamp(*PROBE_SPANS.start(), *PROBE_SPANS.end());
+            (nanos > 0).then_some(span)
+        };
+
+        Probe {
+            period: span(self.interval),
+            timeout: span(self.timeout),
+            start_period: span(self.start_period),
+            start_interval: span(self.start_interval),
+            failures: NonZeroU32::new(self.retries),
+            ..Probe::new(action)
         }
-        if self.retries > 0 {
-            text += &format!(",failures={}", self.retries);
-        }
-        ProbeSettings::parse(ProbeKind::Health, &text)
     }
 }
 

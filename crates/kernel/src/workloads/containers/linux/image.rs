@@ -24,7 +24,7 @@ use crate::workloads::containers::images::pull::{
     Blob, MANIFEST_BYTES_MAX, RegistryClient, RegistrySecret,
 };
 use crate::workloads::containers::images::{Image, ImageResource};
-use crate::workloads::containers::probe::{ProbeAction, ProbeKind, ProbeSettings};
+use crate::workloads::containers::probe::{ProbeKind, ProbeSettings};
 use crate::workloads::containers::wasm::program::{
     EngineInstance, EngineModule, ProgramError, SliceOutcome,
 };
@@ -43,6 +43,7 @@ use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::Duration;
 use rayos_boot::BundledFile;
 use rayos_oci::{ContainerSpec, Event, HostRequest};
+use rayos_service::health::{Health, Probe};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 use rayos_wasi::WasiContext;
 use serde::{Deserialize, Serialize};
@@ -114,79 +115,85 @@ impl ImageProcess {
         if settings.parent.is_some() {
             return Vec::new();
         }
-        let mut probes = settings.probes.clone();
-        if let Some(base) = self
-            .healthcheck
-            .as_ref()
-            .and_then(ImageHealthcheck::to_probe)
-        {
-            match probes.iter_mut().find(|it| it.kind == ProbeKind::Health) {
-                Some(own) => *own = own.inherit(&base).unwrap_or_else(|| own.clone()),
-                None => probes.push(base),
-            }
-        }
+
+        let own = &settings.spec.health;
+        let mut probes = ProbeSettings::all(&Health {
+            check: self.health_check(own.check.as_ref()),
+            ..own.clone()
+        });
+
         let ports = Vec::from_iter(settings.listening_ports());
-        let may_serve_tcp = settings.udp_ports.is_empty() && self.is_likely_server(settings);
+        let has_udp_ports = settings.spec.network.udp_ports().next().is_some();
+        let may_serve_tcp = !has_udp_ports && self.is_likely_server(settings);
         if ports.is_empty() && !may_serve_tcp {
             return probes;
         }
+
         // The port probe is added even if the container has another probe, because `pg_isready`, for example, passes on
         // a Unix socket while the database is still being set up.
-        let has_check = probes
-            .iter()
-            .any(|it| it.is_enabled() && it.kind != ProbeKind::Liveness);
+        let has_check = probes.iter().any(|it| it.kind != ProbeKind::Liveness);
         // In a pod, a server may listen only on loopback.
-        let is_optional = has_check || ports.is_empty() || settings.pod.is_some();
-        let action = ProbeAction::Listen { ports, is_optional };
-        probes.push(ProbeSettings::new(ProbeKind::Port, action));
+        let is_optional = has_check || ports.is_empty() || settings.spec.placement.pod.is_some();
+        probes.push(ProbeSettings::port_probe(ports, is_optional));
         probes
+    }
+
+    /// Returns the container's `own` health check, with what it leaves open taken from the image's health check.
+    fn health_check(&self, own: Option<&Probe>) -> Option<Probe> {
+        let of_image = self.healthcheck.as_ref().map(ImageHealthcheck::to_probe);
+        match (own, of_image) {
+            (Some(own), Some(of_image)) => Some(own.inherit(&of_image)),
+            (own, of_image) => own.cloned().or(of_image),
+        }
     }
 
     /// Whether the container probably listens on a TCP port that its image exposes. Workers and jobs often use a
     /// server's image, so `EXPOSE` counts only if the container runs the image's own command, at most with added
     /// options.
     fn is_likely_server(&self, settings: &ContainerSettings) -> bool {
+        let own = &settings.spec.process;
         let command = self.cmd.as_deref().unwrap_or_default();
-        let arguments = settings.arguments.as_slice();
+        let arguments = own.arguments.as_slice();
         let added = arguments.strip_prefix(command).unwrap_or(arguments);
         let adds_only_options = added.first().is_none_or(|it| it.starts_with('-'));
         let mut ports = self.exposed_ports.iter().flat_map(|it| it.keys());
-        settings.entrypoint.is_none() && adds_only_options && ports.any(|it| !it.ends_with("/udp"))
+        own.entrypoint.is_none() && adds_only_options && ports.any(|it| !it.ends_with("/udp"))
     }
 
     /// Combines the image's parameters with the container's, as Docker does.
     pub(super) fn into_spec(self, settings: &ContainerSettings) -> ContainerSpec {
-        let (mut arguments, command) = match &settings.entrypoint {
-            Some(text) => (rayos_compose::split_words(text).unwrap_or_default(), None),
+        let own = &settings.spec.process;
+        let (mut arguments, command) = match &own.entrypoint {
+            Some(entrypoint) => (entrypoint.clone(), None),
             None => (self.entrypoint.unwrap_or_default(), self.cmd),
         };
-        if settings.arguments.is_empty() {
+        if own.arguments.is_empty() {
             arguments.extend(command.unwrap_or_default());
         } else {
-            arguments.extend_from_slice(&settings.arguments);
+            arguments.extend_from_slice(&own.arguments);
         }
 
         // A replica with volumes has its service's name as host name, because a failover changes the replica's name,
         // and programs such as RabbitMQ find their data by the host name.
         let name = match &settings.replica {
-            Some(replica) if !settings.volumes.is_empty() => replica.service.as_str(),
+            Some(replica) if !settings.spec.mounts.volumes.is_empty() => replica.service.as_str(),
             _ => settings.name.as_str(),
         };
 
-        let hostname = settings.hostname.as_deref();
-        let stop_signal = settings.stop_signal.clone().or(self.stop_signal);
+        let hostname = settings.spec.network.hostname.as_deref();
+        let stop_signal = own.stop_signal.clone().or(self.stop_signal);
         ContainerSpec {
             hostname: hostname.unwrap_or(name).into(),
             arguments,
             environment: self.env.unwrap_or_default(),
-            user: settings.user.clone().or(self.user).unwrap_or_default(),
-            working_directory: settings
+            user: own.user.clone().or(self.user).unwrap_or_default(),
+            working_directory: own
                 .working_directory
                 .clone()
                 .or(self.working_dir)
                 .unwrap_or_default(),
             stop_signal: stop_signal.unwrap_or_default(),
-            options: settings.linux.clone(),
+            options: settings.spec.linux_options(),
             ..ContainerSpec::default()
         }
     }
@@ -520,13 +527,19 @@ mod tests {
     use super::*;
     use crate::workloads::containers::ScheduledReplica;
     use crate::workloads::name::Name;
+    use rayos_service::TextForm;
 
-    fn probes(config: &str, options: &str) -> Vec<ProbeSettings> {
+    fn parse(config: &str, options: &str) -> (ImageProcess, ContainerSettings) {
         let process: ImageProcess = serde_json::from_str(config).unwrap();
         let stored = postcard::to_allocvec(&process).unwrap();
-        let process: ImageProcess = postcard::from_bytes(&stored).unwrap();
+        let process = postcard::from_bytes(&stored).unwrap();
         let options = Vec::from_iter(options.split_whitespace());
-        process.probes(&ContainerSettings::parse("a", &options).unwrap())
+        (process, ContainerSettings::parse("a", &options).unwrap())
+    }
+
+    fn probes(config: &str, options: &str) -> Vec<ProbeSettings> {
+        let (process, settings) = parse(config, options);
+        process.probes(&settings)
     }
 
     #[test]
@@ -536,19 +549,25 @@ mod tests {
         for (options, text) in [
             (
                 "--health-interval 0s",
-                "exec:/bin/sh -c 'a, b',period=2000ms,failures=5",
+                "exec:/bin/sh -c 'a, b',period=2s,failures=5",
             ),
             (
                 "--health-retries 1",
-                "exec:/bin/sh -c 'a, b',period=2000ms,failures=1",
+                "exec:/bin/sh -c 'a, b',period=2s,failures=1",
             ),
             (
                 "--health-interval 1m --health-cmd c,d",
-                "exec:'c,d',failures=5,period=1m",
+                "exec:'c,d',period=60s,failures=5",
             ),
-            ("--no-healthcheck --name b", "none,period=2000ms,failures=5"),
+            ("--no-healthcheck --name b", "none,period=2s,failures=5"),
         ] {
-            assert_eq!(probes(config, options)[0].text, text);
+            let (process, settings) = parse(config, options);
+            let check = process.health_check(settings.spec.health.check.as_ref());
+            assert_eq!(check.unwrap().to_text(), text);
+            assert_eq!(
+                process.probes(&settings).is_empty(),
+                text.starts_with("none")
+            );
         }
     }
 

@@ -153,12 +153,12 @@ impl Member {
     ) -> Self {
         let mut member = Self::new(DiskOptions::of(cx, settings), limits);
         member.claim(DiskName::Root(root.name().clone()), true);
-        for mount in &settings.volumes {
+        for mount in &settings.spec.mounts.volumes {
             member.claim(DiskName::Volume(mount.volume.clone()), !mount.is_read_only);
         }
         member.container = Some(ContainerClaim {
             root,
-            pod: settings.pod.clone(),
+            pod: settings.spec.placement.pod.clone(),
             group: sharing::machine_group(cx.config.current(), settings),
             trust: TrustDomain::of(settings),
             tenant,

@@ -41,7 +41,6 @@ use self::member::{Member, MemberPhase};
 use self::stdio::{ExecProcess, FlowControl, output_of};
 use super::container::{Container, State};
 use super::process::NOT_RUNNING;
-use super::service::settings::GRACE_SECONDS_MAX;
 use super::wasm::program::{Instance, ProgramError};
 use super::{ContainerSettings, ContainerTable, Lookup};
 use crate::storage::Storage;
@@ -65,6 +64,7 @@ use rayos_oci::{
     ContainerCommand, ContainerResources, ContainerSpec, ContainerUsage, Event, ExecSpec,
     HostRequest, NetworkSpec, PORT, SIGKILL, decode, encode, signal_number,
 };
+use rayos_service::process::GRACE_SECONDS_MAX;
 use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{BLOCK_BYTES, VolumeName, VolumeOwner};
 use rayos_workloads::run::StopOptions;
@@ -376,7 +376,7 @@ impl LinuxProcess {
         let grace_seconds = match options.seconds {
             _ if signal == Some(SIGKILL) => 0,
             Some(seconds) => GRACE_SECONDS_MAX.min(seconds.into()),
-            None => settings.linux.grace_seconds,
+            None => settings.spec.process.grace_seconds(),
         };
         let kill_at = now + Duration::from_secs(grace_seconds) + SYNC_TIMEOUT;
         if self.kill_at.is_none_or(|at| kill_at < at) {
@@ -429,7 +429,8 @@ impl LinuxState {
         let Self::Running(process) = self else {
             return false;
         };
-        if (1..resources::MEMORY_BYTES_MIN).contains(&settings.memory_bytes) {
+        let limit_bytes = settings.memory_bytes();
+        if limit_bytes.is_some_and(|it| it < resources::MEMORY_BYTES_MIN) {
             return false;
         }
         let resources = settings.linux_resources(cx);
@@ -496,7 +497,7 @@ impl ContainerTable {
             let events = self.exec_linux(
                 parent,
                 ExecSpec {
-                    arguments: settings.arguments,
+                    arguments: settings.spec.process.arguments,
                     ..ExecSpec::default()
                 },
             )?;
@@ -513,8 +514,8 @@ impl ContainerTable {
         spec.secrets = take(&mut wasi.secrets);
         let image = image.clone();
         spec.resources = resources;
-        spec.io.has_input = settings.stdio.is_interactive;
-        if settings.stdio.has_terminal {
+        spec.io.has_input = settings.spec.process.is_interactive;
+        if settings.spec.process.has_terminal {
             spec.io.terminal = Some(container.clients.new_size.unwrap_or_default());
         }
 
@@ -628,7 +629,7 @@ impl Container {
     }
 
     fn cpu_share(&self, halvings: u32, cx: &KernelContext) -> Option<u64> {
-        let mut share = self.settings.cpu_percent;
+        let mut share = self.settings.spec.resources.cpu_percent();
         // Allow at least one core while the container starts or stops, because a small CPU share would make that time
         // out.
         if self.state != State::Running {
@@ -686,7 +687,7 @@ impl Container {
         }
 
         if let Some(stream) = process.member.events.get() {
-            let closes_input = self.settings.stdio.is_stdin_once;
+            let closes_input = self.settings.spec.process.is_stdin_once;
             process
                 .flow
                 .send_commands(stream, &mut self.clients, closes_input);
@@ -711,7 +712,7 @@ impl Container {
             is_paused: self.state == State::Paused,
             ..process.member.limits.get()
         };
-        process.apply_limits(limits, self.settings.pids_limit);
+        process.apply_limits(limits, self.settings.spec.resources.pids_limit);
         Ok(None)
     }
 

@@ -82,7 +82,7 @@ impl Member {
         settings: &ContainerSettings,
     ) -> Result<(RootSpec, Vec<MountSpec>), Failure> {
         let user = self.disk_options.user;
-        let share = UnpackShare::Start(user, settings.project.clone());
+        let share = UnpackShare::Start(user, settings.spec.project.clone());
         Box::pin(image.unpack(cx, &settings.image, share)).await?;
         for disk in self.container.iter().map(|it| &it.root).chain(&self.image) {
             let _lock = layers::lock(cx, disk.name()).await;
@@ -103,7 +103,7 @@ impl Member {
         }
 
         let mut mounts = Vec::new();
-        for mount in &settings.volumes {
+        for mount in &settings.spec.mounts.volumes {
             mounts.push(MountSpec {
                 slot: self.slot_of(&DiskName::Volume(mount.volume.clone()))?,
                 subpath: mount.subpath.clone(),

@@ -12,7 +12,7 @@ use rayos_workloads::state::Binding;
 ///
 /// The name can change when a service joins or leaves. A container without a pod or a volume gets its own name.
 pub(super) fn machine_group(config: &Configuration, settings: &ContainerSettings) -> Name {
-    if settings.pod.is_none() && settings.volumes.is_empty() {
+    if settings.spec.placement.pod.is_none() && settings.spec.mounts.volumes.is_empty() {
         return settings.name.clone();
     }
     let mut others = Vec::from_iter(settings_of(config, Binding::Cluster));
@@ -23,8 +23,9 @@ pub(super) fn machine_group(config: &Configuration, settings: &ContainerSettings
         if member.service().as_str() < first.as_str() {
             first = member.service().clone();
         }
+        let mounts = &member.spec.mounts;
         pending.extend(others.extract_if(.., |other| {
-            member.shares_with(other) || member.common_volume(other).is_some()
+            member.shares_with(other) || mounts.common_volume(&other.spec.mounts).is_some()
         }));
     }
     first

@@ -24,15 +24,15 @@ pub(super) struct TrustDomain {
 
 impl TrustDomain {
     pub(super) fn of(settings: &ContainerSettings) -> Self {
-        let application = match (&settings.project, &settings.pod) {
+        let application = match (settings.project(), &settings.spec.placement.pod) {
             (Some(project), _) => format!("project {project}"),
             (None, Some(pod)) => format!("pod {pod}"),
             (None, None) => format!("service {}", settings.service()),
         };
         Self {
-            tenant: settings.tenant,
+            tenant: settings.spec.security.tenant,
             application: Some(application),
-            is_privileged: settings.linux.is_privileged(),
+            is_privileged: settings.spec.linux_options().is_privileged(),
         }
     }
 

@@ -6,10 +6,11 @@
 
 use super::INIT_MEMORY_BYTES;
 use crate::subsystem::TaskContext;
-use crate::workloads::containers::{Containers, Lookup, ProjectName};
+use crate::workloads::containers::{Containers, Lookup};
 use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
 use rayos_base::subject::UserId;
+use rayos_service::project::ProjectName;
 
 /// An `UnpackShare` may unpack a second image at once only if it is alone in the queue, and this much memory is free.
 const SECOND_PLACE_FREE_BYTES: u64 = 4 * INIT_MEMORY_BYTES as u64;

@@ -28,8 +28,9 @@ pub(super) const NODE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 impl ContainerSettings {
     /// The host names and ports of the node's services that the container may use.
     fn node_services(&self) -> impl Iterator<Item = (&'static str, u16)> {
-        let store = (!self.key_prefixes.is_empty()).then_some(("store", REDIS_PORT));
-        let objects = (!self.buckets.is_empty()).then_some(("s3", s3::PORT));
+        let security = &self.spec.security;
+        let store = (!security.key_prefixes.is_empty()).then_some(("store", REDIS_PORT));
+        let objects = (!security.buckets.is_empty()).then_some(("s3", s3::PORT));
         store.into_iter().chain(objects)
     }
 
@@ -66,14 +67,14 @@ impl Container {
         );
 
         let mut variables = Vec::new();
-        if !settings.key_prefixes.is_empty() {
+        if !settings.spec.security.key_prefixes.is_empty() {
             variables.extend([
                 format!("REDIS_URL=redis://{name}:{secret}@store:{REDIS_PORT}"),
                 format!("REDIS_USERNAME={name}"),
                 format!("REDIS_PASSWORD={secret}"),
             ]);
         }
-        if !settings.buckets.is_empty() {
+        if !settings.spec.security.buckets.is_empty() {
             variables.extend([
                 format!("AWS_ENDPOINT_URL=http://s3:{}", s3::PORT),
                 format!("AWS_ACCESS_KEY_ID={name}"),
@@ -83,7 +84,7 @@ impl Container {
         }
 
         // A variable that the container's settings define takes precedence.
-        for given in &settings.environment {
+        for given in &settings.spec.process.environment {
             let given_name = given.split('=').next();
             variables.retain(|own| own.split('=').next() != given_name);
         }
@@ -91,8 +92,8 @@ impl Container {
         let credential = Rc::new(WorkloadCredential {
             name,
             secret: secret.into(),
-            key_prefixes: settings.key_prefixes.clone(),
-            buckets: settings.buckets.clone(),
+            key_prefixes: settings.spec.security.key_prefixes.clone(),
+            buckets: settings.spec.security.buckets.clone(),
         });
         self.credential = Some(credential.clone());
         cx.get_mut::<Security>().accounts.register(credential);

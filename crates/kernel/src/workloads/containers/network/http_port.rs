@@ -6,9 +6,9 @@
 //! Invariant: a service in a project or a network is in the mesh only with `--http-port`, because Docker keeps exposed
 //! ports private.
 
+use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::service::record::{Labels, is_one_off};
 use crate::workloads::containers::service::settings::ContainerSettings;
-use crate::workloads::containers::service::{RunOptions, ServiceResource};
 use crate::workloads::name::Name;
 use alloc::format;
 use alloc::string::String;
@@ -49,17 +49,23 @@ impl ContainerSettings {
     }
 
     pub(crate) fn served_port(&self) -> Option<u16> {
-        if self.http_port.is_some() || self.project.is_some() || !self.memberships.is_empty() {
-            return self.http_port;
+        let network = &self.spec.network;
+        if network.http_port.is_some()
+            || self.project().is_some()
+            || !network.memberships.is_empty()
+        {
+            return network.http_port;
         }
-        self.exposed.first().copied()
+        network.exposed.first().copied()
     }
 
     /// Guesses the port on which the container serves HTTP. Published ports are tried before those that are only
     /// exposed.
     fn guess_http_port(&self) -> Option<u16> {
+        let network = &self.spec.network;
+        let published = Vec::from_iter(network.tcp_ports().map(|it| it.container));
         let may_be_http = |port: &u16| *port >= USER_PORT_FIRST && !OTHER_PORTS.contains(port);
-        [&self.inner_ports, &self.exposed]
+        [&published, &network.exposed]
             .into_iter()
             .find_map(|ports| {
                 let usual = HTTP_PORTS.into_iter().find(|it| ports.contains(it));
@@ -68,10 +74,8 @@ impl ContainerSettings {
     }
 
     fn set_http_port(&mut self, port: u16) {
-        if self.listening_ports().all(|it| it != port) {
-            self.exposed.push(port);
-        }
-        self.http_port = Some(port);
+        self.spec.network.expose(port);
+        self.spec.network.http_port = Some(port);
     }
 
     /// Gives the new version of a scheduled service an HTTP port if a mesh route leads to it, so that the route keeps
@@ -83,7 +87,7 @@ impl ContainerSettings {
 
     /// Like `follow_routes`, for a container that the mesh knows by the name `service`.
     pub(crate) fn follow_routes_to(&mut self, config: &Configuration, service: &str) {
-        if self.http_port.is_some() || !is_routed(config, service) {
+        if self.spec.network.http_port.is_some() || !is_routed(config, service) {
             return;
         }
 
@@ -99,13 +103,14 @@ impl ContainerSettings {
 
     fn earlier_http_port(&self, config: &Configuration) -> Option<u16> {
         let resource = config.get::<ServiceResource>(&self.name)?;
-        let old = resource
-            .spec(config, Binding::Cluster, &self.name)
-            .ok()?
-            .settings;
+        let definition = resource
+            .definition(config, Binding::Cluster, &self.name)
+            .ok()?;
+        let old = &definition.settings.spec.network;
         let port = old.http_port?;
-        let is_dropped =
-            old.inner_ports.contains(&port) && self.listening_ports().all(|it| it != port);
+
+        let was_published = old.tcp_ports().any(|it| it.container == port);
+        let is_dropped = was_published && !self.spec.network.listens_on(port);
         (!is_dropped).then_some(port)
     }
 }
@@ -140,15 +145,15 @@ pub(crate) fn add_to_mesh(
 ) -> Result<Option<ServedPort>, Failure> {
     let mut members = Vec::new();
     for (key, resource) in
-        ServiceResource::all(config, Binding::Cluster).filter(|(_, it)| it.run.image.is_some())
+        ServiceResource::all(config, Binding::Cluster).filter(|(_, it)| it.image.is_some())
     {
-        let Ok(spec) = resource.spec(config, Binding::Cluster, key) else {
+        let Ok(definition) = resource.definition(config, Binding::Cluster, key) else {
             continue;
         };
         let record = resource.container.as_ref();
-        let service = record.and_then(|it| spec.settings.compose_service(&it.labels));
+        let service = record.and_then(|it| definition.settings.compose_service(&it.labels));
         if service.as_deref().unwrap_or(key) == name {
-            members.push((resource, spec.settings));
+            members.push((resource, definition.settings));
         }
     }
 
@@ -174,10 +179,7 @@ pub(crate) fn add_to_mesh(
         needs_restart |= resource.replicas > 0;
 
         settings.set_http_port(port);
-        resource
-            .run
-            .options
-            .merge(&RunOptions::new(&settings)?.options);
+        resource.spec.network = settings.spec.network;
         // A container of the Docker API is not replaced when its options change. Raising `run` restarts it, which opens
         // the port.
         if let Some(record) = &mut resource.container

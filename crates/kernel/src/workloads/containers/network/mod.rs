@@ -37,7 +37,6 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::evidence::{Suspect, SuspectAction, fingerprint};
 use rayos_base::log::Level;
@@ -47,6 +46,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_fabric::router::ipv4;
 use rayos_http::virtual_hosts::is_web_port;
 use rayos_proxy::proxy_protocol::{ProxiedEndpoints, encode_header, parse_header};
+use rayos_service::network::Destination;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, ConnectError, StreamId, Streams, TlsMode};
 use rayos_tcp::{ServicePorts, TcpOptions, TcpStreams};
@@ -57,7 +57,7 @@ use rayos_wasi::{DialState, Errno, HostLookup, WasiConnections};
 const PENALTY: Duration = Duration::from_secs(1);
 
 /// The first virtual address for scheduled services that `--connect` names. A service gets this address plus its index
-/// in `ContainerSettings::destinations`, wherever its replicas are. The range is not routed (RFC 2544).
+/// in the container's `destinations`, wherever its replicas are. The range is not routed (RFC 2544).
 const SERVICE_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
 /// The first of the addresses that a program is given for its peers, in the order of `OutgoingState::peers`.
 const PEER_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 128, 1);
@@ -66,36 +66,6 @@ const PEER_CLIENT: Endpoint = Endpoint::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0
 const PEERS_MAX: usize = 1024;
 const LINUX_BACKLOG: usize = 128;
 const REPLACED_ANSWERS_MAX: usize = 32;
-
-/// A host and port that the container may connect to, as given with `--connect`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AllowedDestination {
-    pub(crate) host: String,
-    pub(super) port: u16,
-}
-
-impl AllowedDestination {
-    pub fn parse(word: &str) -> Option<Self> {
-        let (host, port) = word.rsplit_once(':')?;
-        let destination = Self {
-            host: host.to_ascii_lowercase(),
-            port: port.parse().ok().filter(|port| *port != 0)?,
-        };
-        let is_valid =
-            destination.address().is_some() || rayos_dns::DomainName::parse(host).is_some();
-        is_valid.then_some(destination)
-    }
-
-    pub(super) fn address(&self) -> Option<IpAddr> {
-        self.host.trim_matches(['[', ']']).parse().ok()
-    }
-}
-
-impl fmt::Display for AllowedDestination {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.host, self.port)
-    }
-}
 
 type LookupReceiver = Receiver<Result<IpAddr, rayos_dns::DnsError>>;
 
@@ -126,7 +96,7 @@ impl OutgoingState {
     }
 
     /// Whether `address` is the destination's literal IP address, or the result of a lookup of its host name.
-    fn has_address(&self, destination: &AllowedDestination, address: IpAddr) -> bool {
+    fn has_address(&self, destination: &Destination, address: IpAddr) -> bool {
         let resolved = self.resolved.get(&destination.host).copied();
         if destination.address().or(resolved) == Some(address) {
             return true;
@@ -165,18 +135,11 @@ impl ContainerSettings {
     /// Returns the node's ports that lead to the container without a load balancer, each after the index of its port in
     /// `listening_ports`.
     pub(super) fn direct_ports(&self) -> impl Iterator<Item = (usize, u16)> {
-        let published = self.port_pairs().filter(|_| !self.is_scheduled());
+        let network = &self.spec.network;
+        let ports = network.tcp_ports().filter(|_| !self.is_scheduled());
+        let published = ports.map(|it| (it.node, it.container));
         let pairs = published.chain(self.mesh_port.zip(self.served_port()));
         pairs.filter_map(|(outer, inner)| Some((self.listener_at(inner)?, outer)))
-    }
-
-    /// Returns the published UDP or TCP ports, as pairs of the node's port and the container's port.
-    pub(crate) fn published_pairs(&self, is_udp: bool) -> Vec<(u16, u16)> {
-        if is_udp {
-            self.udp_ports.clone()
-        } else {
-            self.port_pairs().collect()
-        }
     }
 
     fn listener_at(&self, port: u16) -> Option<usize> {
@@ -192,7 +155,8 @@ impl ContainerSettings {
     /// Returns the host name of the `--connect` option that allows `host`. `host` may be the short name of a service in
     /// the container's project.
     pub(super) fn allowed_host(&self, host: &str) -> Option<&str> {
-        let hosts = || self.destinations.iter().map(|it| it.host.as_str());
+        let destinations = &self.spec.network.destinations;
+        let hosts = || destinations.iter().map(|it| it.host.as_str());
         let full_name = self.name_in_project(host);
         let in_project = hosts().find(|it| Some(*it) == full_name.as_deref());
         in_project.or_else(|| hosts().find(|it| *it == host))
@@ -206,9 +170,9 @@ impl ContainerSettings {
         Some(address)
     }
 
-    fn service_addresses(&self) -> impl Iterator<Item = (IpAddr, &AllowedDestination)> {
+    fn service_addresses(&self) -> impl Iterator<Item = (IpAddr, &Destination)> {
         let addresses = (SERVICE_ADDRESSES..).map(IpAddr::V4);
-        addresses.zip(&self.destinations)
+        addresses.zip(&self.spec.network.destinations)
     }
 }
 
@@ -294,7 +258,7 @@ impl Container {
     /// Whether `--connect` names `address`, or the node has a route to it other than the default route.
     pub(super) fn has_host_at(&self, address: Ipv4Addr, network: &Network) -> bool {
         let directory = network.directory.entries();
-        let is_granted = self.settings.destinations.iter().any(|it| {
+        let is_granted = self.settings.spec.network.destinations.iter().any(|it| {
             self.outgoing.has_address(it, address.into())
                 || directory.service_address(&it.host) == address
         });
@@ -329,7 +293,7 @@ impl Container {
         ports: &mut ServicePorts,
     ) -> Result<(), ProgramError> {
         let settings = &self.settings;
-        if let Some(name) = &settings.network
+        if let Some(name) = &settings.spec.network.virtual_network
             && self.attachment.is_none()
         {
             // The container router passes every port to a Linux container.
@@ -453,8 +417,9 @@ impl Container {
             return None;
         } else {
             network.tcp_mut().set_proxied_client(stream, client.address);
-            let (_, inner) = self.settings.port_pairs().find(|(it, _)| *it == port)?;
-            self.settings.listener_at(inner)?
+            let mut ports = self.settings.spec.network.tcp_ports();
+            let published = ports.find(|it| it.node == port)?;
+            self.settings.listener_at(published.container)?
         };
 
         let InstanceSlot::Idle(instance) = &mut self.instance else {
@@ -672,10 +637,9 @@ impl ContainerNetwork {
     ) -> Result<StreamId, Errno> {
         let settings = &from.settings;
         let outgoing = &from.outgoing;
-        let is_listed = settings
-            .destinations
-            .iter()
-            .any(|it| it.port == to.port && outgoing.has_address(it, to.address));
+        let mut destinations = settings.spec.network.destinations.iter();
+        let is_listed =
+            destinations.any(|it| it.port == to.port && outgoing.has_address(it, to.address));
 
         let network_address = from
             .attachment

@@ -16,20 +16,18 @@
 use crate::net::directory::{DirectoryEntries, KnownProjects, PeerService};
 use crate::net::network::Network;
 use crate::workloads::containers::container::Container;
-use crate::workloads::containers::project::ProjectName;
 use crate::workloads::containers::service::settings::ContainerSettings;
-use crate::workloads::name::{self, Name};
+use crate::workloads::name::Name;
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::net::{IpAddr, Ipv4Addr};
-use rayos_base::options::OptionSpec;
+use core::net::Ipv4Addr;
 use rayos_compose::model::DEFAULT_NETWORK;
 use rayos_config::{Kind, Resource};
-use rayos_oci::is_dotted_name;
+use rayos_service::network::NetworkMembership;
 use rayos_socket::packet::Endpoint;
-use rayos_workloads::peers::{NetworkMembership, PeerScope};
+use rayos_workloads::peers::PeerScope;
 use rayos_workloads::virtual_address::AddressBlock;
 use serde::{Deserialize, Serialize};
 
@@ -37,75 +35,6 @@ use serde::{Deserialize, Serialize};
 pub(crate) const BRIDGE_NETWORK: &str = "bridge";
 /// Docker's network `none`. The containers that join it do not reach each other.
 pub(crate) const NO_NETWORK: &str = "none";
-/// The most networks that a container can join. It is small because each connection between two services compares their
-/// networks.
-const NETWORKS_MAX: usize = 8;
-/// The most aliases, and the most fixed addresses, in one network. It is small because each lookup of a peer goes
-/// through them.
-const ALIASES_MAX: usize = 16;
-/// The most links of a container in one network. Docker Compose sends three for each link in a Compose file.
-const LINKS_MAX: usize = 64;
-const ALIAS_BYTES_MAX: usize = 128;
-const METRICS_PATH_BYTES_MAX: usize = 128;
-
-pub(crate) const OPTIONS: &[OptionSpec<ContainerSettings>] = choices! { it, word;
-    "--project NAME" "the Compose project that it belongs to",
-        "at most 32 letters, digits, - or _" => it.project = Some(ProjectName::parse(word)?);
-    "--project-network NAME" "join a network of its project",
-        "a name, for at most 8 networks" => push_within(&mut it.project_networks, name::parse(word)?, NETWORKS_MAX)?;
-    "--join NETWORK[,alias=NAME]" "join a network of any project or of Docker, such as shop-default",
-        "another network, at most 8 times, optionally followed by ,alias=NAME,ip=ADDRESS,link=NAME:ALIAS" =>
-        it.join(word)?;
-    "--network-alias NAME" "another name by which its project reaches it",
-        "a host name, at most 16 times" => push_within(&mut it.aliases, parse_alias(word)?, ALIASES_MAX)?;
-    "--ip ADDRESS" "an address at which its project reaches it (Linux)",
-        "a unicast address, such as 172.20.0.2, at most 16 times" =>
-        push_within(&mut it.addresses, parse_address(word)?, ALIASES_MAX)?;
-    "--internal" "reach only its project and what --connect allows",
-        "" => it.is_internal = true;
-    "--metrics PORT[/PATH]" "offer a scheduled service's metrics to Prometheus; see observe targets",
-        "a port and optionally a path, such as 9187/metrics" => {
-        parse_metrics(word)?;
-        it.metrics = Some(word.into());
-    };
-    "--scrape all" "allow connections to all that observe targets lists (Linux)",
-        "all" => {
-        if word != "all" {
-            return None;
-        }
-        it.is_scraper = true;
-    };
-};
-
-/// Splits the value of `--metrics` into a port and a path.
-pub(crate) fn parse_metrics(text: &str) -> Option<(u16, &str)> {
-    let (port, path) = text
-        .find('/')
-        .map_or((text, "/metrics"), |it| text.split_at(it));
-    let port = port.parse::<u16>().ok().filter(|it| *it != 0)?;
-    let is_path =
-        path.len() <= METRICS_PATH_BYTES_MAX && path.bytes().all(|it| it.is_ascii_graphic());
-    is_path.then_some((port, path))
-}
-
-fn push_within<T>(list: &mut Vec<T>, item: T, count_max: usize) -> Option<()> {
-    if list.len() >= count_max {
-        return None;
-    }
-    list.push(item);
-    Some(())
-}
-
-fn parse_alias(text: &str) -> Option<String> {
-    let is_valid = is_dotted_name(text) && text.len() <= ALIAS_BYTES_MAX;
-    is_valid.then(|| text.to_ascii_lowercase())
-}
-
-fn parse_address(text: &str) -> Option<IpAddr> {
-    let address: IpAddr = text.parse().ok()?;
-    let is_special = address.is_unspecified() || address.is_loopback() || address.is_multicast();
-    (!is_special).then_some(address)
-}
 
 /// Marks a project in which a limited user has chosen a name or an address. The mark stays when that user is deleted,
 /// because the names and addresses stay too.
@@ -336,48 +265,16 @@ impl Container {
 }
 
 impl ContainerSettings {
-    /// Applies the value of `--join`.
-    pub(crate) fn join(&mut self, text: &str) -> Option<()> {
-        let mut parts = text.split(',');
-        let mut new = NetworkMembership::new(&name::parse(parts.next()?)?);
-        for part in parts {
-            match part.split_once('=')? {
-                ("alias", alias) => {
-                    push_within(&mut new.aliases, parse_alias(alias)?, ALIASES_MAX)?
-                }
-                ("ip", address) => {
-                    push_within(&mut new.addresses, parse_address(address)?, ALIASES_MAX)?
-                }
-                ("link", link) => {
-                    let (target, alias) = link.split_once(':')?;
-                    push_within(
-                        &mut new.links,
-                        (parse_alias(target)?, parse_alias(alias)?),
-                        LINKS_MAX,
-                    )?;
-                }
-                _ => return None,
-            }
-        }
-        if self.memberships.iter().any(|it| it.network == new.network) {
-            return None;
-        }
-        push_within(&mut self.memberships, new, NETWORKS_MAX)
-    }
-
-    pub(crate) fn names_no_network(&self) -> bool {
-        self.network.is_none() && self.project_networks.is_empty() && self.memberships.is_empty()
-    }
-
     /// Returns the cluster-wide names of the container's networks that belong to its own project.
     pub(crate) fn own_networks(&self) -> impl Iterator<Item = Name> {
-        let named = self.project_networks.iter().map(Name::as_str);
-        let short_names = named.chain(self.names_no_network().then_some(DEFAULT_NETWORK));
+        let network = &self.spec.network;
+        let named = network.project_networks.iter().map(Name::as_str);
+        let short_names = named.chain(network.names_no_network().then_some(DEFAULT_NETWORK));
         short_names.filter_map(|it| self.name_in_project(it))
     }
 
     pub(crate) fn joined_networks(&self) -> Vec<NetworkMembership> {
-        let mut joined = self.memberships.clone();
+        let mut joined = self.spec.network.memberships.clone();
         joined.extend(self.own_networks().map(|it| NetworkMembership::new(&it)));
         joined
     }
@@ -391,27 +288,30 @@ impl ContainerSettings {
     /// Returns the networks, aliases and addresses that decide who the container's peers are. A probe or an `exec`
     /// command gets `None`: it is nobody's peer, and connects as its parent.
     pub(crate) fn peer_scope(&self) -> Option<PeerScope> {
-        if self.parent.is_some() || (self.project.is_none() && self.memberships.is_empty()) {
+        let network = &self.spec.network;
+        if self.parent.is_some() || (self.project().is_none() && network.memberships.is_empty()) {
             return None;
         }
+
         let mut networks = self.joined_networks();
         networks.retain(|it| it.network != NO_NETWORK);
-        if let Some(project) = &self.project
+        if let Some(project) = self.project()
             && let Some(bridge) = networks.iter_mut().find(|it| it.network == BRIDGE_NETWORK)
         {
             // Each project has its own bridge network. The slash keeps other projects from naming it in an option.
             bridge.network = format!("{project}/{BRIDGE_NETWORK}");
         }
-        let mut aliases = self.aliases.clone();
+
+        let mut aliases = network.aliases.clone();
         if self.is_retained {
-            aliases.extend(self.hostname.as_deref().map(str::to_ascii_lowercase));
+            aliases.extend(network.hostname.as_deref().map(str::to_ascii_lowercase));
         }
         Some(PeerScope {
-            project: self.project.as_ref().map(ToString::to_string),
-            tenant: self.tenant.index(),
+            project: self.project().map(ToString::to_string),
+            tenant: self.spec.security.tenant.index(),
             networks,
             aliases,
-            addresses: self.addresses.clone(),
+            addresses: network.addresses.clone(),
         })
     }
 

@@ -76,15 +76,17 @@ impl ContainerTable {
             .map(|it| replica_address(slot_of(it.id)));
 
         // The containers of a pod share one address. Each replica's own address is added as an alias.
-        let known = if settings.pod.is_some() {
-            let mut members = self.all.iter().filter(|it| it.settings.pod == settings.pod);
+        let pod = &settings.spec.placement.pod;
+        let known = if pod.is_some() {
+            let is_member = |it: &&Container| it.settings.spec.placement.pod == *pod;
+            let mut members = self.all.iter().filter(is_member);
             members.find_map(Container::routed_address)
         } else {
             replica
         };
         let node = cx.config.current().node();
         let address = known.unwrap_or_else(|| router.next_address(node));
-        let namespace = settings.pod.as_ref().unwrap_or(&settings.name);
+        let namespace = pod.as_ref().unwrap_or(&settings.name);
         let handle = router
             .add_endpoint(address, namespace.as_str())
             .ok_or("too many Linux containers")?;
@@ -99,8 +101,8 @@ impl ContainerTable {
             endpoint.ports.extend(inner.map(|it| ((TCP, outer), it)));
         }
         if !settings.is_scheduled() {
-            for &(outer, inner) in &settings.udp_ports {
-                endpoint.ports.insert((UDP, outer), inner);
+            for port in settings.spec.network.udp_ports() {
+                endpoint.ports.insert((UDP, port.node), port.container);
             }
         }
 
@@ -128,7 +130,7 @@ impl Container {
             endpoint.is_allowed = self
                 .checked
                 .is_some_and(|(_, held)| held.contains(Capability::Net));
-            endpoint.set_bandwidth(self.settings.network_bytes_per_s);
+            endpoint.set_bandwidth(self.settings.spec.resources.network_bytes_per_s);
             self.links.meter.bytes += core::mem::take(&mut endpoint.bytes);
             let uploads = core::mem::take(&mut endpoint.uploads);
             self.links.meter.uploads.bytes += uploads.bytes;
@@ -179,7 +181,7 @@ impl Reach<'_> {
     }
 
     fn to_name_server(&self, tuple: NatTuple) -> Option<Decision> {
-        if self.own.settings.is_internal {
+        if self.own.settings.spec.network.is_internal {
             return None;
         }
         let servers = self
@@ -251,7 +253,7 @@ impl Reach<'_> {
     fn to_granted(&self, tuple: NatTuple) -> Option<Decision> {
         let to = tuple.to;
         let directory = self.network.directory.entries();
-        let destinations = self.own.settings.destinations.iter();
+        let destinations = self.own.settings.spec.network.destinations.iter();
         for granted in destinations.filter(|it| it.port == to.port()) {
             let is_literal = granted.address() == Some((*to.ip()).into());
             if is_literal && !directory.is_proxy_port(endpoint_of(to)) {
@@ -277,7 +279,7 @@ impl Reach<'_> {
     }
 
     fn to_scrape_target(&self, tuple: NatTuple) -> Option<Decision> {
-        if !self.own.settings.is_scraper || tuple.protocol != TCP {
+        if !self.own.settings.spec.network.is_scraper || tuple.protocol != TCP {
             return None;
         }
         let to = endpoint_of(tuple.to);
@@ -291,7 +293,7 @@ impl Reach<'_> {
     fn to_public_host(&self, tuple: NatTuple) -> Option<Decision> {
         let address = IpAddr::V4(*tuple.to.ip());
         let is_container = self.network.stack().container_addresses.contains(&address);
-        if self.own.settings.is_internal || is_container || address == GATEWAY {
+        if self.own.settings.spec.network.is_internal || is_container || address == GATEWAY {
             None
         } else if is_node(self.cx, address) {
             self.to_published_port(tuple)

@@ -20,6 +20,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
 use rayos_oci::{ContainerUsage, ExecSpec, ProcessEntry, SIGKILL, WindowSize};
+use rayos_service::process::variable_name;
 use rayos_workloads::run::StopOptions;
 
 pub(super) const NOT_RUNNING: &str = "the container is not running";
@@ -43,7 +44,7 @@ pub enum OnDetach {
 /// Attaches to the container's standard streams. If the container is not running, this applies to its next start.
 pub fn attach(cx: &mut KernelContext, name: &str, has_input: bool) -> Result<Attachment, Failure> {
     let container = cx.get_mut::<Containers>().table.find(name)?;
-    let has_input = has_input && container.settings.stdio.is_interactive;
+    let has_input = has_input && container.settings.spec.process.is_interactive;
     Ok(container.clients.attach(has_input)?)
 }
 
@@ -152,16 +153,18 @@ impl ContainerTable {
         let mut names = (2..10).map(|number| Name::format(format_args!("{parent:.30}-{number}")));
         let name = names.find(is_free).ok_or(TOO_MANY_EXECS)?;
         let mut settings = self.find(parent)?.settings.for_exec(name, spec.arguments);
+
+        let process = &mut settings.spec.process;
         for variable in spec.environment {
-            let key = variable.split('=').next();
-            settings
+            process
                 .environment
-                .retain(|it| it.split('=').next() != key);
-            settings.environment.push(variable);
+                .retain(|it| variable_name(it) != variable_name(&variable));
+            process.environment.push(variable);
         }
-        settings.stdio.is_interactive = spec.io.has_input;
-        settings.stdio.is_stdin_once = true;
-        settings.stdio.has_terminal = spec.io.terminal.is_some();
+        process.is_interactive = spec.io.has_input;
+        process.is_stdin_once = true;
+        process.has_terminal = spec.io.terminal.is_some();
+
         let container = self.add(now, settings)?;
         container.start(now, None)?;
         Ok(container)
@@ -172,7 +175,7 @@ impl Container {
     fn wasm_process(&self) -> Option<ProcessEntry> {
         let cpu_ms = self.wasm_usage()?.cpu_us / 1000;
         let mut command = String::from(self.settings.owner().as_str());
-        for argument in &self.settings.arguments {
+        for argument in &self.settings.spec.process.arguments {
             command.extend([" ", argument.as_str()]);
         }
         Some(ProcessEntry {
@@ -207,14 +210,14 @@ impl Container {
         };
         let wasi = instance.wasi_mut();
         let room = INPUT_BYTES_MAX.saturating_sub(wasi.exchange.input.len());
-        let input = if self.settings.stdio.has_terminal {
+        let input = if self.settings.spec.process.has_terminal {
             let keys = self.clients.take_input(room.min(KEYS_MAX));
             self.clients.terminal.on_keys(&keys)
         } else {
             let bytes = self.clients.take_input(room);
             ProgramInput {
                 bytes,
-                has_ended: self.clients.has_input_ended && self.settings.stdio.is_stdin_once,
+                has_ended: self.clients.has_input_ended && self.settings.spec.process.is_stdin_once,
                 ..ProgramInput::default()
             }
         };
@@ -251,7 +254,7 @@ impl Container {
             return false;
         }
         let time_ns = wasi.wall_time_ns();
-        let has_terminal = self.settings.stdio.has_terminal;
+        let has_terminal = self.settings.spec.process.has_terminal;
         wasi.drain_output(&mut |is_error, bytes| {
             let translated = has_terminal.then(|| with_carriage_returns(bytes));
             let bytes = translated.as_deref().unwrap_or(bytes);

@@ -8,7 +8,6 @@
 //! A volume's *key* is the name that `--volume` takes. A project's *directory* is the volume that holds the sources of
 //! its bind mounts.
 
-use super::{ProjectName, directory_volume};
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::images::Image;
@@ -21,6 +20,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{Configuration, ResourceKey};
+use rayos_service::project::{ProjectName, directory_volume};
 use rayos_volumes::VolumeOwner;
 use rayos_workloads::state::Binding;
 
@@ -98,7 +98,7 @@ impl ProjectCatalog {
 
     fn add_services(&mut self, config: &Configuration, binding: Binding) {
         for settings in settings_of(config, binding) {
-            for mount in &settings.volumes {
+            for mount in &settings.spec.mounts.volumes {
                 self.mounted.insert(mount.volume.as_str().into());
             }
             let key = ServiceResource::key(config, binding, &settings.name);
@@ -110,7 +110,7 @@ impl ProjectCatalog {
     pub(crate) fn projects(&self) -> Vec<ProjectName> {
         let mut names = SortedSet::new();
         for service in &self.services {
-            names.extend(service.settings.project.as_ref().map(ProjectName::as_str));
+            names.extend(service.settings.project().map(ProjectName::as_str));
         }
         for resource in self.resources.values() {
             names.extend(resource.project.as_deref());
@@ -120,7 +120,7 @@ impl ProjectCatalog {
 
     pub(crate) fn contents(&self, project: &ProjectName) -> ProjectContents<'_> {
         let mut services = Vec::from_iter(&self.services);
-        services.retain(|it| it.settings.project.as_ref() == Some(project));
+        services.retain(|it| it.settings.project() == Some(project));
 
         let mut images = Vec::new();
         let mut mounted = SortedSet::new();
@@ -133,7 +133,7 @@ impl ProjectCatalog {
                     digest: settings.digest,
                 });
             }
-            for mount in &settings.volumes {
+            for mount in &settings.spec.mounts.volumes {
                 mounted.insert(mount.volume.as_str());
                 if mount.is_external {
                     external.insert(mount.volume.as_str());

@@ -1,151 +1,15 @@
-//! Projects: the namespaces of the names in Compose files.
+//! How services and users relate to projects.
 //!
-//! Services, volumes and networks have cluster-wide names, so the *short name* `db` in the project `shop` becomes the
-//! *qualified* or *full name* `shop-db`. Both parts may contain hyphens, and names have a small maximum length. So the
-//! project's part is escaped, and a part that is too long is *abbreviated* to its start and a checksum.
-//!
-//! Invariant: two projects never have the same qualified name, unless their abbreviations have the same checksum.
+//! `rayos_service::project` explains projects and the *full names* of what is in them.
 
 pub(super) mod contents;
 
 use super::service::settings::ContainerSettings;
 use crate::security::users::User;
-use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
+use crate::workloads::name::{NAME_BYTES_MAX, Name};
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
-use core::fmt;
-use rayos_base::crc32::crc32;
-use rayos_base::failure::excerpt;
-
-/// The maximum length of a volume's name. It leaves room for the prefix `fs.` or `ext4.` that the storage pool adds.
-pub(super) const VOLUME_BYTES_MAX: usize = rayos_volumes::limits::VOLUME_NAME_MAX - "ext4.".len();
-/// The longest project prefix that is not abbreviated. A longer one would leave too little room for a volume's name.
-const PLAIN_PREFIX_BYTES_MAX: usize = 16;
-/// The prefix of an anonymous volume's short name. It is short enough to survive any abbreviation.
-const ANONYMOUS_PREFIX: &str = "__";
-
-/// A project's name. It is in lower case, because host names ignore case.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ProjectName(Name);
-
-impl ProjectName {
-    pub(crate) fn as_str(&self) -> &str {
-        self.0.as_str()
-    }
-
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        let is_valid = |it: char| it.is_ascii_alphanumeric() || matches!(it, '-' | '_');
-        if text.starts_with('-') || !text.chars().all(is_valid) {
-            return None;
-        }
-        abbreviate(&text.to_ascii_lowercase(), NAME_BYTES_MAX).map(Self)
-    }
-
-    /// Names a project after its file: `shop.yml` and `shop/compose.yml` give `shop`, and `-` gives none.
-    ///
-    /// Unlike with Docker, the whole path counts, because many files share a directory here.
-    pub(super) fn from_path(path: &str) -> Option<Self> {
-        let path = path.to_ascii_lowercase();
-        let stem = path.trim_end_matches(".yaml").trim_end_matches(".yml");
-        let mut parts = Vec::from_iter(stem.split(['/', '.', ' ']).filter(|it| !it.is_empty()));
-        if let [_, .., "compose" | "docker-compose"] = parts[..] {
-            parts.pop();
-        }
-        Self::parse(&parts.join("-"))
-    }
-
-    /// Returns the prefix of the project's qualified names. As in LVM, hyphens are doubled, so that the name `c` in the
-    /// project `a-b` differs from `b-c` in the project `a`.
-    pub(super) fn prefix(&self) -> String {
-        let plain = self.0.replace('-', "--");
-        if plain.len() <= PLAIN_PREFIX_BYTES_MAX {
-            return plain;
-        }
-        // An abbreviated prefix is one byte longer than any plain prefix, so the two kinds never collide.
-        let suffix = checksum_suffix(&plain);
-        let start = &plain[..=PLAIN_PREFIX_BYTES_MAX - suffix.len()];
-        format!("{start}{suffix}").replace('-', "_")
-    }
-
-    /// Like `qualify`, but abbreviates `short` if necessary.
-    pub(crate) fn qualify_within(&self, short: &str, bytes_max: usize) -> Result<Name, String> {
-        let prefix_bytes = self.prefix().len() + 1;
-        let fitting = abbreviate(short, bytes_max.saturating_sub(prefix_bytes));
-        fitting.and_then(|it| self.qualify(&it)).ok_or_else(|| {
-            format!(
-                "invalid name \"{}\"; use letters, digits, - or _",
-                excerpt(short)
-            )
-        })
-    }
-
-    /// Returns `PROJECT-NAME`, if that is a valid name.
-    pub(super) fn qualify(&self, short: &str) -> Option<Name> {
-        if short.is_empty() || short.starts_with('-') {
-            return None;
-        }
-        name::parse(&format!("{}-{short}", self.prefix()))
-    }
-
-    /// Whether `name` is a qualified name of this project.
-    pub(crate) fn owns(&self, name: &str) -> bool {
-        let qualified = self.qualify(self.short_name(name));
-        qualified.is_some_and(|it| it.as_str() == name)
-    }
-
-    /// Whether `name`, Docker's name of a volume or a network, begins with this project's name and an underscore.
-    pub(crate) fn is_prefix_of(&self, name: &str) -> bool {
-        name.match_indices('_')
-            .any(|(end, _)| Self::parse(&name[..end]).as_ref() == Some(self))
-    }
-
-    pub(super) fn anonymous_volume(&self, service: &str) -> Option<Name> {
-        let short = format!("{ANONYMOUS_PREFIX}{service}");
-        self.qualify_within(&short, VOLUME_BYTES_MAX).ok()
-    }
-
-    pub(crate) fn is_anonymous_volume(&self, name: &str) -> bool {
-        self.owns(name) && self.short_name(name).starts_with(ANONYMOUS_PREFIX)
-    }
-
-    /// Undoes `qualify`. A name from outside the project stays as it is.
-    pub(crate) fn short_name<'a>(&self, name: &'a str) -> &'a str {
-        let prefix = format!("{}-", self.prefix());
-        name.strip_prefix(&prefix).unwrap_or(name)
-    }
-}
-
-impl fmt::Display for ProjectName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-/// Returns the volume that holds the sources of a project's bind mounts. Fails if the project's name is too long.
-pub(crate) fn directory_volume(project: &ProjectName) -> Result<Name, String> {
-    project.qualify_within("_dir", VOLUME_BYTES_MAX)
-}
-
-pub(crate) fn is_directory_volume(name: &str) -> bool {
-    name.ends_with("-_dir")
-}
-
-fn checksum_suffix(text: &str) -> String {
-    // Host names ignore case.
-    format!("-{:06x}", crc32(text.to_ascii_lowercase().as_bytes()) >> 8)
-}
-
-/// Returns `text` as a name of at most `bytes_max` bytes. A text that is longer, or has dots, is replaced by its start
-/// and a checksum.
-pub(super) fn abbreviate(text: &str, bytes_max: usize) -> Option<Name> {
-    if text.len() <= bytes_max && !text.contains('.') {
-        return name::parse(text);
-    }
-    let suffix = checksum_suffix(text);
-    let end = text.floor_char_boundary(bytes_max.checked_sub(suffix.len())?);
-    name::parse(&(text[..end].replace('.', "-") + &suffix))
-}
+use rayos_service::project::ProjectName;
 
 impl User {
     /// Whether this is a full name in one of the user's projects, such as `shop-db`.
@@ -158,72 +22,25 @@ impl User {
 impl ContainerSettings {
     /// Returns the full name that a service called `short` would have in this container's project.
     pub(crate) fn name_in_project(&self, short: &str) -> Option<Name> {
-        let project = self.project.as_ref()?;
+        let project = self.project()?;
         project.qualify_within(short, NAME_BYTES_MAX).ok()
     }
 
     /// The volume whose directories are the anonymous volumes of a project's service.
     pub(crate) fn anonymous_volume(&self) -> Option<Name> {
-        let project = self.project.as_ref()?;
+        let project = self.project()?;
         project.anonymous_volume(project.short_name(&self.name))
     }
 
     /// Checks that this service may replace `old`, which has the same name. A project's service may replace only a
     /// service of the same project.
     pub(crate) fn check_replaces(&self, old: &Self) -> Result<(), String> {
-        match &self.project {
-            Some(project) if old.project != self.project => Err(format!(
+        match self.project() {
+            Some(project) if old.project() != Some(project) => Err(format!(
                 "{} already exists outside of project {project}; delete it first",
                 self.name
             )),
             _ => Ok(()),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_project_is_named_after_its_path() {
-        for (path, name) in [
-            ("/Shop.YML", "shop"),
-            ("shop/docker-compose.yaml", "shop"),
-            ("./compose.yml", "compose"),
-            ("apps/shop.test.yml", "apps-shop-test"),
-        ] {
-            assert_eq!(ProjectName::from_path(path).unwrap().0.as_str(), name);
-        }
-        assert_eq!(ProjectName::from_path("-"), None);
-    }
-
-    #[test]
-    fn long_project_names_leave_room_and_stay_distinct() {
-        let [first, second] = [1, 2].map(|number| {
-            let path = format!("apps/elasticsearch-logstash-kibana-{number}/compose.yml");
-            let project = ProjectName::from_path(&path).unwrap();
-            let volume = project
-                .qualify_within("elasticsearch-data", VOLUME_BYTES_MAX)
-                .unwrap();
-            assert!(project.owns(&volume));
-            let anonymous = project.anonymous_volume("elasticsearch").unwrap();
-            assert!(project.is_anonymous_volume(&anonymous));
-            volume
-        });
-        assert_ne!(first, second);
-    }
-
-    #[test]
-    fn qualified_names_are_unambiguous() {
-        let words = ["a", "a-", "a--", "-a", "--a", "a-a", "a--a", "a-a-a"];
-        let mut seen = Vec::new();
-        for project in words.into_iter().filter_map(ProjectName::parse) {
-            for name in words.iter().filter_map(|short| project.qualify(short)) {
-                assert!(!seen.contains(&name), "{name}");
-                seen.push(name);
-            }
-        }
-        assert_eq!(seen.len(), 36);
     }
 }

@@ -1,35 +1,42 @@
-//! Translates a Compose project into the options of `containers run`.
+//! Translates a Compose project into specifications of services.
 //!
-//! `rayos_compose` parses a file into a `Project`, and this module turns each of its services into `ContainerSettings`.
-//! Values go through the setters of the command-line options, so both have one validator. Errors are collected with
-//! their lines, so that the user sees all of them at once. Unknown keys are errors.
+//! `rayos_compose` parses a file into a `Project`, and this module fills in a `ServiceSpec` for each of its services.
+//! Whether a value is allowed is left to `ServiceSpec::validate`. Errors are collected with their lines, so that the
+//! user sees all of them at once. Unknown keys are errors.
 //!
 //! In a file, services, volumes and secrets have *short* names. The cluster has one namespace for all projects, so a
 //! short name is *qualified* with the project's name: `db` in the project `shop` gets the full name `shop-db`.
 
 mod mounts;
 mod networks;
+mod probes;
 
-use super::ServiceSpec;
-use super::docker_syntax::quote_variable;
-use super::mounts::VolumeMount;
-use super::restart_policy::RestartPolicy;
-use super::settings::{ContainerOptions, ContainerSettings};
-use crate::workloads::containers::project::ProjectName;
-use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
+use self::probes::PROBES;
+use super::settings::ContainerSettings;
+use crate::workloads::name::{NAME_BYTES_MAX, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::fmt::Display;
+use core::num::NonZeroU32;
+use core::str::FromStr;
+use rayos_base::failure::excerpt;
 use rayos_base::sorted::SortedMap;
-use rayos_compose::model::{HealthTest, Healthcheck, Located, Project, Service, StartCondition};
+use rayos_base::time::Duration;
+use rayos_compose::model::{Located, Project, Service, StartCondition};
 use rayos_compose::{
-    ComposeErrors, ComposeInput, LOG_KEYS, NeededFiles, check_support, join_words, load, log_size,
-    quote_word,
+    ComposeErrors, ComposeInput, LOG_KEYS, NeededFiles, check_support, load, log_bytes,
 };
 use rayos_cron::{Job, JobSettings};
-use rayos_docker::containers::metrics_option;
+use rayos_docker::containers::metrics_endpoint;
 use rayos_http::virtual_hosts::HTTPS_PORT;
+use rayos_oci::Ulimit;
+use rayos_service::lifecycle::{Dependency, DependencyCondition, RestartPolicy};
+use rayos_service::mounts::VolumeMount;
+use rayos_service::options::OptionSet;
+use rayos_service::project::ProjectName;
+use rayos_service::resources::CpuShare;
+use rayos_service::security::Sysctl;
+use rayos_service::{ServiceSpec, SpecError, TextForm};
 use rayos_workloads::dependency::start_order;
 use rayos_workloads::state::Binding;
 
@@ -37,16 +44,6 @@ const INVALID_NAME: &str = "invalid name; use at most 32 letters, digits, - or _
 
 const RESTART_CONDITION: &str = "deploy.restart_policy.condition";
 const RESTART_ATTEMPTS: &str = "deploy.restart_policy.max_attempts";
-
-/// The keys of Kubernetes' probes, with their options.
-const PROBES: [(&str, &str); 3] = [
-    ("startupProbe.", "--startup"),
-    ("livenessProbe.", "--liveness"),
-    ("readinessProbe.", "--readiness"),
-];
-
-/// The keys below `deploy` with their values.
-pub type DeployOptions = Vec<(String, String)>;
 
 #[derive(Debug)]
 pub struct ComposeProject {
@@ -57,17 +54,15 @@ pub struct ComposeProject {
     pub secrets: SortedMap<String, Vec<u8>>,
     /// Messages for the user about where the result differs from what Docker would do.
     pub notes: Vec<String>,
+    /// Whether a service has a key for the scheduler, even if its value is the default.
+    has_scheduler_keys: bool,
 }
 
 impl ComposeProject {
     /// Returns whether the project is bound to this node or scheduled by the cluster. If any service has the key
     /// `deploy` or `cron`, the project is scheduled, whatever the command has `requested`.
     pub(crate) fn binding(&self, requested: Binding) -> Binding {
-        if self
-            .services
-            .iter()
-            .any(|it| !it.deploy.is_empty() || it.job.is_some())
-        {
+        if self.has_scheduler_keys || self.services.iter().any(|it| it.job.is_some()) {
             return Binding::Cluster;
         }
         requested
@@ -77,10 +72,11 @@ impl ComposeProject {
 #[derive(Debug)]
 pub struct ComposeService {
     pub settings: ContainerSettings,
-    pub deploy: DeployOptions,
+    /// `None` keeps the number of replicas that the service has.
+    pub replicas: Option<usize>,
     /// The service's anonymous volumes. They are given storage later, once the number of replicas is known.
     pub anonymous_mounts: Vec<VolumeMount>,
-    /// Where each entry of `settings.ports` comes from in the file.
+    /// Where each entry of `settings.spec.network.ports` comes from in the file.
     pub port_origins: Vec<PortOrigin>,
     pub always_pulls: bool,
     pub job: Option<JobSettings>,
@@ -148,7 +144,8 @@ pub(crate) fn translate(
             secrets: &mut secrets,
             // With Docker's default, `no`, a server would not come back after a reboot.
             settings: ContainerSettings::new("", RestartPolicy::OnFailure(None)),
-            deploy: Vec::new(),
+            lines: SortedMap::new(),
+            replicas: None,
             anonymous_mounts: Vec::new(),
             port_origins: Vec::new(),
             job: None,
@@ -157,7 +154,8 @@ pub(crate) fn translate(
     }
 
     let all = services.iter().map(|it| &it.settings);
-    let graph = Vec::from_iter(all.map(|it| (it.name.as_str(), &it.dependencies[..])));
+    let edges = all.map(|it| (it.name.as_str(), &it.spec.lifecycle.dependencies[..]));
+    let graph = Vec::from_iter(edges);
     let order = start_order(&graph).unwrap_or_else(|index| {
         errors.add(project.services[index].line, "depends_on leads to a cycle");
         Vec::new()
@@ -165,17 +163,26 @@ pub(crate) fn translate(
     let mut slots = Vec::from_iter(services.into_iter().map(Some));
     let services = Vec::from_iter(order.into_iter().filter_map(|index| slots[index].take()));
 
+    let has_scheduler_keys = project.services.iter().any(has_scheduler_key);
     let mut project = ComposeProject {
         name,
         services,
         secrets,
         notes,
+        has_scheduler_keys,
     };
     adapt(&mut project, &mut errors);
     if !errors.is_empty() {
         return Err(errors);
     }
     Ok(project)
+}
+
+fn has_scheduler_key(service: &Service) -> bool {
+    service.other.keys().any(|key| match key.as_str() {
+        RESTART_CONDITION | RESTART_ATTEMPTS => false,
+        key => key == "scale" || key.starts_with("deploy."),
+    })
 }
 
 /// Turns the ports that are published on a loopback address into exposed ports. Such a port is meant for a reverse
@@ -225,7 +232,9 @@ struct ServiceTranslator<'a> {
     errors: &'a mut ComposeErrors,
     secrets: &'a mut SortedMap<String, Vec<u8>>,
     settings: ContainerSettings,
-    deploy: DeployOptions,
+    /// The line that has last set each field of the specification, by the field's key in a `SpecError`.
+    lines: SortedMap<&'static str, usize>,
+    replicas: Option<usize>,
     anonymous_mounts: Vec<VolumeMount>,
     port_origins: Vec<PortOrigin>,
     job: Option<JobSettings>,
@@ -233,64 +242,106 @@ struct ServiceTranslator<'a> {
 
 impl ServiceTranslator<'_> {
     fn translate(mut self, service: &Service) -> ComposeService {
-        self.settings.project = Some(self.project_name.clone());
+        self.settings.spec.project = Some(self.project_name.clone());
+        self.settings.image = service.image.clone().unwrap_or_default().value;
         if let Some(name) = self.qualify(service.line, &service.name) {
             self.settings.name = name;
         }
 
         self.set_process(service);
-        self.set_linux_options(service);
+        self.set_resources(service);
+        self.set_security(service);
         self.set_lifecycle(service);
         self.set_ports(service);
         self.set_networks(service);
-        self.set_udp_ports(service);
         self.set_monitoring(service);
         self.set_mounts(service);
-
-        if let Some(Located { line, value }) = &service.healthcheck {
-            self.set_healthcheck(*line, value);
-        }
-        for (prefix, option) in PROBES {
-            self.set_probe(service, prefix, option);
-        }
+        self.set_probes(service);
         for (key, Located { line, value }) in &service.other {
             for text in value {
                 self.set_own_key(*line, key, text);
             }
         }
 
-        if let Err(failure) = self.settings.clone().with_options(&[]) {
-            self.errors.add(service.line, failure.text);
+        if let Err(SpecError { key, message }) = self.settings.spec.validate() {
+            let line = self.lines.get(&key).copied().unwrap_or(service.line);
+            self.errors.add(line, message);
+            // The later steps compare the values of lists with each other, and only the validator keeps lists short.
+            self.settings.spec = ServiceSpec::default();
         }
         if let Some(job) = &self.job {
             self.errors.check(service.line, Job::new(job));
         }
 
+        let pull_policy = service.pull_policy.as_ref();
         ComposeService {
             settings: self.settings,
-            deploy: self.deploy,
+            replicas: self.replicas,
             anonymous_mounts: self.anonymous_mounts,
             port_origins: self.port_origins,
             job: self.job,
-            always_pulls: service
-                .pull_policy
-                .as_ref()
-                .is_some_and(|it| it.value == "always"),
+            always_pulls: pull_policy.is_some_and(|it| it.value == "always"),
         }
     }
 
-    fn set(&mut self, line: usize, option: &str, value: impl Display) {
-        let value = value.to_string();
-        let result = self
-            .settings
-            .apply_option(option, Some(&value), ContainerOptions::All);
+    /// Returns the specification, for setting its field `key` to a value from `line`.
+    fn spec_at(&mut self, line: usize, key: &'static str) -> &mut ServiceSpec {
+        self.lines.insert(key, line);
+        &mut self.settings.spec
+    }
+
+    /// Sets the field `key` to a value whose validity depends on no other field.
+    ///
+    /// The validator stops at its first error. So the value is first validated in an otherwise empty specification,
+    /// which gives each invalid value an error with its own line.
+    fn set(&mut self, line: usize, key: &'static str, edit: &dyn Fn(&mut ServiceSpec)) {
+        let mut alone = ServiceSpec::default();
+        edit(&mut alone);
+        match alone.validate() {
+            Ok(()) => edit(self.spec_at(line, key)),
+            Err(error) => self.errors.add(line, error.message),
+        }
+    }
+
+    fn set_texts(
+        &mut self,
+        key: &'static str,
+        texts: &[Located<String>],
+        edit: fn(&mut ServiceSpec, String),
+    ) {
+        for Located { line, value } in texts {
+            self.set(*line, key, &|it| edit(it, value.clone()));
+        }
+    }
+
+    /// Applies a key of RayOS's own, whose value has the syntax of `option` in the shell.
+    fn apply_option(&mut self, line: usize, option: &'static str, value: &str) {
+        let spec = self.spec_at(line, option.trim_start_matches('-'));
+        let result = spec.apply_option(option, Some(value), OptionSet::Scheduled);
         self.errors.check(line, result.map_err(|it| it.text));
     }
 
-    fn set_each(&mut self, option: &str, values: &[Located<String>]) {
-        for Located { line, value } in values {
-            self.set(*line, option, value);
+    /// Records that `text` is no value of the field `key`.
+    fn refuse(&mut self, line: usize, key: &'static str, text: &str) {
+        self.errors.add(line, SpecError::invalid(key, text).message);
+    }
+
+    fn parse_text<T: TextForm>(&mut self, line: usize, key: &'static str, text: &str) -> Option<T> {
+        let value = T::parse_text(text);
+        if value.is_none() {
+            self.refuse(line, key, text);
         }
+        value
+    }
+
+    /// Parses a number of a key for which `Service` has no field.
+    fn parse_number<T: FromStr>(&mut self, line: usize, key: &str, text: &str) -> Option<T> {
+        let number = text.parse().ok();
+        if number.is_none() {
+            let why = format!("invalid {key} \"{}\"; expected a number", excerpt(text));
+            self.errors.add(line, why);
+        }
+        number
     }
 
     fn qualify(&mut self, line: usize, short: &str) -> Option<Name> {
@@ -299,104 +350,115 @@ impl ServiceTranslator<'_> {
     }
 
     fn set_process(&mut self, service: &Service) {
-        self.settings.image = service.image.clone().unwrap_or_default().value;
-        self.settings.arguments = service.command.clone().unwrap_or_default().value;
-        if let Some(Located { line, value }) = &service.entrypoint {
-            self.set(*line, "--entrypoint", join_words(value));
-        }
+        let process = &mut self.settings.spec.process;
+        process.entrypoint = service.entrypoint.clone().map(|it| it.value);
+        process.arguments = service.command.clone().unwrap_or_default().value;
+        process.has_init = is_true(service.init.as_ref());
+        process.has_terminal = is_true(service.tty.as_ref());
+        process.is_interactive = is_true(service.stdin_open.as_ref());
 
-        let stdio = &mut self.settings.stdio;
-        stdio.has_terminal = service.tty.as_ref().is_some_and(|it| it.value);
-        stdio.is_interactive = service.stdin_open.as_ref().is_some_and(|it| it.value);
-        self.set_each("--user", service.user.as_slice());
-        self.set_each("--workdir", service.working_dir.as_slice());
         for (name, Located { line, value }) in &service.environment {
-            self.set(*line, "--env", quote_variable(name, value));
+            let process = &mut self.spec_at(*line, "env").process;
+            process.environment.push(format!("{name}={value}"));
+        }
+        self.set_texts("user", service.user.as_slice(), |it, user| {
+            it.process.user = Some(user)
+        });
+        self.set_texts("workdir", service.working_dir.as_slice(), |it, path| {
+            it.process.working_directory = Some(path)
+        });
+
+        self.set_texts("stop-signal", service.stop_signal.as_slice(), |it, name| {
+            it.process.stop_signal = Some(name)
+        });
+        if let Some(Located { line, value }) = &service.stop_grace_period {
+            let timeout = Duration::from_secs(to_duration(*value).as_millis().div_ceil(1000));
+            self.set(*line, "stop-timeout", &|it| {
+                it.process.stop_timeout = Some(timeout)
+            });
+        }
+    }
+
+    fn set_resources(&mut self, service: &Service) {
+        // As in Docker, a limit of zero is no limit.
+        if let Some(Located { line, value }) = service.mem_limit
+            && value != 0
+        {
+            self.set(line, "memory", &|it| {
+                it.resources.memory_bytes = Some(value)
+            });
+        }
+        if let Some(Located { line, value }) = service.mem_reservation
+            && value != 0
+        {
+            self.set(line, "memory-reservation", &|it| {
+                it.resources.memory_reservation_bytes = Some(value)
+            });
+        }
+        if let Some(Located { line, value }) = service.pids_limit
+            && value > 0
+        {
+            self.set(line, "pids-limit", &|it| {
+                it.resources.pids_limit = Some(value.unsigned_abs())
+            });
+        }
+        if let Some(Located { line, value }) = service.cpus
+            && value != 0.0
+        {
+            let share = CpuShare::from_cores(value).ok_or("cpus must be from 0.01 to 1024");
+            self.settings.spec.resources.cpu = self.errors.check(line, share);
         }
 
-        if let Some(bytes) = &service.mem_limit
-            && bytes.value != 0
-        {
-            self.set(bytes.line, "--memory", bytes.value);
+        if let Some(Located { line, value }) = service.shm_size {
+            self.set(line, "shm-size", &|it| it.resources.shm_bytes = Some(value));
         }
-        if let Some(bytes) = &service.mem_reservation
-            && bytes.value != 0
-        {
-            self.set(bytes.line, "--memory-reservation", bytes.value);
+        for (name, Located { line, value }) in &service.ulimits {
+            match Ulimit::new(name, value.soft, value.hard) {
+                Some(limit) => self.set(*line, "ulimit", &|it| it.resources.ulimits.push(limit)),
+                None => self.refuse(
+                    *line,
+                    "ulimit",
+                    &format!("{name}={}:{}", value.soft, value.hard),
+                ),
+            }
         }
 
         let logging = LOG_KEYS.map(|key| service.other.get(key));
         let [driver, max_size, max_file] =
             logging.map(|key| key.map(|it| it.value.concat()).unwrap_or_default());
-        if let Some(size) = log_size(&driver, &max_size, &max_file)
-            && let Some(key) = logging.into_iter().flatten().next()
-        {
-            self.set(key.line, "--log-size", size);
-        }
-
-        if let Some(count) = &service.pids_limit
-            && count.value > 0
-        {
-            self.set(count.line, "--pids-limit", count.value);
-        }
-        if let Some(cpus) = &service.cpus
-            && cpus.value != 0.0
-        {
-            self.set(cpus.line, "--cpus", cpus.value);
+        if let Some(key) = logging.into_iter().flatten().next() {
+            match log_bytes(&driver, &max_size, &max_file) {
+                Ok(bytes) => self.settings.spec.resources.log_bytes = bytes,
+                Err(_) => self.refuse(key.line, "log-size", &max_size),
+            }
         }
     }
 
-    fn set_linux_options(&mut self, service: &Service) {
-        self.set_each("--tmpfs", &service.tmpfs);
-        self.set_each("--cap-add", &service.cap_add);
-        self.set_each("--cap-drop", &service.cap_drop);
-        self.set_each("--group-add", &service.group_add);
-        self.set_each("--hostname", service.hostname.as_slice());
-        self.set_each("--stop-signal", service.stop_signal.as_slice());
-        if let Some(Located { line, value }) = &service.stop_grace_period {
-            self.set(*line, "--stop-timeout", value.as_millis().div_ceil(1000));
-        }
-        if let Some(Located { line, value }) = &service.shm_size {
-            self.set(*line, "--shm-size", value);
-        }
+    fn set_security(&mut self, service: &Service) {
+        self.set_texts("cap-add", &service.cap_add, |it, name| {
+            it.security.added_capabilities.push(name)
+        });
+        self.set_texts("cap-drop", &service.cap_drop, |it, name| {
+            it.security.dropped_capabilities.push(name)
+        });
+        self.set_texts("group-add", &service.group_add, |it, name| {
+            it.security.groups.push(name)
+        });
 
-        for (name, Located { line, value }) in &service.ulimits {
-            self.set(
-                *line,
-                "--ulimit",
-                format!("{name}={}:{}", value.soft, value.hard),
-            );
-        }
         for (key, Located { line, value }) in &service.sysctls {
-            self.set(*line, "--sysctl", format!("{key}={value}"));
+            let sysctl = Sysctl {
+                key: key.clone(),
+                value: value.clone(),
+            };
+            self.set(*line, "sysctl", &|it| {
+                it.security.sysctls.push(sysctl.clone())
+            });
         }
-        for (host, Located { line, value }) in &service.extra_hosts {
-            for address in value {
-                self.set(*line, "--add-host", format!("{host}:{address}"));
-            }
-        }
-
-        let linux = &mut self.settings.linux;
-        linux.has_init = service.init.as_ref().is_some_and(|it| it.value);
-        linux.has_read_only_root = service.read_only.as_ref().is_some_and(|it| it.value);
         for option in &service.security_opt {
             if let Some(rest) = option.value.strip_prefix("no-new-privileges") {
-                linux.forbids_new_privileges = !rest.ends_with("false");
+                self.settings.spec.security.forbids_new_privileges = !rest.ends_with("false");
             }
         }
-    }
-
-    fn set_restart_policy(&mut self, service: &Service) {
-        let Some(Located { line, value }) = service.other.get(RESTART_CONDITION) else {
-            return;
-        };
-        let policy = match (value.concat().as_str(), service.other.get(RESTART_ATTEMPTS)) {
-            ("none", _) => "no".into(),
-            ("any", _) => "always".into(),
-            ("on-failure", Some(attempts)) => format!("on-failure:{}", attempts.value.concat()),
-            (other, _) => other.into(),
-        };
-        self.set(*line, "--restart", policy);
     }
 
     fn set_lifecycle(&mut self, service: &Service) {
@@ -404,148 +466,89 @@ impl ServiceTranslator<'_> {
         let mut waits = others.filter_map(|it| it.depends_on.get(&service.name));
         // Another service waits for this one to complete, so do not restart it by default.
         if waits.any(|it| it.value.condition == StartCondition::Completed) {
-            self.settings.restart = RestartPolicy::Never;
+            self.settings.spec.lifecycle.restart = RestartPolicy::Never;
         }
 
-        self.set_each("--restart", service.restart.as_slice());
-        self.set_restart_policy(service);
+        if let Some(Located { line, value }) = &service.restart
+            && let Some(policy) = self.parse_text(*line, "restart", value)
+        {
+            self.settings.spec.lifecycle.restart = policy;
+        }
+        if let Some(policy) = self.deploy_restart_policy(service) {
+            self.settings.spec.lifecycle.restart = policy;
+        }
 
         for (short, Located { line, value }) in &service.depends_on {
             let condition = match value.condition {
-                StartCondition::Started => "started",
-                StartCondition::Healthy => "ready",
-                StartCondition::Completed => "completed",
+                StartCondition::Started => DependencyCondition::Started,
+                StartCondition::Healthy => DependencyCondition::Ready,
+                StartCondition::Completed => DependencyCondition::Completed,
             };
             if let Some(name) = self.qualify(*line, short) {
-                self.set(*line, "--depends-on", format!("{name}:{condition}"));
+                let service = name.to_string();
+                let lifecycle = &mut self.spec_at(*line, "depends-on").lifecycle;
+                lifecycle
+                    .dependencies
+                    .push(Dependency { service, condition });
             }
         }
     }
 
-    fn set_ports(&mut self, service: &Service) {
-        for Located { line, value: port } in service.ports.iter().filter(|it| !it.value.is_udp) {
-            let published = port
-                .published
-                .as_ref()
-                .map_or(port.target, |it| *it.start());
-            // A file may name a port once for IPv4 and once for IPv6.
-            if self
-                .settings
-                .port_pairs()
-                .all(|it| it != (published, port.target))
-            {
-                self.set(*line, "--port", format!("{published}:{}", port.target));
+    /// Returns the policy of the key `deploy.restart_policy`, if the service has a valid one.
+    fn deploy_restart_policy(&mut self, service: &Service) -> Option<RestartPolicy> {
+        let Located { line, value } = service.other.get(RESTART_CONDITION)?;
+        match (value.concat().as_str(), service.other.get(RESTART_ATTEMPTS)) {
+            ("none", _) => Some(RestartPolicy::Never),
+            ("any", _) => Some(RestartPolicy::Always),
+            ("on-failure", Some(attempts)) => {
+                let text = attempts.value.concat();
+                let count = self.parse_number(attempts.line, RESTART_ATTEMPTS, &text)?;
+                Some(RestartPolicy::OnFailure(NonZeroU32::new(count)))
             }
-            let origin = PortOrigin {
-                line: *line,
-                is_any: port.published.is_none(),
-            };
-            self.port_origins.resize(self.settings.ports.len(), origin);
+            (other, _) => self.parse_text(*line, "restart", other),
         }
-
-        for Located { line, value: port } in service.expose.iter().filter(|it| !it.value.is_udp) {
-            if self.settings.listening_ports().all(|it| it != port.target) {
-                self.set(*line, "--expose", port.target);
-            }
-        }
-    }
-
-    fn set_healthcheck(&mut self, line: usize, check: &Healthcheck) {
-        if check.is_disabled {
-            return self.set(line, "--health", "none");
-        }
-        if let Some(test) = &check.test {
-            self.set(line, "--health", self.probe_action(test));
-        }
-
-        for (option, span) in [
-            ("--health-interval", check.interval),
-            ("--health-timeout", check.timeout),
-            ("--health-start-period", check.start_period),
-            ("--health-start-interval", check.start_interval),
-        ] {
-            if let Some(span) = span {
-                self.set(line, option, format!("{}ms", span.as_millis()));
-            }
-        }
-        if let Some(retries) = check.retries {
-            self.set(line, "--health-retries", retries);
-        }
-    }
-
-    fn probe_action(&self, test: &HealthTest) -> String {
-        let text = match test {
-            HealthTest::Command(words) => return format!("exec:{}", join_words(words)),
-            HealthTest::Shell(words) => return format!("exec:/bin/sh -c {}", join_words(words)),
-            HealthTest::Text(text) => text,
-        };
-
-        let is_command =
-            text.contains(char::is_whitespace) || text.contains("bin/") || text.ends_with(".sh");
-        let has_port = self.settings.listening_ports().next().is_some();
-        let is_http = text.starts_with('/') && has_port && !is_command;
-        if is_http || text.split(',').next() == Some("tcp") || text.starts_with("exec:") {
-            return text.clone();
-        }
-        format!("exec:/bin/sh -c {}", quote_word(text))
     }
 
     fn set_monitoring(&mut self, service: &Service) {
         let label = |name: &str| service.labels.get(name)?.value.clone();
-        if let Some(value) = metrics_option(&label) {
-            self.set(service.line, "--metrics", value);
+        match metrics_endpoint(&label) {
+            Ok(endpoint) => self.settings.spec.network.metrics = endpoint,
+            Err(error) => self.errors.add(service.line, error.message),
         }
         if let Some(value) = label("rayos.scrape") {
-            self.set(service.line, "--scrape", value);
-        }
-    }
-
-    fn set_probe(&mut self, service: &Service, prefix: &str, option: &str) {
-        let mut action = String::new();
-        let mut settings = String::new();
-        let mut last_line = None;
-        for (path, Located { line, value }) in &service.other {
-            let Some(key) = path.strip_prefix(prefix) else {
-                continue;
-            };
-            last_line = Some(*line);
-            let text = value.join(" ");
-            match key {
-                "exec.command" => action = format!("exec:{}", join_words(value)),
-                "httpGet.path" => action = text,
-                "tcpSocket.port" => action = format!("tcp,port={text}"),
-                "httpGet.port" => settings += &format!(",port={text}"),
-                "periodSeconds" => settings += &format!(",period={text}s"),
-                "timeoutSeconds" => settings += &format!(",timeout={text}s"),
-                "initialDelaySeconds" => settings += &format!(",delay={text}s"),
-                "failureThreshold" => settings += &format!(",failures={text}"),
-                _ => self.errors.add(*line, format!("unknown key {path}")),
-            }
-        }
-
-        if let Some(line) = last_line {
-            self.set(line, option, action + &settings);
+            self.apply_option(service.line, "--scrape", &value);
         }
     }
 
     /// Handles a key for which `Service` has no field, such as the extensions of RayOS.
     fn set_own_key(&mut self, line: usize, key: &str, value: &str) -> Option<()> {
         match key {
-            RESTART_CONDITION | RESTART_ATTEMPTS => {}
-            "scale" => self.set_deploy_key(line, "replicas", value),
-            "handler" => self.set(line, "--handler", value),
-            "http_port" => self.set(line, "--http-port", value),
-            "disk_limit" => self.set(line, "--disk", value),
-            "bandwidth" => self.set(line, "--bandwidth", value),
-            "key_prefixes" => self.set(line, "--key-prefix", value),
-            "buckets" => self.set(line, "--bucket", value),
-            "tenant" => self.set(line, "--tenant", value),
-            "pod" => self.settings.pod = self.qualify(line, value),
-            "connect" => {
-                let destination = self.destination(line, value)?;
-                self.set(line, "--connect", destination);
+            "handler" => self.apply_option(line, "--handler", value),
+            "http_port" => self.apply_option(line, "--http-port", value),
+            "disk_limit" => self.apply_option(line, "--disk", value),
+            "bandwidth" => self.apply_option(line, "--bandwidth", value),
+            "key_prefixes" => self.apply_option(line, "--key-prefix", value),
+            "buckets" => self.apply_option(line, "--bucket", value),
+            "tenant" => self.apply_option(line, "--tenant", value),
+            "pod" => self.settings.spec.placement.pod = self.qualify(line, value),
+            "connect" => self.add_destination(line, value)?,
+
+            "scale" | "deploy.replicas" => {
+                let count: u16 = self.parse_number(line, key, value)?;
+                self.replicas = Some(count.into());
             }
-            _ if LOG_KEYS.contains(&key) => {}
+            "deploy.group" => self.settings.spec.placement.group = self.qualify(line, value),
+            "deploy.placement" => self.apply_option(line, "--placement", value),
+            "deploy.node" => self.apply_option(line, "--node", value),
+            "deploy.priority" => self.apply_option(line, "--priority", value),
+            "deploy.gpus" => self.apply_option(line, "--gpus", value),
+            "deploy.exclusive" => {
+                let flag = value
+                    .parse::<bool>()
+                    .or(Err("deploy.exclusive must be true or false"));
+                self.settings.spec.placement.is_exclusive = self.errors.check(line, flag)?;
+            }
+
             "cron" | "cron.schedule" => self.job.get_or_insert_default().schedule = value.into(),
             "cron.time_zone" => self.job.get_or_insert_default().time_zone = value.into(),
             "cron.overlap" => self.job.get_or_insert_default().overlap = value.into(),
@@ -559,48 +562,125 @@ impl ServiceTranslator<'_> {
                 let service = self.qualify(line, value)?;
                 self.job.get_or_insert_default().exec = Some(service.to_string());
             }
-            "deploy.group" => {
-                let group = self.qualify(line, value)?;
-                self.deploy.push(("group".into(), group.to_string()));
-            }
-            _ if let Some(option) = key.strip_prefix("deploy.")
-                && name::parse(option).is_some() =>
-            {
-                self.set_deploy_key(line, option, value);
-            }
-            _ if PROBES.iter().any(|(prefix, _)| key.starts_with(prefix)) => {}
+
+            // Other methods have read these keys.
+            RESTART_CONDITION | RESTART_ATTEMPTS => {}
+            _ if LOG_KEYS.contains(&key) => {}
+            _ if PROBES.iter().any(|(prefix, ..)| key.starts_with(prefix)) => {}
             _ => self.errors.add(line, format!("unknown key {key}")),
         }
         Some(())
     }
+}
 
-    fn set_deploy_key(&mut self, line: usize, key: &str, value: &str) {
-        let option = [(String::from(key), String::from(value))];
-        let spec = ServiceSpec::new(Binding::Cluster, ContainerSettings::default(), &option);
-        self.errors.check(line, spec.map_err(|it| it.text));
-        self.deploy.extend(option);
-    }
+fn is_true(flag: Option<&Located<bool>>) -> bool {
+    flag.is_some_and(|it| it.value)
+}
 
-    /// Gives the host in `HOST:PORT` its full name, if it is a service of the project.
-    fn destination(&mut self, line: usize, text: &str) -> Option<String> {
-        let mut services = self.project.services.iter();
-        if let Some((host, port)) = text.split_once(':')
-            && services.any(|it| it.name.eq_ignore_ascii_case(host))
-        {
-            return Some(format!("{}:{port}", self.qualify(line, host)?));
-        }
-        Some(text.into())
-    }
+/// Converts a duration of a Compose file to the kernel's type.
+fn to_duration(duration: core::time::Duration) -> Duration {
+    Duration::from_nanos(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workloads::containers::project::VOLUME_BYTES_MAX;
+    use rayos_service::project::VOLUME_BYTES_MAX;
 
     fn parse(text: &str) -> Result<Vec<ContainerSettings>, String> {
         let services = super::parse("shop.yml", text, |_| None)?.services;
         Ok(services.into_iter().map(|it| it.settings).collect())
+    }
+
+    fn parse_spec(text: &str) -> ServiceSpec {
+        parse(text).unwrap().remove(0).spec
+    }
+
+    #[test]
+    fn every_field_that_compose_can_express_is_filled_in() {
+        let file = r#"
+services:
+  web:
+    image: a
+    entrypoint: [/bin/run, a b]
+    command: [--verbose, "it's"]
+    environment: {A: 1, B: 'x, y'}
+    user: www:www
+    working_dir: /srv
+    handler: cgi
+    init: true
+    tty: true
+    stdin_open: true
+    stop_signal: SIGINT
+    stop_grace_period: 1m30s
+    mem_limit: 64m
+    mem_reservation: 16m
+    cpus: 0.5
+    pids_limit: 9
+    disk_limit: 1G
+    bandwidth: 1000
+    shm_size: 1m
+    ulimits: {memlock: -1, nofile: {soft: 1024, hard: 4096}}
+    logging: {options: {max-size: 2m, max-file: 3}}
+    volumes:
+      - data:/data
+      - {type: volume, source: data, target: /b, read_only: true, volume: {subpath: a/b, nocopy: true}}
+      - /etc/localtime:/etc/localtime:ro
+    tmpfs: [/run, '/tmp:exec,size=1m']
+    secrets: [key, {source: token, target: /etc/token}]
+    read_only: true
+    ports: ['8081:80', '53:53/udp']
+    expose: [81, 82]
+    http_port: 81
+    networks:
+      lan:
+      shop-back:
+      front: {aliases: [shop.example], ipv4_address: 172.20.0.2, ipv6_address: 'fd00::3'}
+    connect: ['db.example:5432', '[fd00::1]:80']
+    hostname: www
+    extra_hosts: ['db=10.0.0.5', 'mail=::1']
+    labels: {prometheus.io/scrape: 'true', prometheus.io/port: 81, prometheus.io/path: /stats, rayos.scrape: all}
+    tenant: 2
+    key_prefixes: ['shop:', 'cart:']
+    buckets: [photos, invoices]
+    cap_add: [KILL, NET_ADMIN]
+    cap_drop: [CHOWN, MKNOD]
+    group_add: [7, audio]
+    security_opt: ['no-new-privileges:true']
+    sysctls: {net.core.somaxconn: 1024, vm.swappiness: 1}
+    healthcheck:
+      test: [CMD-SHELL, "check 'a,b' || exit 1"]
+      interval: 5s
+      timeout: 1.5s
+      retries: 2
+      start_period: 1m
+      start_interval: 1s
+    startupProbe: {exec: {command: [ready, now]}, initialDelaySeconds: 2}
+    livenessProbe: {httpGet: {path: /live, port: 81}, periodSeconds: 3}
+    readinessProbe: {tcpSocket: {port: 80}}
+    restart: on-failure:3
+    depends_on:
+      db: {condition: service_healthy}
+      migrate: {condition: service_completed_successfully}
+    pod: pod
+    deploy: {group: all, placement: anti-affinity, node: 2, priority: 7, gpus: 1, exclusive: true}
+  db: {image: a}
+  migrate: {image: a}
+volumes:
+  data:
+networks:
+  lan: {name: lan}
+  shop-back:
+  front:
+secrets: {key: {external: true}, token: {external: true}}
+"#;
+
+        let web = parse(file).unwrap().pop().unwrap();
+        // A service in internal networks cannot publish ports, so the test of the networks covers `--internal`.
+        assert_eq!(
+            web.spec.differences_from_example(),
+            ["--internal", "--join", "--log-age", "--stdin-once"]
+        );
     }
 
     #[test]
@@ -642,10 +722,10 @@ volumes:
 
         let once = &services[1];
         assert_eq!(
-            (&*once.image, once.restart),
+            (&*once.image, once.spec.lifecycle.restart),
             ("job.wasm", RestartPolicy::Never)
         );
-        assert_eq!(once.environment, ["B=2"]);
+        assert_eq!(once.spec.process.environment, ["B=2"]);
     }
 
     #[test]
@@ -702,10 +782,15 @@ services:
         command: [a, b]
 ";
 
-        let services = parse(file).expect("it is valid");
-        let arguments: Vec<&str> = services[0].probes.iter().map(|it| &*it.text).collect();
+        let health = parse_spec(file).health;
+        let probes = [
+            health.startup,
+            health.liveness,
+            health.readiness,
+            health.check,
+        ];
         assert_eq!(
-            arguments,
+            probes.map(|it| it.unwrap().to_string()),
             [
                 "exec:a b",
                 "/live,port=80,period=3s",
@@ -722,20 +807,20 @@ services:
             ("test: [NONE]", "none"),
             (
                 "start_period: 2s, start_interval: 1s",
-                "image,start-period=2000ms,start-interval=1000ms",
+                "image,start-period=2s,start-interval=1s",
             ),
             ("test: /check.sh", "exec:/bin/sh -c /check.sh"),
         ] {
             let file =
                 format!("services: {{a: {{image: a, expose: [80], healthcheck: {{{keys}}}}}}}");
-            assert_eq!(parse(&file).unwrap()[0].probes[0].text, probe);
+            assert_eq!(parse_spec(&file).health.check.unwrap().to_string(), probe);
         }
     }
 
     #[test]
     fn flow_collections_keep_quoted_commas_and_may_span_lines() {
         let file = "services:\r\n  a: {image: x, environment: ['A=1,2', # it's one\r\n B=3]}\r\n";
-        assert_eq!(parse(file).unwrap()[0].environment, ["A=1,2", "B=3"]);
+        assert_eq!(parse_spec(file).process.environment, ["A=1,2", "B=3"]);
     }
 
     #[test]
@@ -767,8 +852,9 @@ services:
       test: check || exit 1";
 
         let db = &parse(file).unwrap()[0];
+        let check = db.spec.health.check.as_ref().unwrap().to_string();
         assert_eq!(
-            [&db.image, &db.environment[0], &db.probes[0].text],
+            [&db.image, &db.spec.process.environment[0], &check],
             ["db:16", "A=${B} $C ", "exec:/bin/sh -c 'check || exit 1'"]
         );
 
@@ -805,12 +891,23 @@ services:
         let services = parse(file).unwrap();
         assert_eq!(services[0].image, "a");
         assert_eq!(services[1].image, "b");
-        assert_eq!(services[1].environment, ["EMPTY=", "x-a=1"]);
-        assert_eq!(services[1].arguments, ["first", "second"]);
-        assert_eq!(
-            super::parse("shop.yml", file, |_| None).unwrap().services[1].deploy,
-            []
-        );
+        assert_eq!(services[1].spec.process.environment, ["EMPTY=", "x-a=1"]);
+        assert_eq!(services[1].spec.process.arguments, ["first", "second"]);
+    }
+
+    #[test]
+    fn a_key_for_the_scheduler_hands_the_project_to_the_cluster() {
+        for (keys, binding) in [
+            ("deploy: {x-note: c}", Binding::Node),
+            ("deploy: {restart_policy: {condition: any}}", Binding::Node),
+            ("pod: p", Binding::Node),
+            ("scale: 1", Binding::Cluster),
+            ("deploy: {placement: spread}", Binding::Cluster),
+        ] {
+            let file = format!("services: {{a: {{image: a, {keys}}}}}");
+            let project = super::parse("a.yml", &file, |_| None).unwrap();
+            assert_eq!(project.binding(Binding::Node), binding, "{keys}");
+        }
     }
 
     #[test]
@@ -827,17 +924,15 @@ volumes: {outer: {external: true}, named: {name: other}}
 networks: {default: {name: lan}}
 ";
 
-        let ComposeService {
-            settings: db,
-            deploy,
-            ..
-        } = &super::parse("-", file, |_| None).unwrap().services[0];
+        let mut project = super::parse("-", file, |_| None).unwrap();
+        let db = &mut project.services[0].settings;
+        let group = db.spec.placement.group.take().unwrap();
+        assert_eq!(group.as_str(), "my--app-all");
 
         let options = "--name my--app-db -v my--app-own:/a -v outer:/b -v other:/c --network lan \
             --connect my--app-db:1 --connect mail:2 --project my-app --restart on-failure";
         let options = Vec::from_iter(options.split(' '));
-        assert_eq!(Ok(db), ContainerSettings::parse("a", &options).as_ref());
-        assert_eq!(deploy[0].1, "my--app-all");
+        assert_eq!(Ok(&*db), ContainerSettings::parse("a", &options).as_ref());
 
         let error = |keys: &str| parse(&format!("services: {{a: {{{keys}}}}}")).unwrap_err();
         assert!(error("networks: [lan]").contains("unknown network lan"));
@@ -847,7 +942,7 @@ networks: {default: {name: lan}}
     fn long_names_are_abbreviated_and_stay_distinct() {
         let file = "services:
   a: {image: a, volumes: [twenty-three-characters:/a, twenty-three-characters2:/b]}";
-        let volumes = &parse(file).unwrap()[0].volumes;
+        let volumes = parse_spec(file).mounts.volumes;
         assert_ne!(volumes[0].volume, volumes[1].volume);
         assert_eq!(volumes[0].volume.len(), VOLUME_BYTES_MAX);
     }
@@ -870,7 +965,7 @@ networks: {default: {name: lan}}
                 .unwrap()
                 .services
                 .remove(0);
-            (service.settings, service.deploy)
+            (service.settings, service.replicas)
         };
 
         assert_eq!(
@@ -880,18 +975,46 @@ networks: {default: {name: lan}}
             service("deploy: {replicas: 2}, restart: 'on-failure:3', runtime: runc")
         );
 
-        let log_bytes = |keys: &str| service(&format!("logging: {{{keys}}}")).0.log.bytes;
-        assert_eq!(log_bytes("options: {max-size: 2m, max-file: '3'}"), 6 << 20);
-        assert_eq!(log_bytes("driver: none"), 0);
-
-        assert_eq!(service("pids_limit: 9").0.pids_limit, Some(9));
-        assert_eq!(service("pids_limit: -1").0.pids_limit, None);
+        let resources = |keys: &str| service(keys).0.spec.resources;
+        let log_bytes = |keys: &str| resources(&format!("logging: {{{keys}}}")).log_bytes;
+        assert_eq!(
+            log_bytes("options: {max-size: 2m, max-file: '3'}"),
+            Some(6 << 20)
+        );
+        assert_eq!(log_bytes("driver: none"), Some(0));
+        assert_eq!(resources("pids_limit: -1").pids_limit, None);
     }
 
     #[test]
     fn a_variable_keeps_its_quotes() {
         let file = r#"services: {a: {image: a, environment: ['A="b"']}}"#;
-        assert_eq!(parse(file).unwrap()[0].variables(), [r#"A="b""#]);
+        assert_eq!(parse_spec(file).process.environment, [r#"A="b""#]);
+    }
+
+    #[test]
+    fn the_errors_of_the_validator_name_their_lines() {
+        let file = "services:
+  a:
+    image: a
+    working_dir: srv
+    cap_add:
+      - FLY
+      - KILL
+    http_port: 80
+    expose: [1-1000]
+  b:
+    image: b
+    http_port: 80";
+
+        let error = parse(file).unwrap_err();
+        for part in [
+            "line 4: invalid --workdir",
+            "line 6: invalid --cap-add",
+            "line 9: too many values of --expose",
+            "line 12: --http-port 80 needs",
+        ] {
+            assert!(error.contains(part), "{error}");
+        }
     }
 
     #[test]

@@ -1,23 +1,17 @@
-//! Docker's spellings of options and durations.
+//! Docker's order of words in `containers run` and `containers exec`.
 
-use crate::workloads::containers::ContainerOptions;
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::{Failure, excerpt};
-use rayos_base::time::Duration;
 use rayos_oci::{ExecSpec, WindowSize};
-
-/// Docker's detach options. They have no effect, because containers always run in the background.
-pub(super) const DETACH: [&str; 2] = ["-d", "--detach"];
+use rayos_service::options::is_flag;
 
 /// Separates the image name from the options. If the options come first, the arguments after the image name are passed
 /// to the program.
 pub(crate) fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)> {
     let mut at = 0;
     while arguments.get(at)?.starts_with('-') {
-        let is_flag = DETACH.contains(&arguments[at]) || ContainerOptions::is_flag(arguments[at]);
-        let is_whole = arguments[at].contains('=') || is_flag;
+        let is_whole = arguments[at].contains('=') || is_flag(arguments[at]);
         at += if is_whole { 1 } else { 2 };
     }
 
@@ -66,55 +60,6 @@ pub(crate) fn parse_exec<'a>(arguments: &[&'a str]) -> Result<(&'a str, ExecSpec
     Ok((name, spec))
 }
 
-/// Converts the name of a Docker option to its RayOS equivalent.
-pub(super) fn native_name(option: &str) -> &str {
-    match option {
-        "-p" | "--publish" => "--port",
-        "-e" => "--env",
-        "-v" => "--volume",
-        "-u" => "--user",
-        "-w" => "--workdir",
-        "-m" => "--memory",
-        "--cpus" => "--cpu",
-        other => other,
-    }
-}
-
-/// Returns a predicate for `str::split` that ignores separators in single or double quotes.
-pub(crate) fn unquoted(is_separator: fn(char) -> bool) -> impl FnMut(char) -> bool {
-    let mut quote = None;
-    move |character| {
-        let is_quote = toggle_quote(&mut quote, character);
-        !is_quote && quote.is_none() && is_separator(character)
-    }
-}
-
-/// Returns whether the character opens or closes a quotation.
-fn toggle_quote(quote: &mut Option<char>, character: char) -> bool {
-    match *quote {
-        None if matches!(character, '"' | '\'') => *quote = Some(character),
-        Some(open) if open == character => *quote = None,
-        _ => return false,
-    }
-    true
-}
-
-/// Formats `NAME=VALUE` for `--env`. A value that begins with a double quote is quoted again, because `--env` removes
-/// one level of quotes.
-pub(super) fn quote_variable(name: &str, value: &str) -> String {
-    if value.trim_start().starts_with('"') {
-        format!("{name}={}", serde_json::Value::from(value))
-    } else {
-        format!("{name}={value}")
-    }
-}
-
-/// Parses a duration such as `10s` or `1m30s`.
-pub(crate) fn parse_go_duration(text: &str) -> Option<Duration> {
-    let nanos = rayos_compose::parse_duration(text).ok()?.as_nanos();
-    u64::try_from(nanos).ok().map(Duration::from_nanos)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -145,7 +90,5 @@ mod tests {
             )
         );
         assert_eq!(parse("-d --name x"), None);
-        assert_eq!(parse_go_duration("1m30s"), Some(Duration::from_secs(90)));
-        assert_eq!(["", "1m30", "s", "1é"].map(parse_go_duration), [None; 4]);
     }
 }

@@ -1,9 +1,10 @@
-//! The definition of a service: its options, and its resource.
+//! The definition of a service, and its resource in the configuration.
 //!
-//! A *service* is a set of identical containers or virtual machines, its *replicas*. It has three forms:
+//! A *service* is a set of identical containers or virtual machines, its *replicas*. Its `ServiceSpec` says how they
+//! run. Three types carry that specification from the user to the nodes:
 //!
-//! - `ServiceResource` is what the configuration stores, with the options as text.
-//! - `ServiceSpec` has the options parsed and checked, and the image resolved to a digest.
+//! - `ServiceResource` is what the configuration stores. It may be invalid, because it may come from a file.
+//! - `ServiceDefinition` is validated, has its image resolved to a digest, and knows what a replica needs of its node.
 //! - `ServiceTemplate` is what the *planner*, the part of the scheduler that places replicas, works with.
 //!
 //! A definition depends only on the configuration. Its section there gives its `Binding`: the cluster schedules
@@ -14,151 +15,44 @@
 
 pub mod compose;
 pub(super) mod docker_syntax;
-pub(super) mod mounts;
 pub(crate) mod record;
 pub(super) mod resource;
-pub(super) mod restart_policy;
-pub(crate) mod run_options;
-pub(super) mod settings;
-mod stdio_options;
+pub(crate) mod settings;
 
-use self::mounts::VolumeMount;
 use self::record::ContainerRecord;
 use self::resource::node_views;
-use self::restart_policy::RestartPolicy;
-use self::settings::{ContainerOptions, ContainerSettings};
+use self::settings::{ContainerSettings, NAME_OPTION, take_options};
 use super::images::{ImageResource, image_with_digest, pinned_reference, resolve_reference};
-use crate::workloads::{name, vm};
+use crate::workloads::vm::settings::{OPTIONS as VM_OPTIONS, VmSettings};
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cell::OnceCell;
 use rayos_base::failure::{Failure, excerpt};
-use rayos_base::membership::parse_node_id;
-use rayos_base::options::OptionSpec;
+use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::sorted::SortedSet;
 use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceKey, Row};
 use rayos_cron::JobSettings;
-use rayos_workloads::state::{
-    Binding, Placement, Requirements, Resources, Service, ServiceTemplate,
-};
+use rayos_service::ServiceSpec;
+use rayos_service::lifecycle::RestartPolicy;
+use rayos_service::mounts::VolumeMount;
+use rayos_service::options::{CommandLine, OptionSet};
+use rayos_service::placement::Placement;
+use rayos_workloads::state::{Binding, Requirements, Resources, Service, ServiceTemplate, encode};
 use rayos_workloads::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVICE_OPTIONS_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
-pub(crate) const OPTIONS: &[OptionSpec<ServiceSpec>] = choices! { it, word;
+pub(crate) const REPLICAS_OPTION: &[OptionSpec<Option<usize>>] = choices! { it, word;
     "--replicas COUNT" "how many copies to keep running",
-        "a number" => it.replicas = Some(word.parse::<u16>().ok()?.into());
-    "--group NAME" "its placement group",
-        "at most 32 letters, digits, - or _" => it.needs.group = name::parse(word)?.to_string();
-    "--placement POLICY" "spread, cluster, partition or anti-affinity",
-        "spread, cluster, partition or anti-affinity" =>
-        it.needs.placement = Placement::parse(word)?;
-    "--node NODE" "run only on this node",
-        "the number of a node" => it.needs.node = Some(parse_node_id(word).ok()?);
-    "--priority NUMBER" "from 0 to 255; higher ones displace lower ones",
-        "a number from 0 to 255" => it.needs.priority = word.parse().ok()?;
-    "--gpus COUNT" "how many GPUs a replica needs",
-        "a number" => it.needs.resources.gpus = word.parse().ok()?;
-    "--exclusive" "never run a replica beside its replacement",
-        "true or false" => it.needs.is_exclusive = word.parse().ok()?;
+        "a number" => *it = Some(word.parse::<u16>().ok()?.into());
 };
-const DEPLOY_KEYS: &str =
-    "replicas, group, placement, node, priority, gpus or exclusive as a key of deploy";
-/// The most options of a service. It bounds the time for parsing, which compares repeated options with each other.
-const OPTIONS_MAX: usize = 512;
 /// Default memory size, which is enough for a small Rust program with its 1 MiB stack.
-const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
+const DEFAULT_MEMORY_BYTES: u64 = 2 << 20;
 const VOLUMES_STAY: &str = "a virtual machine with a disk, even a distributed one, must be pinned to a node; add --node NUMBER";
 
-/// A service's image, arguments and options, as the configuration stores them.
-#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
-pub(super) struct RunOptions {
-    /// Either `NAME:TAG`, which means whichever image currently has that name, or `NAME:TAG@sha256:DIGEST`.
-    pub image: Option<String>,
-    pub args: Option<Vec<String>>,
-    #[serde(flatten)]
-    pub options: OptionMap,
-}
-
-/// Returns the options of `tables` without their parsers and without `--name`, so that tables of different types can
-/// share an `OptionMap`.
-fn option_keys<T>(tables: &[&[OptionSpec<T>]]) -> Vec<OptionSpec<()>> {
-    let options = tables
-        .iter()
-        .copied()
-        .flatten()
-        .filter(|it| it.name != "--name");
-    Vec::from_iter(options.map(OptionSpec::erased))
-}
-
-impl RunOptions {
-    /// Converts `settings` to their stored form, leaving out the defaults.
-    pub(super) fn new(settings: &ContainerSettings) -> Result<Self, Failure> {
-        let mut words = Vec::new();
-        for group in group_options(&as_strs(&settings.to_arguments())) {
-            let [option, value, ..] = *group else {
-                words.push(String::from(group[0]));
-                continue;
-            };
-            let kib = value
-                .strip_suffix('K')
-                .and_then(|it| it.parse::<u64>().ok());
-            let value = match (option, kib) {
-                ("--", _) => break,
-                ("--name", _) => continue,
-                ("--restart", _) if settings.restart == RestartPolicy::Always => continue,
-                ("--memory" | "--disk" | "--bandwidth", Some(kib)) if kib % 1024 == 0 => {
-                    format!("{}M", kib / 1024)
-                }
-                _ => value.into(),
-            };
-            words.extend([String::from(option), value]);
-        }
-        let keys = option_keys(ContainerOptions::All.tables());
-        Ok(Self {
-            image: Some(pinned_reference(&settings.image, &settings.digest)),
-            args: Some(settings.arguments.clone()).filter(|it| !it.is_empty()),
-            options: OptionMap::from_words(&as_strs(&words), &[&keys], &mut ())?,
-        })
-    }
-
-    /// Returns the options and the program's arguments as they would be typed.
-    fn to_words(&self, name: &str, more: &[OptionSpec<()>]) -> Result<Vec<String>, Failure> {
-        let mut words = self
-            .options
-            .to_words(&[&option_keys(ContainerOptions::All.tables()), more])?;
-        if words.len() > 2 * OPTIONS_MAX {
-            return Err(format!("too many options (at most {OPTIONS_MAX})").into());
-        }
-        words.extend(["--name", name, "--"].map(String::from));
-        words.extend(self.args.iter().flatten().cloned());
-        Ok(words)
-    }
-}
-
-pub(crate) fn as_strs(words: &[String]) -> Vec<&str> {
-    words.iter().map(String::as_str).collect()
-}
-
-/// Groups each option with its value. `--` and all that follows it are one group.
-pub(crate) fn group_options<'w, 't>(mut words: &'w [&'t str]) -> Vec<&'w [&'t str]> {
-    let mut groups = Vec::new();
-    while let Some(&first) = words.first() {
-        let count = match first {
-            "--" => words.len(),
-            "--exclusive" => 1,
-            _ if ContainerOptions::is_flag(first) => 1,
-            _ => words.len().min(2),
-        };
-        let (group, rest) = words.split_at(count);
-        groups.push(group);
-        words = rest;
-    }
-    groups
-}
-
-/// A service of containers, or of virtual machines if it has no image.
+/// A service of containers, or of virtual machines if it has `vm`.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ServiceResource {
     #[serde(default = "one")]
@@ -173,17 +67,21 @@ pub(crate) struct ServiceResource {
     pub container: Option<ContainerRecord>,
     /// Set if the service is a job: it runs only when it is due, and not at all with 0 replicas.
     pub cron: Option<JobSettings>,
+    /// Either `NAME:TAG`, which means whichever image currently has that name, or `NAME:TAG@sha256:DIGEST`.
+    pub image: Option<String>,
+    /// The options of `vm create`.
+    pub vm: Option<OptionMap>,
     #[serde(flatten)]
-    pub(super) run: RunOptions,
+    pub spec: ServiceSpec,
 }
 
 /// A decoded service, cached in its row of the configuration, because each change of the configuration reads all
 /// services several times.
 struct DecodedService {
     resource: ServiceResource,
-    /// The result of parsing `resource.run`. It contains nothing from the table of images, because images can change
-    /// while this cache lives.
-    parsed: OnceCell<ServiceSpec>,
+    /// The definition of a service of containers, once it has been validated. It contains nothing from the table of
+    /// images, because images can change while this cache lives.
+    validated: OnceCell<ServiceDefinition>,
 }
 
 impl DecodedService {
@@ -191,7 +89,7 @@ impl DecodedService {
         row.cached(|json| {
             Some(Self {
                 resource: serde_json::from_str(json).ok()?,
-                parsed: OnceCell::new(),
+                validated: OnceCell::new(),
             })
         })
     }
@@ -227,17 +125,10 @@ impl Resource for ServiceResource {
         ]
         .into()
     }
-}
 
-pub(crate) fn placement_keys() -> Vec<OptionSpec<()>> {
-    let mut keys = option_keys(&[OPTIONS]);
-    // `--exclusive` is a flag on the command line, and takes a value only in Compose files.
-    for key in &mut keys {
-        if key.name == "--exclusive" {
-            key.expected = "";
-        }
+    fn remove_defaults(json: &mut serde_json::Value) {
+        ServiceSpec::remove_defaults(json);
     }
-    keys
 }
 
 impl ServiceResource {
@@ -338,69 +229,41 @@ impl ServiceResource {
         Some(self)
     }
 
-    /// Returns a service that runs containers with these settings, and has no placement options.
-    pub(super) fn of_container(
-        settings: &ContainerSettings,
-        replicas: usize,
-    ) -> Result<Self, Failure> {
-        Ok(Self {
+    const fn with_spec(spec: ServiceSpec, replicas: usize) -> Self {
+        Self {
             replicas,
             retry: None,
             stopped: None,
             numbers: None,
             container: None,
             cron: None,
-            run: RunOptions::new(settings)?,
-        })
+            image: None,
+            vm: None,
+            spec,
+        }
     }
 
-    pub(crate) fn new(name: &str, service: &Service) -> Result<Self, Failure> {
-        let ServiceTemplate {
-            needs,
-            image,
-            options,
-            ..
-        } = &service.template;
-        let mut run = RunOptions::default();
-        let mut words = Vec::new();
-        if needs.is_machine() {
-            words.clone_from(options);
+    /// Returns a service that runs containers with these settings, which must be valid.
+    pub(super) fn of_container(settings: &ContainerSettings, replicas: usize) -> Self {
+        let mut resource = Self::with_spec(settings.spec.clone(), replicas);
+        resource.image = Some(pinned_reference(&settings.image, &settings.digest));
+        resource
+    }
+
+    pub(crate) fn new(service: &Service) -> Result<Self, Failure> {
+        let template = &service.template;
+        // Commands add mounts and ports to a validated definition, and an invalid value might not be read back.
+        template.spec.validate()?;
+
+        let mut resource = Self::with_spec(ServiceSpec::clone(&template.spec), service.replicas);
+        if template.needs.is_machine() {
+            let words = Vec::from_iter(template.vm_options.iter().map(String::as_str));
+            let options = OptionMap::from_words(&words, &[VM_OPTIONS], &mut VmSettings::default())?;
+            resource.vm = Some(options);
         } else {
-            let mut settings = ContainerSettings::parse(image, &as_strs(options))?;
-            settings.digest = service.template.digest;
-            run = RunOptions::new(&settings)?;
+            resource.image = Some(pinned_reference(&template.image, &template.digest));
         }
-
-        let mut add = |option: &str, value: &dyn ToString, default: &str| {
-            if value.to_string() != default {
-                words.extend([option.into(), value.to_string()]);
-            }
-        };
-        add("--group", &needs.group, name);
-        add("--placement", &needs.placement, Placement::default().name());
-        add("--node", &needs.node.unwrap_or(0), "0");
-        add("--priority", &needs.priority, "0");
-        add("--gpus", &needs.resources.gpus, "0");
-        if needs.is_exclusive {
-            words.push("--exclusive".into());
-        }
-
-        let keys = [
-            &placement_keys()[..],
-            &option_keys(&[vm::settings::OPTIONS]),
-        ];
-        run.options
-            .merge(&OptionMap::from_words(&as_strs(&words), &keys, &mut ())?);
-
-        Ok(Self {
-            replicas: service.replicas,
-            retry: None,
-            stopped: None,
-            numbers: None,
-            container: None,
-            cron: None,
-            run,
-        })
+        Ok(resource)
     }
 
     /// Makes the service a scheduled job. If it replaces `old`, a paused job, it stays paused.
@@ -409,7 +272,7 @@ impl ServiceResource {
             .and_then(|it| it.cron.as_ref())
             .is_some_and(|it| it.paused);
         if job.exec.is_some() {
-            self.run.image = None;
+            self.image = None;
         }
         self.cron = Some(job);
     }
@@ -420,128 +283,152 @@ impl ServiceResource {
         self.container.is_some() && self.replicas == 0
     }
 
-    pub(crate) fn container_words(&self, name: &str) -> Result<Vec<String>, Failure> {
-        self.run.to_words(name, &placement_keys())
-    }
-
-    pub(crate) fn spec(
+    /// Validates the service, and resolves its image.
+    pub(crate) fn definition(
         &self,
         config: &Configuration,
         binding: Binding,
         name: &str,
-    ) -> Result<ServiceSpec, Failure> {
+    ) -> Result<ServiceDefinition, Failure> {
+        if self.vm.is_some() && (self.image.is_some() || self.cron.is_some()) {
+            return Err("a service of virtual machines has neither an image nor cron".into());
+        }
         let Some(job) = &self.cron else {
-            return self.spec_without_job(config, binding, name);
+            return self.definition_without_job(config, binding, name);
         };
-        let mut spec = match self.run.image {
-            Some(_) => self.spec_without_job(config, binding, name)?,
-            None => self.parse_options(config, binding, name, "")?,
+
+        let mut definition = match self.image {
+            Some(_) => self.definition_without_job(config, binding, name)?,
+            None => self.container_definition(config, binding, name, "")?,
         };
         if self.container.is_some() {
             return Err("a Docker container cannot be a job".into());
         }
-        spec.become_job(job.clone())?;
-        Ok(spec)
+        definition.become_job(job.clone())?;
+        Ok(definition)
     }
 
-    fn spec_without_job(
+    fn definition_without_job(
         &self,
         config: &Configuration,
         binding: Binding,
         name: &str,
-    ) -> Result<ServiceSpec, Failure> {
+    ) -> Result<ServiceDefinition, Failure> {
         if let Some(record) = &self.container {
             record.check()?;
-            if binding == Binding::Node || self.run.image.is_none() {
+            if binding == Binding::Node || self.image.is_none() {
                 return Err("only the cluster's services of containers can be retained".into());
             }
         }
 
-        let Some(reference) = &self.run.image else {
-            if binding == Binding::Node {
-                return Err("missing image".into());
-            }
-            let words = self
-                .run
-                .options
-                .to_words(&[&placement_keys(), &option_keys(&[vm::settings::OPTIONS])]);
-            let words = words
-                .map_err(|why| format!("{}; a service of containers needs an image", why.text))?;
-            let is_bootable = words
-                .iter()
-                .any(|it| it.starts_with("kernel=") || it.starts_with("disk="));
-            if self.run.args.is_some() || !is_bootable {
-                return Err(
-                    "missing image; for a virtual machine, set kernel and omit args".into(),
-                );
-            }
-            return ServiceSpec::parse_vm(name, &as_strs(&words));
+        let Some(reference) = &self.image else {
+            return match binding {
+                Binding::Cluster => self.machine_definition(name),
+                Binding::Node => Err("missing image".into()),
+            };
         };
-
         let image = match binding {
             // Node 0 has no resources of its own, so an image that only this node has under that name is ignored.
             Binding::Cluster => resolve_reference(&config.for_node(0), reference)?,
             Binding::Node => resolve_reference(config, reference)?,
         };
-        let mut spec = self.parse_options(config, binding, name, &image.name)?;
-        spec.settings.digest = image.digest;
-        spec.settings.is_retained = self.container.is_some();
-        spec.needs.is_exclusive |= spec.settings.is_retained;
-        spec.adopt_image_defaults(config);
-        Ok(spec)
+
+        let mut definition = self.container_definition(config, binding, name, &image.name)?;
+        definition.settings.digest = image.digest;
+        definition.settings.is_retained = self.container.is_some();
+        definition.needs.is_exclusive |= definition.settings.is_retained;
+        definition.adopt_image_defaults(config);
+        Ok(definition)
     }
 
-    /// Parses the service's options, or returns the cached result. `image` is the name part of `self.run.image`.
-    fn parse_options(
+    fn machine_definition(&self, name: &str) -> Result<ServiceDefinition, Failure> {
+        let Some(options) = &self.vm else {
+            return Err("missing image; for a virtual machine, set vm.kernel".into());
+        };
+        let machine = VmSettings::parse(name, &options.to_words(&[VM_OPTIONS])?)?;
+        ServiceDefinition::of_machine(machine, self.spec.clone())
+    }
+
+    /// Validates the specification, or returns the cached result. `image` is the name part of `self.image`.
+    fn container_definition(
         &self,
         config: &Configuration,
         binding: Binding,
         name: &str,
         image: &str,
-    ) -> Result<ServiceSpec, Failure> {
-        // The cache applies only if `self` has the stored options, because the caller may have edited its copy.
+    ) -> Result<ServiceDefinition, Failure> {
+        // The cache applies only if `self` has the stored values, because the caller may have edited its copy.
         let stored = DecodedService::get(config, binding, name);
-        let stored = stored.filter(|it| it.resource.run == self.run);
-        if let Some(spec) = stored.as_ref().and_then(|it| it.parsed.get()) {
-            return Ok(spec.clone());
+        let stored =
+            stored.filter(|it| it.resource.image == self.image && it.resource.spec == self.spec);
+        if let Some(definition) = stored.as_ref().and_then(|it| it.validated.get()) {
+            return Ok(definition.clone());
         }
 
-        let words = self.container_words(name)?;
-        let spec = ServiceSpec::parse(binding, image, &as_strs(&words))?;
+        let mut settings = ContainerSettings {
+            image: image.into(),
+            spec: self.spec.clone(),
+            ..ContainerSettings::default()
+        };
+        parse_options(&["--name", name], &[NAME_OPTION], &mut settings.name)?;
+        let definition = ServiceDefinition::new(binding, settings)?;
+
         if let Some(stored) = stored {
-            stored.parsed.get_or_init(|| spec.clone());
+            stored.validated.get_or_init(|| definition.clone());
         }
-        Ok(spec)
+        Ok(definition)
     }
 }
 
-fn option_names() -> impl Iterator<Item = &'static str> {
-    OPTIONS.iter().map(|it| it.name)
+/// Whether the option, such as `--node`, is one with which the cluster places replicas.
+pub(crate) fn is_placement_option(option: &str) -> bool {
+    OptionSet::Placement.options().any(|it| it.name == option)
 }
 
-/// Returns the key in a Compose file's `deploy` section that corresponds to a scheduler option.
-pub(super) fn deploy_key(option: &str) -> Option<String> {
-    option_names()
-        .any(|it| it == option)
-        .then(|| option[2..].into())
+/// Returns a specification that has only the options of `spec` with which the cluster places replicas.
+fn placement_only(spec: &ServiceSpec) -> ServiceSpec {
+    ServiceSpec {
+        placement: Placement {
+            pod: None,
+            ..spec.placement.clone()
+        },
+        ..ServiceSpec::default()
+    }
 }
 
-/// Whether two virtual machines with these options would conflict.
-pub(crate) fn has_exclusive_resource(options: &[String]) -> bool {
-    options
-        .iter()
-        .any(|it| it.starts_with("disk=") || it.starts_with("mac="))
+/// Fails if a service that is bound to its node has an option with which the cluster places replicas.
+fn check_has_no_placement(spec: &ServiceSpec) -> Result<(), Failure> {
+    let placement = placement_only(spec);
+    if placement == ServiceSpec::default() {
+        return Ok(());
+    }
+    let options = placement.list_options();
+    let option = options.first().map_or("placement", |it| it.0);
+    Err(Failure::malformed(format_args!(
+        "a service that is bound to its node has no {option}; use schedule run"
+    )))
 }
 
-/// A service as specified by the user.
+/// Fails if one of the options is for containers.
+fn check_machine_options<'a>(mut options: impl Iterator<Item = &'a str>) -> Result<(), Failure> {
+    match options.find(|it| !is_placement_option(it)) {
+        Some(option) => Err(Failure::malformed(format_args!(
+            "{} is not an option of a virtual machine; see help schedule",
+            excerpt(option)
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// A valid service, with what its replicas need of their nodes.
 #[derive(Clone)]
-pub(crate) struct ServiceSpec {
+pub(crate) struct ServiceDefinition {
     pub settings: ContainerSettings,
     /// The desired number of replicas. `None` keeps the current number.
     pub replicas: Option<usize>,
     pub needs: Requirements,
-    /// The options of `vm create`. A virtual machine uses only the name and the image from `settings`.
-    machine: Option<Vec<String>>,
+    /// The options of `vm create`. A virtual machine uses only the name, the image and the placement from `settings`.
+    vm_options: Vec<String>,
     has_default_memory: bool,
     pub is_linux: bool,
     /// The mounts of a Compose file that have no volume yet.
@@ -551,160 +438,129 @@ pub(crate) struct ServiceSpec {
     pub job: Option<JobSettings>,
 }
 
-impl ServiceSpec {
-    pub(crate) fn parse(
+impl ServiceDefinition {
+    /// Parses the options of `schedule run`.
+    pub(crate) fn parse(binding: Binding, image: &str, words: &[&str]) -> Result<Self, Failure> {
+        Self::from_line(binding, image, CommandLine::split(words))
+    }
+
+    /// Like `parse`, for a command that has taken options of its own out of `line`.
+    pub(crate) fn from_line(
         binding: Binding,
         image: &str,
-        arguments: &[&str],
+        mut line: CommandLine<'_>,
     ) -> Result<Self, Failure> {
-        let mut own = Vec::new();
-        let mut others = Vec::new();
-        let mut arguments = arguments.iter().copied();
-        while let Some(argument) = arguments.next() {
-            match argument {
-                "--" => {
-                    others.push(argument);
-                    others.extend(&mut arguments);
-                }
-                "--exclusive" => own.push(("exclusive".into(), "true".into())),
-                _ if let Some(key) = deploy_key(argument) => {
-                    own.push((key, arguments.next().unwrap_or_default().into()))
-                }
-                "-d" => {}
-                _ if ContainerOptions::is_flag(argument) => others.push(argument),
-                _ if let Some((option, value)) = argument.split_once('=') => {
-                    match deploy_key(option) {
-                        Some(key) => own.push((key, value.into())),
-                        None => others.push(argument),
-                    }
-                }
-                _ => {
-                    others.push(argument);
-                    others.extend(arguments.next());
-                }
-            }
-        }
+        let mut replicas = None;
+        take_options(&mut line, REPLICAS_OPTION, &mut replicas)?;
+        let mut settings = ContainerSettings::new(image, RestartPolicy::Always);
+        settings.apply(line, OptionSet::Scheduled)?;
 
-        let settings = ContainerSettings::new(image, RestartPolicy::Always);
-        Self::new(binding, settings.with_options(&others)?, &own)
+        let mut definition = Self::new(binding, settings)?;
+        definition.replicas = replicas;
+        Ok(definition)
     }
 
-    pub(crate) fn parse_vm(name: &str, arguments: &[&str]) -> Result<Self, Failure> {
-        let (of_machine, own): (Vec<&str>, Vec<_>) = arguments
+    /// Parses the options of `schedule vm`.
+    pub(crate) fn parse_vm(name: &str, words: &[&str]) -> Result<Self, Failure> {
+        let (of_machine, of_service): (Vec<&str>, Vec<&str>) = words
             .iter()
             .partition(|it| it.contains('=') && !it.starts_with('-'));
-        let machine = vm::settings::VmSettings::parse(name, &of_machine)?;
-        let mut options = own.iter().filter_map(|it| it.split('=').next());
-        if let Some(other) = options.find(|it| it.starts_with('-') && deploy_key(it).is_none()) {
-            return Err(Failure::malformed(format_args!(
-                "{} is not an option of a virtual machine; see help schedule",
-                excerpt(other)
-            )));
-        }
-        let mut spec = Self::parse(Binding::Cluster, "machine", &own)?;
-        spec.needs.resources.containers = 0;
-        spec.needs.resources.memory_bytes = machine.memory_bytes as u64;
-        if !own.iter().any(|argument| argument.starts_with("--group")) {
-            spec.needs.group = name.into();
-        }
-        if !machine.volume.is_empty() && spec.needs.node.is_none() {
-            return Err(Failure::malformed(format_args!("{VOLUMES_STAY}")));
-        }
-        spec.needs.is_exclusive |= has_exclusive_resource(&machine.options);
-        spec.settings.name = machine.name;
-        spec.settings.image = machine.kernel;
-        spec.machine = Some(machine.options);
-        spec.validated()
+        let machine = VmSettings::parse(name, &of_machine)?;
+
+        let mut line = CommandLine::split(&of_service);
+        let mut replicas = None;
+        take_options(&mut line, REPLICAS_OPTION, &mut replicas)?;
+        check_machine_options(line.options.iter().map(|it| it.0))?;
+        let mut spec = ServiceSpec::default();
+        spec.apply(&line, OptionSet::Placement)?;
+
+        let mut definition = Self::of_machine(machine, spec)?;
+        definition.replicas = replicas;
+        Ok(definition)
     }
 
-    pub(crate) fn new(
-        binding: Binding,
-        mut settings: ContainerSettings,
-        options: &[(String, String)],
-    ) -> Result<Self, Failure> {
-        if let (Binding::Node, [(option, _), ..]) = (binding, options) {
-            return Err(Failure::malformed(format_args!(
-                "a service that is bound to its node has no --{option}; use schedule run"
-            )));
+    fn of_machine(machine: VmSettings, spec: ServiceSpec) -> Result<Self, Failure> {
+        if spec != placement_only(&spec) {
+            check_machine_options(spec.list_options().iter().map(|it| it.0))?;
+        }
+        if !machine.volume.is_empty() && spec.placement.node.is_none() {
+            return Err(Failure::malformed(format_args!("{VOLUMES_STAY}")));
+        }
+
+        let settings = ContainerSettings {
+            name: machine.name,
+            image: machine.kernel,
+            spec,
+            ..ContainerSettings::default()
+        };
+        let mut definition = Self::new(Binding::Cluster, settings)?;
+
+        // Replace what `new` has assumed for a container.
+        definition.settings.spec.resources.memory_bytes = None;
+        definition.needs.resources.containers = 0;
+        definition.needs.resources.memory_bytes = machine.memory_bytes as u64;
+        definition.vm_options = machine.options;
+        definition.needs.is_exclusive |= definition.has_disk_or_mac();
+        definition.check_size()?;
+        Ok(definition)
+    }
+
+    /// Validates the settings of a service of containers, and derives what its replicas need.
+    pub(crate) fn new(binding: Binding, mut settings: ContainerSettings) -> Result<Self, Failure> {
+        settings.spec.validate()?;
+        if binding == Binding::Node {
+            check_has_no_placement(&settings.spec)?;
         }
 
         // A scheduled service gets a default memory size now, because it is placed before any node has loaded its
         // program.
-        let has_default_memory = binding == Binding::Cluster && settings.memory_bytes == 0;
-        let is_linux = settings.memory_reservation_bytes > 0;
+        let resources = &mut settings.spec.resources;
+        let has_default_memory = binding == Binding::Cluster && resources.memory_bytes.is_none();
+        let is_linux = resources.memory_reservation_bytes.is_some();
         if has_default_memory && !is_linux {
-            settings.memory_bytes = DEFAULT_MEMORY_BYTES;
+            resources.memory_bytes = Some(DEFAULT_MEMORY_BYTES);
         }
-        let memory_bytes = if is_linux {
-            settings.linux_reserved_bytes()
-        } else {
-            settings.memory_bytes
-        };
 
-        let resources = Resources {
-            // A share of a whole core or more is only a limit and reserves nothing, so that a Compose file that was
-            // written for a larger machine still runs.
-            cpu_percent: settings.cpu_percent.filter(|it| *it < 100).unwrap_or(0),
-            memory_bytes: memory_bytes as u64,
-            containers: 1,
-            gpus: 0,
-            network_bytes_per_s: settings.network_bytes_per_s.unwrap_or(0),
-            disk_bytes: 0,
-        };
-        let needs = Requirements {
-            binding,
-            resources,
-            pod: settings.pod.as_ref().map(ToString::to_string),
-            group: settings.name.to_string(),
-            ..Requirements::default()
-        };
-
-        let mut spec = Self {
+        let mut definition = Self {
+            needs: requirements_of(binding, &settings, is_linux),
             settings,
             replicas: None,
-            needs,
-            machine: None,
+            vm_options: Vec::new(),
             has_default_memory,
             is_linux,
             has_quota: false,
             job: None,
             anonymous_mounts: Vec::new(),
         };
-
-        for (option, value) in options {
-            spec.set(option, value).map_err(|expected| {
-                Failure::malformed(format_args!(
-                    "invalid {} \"{}\"; expected {expected}",
-                    excerpt(option),
-                    excerpt(value)
-                ))
-            })?;
+        definition.update_volume_needs();
+        if binding == Binding::Cluster {
+            definition.check_size()?;
         }
+        Ok(definition)
+    }
 
-        spec.update_volume_needs();
-        if binding == Binding::Node {
-            return Ok(spec);
-        }
-        // In a pod, a replica and its replacement would listen on the same ports.
-        spec.needs.is_exclusive |= spec.needs.pod.is_some();
-        spec.validated()
+    /// Whether this is a virtual machine with a disk or a MAC address, which a second replica could not have too.
+    pub(crate) fn has_disk_or_mac(&self) -> bool {
+        let mut options = self.vm_options.iter();
+        options.any(|it| it.starts_with("disk=") || it.starts_with("mac="))
     }
 
     pub(crate) fn become_job(&mut self, job: JobSettings) -> Result<(), &'static str> {
-        let settings = &mut self.settings;
-        let has_mounts = !settings.volumes.is_empty() || !settings.secrets.is_empty();
+        let spec = &mut self.settings.spec;
+        let has_mounts = !spec.mounts.volumes.is_empty() || !spec.mounts.secrets.is_empty();
         if self.needs.binding == Binding::Node {
             return Err("a job cannot be bound to a node; use --node");
-        } else if job.exec.is_some() != settings.image.is_empty() {
+        } else if job.exec.is_some() != self.settings.image.is_empty() {
             return Err("a job needs either an image or exec");
-        } else if !settings.ports.is_empty() || !settings.udp_ports.is_empty() {
+        } else if !spec.network.ports.is_empty() {
             return Err("a job cannot publish ports");
-        } else if job.exec.is_some() && settings.arguments.is_empty() {
+        } else if job.exec.is_some() && spec.process.arguments.is_empty() {
             return Err("a job with exec needs a command");
         } else if job.exec.is_some() && (has_mounts || self.needs.node.is_some()) {
             return Err("a job with exec has the volumes, secrets and node of its service");
         }
-        settings.restart = RestartPolicy::Never;
+
+        spec.lifecycle.restart = RestartPolicy::Never;
         self.needs.is_exclusive = true;
         self.job = Some(job);
         Ok(())
@@ -718,18 +574,18 @@ impl ServiceSpec {
 
     pub(super) fn update_volume_needs(&mut self) {
         // Only volumes use disk space; a container's other files are in memory.
-        if !self.settings.volumes.is_empty() {
-            self.needs.resources.disk_bytes = self.settings.disk_bytes.unwrap_or(0);
+        if !self.settings.spec.mounts.volumes.is_empty() {
+            self.needs.resources.disk_bytes = self.settings.spec.resources.disk_bytes.unwrap_or(0);
         }
         if self.has_distributed_volumes() {
-            let names = self.settings.volume_names().into_iter();
+            let names = self.settings.spec.mounts.volume_names().into_iter();
             self.needs.volumes = names.map(ToString::to_string).collect();
             self.needs.is_exclusive = true;
         }
     }
 
     pub(crate) fn has_distributed_volumes(&self) -> bool {
-        !self.settings.volumes.is_empty() && self.needs.can_change_node()
+        !self.settings.spec.mounts.volumes.is_empty() && self.needs.can_change_node()
     }
 
     /// Applies the defaults of the service's image, if the configuration lists that image. See `adopt_defaults_of`.
@@ -750,58 +606,94 @@ impl ServiceSpec {
         }
         // Only one virtual machine at a time can mount an ext4 file system, so a replica must end before its
         // replacement starts.
-        self.needs.is_exclusive |= self.is_linux && !self.settings.volumes.is_empty();
+        self.needs.is_exclusive |= self.is_linux && !self.settings.spec.mounts.volumes.is_empty();
         let Some(image) = image else {
             return;
         };
         if self.has_default_memory
             && let Some(mib) = image.memory_mib
         {
-            let bytes = (mib.get() as usize) << 20;
-            self.settings.memory_bytes = bytes;
-            self.needs.resources.memory_bytes = bytes as u64;
+            let bytes = u64::from(mib.get()) << 20;
+            self.settings.spec.resources.memory_bytes = Some(bytes);
+            self.needs.resources.memory_bytes = bytes;
         }
         if image.is_linux {
             if self.has_default_memory && !self.has_quota {
-                self.settings.memory_bytes = 0;
+                self.settings.spec.resources.memory_bytes = None;
             }
             self.settings.pin_reservation();
             self.needs.resources.memory_bytes = self.settings.linux_reserved_bytes() as u64;
         }
     }
 
-    fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
-        let choice = OPTIONS.iter().find(|it| it.name[2..] == *key);
-        let choice = choice.ok_or(DEPLOY_KEYS)?;
-        (choice.set)(self, value).ok_or(choice.expected)
-    }
-
-    fn validated(self) -> Result<Self, Failure> {
-        let bytes: usize = self.template(0).options.iter().map(String::len).sum();
-        if bytes > SERVICE_OPTIONS_BYTES_MAX {
+    fn check_size(&self) -> Result<(), Failure> {
+        if encode(&(&self.settings.spec, &self.vm_options)).len() > SERVICE_OPTIONS_BYTES_MAX {
             return Err(Failure::malformed(format_args!(
                 "the options are longer than {SERVICE_OPTIONS_BYTES_MAX} bytes"
             )));
         }
-        Ok(self)
+        Ok(())
     }
 
     pub(crate) fn template(&self, revision: u32) -> ServiceTemplate {
+        let settings = &self.settings;
+        let network = &settings.spec.network;
         ServiceTemplate {
             revision,
+            name: settings.name.to_string(),
             needs: self.needs.clone(),
-            dependencies: self.settings.dependencies.clone(),
-            image: self.settings.image.clone(),
-            digest: self.settings.digest,
-            options: self
-                .machine
-                .clone()
-                .unwrap_or_else(|| self.settings.to_arguments()),
-            is_served: self.settings.served_port().is_some(),
-            ports: self.settings.port_pairs().collect(),
-            peer_scope: self.settings.peer_scope(),
-            udp_ports: self.settings.udp_ports.iter().copied().collect(),
+            dependencies: settings.spec.lifecycle.dependencies.clone(),
+            image: settings.image.clone(),
+            digest: settings.digest,
+            spec: Arc::new(settings.spec.clone()),
+            vm_options: self.vm_options.clone(),
+            is_served: settings.served_port().is_some(),
+            ports: network
+                .tcp_ports()
+                .map(|it| (it.node, it.container))
+                .collect(),
+            peer_scope: settings.peer_scope(),
+            udp_ports: network
+                .udp_ports()
+                .map(|it| (it.node, it.container))
+                .collect(),
         }
+    }
+}
+
+/// Returns what a container with these settings needs of its node, apart from volumes.
+fn requirements_of(binding: Binding, settings: &ContainerSettings, is_linux: bool) -> Requirements {
+    let limits = &settings.spec.resources;
+    let placement = &settings.spec.placement;
+    let memory_bytes = if is_linux {
+        settings.linux_reserved_bytes() as u64
+    } else {
+        limits.memory_bytes.unwrap_or(0)
+    };
+    let resources = Resources {
+        // A share of a whole core or more is only a limit and reserves nothing, so that a Compose file that was written
+        // for a larger machine still runs.
+        cpu_percent: limits.cpu_percent().filter(|it| *it < 100).unwrap_or(0),
+        memory_bytes,
+        containers: 1,
+        gpus: placement.gpus,
+        network_bytes_per_s: limits.network_bytes_per_s.unwrap_or(0),
+        disk_bytes: 0,
+    };
+
+    // In a pod, a replica and its replacement would listen on the same ports.
+    let is_in_scheduled_pod = binding == Binding::Cluster && placement.pod.is_some();
+    let group = placement.group.as_ref().unwrap_or(&settings.name);
+    Requirements {
+        binding,
+        resources,
+        group: group.to_string(),
+        placement: placement.policy,
+        node: placement.node,
+        pod: placement.pod.as_ref().map(ToString::to_string),
+        priority: placement.priority,
+        is_exclusive: placement.is_exclusive || is_in_scheduled_pod,
+        volumes: Vec::new(),
     }
 }
 
@@ -812,7 +704,8 @@ pub(crate) fn check_dependencies(
     binding: Binding,
     settings: &ContainerSettings,
 ) -> Result<(), Failure> {
-    let mut names = settings.dependencies.iter().map(|it| &it.service);
+    let dependencies = &settings.spec.lifecycle.dependencies;
+    let mut names = dependencies.iter().map(|it| &it.service);
     let Some(unknown) = names.find(|it| {
         config
             .raw(&ServiceResource::key(config, binding, it))
@@ -843,8 +736,10 @@ pub(crate) fn settings_where(
 ) -> impl Iterator<Item = ContainerSettings> {
     let services = DecodedService::all(config, binding);
     let wanted = services.filter(move |(_, it)| is_wanted(&it.resource));
-    wanted
-        .filter_map(move |(name, it)| Some(it.resource.spec(config, binding, name).ok()?.settings))
+    wanted.filter_map(move |(name, it)| {
+        let definition = it.resource.definition(config, binding, name).ok()?;
+        Some(definition.settings)
+    })
 }
 
 /// Returns the container settings of each service that is bound to a node, for all nodes.
@@ -868,11 +763,9 @@ pub(crate) fn running_services(config: &Configuration) -> impl Iterator<Item = C
 
 /// Returns the port at which the replicas of a service take connections.
 pub(super) fn exposed_port(config: &Configuration, name: &str) -> Option<u16> {
-    let spec = config
-        .get::<ServiceResource>(name)?
-        .spec(config, Binding::Cluster, name)
-        .ok()?;
-    spec.settings.served_port()
+    let stored = DecodedService::get(config, Binding::Cluster, name)?;
+    let definition = stored.resource.definition(config, Binding::Cluster, name);
+    definition.ok()?.settings.served_port()
 }
 
 #[cfg(test)]
@@ -897,10 +790,57 @@ mod tests {
                 "--memory-reservation",
                 "64M",
             ];
-            let mut spec = ServiceSpec::parse(Binding::Cluster, "db:1", &options).unwrap();
-            spec.adopt_image_defaults(config);
-            spec.template(0)
+            let mut definition =
+                ServiceDefinition::parse(Binding::Cluster, "db:1", &options).unwrap();
+            definition.adopt_image_defaults(config);
+            definition.template(0)
         };
         assert_eq!(template(&config), template(&Configuration::new(0)));
+    }
+
+    fn content_of(line: &str) -> Vec<u8> {
+        let words = Vec::from_iter(line.split(' '));
+        let definition = ServiceDefinition::parse(Binding::Cluster, "a:1", &words).unwrap();
+        definition.template(0).content()
+    }
+
+    #[test]
+    fn a_version_depends_on_the_name_but_not_on_the_limits_of_the_log() {
+        let content = content_of("--name a --group g");
+        assert_ne!(content, content_of("--name b --group g"));
+        assert_ne!(content, content_of("--name a --group h"));
+        assert_eq!(
+            content,
+            content_of("--name a --group g --log-size 1M --log-age 1d")
+        );
+    }
+
+    #[test]
+    fn a_template_survives_the_configuration() {
+        let mut example = ContainerSettings::new("a:1", RestartPolicy::Always);
+        example.spec = ServiceSpec::example();
+        let machine = ["kernel=k", "mem=64", "mac=020000000009", "--priority", "2"];
+
+        for definition in [
+            ServiceDefinition::new(Binding::Cluster, example),
+            ServiceDefinition::parse(Binding::Cluster, "a:1", &["--volume", "a:/a"]),
+            ServiceDefinition::parse(Binding::Node, "a:1", &["--pod", "p"]),
+            ServiceDefinition::parse_vm("a", &machine),
+        ] {
+            let mut config = Configuration::new(1);
+            let mut definition = definition.unwrap();
+            definition.adopt_image_defaults(&config);
+            let binding = definition.needs.binding;
+            let service = Service {
+                replicas: 1,
+                template: definition.template(0),
+            };
+            let resource = ServiceResource::new(&service).unwrap();
+            resource.put(&mut config, binding, "a");
+
+            let stored = ServiceResource::get(&config, binding, "a").unwrap();
+            let read = stored.definition(&config, binding, "a").unwrap();
+            assert_eq!(read.template(0), service.template);
+        }
     }
 }

@@ -11,19 +11,20 @@
 use super::ServiceResource;
 use super::settings::ContainerSettings;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::project::{ProjectName, abbreviate};
 use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::name::{NAME_BYTES_MAX, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_base::failure::{Failure, excerpt};
 use rayos_base::sorted::SortedMap;
+use rayos_docker::RequestedSettings;
+use rayos_service::project::{ProjectName, abbreviate};
 use rayos_workloads::run::StopOptions;
 use rayos_workloads::state::Binding;
 use serde::{Deserialize, Serialize};
 
 const DOCKER_NAME_BYTES_MAX: usize = 255;
-/// The maximum size of a container's labels and annotations together.
+/// The maximum size of a container's labels and requested settings together.
 const LABEL_BYTES_MAX: usize = 32 << 10;
 
 pub(crate) type Labels = SortedMap<String, String>;
@@ -37,9 +38,8 @@ pub(crate) struct ContainerRecord {
     pub name: String,
     pub created_unix_ns: u64,
     pub labels: Labels,
-    /// Values from the client's request that it expects back as it wrote them, and that `ContainerSettings` does not
-    /// keep.
-    pub annotations: Labels,
+    /// What the client has asked for, as far as the container's specification does not keep it.
+    pub requested: RequestedSettings,
     /// Whether the cluster deletes the service when its container has ended.
     pub auto_remove: bool,
     /// Counts the requests to start the container. Each increase starts it once.
@@ -60,7 +60,7 @@ impl ContainerRecord {
                 excerpt(&self.name)
             )));
         }
-        if label_bytes(&self.labels) + label_bytes(&self.annotations) > LABEL_BYTES_MAX {
+        if label_bytes(&self.labels) + self.requested.size_bytes() > LABEL_BYTES_MAX {
             return Err(Failure::malformed(format_args!(
                 "the labels are longer than {LABEL_BYTES_MAX} bytes"
             )));
@@ -135,7 +135,7 @@ pub(crate) fn label_bytes(labels: &Labels) -> usize {
 impl ContainerSettings {
     /// Returns the service's name as it is in the Compose file, without the project's prefix.
     pub(crate) fn short_name(&self) -> &str {
-        match &self.project {
+        match self.project() {
             Some(project) => project.short_name(&self.name),
             None => self.name.as_str(),
         }

@@ -6,23 +6,23 @@
 
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::images::ImageResource;
-use crate::workloads::containers::service::mounts::VolumeMount;
-use crate::workloads::containers::service::settings::{ContainerOptions, ContainerSettings};
-use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
+use crate::workloads::containers::service::settings::ContainerSettings;
+use crate::workloads::containers::service::{ServiceDefinition, ServiceResource};
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_config::Configuration;
+use rayos_service::mounts::VolumeMount;
 
-/// Adds mounts for the anonymous volumes of a service to `spec`. Warns about each path that cannot get a volume,
+/// Adds mounts for the anonymous volumes of a service to `definition`. Warns about each path that cannot get a volume,
 /// because the service has several replicas or no project.
 pub(crate) fn mount_or_warn(
     cx: &mut TaskContext,
-    spec: &mut ServiceSpec,
+    definition: &mut ServiceDefinition,
     image: &ImageResource,
 ) -> Result<(), Failure> {
-    let paths = cx.with(|kernel, _| mount(kernel.config.current(), spec, image))?;
-    warn(cx, &spec.settings, &paths);
+    let paths = cx.with(|kernel, _| mount(kernel.config.current(), definition, image))?;
+    warn(cx, &definition.settings, &paths);
     Ok(())
 }
 
@@ -35,14 +35,14 @@ pub(crate) fn warn(cx: &mut TaskContext, settings: &ContainerSettings, paths: &[
     }
 }
 
-/// Adds mounts for the anonymous volumes to `spec`. Returns the paths that stay without a volume.
+/// Adds mounts for the anonymous volumes to `definition`. Returns the paths that stay without a volume.
 fn mount(
     config: &Configuration,
-    spec: &mut ServiceSpec,
+    definition: &mut ServiceDefinition,
     image: &ImageResource,
 ) -> Result<Vec<String>, Failure> {
-    let mut mounts = core::mem::take(&mut spec.anonymous_mounts);
-    for path in unmounted_paths(image, &spec.settings) {
+    let mut mounts = core::mem::take(&mut definition.anonymous_mounts);
+    for path in unmounted_paths(image, &definition.settings) {
         if mounts.iter().all(|it| it.path != path) {
             mounts.push(VolumeMount {
                 path,
@@ -51,27 +51,27 @@ fn mount(
         }
     }
 
-    let binding = spec.needs.binding;
-    let old = ServiceResource::get(config, binding, &spec.settings.name);
+    let binding = definition.needs.binding;
+    let old = ServiceResource::get(config, binding, &definition.settings.name);
     if let Some(old) = &old
-        && let Ok(old) = old.spec(config, binding, &spec.settings.name)
+        && let Ok(old) = old.definition(config, binding, &definition.settings.name)
     {
-        check_new_image(&old.settings, &spec.settings, &mounts)?;
+        check_new_image(&old.settings, &definition.settings, &mounts)?;
     }
 
     let old_replicas = old.map_or(1, |it| it.stopped.unwrap_or(it.replicas));
-    let is_single = spec.replicas.unwrap_or(old_replicas) <= 1;
-    let Some(volume) = spec.settings.anonymous_volume().filter(|_| is_single) else {
+    let is_single = definition.replicas.unwrap_or(old_replicas) <= 1;
+    let Some(volume) = definition.settings.anonymous_volume().filter(|_| is_single) else {
         return Ok(mounts.into_iter().map(|it| it.path).collect());
     };
     for mut mount in mounts {
         mount.volume = volume.clone();
         mount.subpath = subpath_for(&mount.path);
         mount.is_private = true;
-        spec.settings
-            .apply_option("--volume", Some(&mount.to_string()), ContainerOptions::All)?;
+        definition.settings.spec.mounts.volumes.push(mount);
     }
-    spec.update_volume_needs();
+    definition.settings.spec.validate()?;
+    definition.update_volume_needs();
     Ok(Vec::new())
 }
 
@@ -88,7 +88,7 @@ fn check_new_image(
 
     let volume = old.anonymous_volume();
     let mount_points = mount_points(new);
-    for mount in &old.volumes {
+    for mount in &old.spec.mounts.volumes {
         let path = &mount.path;
         let is_kept =
             is_within(path, &mount_points) || anonymous_mounts.iter().any(|it| it.path == *path);
@@ -124,8 +124,8 @@ pub(crate) fn unmounted_image_paths(image: &ImageResource, mount_points: &[Strin
 }
 
 fn mount_points(settings: &ContainerSettings) -> Vec<String> {
-    let tmpfs_paths = settings.linux.tmpfs_mounts.iter().map(|it| &it.path);
-    let volume_paths = settings.volumes.iter().map(|it| &it.path);
+    let tmpfs_paths = settings.spec.mounts.tmpfs.iter().map(|it| &it.path);
+    let volume_paths = settings.spec.mounts.volumes.iter().map(|it| &it.path);
     volume_paths.chain(tmpfs_paths).cloned().collect()
 }
 
@@ -150,7 +150,8 @@ mod tests {
         };
         let parse = |more: &str| {
             let line = format!("--name p-db --tmpfs /tmp {more}");
-            ServiceSpec::parse(Binding::Cluster, "db:1", &Vec::from_iter(line.split(' '))).unwrap()
+            ServiceDefinition::parse(Binding::Cluster, "db:1", &Vec::from_iter(line.split(' ')))
+                .unwrap()
         };
         for more in ["--replicas 1", "--project p --replicas 2"] {
             assert_eq!(
@@ -158,9 +159,9 @@ mod tests {
                 ["/var/db"]
             );
         }
-        let mut spec = parse("--project p");
-        mount(&config, &mut spec, &image).unwrap();
+        let mut definition = parse("--project p");
+        mount(&config, &mut definition, &image).unwrap();
         let expected = parse("--project p -v p-__db/var%2Fdb:/var/db:private");
-        assert_eq!(spec.template(0), expected.template(0));
+        assert_eq!(definition.template(0), expected.template(0));
     }
 }

@@ -10,7 +10,6 @@ use crate::workloads::containers::images::{self, ImageResource};
 use crate::workloads::containers::linux::image::LinuxImage;
 use crate::workloads::containers::network::peers::ConfinedProject;
 use crate::workloads::containers::project::contents::{ConfiguredService, ProjectContents};
-use crate::workloads::containers::project::{ProjectName, VOLUME_BYTES_MAX};
 use crate::workloads::containers::secrets::Secret;
 use crate::workloads::containers::service::ServiceResource;
 use alloc::format;
@@ -19,6 +18,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource, ResourceKey};
+use rayos_service::project::{ProjectName, VOLUME_BYTES_MAX};
 
 /// Maps the storage name of each container volume to the group that it belongs to: its project, or else its pod or its
 /// service.
@@ -30,11 +30,11 @@ pub(crate) fn volume_groups(cx: &KernelContext) -> SortedMap<String, String> {
     };
 
     for ConfiguredService { settings, .. } in &catalog.services {
-        let group = match &settings.pod {
+        let group = match &settings.spec.placement.pod {
             Some(pod) => format!("pod {pod}"),
             None => format!("service {}", settings.name),
         };
-        for mount in &settings.volumes {
+        for mount in &settings.spec.mounts.volumes {
             add(&mount.volume, &group);
         }
     }
@@ -118,7 +118,7 @@ impl ProjectParts {
                 .filter(|(key, _)| key.kind == "container-network");
             let joined = networks.filter(|(key, _)| settings.membership(&key.name).is_some());
             self.shared.extend(joined.map(|(key, _)| key.clone()));
-            for secret in &settings.secrets {
+            for secret in &settings.spec.mounts.secrets {
                 self.shared.push(config.key(Secret::KIND, &secret.name));
             }
         }

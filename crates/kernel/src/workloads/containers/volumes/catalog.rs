@@ -7,9 +7,6 @@
 use super::mount::{LINUX_PREFIX, PREFIX};
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::project::{
-    ProjectName, VOLUME_BYTES_MAX, abbreviate, is_directory_volume,
-};
 use crate::workloads::containers::service::record::{Labels, is_docker_name};
 use crate::workloads::containers::service::{ServiceResource, all_containers};
 use crate::workloads::containers::{ContainerSettings, Lookup};
@@ -22,6 +19,7 @@ use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError};
 use rayos_docker::containers::PROJECT_LABEL;
 use rayos_objects::DISTSTORE_VOLUMES_MAX;
+use rayos_service::project::{ProjectName, VOLUME_BYTES_MAX, abbreviate, is_directory_volume};
 use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
 use rayos_workloads::state::Binding;
 use serde::{Deserialize, Serialize};
@@ -134,12 +132,12 @@ pub(crate) fn list(cx: &KernelContext) -> Vec<VolumeEntry> {
     let mut projects = SortedMap::<String, Option<ProjectName>>::new();
 
     let mut add_user = |settings: &ContainerSettings, is_local: bool| {
-        for key in settings.volume_names() {
+        for key in settings.spec.mounts.volume_names() {
             let entry = entries.entry(key.to_string()).or_default();
             let project = projects.entry(key.to_string()).or_default();
             if entry.users.is_empty() {
-                project.clone_from(&settings.project);
-            } else if *project != settings.project {
+                project.clone_from(&settings.spec.project);
+            } else if *project != settings.spec.project {
                 *project = None;
             }
             entry.users.push(settings.name.clone());
@@ -147,8 +145,8 @@ pub(crate) fn list(cx: &KernelContext) -> Vec<VolumeEntry> {
         }
     };
     for (name, service) in ServiceResource::all(config, Binding::Cluster) {
-        if let Ok(spec) = service.spec(config, Binding::Cluster, name) {
-            add_user(&spec.settings, !spec.has_distributed_volumes());
+        if let Ok(definition) = service.definition(config, Binding::Cluster, name) {
+            add_user(&definition.settings, !definition.has_distributed_volumes());
         }
     }
     for settings in all_containers(config) {

@@ -37,7 +37,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let services = Vec::from_iter(all_services(cx.config.current()));
     let mut users = SortedMap::<&str, Vec<&str>>::new();
     for user in containers.filter(|it| !it.is_scheduled()).chain(&services) {
-        for volume in user.volume_names() {
+        for volume in user.spec.mounts.volume_names() {
             let names = users.entry(volume.as_str()).or_default();
             names.push(user.name.as_str());
         }

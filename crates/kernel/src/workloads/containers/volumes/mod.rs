@@ -138,7 +138,7 @@ impl super::Containers {
         let containers = cx.get::<Self>().table.all.iter().map(|it| &it.settings);
         let volumes = containers
             .chain(&services)
-            .flat_map(|it| it.imported_volumes());
+            .flat_map(|it| it.spec.mounts.imported_volumes());
         volumes.map(|it| it.as_str().into()).collect()
     }
 
@@ -148,8 +148,8 @@ impl super::Containers {
         let alive = self.table.all.iter().filter(|it| it.state.is_alive());
         let services = running_services(cx.config.current()).filter(|_| !is_local);
         let wanted = alive
-            .flat_map(|it| it.settings.volumes.clone())
-            .chain(services.flat_map(|it| it.volumes));
+            .flat_map(|it| it.settings.spec.mounts.volumes.clone())
+            .chain(services.flat_map(|it| it.spec.mounts.volumes));
         let mounted = self.volumes.open.iter().map(|it| it.borrow().name.clone());
         mounted.chain(wanted.map(|it| it.volume)).collect()
     }
@@ -368,7 +368,7 @@ fn growth_requests(
             continue;
         }
 
-        let limit = settings.disk_bytes;
+        let limit = settings.spec.resources.disk_bytes;
         let (prefix, local_bytes) = if container.is_linux() {
             (
                 mount::LINUX_PREFIX,
@@ -378,7 +378,7 @@ fn growth_requests(
             (mount::PREFIX, growth::local_wasm_bytes(pool_bytes))
         };
 
-        for name in settings.volume_names() {
+        for name in settings.spec.mounts.volume_names() {
             let name = VolumeName::format(format_args!("{prefix}{name}"));
             if let Some(bytes) = growth::wanted_bytes(volumes, &name, limit, local_bytes) {
                 let user = user_of(cx, settings);

@@ -44,7 +44,7 @@ pub(super) enum VolumeLocation {
 impl VolumeLocation {
     pub(super) fn of(settings: &ContainerSettings) -> Self {
         if settings.has_distributed_volumes {
-            Self::Cluster(settings.disk_bytes)
+            Self::Cluster(settings.spec.resources.disk_bytes)
         } else {
             Self::Pool
         }
@@ -151,7 +151,7 @@ impl DiskOptions {
     pub(crate) fn of(cx: &KernelContext, settings: &ContainerSettings) -> Self {
         Self {
             is_distributed: settings.has_distributed_volumes,
-            bytes: settings.disk_bytes,
+            bytes: settings.spec.resources.disk_bytes,
             user: user_of(cx, settings),
             must_be_attached: false,
         }

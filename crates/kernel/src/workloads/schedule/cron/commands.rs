@@ -6,7 +6,8 @@ use crate::cluster::timeline::{self, EventKind, TimelineEvent};
 use crate::security::users::Scope;
 use crate::subsystem::*;
 use crate::workloads::containers::command_task;
-use crate::workloads::containers::service::{ServiceResource, ServiceSpec, group_options};
+use crate::workloads::containers::service::settings::take_options;
+use crate::workloads::containers::service::{ServiceDefinition, ServiceResource};
 use crate::workloads::logs;
 use crate::workloads::schedule::changes::{deploy, edit_schedule, run_options, store};
 use crate::workloads::schedule::commands::{NO_SERVICE, warn};
@@ -21,6 +22,7 @@ use rayos_base::report::Report;
 use rayos_config::Configuration;
 use rayos_cron::{JOB_OPTIONS, JOB_TABLE, Job, JobSettings, JobTable, NO_JOB};
 use rayos_monitoring::logs::LogSelector;
+use rayos_service::options::CommandLine;
 use rayos_workloads::state::{Binding, ScheduleState};
 
 const JOB: Argument = required("JOB", ArgumentKind::Text);
@@ -67,23 +69,6 @@ fn find<'a>(call: &Call, cx: &'a KernelContext) -> Result<&'a Job, &'static str>
         .ok_or(NO_JOB)
 }
 
-/// Parses the words that belong to `options` into `settings`, and returns the other words.
-fn take_options<'t, T>(
-    words: &[&'t str],
-    options: &[OptionSpec<T>],
-    settings: &mut T,
-) -> Result<Vec<&'t str>, Failure> {
-    let mut others = Vec::new();
-    for group in group_options(words) {
-        if options.iter().any(|it| it.name == group[0]) {
-            parse_options(group, &[options], settings)?;
-        } else {
-            others.extend_from_slice(group);
-        }
-    }
-    Ok(others)
-}
-
 fn list(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let scope = Scope::of(cx, call.subject);
     table(cx).list(&|job| scope.sees(job.project.as_deref()), report);
@@ -106,12 +91,13 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         ..JobSettings::default()
     };
     let mut image = String::new();
-    let words = take_options(&call.arguments[2..], IMAGE, &mut image)?;
-    let words = take_options(&words, JOB_OPTIONS, &mut job)?;
+    let mut line = CommandLine::split(&call.arguments[2..]);
+    take_options(&mut line, IMAGE, &mut image)?;
+    take_options(&mut line, JOB_OPTIONS, &mut job)?;
     Job::new(&job)?;
 
-    let words = [&["--name", name][..], &words[..]].concat();
-    let mut spec = ServiceSpec::parse(Binding::Cluster, &image, &words)?;
+    line.options.push(("--name", Some(name)));
+    let mut definition = ServiceDefinition::from_line(Binding::Cluster, &image, line)?;
 
     if let Some(exec) = &mut job.exec {
         let names = &cx.get::<Scheduler>().container_names;
@@ -124,20 +110,18 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             .map_or(exec, String::as_str);
         let config = cx.config.current();
         let target = ServiceResource::get(config, Binding::Cluster, service).ok_or(NO_SERVICE)?;
-        spec.settings.project = target
-            .spec(config, Binding::Cluster, service)?
-            .settings
-            .project;
+        let target = target.definition(config, Binding::Cluster, service)?;
+        definition.settings.spec.project = target.settings.spec.project;
     } else {
         cx.authorize_scoped(
             call.subject,
             "schedule run",
-            &format!("job {}", spec.settings.name),
+            &format!("job {}", definition.settings.name),
         )?;
     }
 
-    spec.become_job(job)?;
-    deploy(call, cx, spec)
+    definition.become_job(job)?;
+    deploy(call, cx, definition)
 }
 
 fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

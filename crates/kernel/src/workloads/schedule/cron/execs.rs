@@ -157,7 +157,7 @@ fn start_command(
     let run = &active.run;
     let config = cx.config.current();
     let resource = ServiceResource::get(config, Binding::Cluster, job).ok_or(NO_JOB)?;
-    let settings = resource.spec(config, Binding::Cluster, job)?.settings;
+    let settings = resource.definition(config, Binding::Cluster, job)?.settings;
     let service = resource.cron.and_then(|it| it.exec).ok_or(NO_JOB)?;
 
     let container = cx
@@ -170,22 +170,24 @@ fn start_command(
         .ok_or("the replica has stopped")?;
     // This is the only check of the project that covers every way of creating a job, and also the case that another
     // project has since taken the service's name.
-    if container.settings.project != settings.project {
+    if container.settings.project() != settings.project() {
         return Err(format!("{service} is not in the job's project").into());
     }
 
     let name = container.settings.name.clone();
     let stream = settings.log_stream(Binding::Cluster);
+    let retention = settings.log_retention();
+    let command = settings.spec.process;
     let spec = ExecSpec {
-        arguments: settings.arguments,
-        user: settings.user,
-        environment: settings.environment,
-        working_directory: settings.working_directory,
+        arguments: command.arguments,
+        user: command.user,
+        environment: command.environment,
+        working_directory: command.working_directory,
         ..ExecSpec::default()
     };
     Ok(JobProcess {
         attachment: process::exec(cx, &name, spec, OnDetach::Kill)?,
-        log: cx.get_mut::<Containers>().logs.open(stream, settings.log),
+        log: cx.get_mut::<Containers>().logs.open(stream, retention),
         origin: LogOrigin {
             replica: run.number,
             container: active.key,

@@ -5,7 +5,6 @@
 use super::forward::{self, DirectoryMessage};
 use super::server::{self, DirectoryReply, DirectoryRequest, REQUEST_TIMEOUT};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::ProjectName;
 use crate::workloads::schedule::subsystem::{ROUND, node};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -15,6 +14,7 @@ use rayos_oci::files::{
     CHUNK_BYTES, ENTRIES_PER_RESPONSE, PathError, PathOperation, PathRequest, PathResponse,
     PathResult, PathStat,
 };
+use rayos_service::project::ProjectName;
 
 pub(crate) const PROJECTS_PATH: &str = "/projects/";
 pub(crate) const FILE_MODE: u32 = 0o644;

@@ -15,9 +15,7 @@ use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::linux::files::VolumeFiles;
 use crate::workloads::containers::service::{all_containers, all_services};
-use crate::workloads::containers::{
-    ContainerSettings, ProjectName, directory_volume, storage_names,
-};
+use crate::workloads::containers::{ContainerSettings, storage_names};
 use crate::workloads::schedule::changes::{ensure_diststore, store};
 use crate::workloads::schedule::subsystem::node;
 use crate::workloads::schedule::{Lookup, Scheduler};
@@ -36,6 +34,7 @@ use rayos_base::sorted::SortedSet;
 use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
 use rayos_oci::files::{PathError, PathOperation, PathRequest, PathResponse};
+use rayos_service::project::{ProjectName, directory_volume};
 use rayos_volumes::{VolumeError, VolumeId, VolumeOwner};
 use rayos_workloads::state::{DESIRED_STATE, NodeNumber};
 use serde::{Deserialize, Serialize};
@@ -197,7 +196,7 @@ pub(super) fn project_names(cx: &KernelContext) -> Vec<String> {
         let (prefix, _short) = name.rsplit_once('-')?;
         ProjectName::parse(&prefix.replace("--", "-"))
     });
-    let applied = all_settings(cx).filter_map(|it| it.project);
+    let applied = all_settings(cx).filter_map(|it| it.spec.project);
     let found = candidates
         .chain(applied)
         .filter(|it| find_volume(cx, it).is_ok());
@@ -337,7 +336,7 @@ async fn lease(
 /// Fails if services mount this directory as a volume that is local to their node. They would never see a new
 /// distributed volume of the same name.
 fn check_not_bound(cx: &KernelContext, volume: &str) -> Result<(), Failure> {
-    let mut mounts = all_settings(cx).flat_map(|it| it.volumes);
+    let mut mounts = all_settings(cx).flat_map(|it| it.spec.mounts.volumes);
     let scheduled = cx.get::<Scheduler>().state.desired.services.values();
     let mut distributed = scheduled.flat_map(|it| &it.template.needs.volumes);
     if mounts.any(|it| it.volume.as_str() == volume) && distributed.all(|it| it != volume) {

@@ -3,9 +3,9 @@
 use super::{ContainerFrame, ContainerStream, unexpected_frame};
 use crate::cluster::kv::TableUpdate;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::linux::copy::FileCopy;
 use crate::workloads::containers::service::ServiceResource;
-use crate::workloads::containers::{ContainerSettings, directory_volume, is_directory_volume};
 use crate::workloads::schedule::changes::store;
 use crate::workloads::schedule::subsystem::node;
 use crate::workloads::schedule::{Lookup, Scheduler, inventory};
@@ -16,6 +16,7 @@ use core::future::poll_fn;
 use rayos_base::time::Duration;
 use rayos_docker::archive::PROJECT_MOUNT;
 use rayos_oci::archive::{AbsentMount, ArchiveEvent, ArchiveOperation};
+use rayos_service::project::{directory_volume, is_directory_volume};
 use rayos_workloads::state::DESIRED_STATE;
 
 /// How long a copy may make no progress. It occupies a Linux virtual machine and volumes, so neither the client nor the
@@ -36,10 +37,11 @@ pub(super) async fn serve(
     settings.has_distributed_volumes = cx.with(|kernel, _| {
         let config = kernel.config.current();
         let service = ServiceResource::get(config, view.binding(), &view.service);
-        let spec = service.and_then(|it| it.spec(config, view.binding(), &view.service).ok());
-        spec.is_some_and(|it| it.needs.can_change_node())
+        let definition =
+            service.and_then(|it| it.definition(config, view.binding(), &view.service).ok());
+        definition.is_some_and(|it| it.needs.can_change_node())
     });
-    if settings.has_distributed_volumes && !settings.volumes.is_empty() {
+    if settings.has_distributed_volumes && !settings.spec.mounts.volumes.is_empty() {
         // Catch up with the store. With an outdated plan, this node would take a volume from a running service.
         store(cx, TableUpdate::new(DESIRED_STATE)).await?;
     }
@@ -55,7 +57,7 @@ pub(super) async fn serve(
     ));
     // The volumes are taken over only after Linux has booted, so keep checking that no other node uses them.
     let started = poll_fn(|context| {
-        for mount in &settings.volumes {
+        for mount in &settings.spec.mounts.volumes {
             observer.with(|kernel, _| check_volume_is_free(kernel, &mount.volume))?;
         }
         starting.as_mut().poll(context)
@@ -81,7 +83,8 @@ pub(super) async fn serve(
 }
 
 fn select_volumes(settings: &mut ContainerSettings, operation: &ArchiveOperation) {
-    let volumes = &mut settings.volumes;
+    let project = settings.spec.project.as_ref();
+    let volumes = &mut settings.spec.mounts.volumes;
     let path = match operation {
         ArchiveOperation::Export | ArchiveOperation::Changes => return volumes.clear(),
         ArchiveOperation::Stat(path) | ArchiveOperation::Get(path) => path,
@@ -91,10 +94,7 @@ fn select_volumes(settings: &mut ContainerSettings, operation: &ArchiveOperation
     if rest.is_some_and(|it| it.is_empty() || it.starts_with('/')) {
         // Mount the project's whole directory. This gives no new access, because a user of the project could bind-mount
         // all of it anyway.
-        let own = settings
-            .project
-            .as_ref()
-            .and_then(|it| directory_volume(it).ok());
+        let own = project.and_then(|it| directory_volume(it).ok());
         volumes.retain(|it| match &own {
             Some(own) => it.volume == *own,
             None => is_directory_volume(&it.volume),
@@ -110,15 +110,10 @@ fn select_volumes(settings: &mut ContainerSettings, operation: &ArchiveOperation
 /// Returns the mount points that the copy cannot reach: those in memory, and the volumes that other nodes use. It
 /// removes these volumes from `settings`, so that the other files can still be copied.
 fn take_absent_mounts(cx: &KernelContext, settings: &mut ContainerSettings) -> Vec<AbsentMount> {
+    let mounts = &mut settings.spec.mounts;
     let mut in_memory = Vec::from(["/dev", "/proc", "/sys"]);
-    in_memory.extend(
-        settings
-            .linux
-            .tmpfs_mounts
-            .iter()
-            .map(|it| it.path.as_str()),
-    );
-    if !settings.secrets.is_empty() {
+    in_memory.extend(mounts.tmpfs.iter().map(|it| it.path.as_str()));
+    if !mounts.secrets.is_empty() {
         in_memory.push("/run/secrets");
     }
     let mut absent = Vec::from_iter(in_memory.into_iter().map(|target| AbsentMount {
@@ -135,9 +130,9 @@ fn take_absent_mounts(cx: &KernelContext, settings: &mut ContainerSettings) -> V
         is_volume: false,
     });
 
-    for mount in core::mem::take(&mut settings.volumes) {
+    for mount in core::mem::take(&mut mounts.volumes) {
         match check_volume_is_free(cx, &mount.volume) {
-            Ok(()) => settings.volumes.push(mount),
+            Ok(()) => mounts.volumes.push(mount),
             Err(why) => absent.push(AbsentMount {
                 target: mount.path,
                 error: why.text,

@@ -4,7 +4,7 @@ use super::message::{ProcessRequest, ReplicaRef};
 use super::{ContainerFrame, ContainerStream, unexpected_frame};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::process::attach::{Attachment, ProcessEvent, ProcessExit};
-use crate::workloads::containers::{Container, ContainerState, Containers, ProjectName, process};
+use crate::workloads::containers::{Container, ContainerState, Containers, process};
 use crate::workloads::logs::{self, LogRead};
 use crate::workloads::schedule::Lookup;
 use crate::workloads::stdout::{OutputStream, log_time_ns};
@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 use rayos_base::time::Duration;
 use rayos_monitoring::logs::{LogFrame, RecordKind};
 use rayos_oci::{SIGKILL, UsageSample, signal_exit_code};
+use rayos_service::project::ProjectName;
 
 const START_SECONDS_MAX: u64 = 120;
 
@@ -22,7 +23,7 @@ impl ReplicaRef {
         let container = cx.get::<Containers>().table.get(&self.name);
         let is_meant = |it: &&Container| {
             it.settings.parent.is_none()
-                && it.settings.project.as_ref().map(ProjectName::as_str) == self.project.as_deref()
+                && it.settings.project().map(ProjectName::as_str) == self.project.as_deref()
         };
         container
             .filter(is_meant)
@@ -104,7 +105,7 @@ async fn restart(cx: &mut TaskContext, replica: &ReplicaRef) -> Result<(), Failu
         let now = cx.now();
         let container = cx.get_mut::<Containers>().table.find(&replica.name)?;
         container.stop(now)?;
-        Ok(container.settings.linux.grace_seconds)
+        Ok(container.settings.spec.process.grace_seconds())
     })?;
     let has_started = |cx: &KernelContext| {
         use ContainerState::{Exited, Failed, Restarting, Running};

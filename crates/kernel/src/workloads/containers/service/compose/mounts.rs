@@ -1,20 +1,28 @@
-//! Translates a service's `volumes`, `secrets` and `configs`.
+//! Translates a service's `volumes`, `tmpfs`, `secrets` and `configs`.
 
-use super::{INVALID_NAME, ServiceTranslator};
-use crate::workloads::containers::project::VOLUME_BYTES_MAX;
+use super::{INVALID_NAME, ServiceTranslator, is_true};
 use crate::workloads::containers::secrets::SECRET_BYTES_MAX;
-use crate::workloads::containers::service::mounts::{VolumeMount, mount_option};
 use crate::workloads::name;
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::crc32::crc32;
 use rayos_compose::model::{Declaration, FileMount, Located, Mount, MountSource, Service};
+use rayos_oci::TmpfsMount;
+use rayos_service::mounts::{SecretMount, VolumeMount};
+use rayos_service::project::VOLUME_BYTES_MAX;
 
 impl ServiceTranslator<'_> {
     pub(super) fn set_mounts(&mut self, service: &Service) {
+        self.settings.spec.mounts.has_read_only_root = is_true(service.read_only.as_ref());
+        for Located { line, value } in &service.tmpfs {
+            if let Some(tmpfs) = self.parse_text::<TmpfsMount>(*line, "tmpfs", value) {
+                self.spec_at(*line, "tmpfs").mounts.tmpfs.push(tmpfs);
+            }
+        }
         for Located { line, value } in &service.volumes {
             self.add_mount(*line, value);
         }
+
         for Located { line, value } in &service.secrets {
             let declared = self.project.secrets.get(&value.source);
             self.add_secret(*line, value, declared.map(|it| &it.value), "");
@@ -26,7 +34,7 @@ impl ServiceTranslator<'_> {
     }
 
     /// Sets the variable `RAYOS_CONFIGS` to a checksum of the service's inline configs. Their contents are stored as
-    /// secrets and not in the options, so without the checksum a new content would not update the service.
+    /// secrets and not in the specification, so without the checksum a new content would not update the service.
     fn mark_inline_configs(&mut self, service: &Service) {
         let mut checksums = Vec::new();
         for mount in &service.configs {
@@ -40,7 +48,7 @@ impl ServiceTranslator<'_> {
         }
         if !checksums.is_empty() {
             let variable = format!("RAYOS_CONFIGS={:08x}", crc32(&checksums));
-            self.set(service.line, "--env", variable);
+            self.settings.spec.process.environment.push(variable);
         }
     }
 
@@ -52,7 +60,7 @@ impl ServiceTranslator<'_> {
             is_read_only: mount.is_read_only,
             is_nocopy: mount.is_nocopy,
             // At this point only `network_mode` can have set a pod, and sharing a network must not share volumes.
-            is_private: self.settings.pod.is_some(),
+            is_private: self.settings.spec.placement.pod.is_some(),
             ..VolumeMount::default()
         };
 
@@ -67,17 +75,22 @@ impl ServiceTranslator<'_> {
                 };
                 own.volume = self.errors.check(line, name)?;
                 own.is_external = outer_name.is_some() && self.project_name.owns(&own.volume);
-                self.set(line, "--volume", own);
+                self.add_volume(line, &own);
             }
             MountSource::Tmpfs { .. } | MountSource::Bind(_) => {
-                let (option, value) = self
-                    .errors
-                    .check(line, mount_option(self.project_name, mount))??;
-                self.set(line, option, value);
+                let is_bind = matches!(mount.source, MountSource::Bind(_));
+                let project = self.project_name;
+                let spec = self.spec_at(line, if is_bind { "volume" } else { "tmpfs" });
+                let result = spec.mounts.add_bind_or_tmpfs(project, mount);
+                self.errors.check(line, result)?;
             }
             MountSource::Anonymous => self.anonymous_mounts.push(own),
         }
         Some(())
+    }
+
+    fn add_volume(&mut self, line: usize, mount: &VolumeMount) {
+        self.set(line, "volume", &|it| it.mounts.volumes.push(mount.clone()));
     }
 
     fn add_config(&mut self, line: usize, mount: &FileMount) -> Option<()> {
@@ -86,7 +99,7 @@ impl ServiceTranslator<'_> {
             Some(file) => {
                 let bind = VolumeMount::bind(self.project_name, file, &mount.target, true);
                 let bind = self.errors.check(line, bind)?;
-                self.set(line, "--volume", bind);
+                self.add_volume(line, &bind);
                 Some(())
             }
             // An inline config is stored as a secret. The suffix keeps it apart from a secret of the same name.
@@ -105,7 +118,7 @@ impl ServiceTranslator<'_> {
         let Some(content) = declared.and_then(|it| it.content.as_ref()) else {
             let name = declared.and_then(|it| it.name.as_ref());
             let name = name.unwrap_or(&mount.source);
-            self.set(line, "--secret", format!("{name}:{target}"));
+            self.mount_secret(line, name, target);
             return Some(());
         };
 
@@ -124,8 +137,15 @@ impl ServiceTranslator<'_> {
                 format!("two values would be stored as {name}; rename one"),
             );
         }
-        self.set(line, "--secret", format!("{name}:{target}"));
+        self.mount_secret(line, &name, target);
         Some(())
+    }
+
+    fn mount_secret(&mut self, line: usize, name: &str, target: &str) {
+        match SecretMount::new(name, target) {
+            Some(mount) => self.spec_at(line, "secret").mounts.secrets.push(mount),
+            None => self.refuse(line, "secret", &format!("{name}:{target}")),
+        }
     }
 }
 
@@ -145,9 +165,9 @@ mod tests {
     configs: [file, {source: text, target: /etc/text}]
 configs: {file: {file: a.conf}, text: {content: hello}}";
         let project = parse("p.yml", file, |_| Some(Vec::new())).unwrap();
-        let settings = &project.services[0].settings;
+        let mounts = &project.services[0].settings.spec.mounts;
         assert_eq!(
-            Vec::from_iter(settings.volumes.iter().map(ToString::to_string)),
+            Vec::from_iter(mounts.volumes.iter().map(ToString::to_string)),
             [
                 "p-_dir:/a:nocopy,private",
                 "p-_dir/x:/b:ro,nocopy,private",
@@ -159,7 +179,7 @@ configs: {file: {file: a.conf}, text: {content: hello}}";
                 "p-_dir/a.conf:/file:ro,nocopy,private",
             ]
         );
-        assert_eq!(settings.secrets[0].to_string(), "p-text_config:/etc/text");
+        assert_eq!(mounts.secrets[0].to_string(), "p-text_config:/etc/text");
         assert_eq!(project.secrets["p-text_config"], b"hello");
     }
 }

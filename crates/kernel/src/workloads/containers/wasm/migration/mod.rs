@@ -162,8 +162,9 @@ impl Container {
             .as_ref()
             .is_some_and(|it| it.exports(rayos_wasi::transit::ASYNCIFY_STATE));
         // An address in a virtual network belongs to one node.
-        let needs_its_node = !self.volumes.is_empty() || self.settings.network.is_some();
-        !needs_its_node && (self.settings.is_handler || is_prepared)
+        let needs_its_node =
+            !self.volumes.is_empty() || self.settings.spec.network.virtual_network.is_some();
+        !needs_its_node && (self.settings.spec.process.is_handler || is_prepared)
     }
 
     /// Returns the container's floating address if the peer `to` can reach that address. Connections from a floating

@@ -1,0 +1,106 @@
+//! When a container starts, and when it starts again.
+
+use crate::name;
+use crate::text::{self, text_form};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+use core::num::NonZeroU32;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Lifecycle {
+    #[serde(with = "text::one")]
+    pub restart: RestartPolicy,
+    #[serde(rename = "depends-on", with = "text::list")]
+    pub dependencies: Vec<Dependency>,
+}
+
+/// Whether a program is restarted after it has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum RestartPolicy {
+    Never,
+    /// Starts the program again only if it was running when its node failed, rebooted or was drained. This is the
+    /// policy of a Compose service that names none. Docker's clients see it as `no`.
+    OnNodeFailure,
+    /// Restarts the program after a failure, at most this many times if a limit is given.
+    OnFailure(Option<NonZeroU32>),
+    #[default]
+    Always,
+}
+
+impl RestartPolicy {
+    pub fn parse(text: &str) -> Option<Self> {
+        Some(match text {
+            "no" | "never" | "false" => Self::Never,
+            // These two policies are the same here, because a stop is stored in the configuration, and no reboot undoes
+            // it.
+            "always" | "unless-stopped" => Self::Always,
+            "on-node-failure" => Self::OnNodeFailure,
+            "on-failure" => Self::OnFailure(None),
+            _ => {
+                let count = text.strip_prefix("on-failure:")?.parse().ok()?;
+                Self::OnFailure(NonZeroU32::new(count))
+            }
+        })
+    }
+}
+
+impl fmt::Display for RestartPolicy {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Never => formatter.write_str("never"),
+            Self::OnNodeFailure => formatter.write_str("on-node-failure"),
+            Self::OnFailure(None) => formatter.write_str("on-failure"),
+            Self::OnFailure(Some(count)) => write!(formatter, "on-failure:{count}"),
+            Self::Always => formatter.write_str("always"),
+        }
+    }
+}
+
+text_form!(
+    RestartPolicy,
+    "no, always, unless-stopped, on-failure[:COUNT] or on-node-failure"
+);
+
+/// A service that a replica waits for before it starts.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Dependency {
+    pub service: String,
+    pub condition: DependencyCondition,
+}
+
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+    pub enum DependencyCondition {
+        /// A replica passes all its probes, or has exited with code 0.
+        Ready => "ready",
+        /// All replicas have exited with code 0.
+        Completed => "completed",
+        /// A replica runs, or has exited with code 0.
+        Started => "started",
+    }
+}
+
+impl Dependency {
+    /// Parses `SERVICE[:CONDITION]`.
+    fn parse(text: &str) -> Option<Self> {
+        let (service, condition) = text.split_once(':').unwrap_or((text, "ready"));
+        Some(Self {
+            service: name::parse(service)?.to_string(),
+            condition: DependencyCondition::parse(condition)?,
+        })
+    }
+}
+
+impl fmt::Display for Dependency {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.condition {
+            DependencyCondition::Ready => formatter.write_str(&self.service),
+            condition => write!(formatter, "{}:{condition}", self.service),
+        }
+    }
+}
+
+text_form!(Dependency, "SERVICE, SERVICE:started or SERVICE:completed");

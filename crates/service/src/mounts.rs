@@ -1,0 +1,243 @@
+//! What appears in a container's file system, apart from its image.
+
+use crate::name::{self, Name};
+use crate::project::{ProjectName, directory_volume};
+use crate::text::{self, text_form};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+use rayos_compose::model::{Mount, MountSource};
+use rayos_compose::project_path;
+use rayos_oci::TmpfsMount;
+use serde::{Deserialize, Serialize};
+
+const SUBPATH_BYTES_MAX: usize = 512;
+const FILE_NAME_BYTES_MAX: usize = 255;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Mounts {
+    /// One volume may be mounted several times.
+    #[serde(rename = "volume", with = "text::list")]
+    pub volumes: Vec<VolumeMount>,
+    #[serde(with = "text::list")]
+    pub tmpfs: Vec<TmpfsMount>,
+    #[serde(rename = "secret", with = "text::list")]
+    pub secrets: Vec<SecretMount>,
+    /// Whether the node's time zone replaces that of the image, as a mount of the host's `/etc/localtime` does in
+    /// Docker.
+    #[serde(rename = "node-time-zone")]
+    pub has_node_time_zone: bool,
+    #[serde(rename = "read-only")]
+    pub has_read_only_root: bool,
+}
+
+impl Mounts {
+    /// Adds a bind mount or a tmpfs, as Compose files and the Docker API describe it. The source of a bind mount is
+    /// in the directory of `project`. Volumes are left to the caller, which knows their names, and binds of the host's
+    /// system data need no mount.
+    pub fn add_bind_or_tmpfs(
+        &mut self,
+        project: &ProjectName,
+        mount: &Mount,
+    ) -> Result<(), String> {
+        let target = &mount.target;
+        match &mount.source {
+            MountSource::Tmpfs { size, mode } => {
+                let tmpfs = TmpfsMount::new(target, mount.is_read_only, *size, *mode);
+                let tmpfs = tmpfs.ok_or_else(|| format!("invalid tmpfs at {target}"))?;
+                self.tmpfs.push(tmpfs);
+            }
+            MountSource::Bind(_) if mount.is_time_zone() => self.has_node_time_zone = true,
+            MountSource::Bind(path) if !mount.is_system_data() => {
+                let bind = VolumeMount::bind(project, path, target, mount.is_read_only)?;
+                self.volumes.push(bind);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the names of the volumes, without duplicates.
+    pub fn volume_names(&self) -> Vec<&Name> {
+        let mut names = Vec::new();
+        for VolumeMount { volume, .. } in &self.volumes {
+            if !names.contains(&volume) {
+                names.push(volume);
+            }
+        }
+        names
+    }
+
+    /// Returns the names of the volumes that start with a copy of a directory.
+    pub fn imported_volumes(&self) -> impl Iterator<Item = &Name> {
+        let imported = self.volumes.iter().filter(|it| !it.is_noimport);
+        imported.map(|it| &it.volume)
+    }
+
+    /// Returns a volume that both `self` and `other` mount.
+    pub fn common_volume(&self, other: &Self) -> Option<&Name> {
+        let mut names = self.volumes.iter().map(|it| &it.volume);
+        names.find(|name| other.volumes.iter().any(|it| it.volume == **name))
+    }
+}
+
+text_form!(
+    TmpfsMount,
+    "a new mount point and options of tmpfs, such as /tmp:size=16m,mode=1777,exec"
+);
+
+/// Which part of a volume appears where.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct VolumeMount {
+    pub volume: Name,
+    pub path: String,
+    /// The file or directory of the volume that is mounted, or empty for the whole volume. The path is relative, and
+    /// has no `.` or `..`.
+    pub subpath: String,
+    pub is_read_only: bool,
+    /// Whether a new volume starts empty, even if the image has files at `path`.
+    pub is_nocopy: bool,
+    /// Whether a new volume starts empty, even if the exchange partition (the FAT partition that `ls` shows) has a
+    /// directory of the volume's name.
+    pub is_noimport: bool,
+    /// Whether the volume does not belong to the container's project, although its name has the project's prefix.
+    pub is_external: bool,
+    /// Whether the other containers of the pod do not inherit this mount.
+    pub is_private: bool,
+}
+
+impl VolumeMount {
+    /// Parses `NAME[/SUBPATH]:PATH[:OPTIONS]`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (source, rest) = text.split_once(':')?;
+        let (path, options) = rest.split_once(':').unwrap_or((rest, "rw"));
+        let (volume, subpath) = source.split_once('/').unwrap_or((source, ""));
+        let is_inside = subpath.is_empty() || is_subpath(subpath);
+        if !path.starts_with('/') || !is_inside {
+            return None;
+        }
+
+        let mut mount = Self {
+            volume: name::parse(volume)?,
+            path: path.into(),
+            subpath: subpath.into(),
+            ..Self::default()
+        };
+        for option in options.split(',') {
+            match option {
+                "rw" => {}
+                "ro" => mount.is_read_only = true,
+                "nocopy" => mount.is_nocopy = true,
+                "noimport" => mount.is_noimport = true,
+                "external" => mount.is_external = true,
+                "private" => mount.is_private = true,
+                _ => return None,
+            }
+        }
+        Some(mount)
+    }
+
+    pub fn bind(
+        project: &ProjectName,
+        source: &str,
+        target: &str,
+        is_read_only: bool,
+    ) -> Result<Self, String> {
+        Ok(Self {
+            volume: directory_volume(project)?,
+            path: target.into(),
+            subpath: project_path(source),
+            is_read_only,
+            is_nocopy: true,
+            is_private: true,
+            ..Self::default()
+        })
+    }
+
+    pub fn has_source_of(&self, other: &Self) -> bool {
+        self.volume == other.volume && self.subpath == other.subpath
+    }
+}
+
+/// Whether `text` is a relative path without empty, `.` or `..` components, and within the length limit.
+pub fn is_subpath(text: &str) -> bool {
+    let is_name = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
+    text.len() <= SUBPATH_BYTES_MAX && text.split('/').all(is_name)
+}
+
+impl fmt::Display for VolumeMount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.volume)?;
+        if !self.subpath.is_empty() {
+            write!(f, "/{}", self.subpath)?;
+        }
+        write!(f, ":{}", self.path)?;
+        let mut separator = ':';
+        for (option, is_set) in [
+            ("ro", self.is_read_only),
+            ("nocopy", self.is_nocopy),
+            ("noimport", self.is_noimport),
+            ("external", self.is_external),
+            ("private", self.is_private),
+        ] {
+            if is_set {
+                write!(f, "{separator}{option}")?;
+                separator = ',';
+            }
+        }
+        Ok(())
+    }
+}
+
+text_form!(
+    VolumeMount,
+    "a name and its mount point, such as data:/data"
+);
+
+/// A secret, and the name of its file in `/run/secrets`, or an absolute path.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SecretMount {
+    pub name: Name,
+    pub file: String,
+}
+
+impl SecretMount {
+    /// Parses `NAME[:FILE]`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (name, file) = text.split_once(':').unwrap_or((text, text));
+        Self::new(name, file)
+    }
+
+    /// Returns the mount of the secret `name` at `file`, which is a name in `/run/secrets` or an absolute path.
+    pub fn new(name: &str, file: &str) -> Option<Self> {
+        let is_file_name = |it: &str| is_subpath(it) && !it.contains('/');
+        let short = file
+            .strip_prefix("/run/secrets/")
+            .filter(|it| is_file_name(it));
+        let file = short.unwrap_or(file);
+        let is_valid = is_file_name(file) || file.strip_prefix('/').is_some_and(is_subpath);
+        if !is_valid || file.len() > FILE_NAME_BYTES_MAX {
+            return None;
+        }
+        Some(Self {
+            name: name::parse(name)?,
+            file: file.into(),
+        })
+    }
+}
+
+impl fmt::Display for SecretMount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.file == self.name.as_str() {
+            return f.write_str(&self.file);
+        }
+        write!(f, "{}:{}", self.name, self.file)
+    }
+}
+
+text_form!(
+    SecretMount,
+    "the name of a secret, and optionally that of its file in /run/secrets, or an absolute path"
+);

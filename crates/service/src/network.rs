@@ -1,0 +1,318 @@
+//! A container's ports, its networks, and its names in them.
+
+use crate::name::{self, Name};
+use crate::text::{self, TextForm, text_form};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+use core::net::IpAddr;
+use rayos_oci::is_dotted_name;
+use serde::{Deserialize, Serialize};
+
+/// The most networks that a container can join. It is small because each connection between two services compares their
+/// networks.
+pub const NETWORKS_MAX: usize = 8;
+/// The most aliases, and the most fixed addresses, in one network. It is small because each lookup of a peer goes
+/// through them.
+pub const ALIASES_MAX: usize = 16;
+/// The most links of a container in one network. Docker Compose sends three for each link in a Compose file.
+const LINKS_MAX: usize = 64;
+const ALIAS_BYTES_MAX: usize = 128;
+const METRICS_PATH_BYTES_MAX: usize = 128;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Network {
+    /// The ports that are published on the node. Those of a replica are opened by the load balancers of all nodes.
+    #[serde(rename = "port", with = "text::list")]
+    pub ports: Vec<PublishedPort>,
+    /// The TCP ports that the container listens on, and that are not published.
+    #[serde(rename = "expose")]
+    pub exposed: Vec<u16>,
+    /// The port that gets the mesh's requests.
+    pub http_port: Option<u16>,
+    /// The virtual network of the fabric that the container is attached to; see `network list`.
+    #[serde(rename = "network", with = "text::optional")]
+    pub virtual_network: Option<Name>,
+    /// The networks of its own project that the container has joined. They only decide which services reach each other.
+    #[serde(rename = "project-network", with = "text::list")]
+    pub project_networks: Vec<Name>,
+    /// The networks of any project, or of Docker, that the container has joined.
+    #[serde(rename = "join", with = "text::list")]
+    pub memberships: Vec<NetworkMembership>,
+    /// More names by which the container's project reaches it, in lower case.
+    #[serde(rename = "network-alias")]
+    pub aliases: Vec<String>,
+    /// Fixed addresses, at which only the containers of the same project reach the container.
+    #[serde(rename = "ip", with = "text::list")]
+    pub addresses: Vec<IpAddr>,
+    /// Whether the container has no route to the outside. A WebAssembly program never has such a route.
+    #[serde(rename = "internal")]
+    pub is_internal: bool,
+    /// The outside hosts that the container may connect to even without such a route.
+    #[serde(rename = "connect", with = "text::list")]
+    pub destinations: Vec<Destination>,
+    pub hostname: Option<String>,
+    /// More entries of `/etc/hosts`.
+    #[serde(rename = "add-host", with = "text::list")]
+    pub extra_hosts: Vec<HostEntry>,
+    /// Where Prometheus finds the container's metrics.
+    #[serde(with = "text::optional")]
+    pub metrics: Option<MetricsEndpoint>,
+    /// Whether the container may connect to the metrics of all services, as Prometheus does.
+    #[serde(rename = "scrape")]
+    pub is_scraper: bool,
+}
+
+impl Network {
+    /// Returns the published UDP ports, or the published TCP ports.
+    pub fn published(&self, is_udp: bool) -> impl Iterator<Item = PublishedPort> + Clone {
+        let ports = self.ports.iter().copied();
+        ports.filter(move |it| it.is_udp == is_udp)
+    }
+
+    pub fn tcp_ports(&self) -> impl Iterator<Item = PublishedPort> + Clone {
+        self.published(false)
+    }
+
+    pub fn udp_ports(&self) -> impl Iterator<Item = PublishedPort> + Clone {
+        self.published(true)
+    }
+
+    /// Returns the TCP ports that the program listens on, in the order of their file descriptors.
+    pub fn listening_ports(&self) -> impl Iterator<Item = u16> {
+        // Several published ports may lead to one listener.
+        let inner = self.tcp_ports().map(|it| it.container);
+        let published = inner.clone().enumerate();
+        let distinct =
+            published.filter(move |(index, port)| inner.clone().take(*index).all(|it| it != *port));
+        distinct
+            .map(|(_, port)| port)
+            .chain(self.exposed.iter().copied())
+    }
+
+    pub fn listens_on(&self, port: u16) -> bool {
+        self.exposed.contains(&port) || self.tcp_ports().any(|it| it.container == port)
+    }
+
+    /// Makes the container listen on a TCP port, unless it does already.
+    pub fn expose(&mut self, port: u16) {
+        if !self.listens_on(port) {
+            self.exposed.push(port);
+        }
+    }
+
+    /// Whether the container names no network, so that it is in its project's default network.
+    pub fn names_no_network(&self) -> bool {
+        self.virtual_network.is_none()
+            && self.project_networks.is_empty()
+            && self.memberships.is_empty()
+    }
+}
+
+/// A port of the nodes, and the container's port that it leads to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PublishedPort {
+    pub node: u16,
+    pub container: u16,
+    pub is_udp: bool,
+}
+
+impl PublishedPort {
+    /// Parses `PORT[:INNER][/udp]`.
+    fn parse(text: &str) -> Option<Self> {
+        let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+        let (node, container) = ports.split_once(':').unwrap_or((ports, ports));
+        if !matches!(protocol, "tcp" | "udp") {
+            return None;
+        }
+        Some(Self {
+            node: parse_port(node)?,
+            container: parse_port(container)?,
+            is_udp: protocol == "udp",
+        })
+    }
+}
+
+impl fmt::Display for PublishedPort {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}", self.node)?;
+        if self.container != self.node {
+            write!(formatter, ":{}", self.container)?;
+        }
+        formatter.write_str(if self.is_udp { "/udp" } else { "" })
+    }
+}
+
+text_form!(
+    PublishedPort,
+    "PORT or NODE_PORT:CONTAINER_PORT, such as 8081:80"
+);
+
+pub(crate) fn parse_port(text: &str) -> Option<u16> {
+    text.parse().ok().filter(|port| *port != 0)
+}
+
+/// A service's place in one network. Its host names are in lower case.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct NetworkMembership {
+    /// The network's name, which is the same in the whole cluster.
+    pub network: String,
+    pub aliases: Vec<String>,
+    /// Virtual addresses at which the other members reach the service.
+    pub addresses: Vec<IpAddr>,
+    /// Names of other members, each with the alias that only this service has for it.
+    pub links: Vec<(String, String)>,
+}
+
+impl NetworkMembership {
+    pub fn new(network: &str) -> Self {
+        Self {
+            network: network.into(),
+            ..Self::default()
+        }
+    }
+
+    /// Parses `NETWORK[,alias=NAME][,ip=ADDRESS][,link=NAME:ALIAS]`.
+    fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.split(',');
+        let mut new = Self::new(&name::parse(parts.next()?)?);
+        for part in parts {
+            match part.split_once('=')? {
+                ("alias", alias) => new.aliases.push(parse_alias(alias)?),
+                ("ip", address) => new.addresses.push(IpAddr::parse_text(address)?),
+                ("link", link) => {
+                    let (target, alias) = link.split_once(':')?;
+                    new.links.push((parse_alias(target)?, parse_alias(alias)?));
+                }
+                _ => return None,
+            }
+        }
+
+        let names = new.aliases.len().max(new.addresses.len());
+        (names <= ALIASES_MAX && new.links.len() <= LINKS_MAX).then_some(new)
+    }
+}
+
+impl fmt::Display for NetworkMembership {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.network)?;
+        for alias in &self.aliases {
+            write!(formatter, ",alias={alias}")?;
+        }
+        for address in &self.addresses {
+            write!(formatter, ",ip={address}")?;
+        }
+        for (target, alias) in &self.links {
+            write!(formatter, ",link={target}:{alias}")?;
+        }
+        Ok(())
+    }
+}
+
+text_form!(
+    NetworkMembership,
+    "a network, optionally followed by ,alias=NAME or ,ip=ADDRESS (16 each) and ,link=NAME:ALIAS"
+);
+
+/// Checks a host name, and returns it in lower case.
+pub(crate) fn parse_alias(text: &str) -> Option<String> {
+    let is_valid = is_dotted_name(text) && text.len() <= ALIAS_BYTES_MAX;
+    is_valid.then(|| text.to_ascii_lowercase())
+}
+
+/// A host and a port that a container may connect to.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Destination {
+    /// A name in lower case, or an address.
+    pub host: String,
+    pub port: u16,
+}
+
+impl Destination {
+    /// Parses `HOST:PORT`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (host, port) = text.rsplit_once(':')?;
+        let destination = Self {
+            host: host.to_ascii_lowercase(),
+            port: parse_port(port)?,
+        };
+        let is_valid =
+            destination.address().is_some() || rayos_dns::DomainName::parse(host).is_some();
+        is_valid.then_some(destination)
+    }
+
+    /// Returns the host if it is an address.
+    pub fn address(&self) -> Option<IpAddr> {
+        self.host.trim_matches(['[', ']']).parse().ok()
+    }
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}:{}", self.host, self.port)
+    }
+}
+
+text_form!(Destination, "a host and a port, such as db.example:5432");
+
+/// A line of `/etc/hosts`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HostEntry {
+    pub name: String,
+    pub address: IpAddr,
+}
+
+impl HostEntry {
+    /// Parses `NAME:IP` or `NAME=IP`.
+    fn parse(text: &str) -> Option<Self> {
+        let (name, address) = text.split_once([':', '='])?;
+        let entry = Self {
+            name: name.into(),
+            address: address.trim_matches(['[', ']']).parse().ok()?,
+        };
+        is_dotted_name(name).then_some(entry)
+    }
+}
+
+impl fmt::Display for HostEntry {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}:{}", self.name, self.address)
+    }
+}
+
+text_form!(HostEntry, "a name and an IP address, such as db:10.0.0.5");
+
+/// The port and the path at which a container offers its metrics.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MetricsEndpoint {
+    pub port: u16,
+    pub path: String,
+}
+
+impl MetricsEndpoint {
+    /// Parses `PORT[/PATH]`.
+    fn parse(text: &str) -> Option<Self> {
+        let (port, path) = text
+            .find('/')
+            .map_or((text, "/metrics"), |it| text.split_at(it));
+        let endpoint = Self {
+            port: parse_port(port)?,
+            path: path.into(),
+        };
+        let is_path =
+            path.len() <= METRICS_PATH_BYTES_MAX && path.bytes().all(|it| it.is_ascii_graphic());
+        is_path.then_some(endpoint)
+    }
+}
+
+impl fmt::Display for MetricsEndpoint {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}{}", self.port, self.path)
+    }
+}
+
+text_form!(
+    MetricsEndpoint,
+    "a port and optionally a path, such as 9187/metrics"
+);

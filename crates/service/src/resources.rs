@@ -1,0 +1,91 @@
+//! What a container may use of its node.
+
+use crate::text::{self, text_form};
+use alloc::vec::Vec;
+use core::fmt;
+use rayos_base::time::Duration;
+use rayos_oci::Ulimit;
+use serde::{Deserialize, Serialize};
+
+/// Docker's default size of `/dev/shm`.
+const SHM_BYTES_DEFAULT: u64 = 64 << 20;
+const CPU_PERCENT_MAX: u64 = 100 * 1024;
+
+/// Where a field is `None`, the container gets the default, which for most fields is no limit.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Resources {
+    #[serde(rename = "memory", with = "text::optional")]
+    pub memory_bytes: Option<u64>,
+    /// The memory that is set aside for a Linux container, which may use more.
+    #[serde(rename = "memory-reservation", with = "text::optional")]
+    pub memory_reservation_bytes: Option<u64>,
+    #[serde(with = "text::optional")]
+    pub cpu: Option<CpuShare>,
+    /// The most processes and threads.
+    pub pids_limit: Option<u64>,
+    /// The limit for files and volumes together.
+    #[serde(rename = "disk", with = "text::optional")]
+    pub disk_bytes: Option<u64>,
+    /// The limit for both directions together.
+    #[serde(rename = "bandwidth", with = "text::optional")]
+    pub network_bytes_per_s: Option<u64>,
+    #[serde(rename = "shm-size", with = "text::optional")]
+    pub shm_bytes: Option<u64>,
+    #[serde(rename = "ulimit", with = "text::list")]
+    pub ulimits: Vec<Ulimit>,
+    /// How much compressed output each node keeps. With 0, nothing is kept.
+    #[serde(rename = "log-size", with = "text::optional")]
+    pub log_bytes: Option<u64>,
+    #[serde(with = "text::optional")]
+    pub log_age: Option<Duration>,
+}
+
+impl Resources {
+    /// The CPU limit, in percent of one core.
+    pub fn cpu_percent(&self) -> Option<u64> {
+        self.cpu.map(CpuShare::percent)
+    }
+
+    pub fn shm_bytes_or_default(&self) -> u64 {
+        self.shm_bytes.unwrap_or(SHM_BYTES_DEFAULT)
+    }
+}
+
+text_form!(
+    Ulimit,
+    "NAME=SOFT[:HARD], such as memlock=-1 or nofile=1024:4096; nofile is at most 1048576"
+);
+
+/// A share of the processors' time. 100% is one core.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CpuShare(u64);
+
+impl CpuShare {
+    pub fn from_percent(percent: u64) -> Option<Self> {
+        (1..=CPU_PERCENT_MAX)
+            .contains(&percent)
+            .then_some(Self(percent))
+    }
+
+    /// Converts a number of cores, as in Docker's `--cpus 0.5`, to the nearest percent.
+    pub fn from_cores(cores: f64) -> Option<Self> {
+        Self::from_percent((cores * 100.0 + 0.5) as u64)
+    }
+
+    pub const fn percent(self) -> u64 {
+        self.0
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        Self::from_percent(text.strip_suffix('%').unwrap_or(text).parse().ok()?)
+    }
+}
+
+impl fmt::Display for CpuShare {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}%", self.0)
+    }
+}
+
+text_form!(CpuShare, "a share of one core, such as 50% or 200%");

@@ -1,0 +1,82 @@
+//! What a container is allowed to do.
+
+use crate::text::{self, text_form};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+use rayos_base::tenant::Tenant;
+use rayos_oci::is_dotted_name;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Security {
+    /// The tenant that the container runs as. `Tenant::KERNEL` means that a temporary tenant is allocated for its pod.
+    #[serde(with = "text::one")]
+    pub tenant: Tenant,
+    /// The prefixes of the keys in the cluster's store that the container may access.
+    #[serde(rename = "key-prefix")]
+    pub key_prefixes: Vec<String>,
+    /// The S3 buckets that the container may access.
+    #[serde(rename = "bucket")]
+    pub buckets: Vec<String>,
+    /// Names of Linux's capabilities, or `ALL`.
+    #[serde(rename = "cap-add")]
+    pub added_capabilities: Vec<String>,
+    #[serde(rename = "cap-drop")]
+    pub dropped_capabilities: Vec<String>,
+    /// More supplementary groups, as names or numbers.
+    #[serde(rename = "group-add")]
+    pub groups: Vec<String>,
+    #[serde(rename = "no-new-privileges")]
+    pub forbids_new_privileges: bool,
+    #[serde(rename = "sysctl", with = "text::list")]
+    pub sysctls: Vec<Sysctl>,
+}
+
+impl Default for Security {
+    fn default() -> Self {
+        Self {
+            tenant: Tenant::KERNEL,
+            key_prefixes: Vec::new(),
+            buckets: Vec::new(),
+            added_capabilities: Vec::new(),
+            dropped_capabilities: Vec::new(),
+            groups: Vec::new(),
+            forbids_new_privileges: false,
+            sysctls: Vec::new(),
+        }
+    }
+}
+
+/// A parameter of Linux. Unlike in Docker, any key is allowed, because it only affects the Linux kernel in the
+/// container's virtual machine, and not the node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Sysctl {
+    /// A name with dots, such as `net.core.somaxconn`.
+    pub key: String,
+    pub value: String,
+}
+
+impl Sysctl {
+    /// Parses `KEY=VALUE`.
+    fn parse(text: &str) -> Option<Self> {
+        let (key, value) = text.split_once('=')?;
+        let is_valid = is_dotted_name(key) && key.contains('.') && !value.is_empty();
+        is_valid.then(|| Self {
+            key: key.into(),
+            value: value.into(),
+        })
+    }
+}
+
+impl fmt::Display for Sysctl {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}={}", self.key, self.value)
+    }
+}
+
+text_form!(
+    Sysctl,
+    "a kernel parameter, such as net.core.somaxconn=1024"
+);
