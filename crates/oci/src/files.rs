@@ -56,6 +56,23 @@ pub enum PathOperation {
     },
 }
 
+impl PathOperation {
+    /// Whether the operation may be repeated if its response is lost.
+    pub const fn is_idempotent(&self) -> bool {
+        match self {
+            Self::Stat
+            | Self::List { .. }
+            | Self::Read { .. }
+            | Self::Write { .. }
+            | Self::Sync
+            | Self::SetStat(_)
+            | Self::MakeDirectory { .. } => true,
+            Self::Create { is_exclusive, .. } => !*is_exclusive,
+            Self::Remove { .. } | Self::Rename { .. } => false,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct StatChange {
     pub size_bytes: Option<u64>,

@@ -138,8 +138,6 @@ named_enum! {
         Diststore => "diststore",
         /// Offers of keys for TCP connections.
         Links => "links",
-        /// Requests for the files of projects.
-        Files => "files",
     }
 }
 

@@ -5,7 +5,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_kernel::cluster::{fetch, kv, notary, overlays, traces};
 use rayos_kernel::workloads::containers::wasm::migration::saved::SavedContainer;
 use rayos_kernel::workloads::containers::wasm::migration::wire;
-use rayos_kernel::workloads::schedule::directory::forward::DirectoryMessage;
+use rayos_kernel::workloads::schedule::directory::{DirectoryReply, DirectoryRequest};
 use rayos_kernel::workloads::schedule::remote::{ContainerFrame, ContainerRequest};
 use rayos_objects::catalog;
 use rayos_peer::session::SessionPayload;
@@ -79,8 +79,11 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("container-frame", |it| {
         accepted(state::decode::<ContainerFrame>(it))
     }),
-    ("project-files", |it| {
-        accepted(state::decode::<DirectoryMessage>(it))
+    ("directory-request", |it| {
+        accepted(state::decode::<DirectoryRequest>(it))
+    }),
+    ("directory-reply", |it| {
+        accepted(state::decode::<DirectoryReply>(it))
     }),
     ("mesh", mesh),
     ("diststore-volume", |it| {

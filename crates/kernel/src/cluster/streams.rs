@@ -46,6 +46,8 @@ pub(crate) enum StreamService {
     Timeline,
     Alerts,
     Views,
+    Directories,
+    VolumeSyncs,
 }
 
 type Server = fn(TaskContext, IncomingStream) -> LocalBoxFuture<'static, ()>;

@@ -73,14 +73,32 @@ fn a_project_is_rolled_back_as_a_whole_and_only_while_it_is_stopped() {
 
 #[test]
 fn an_unused_volume_needs_no_sync_by_a_writer_that_is_down() {
+    // At first, the other nodes do not know that the writer is down.
+    for down_secs in [0, 5] {
+        let world = &mut cluster();
+        world.exec_ok(2, "storage create fs.idle --type distributed --size 1M");
+        world.exec_ok(2, "storage write fs.idle 0 old");
+        world.run_for(SECOND);
+        world.crash(2);
+        world.run_for(Duration::from_secs(down_secs));
+        let taken = world.exec_ok(0, "storage snapshot fs.idle monday");
+        assert!(!taken.contains("unsynced"), "{taken}");
+    }
+}
+
+#[test]
+fn a_backup_syncs_many_volumes_of_another_node() {
     let world = &mut cluster();
-    world.exec_ok(2, "storage create fs.idle --type distributed --size 1M");
-    world.exec_ok(2, "storage write fs.idle 0 old");
+    for number in 0..48 {
+        let line = format!("storage create fs.v{number} --type distributed --size 1M");
+        world.exec_ok(2, &line);
+    }
+    world.exec_ok(0, "backup target add local backups");
     world.run_for(SECOND);
-    world.crash(2);
-    world.run_for(Duration::from_secs(5));
-    let taken = world.exec_ok(0, "storage snapshot fs.idle monday");
-    assert!(!taken.contains("unsynced"), "{taken}");
+
+    let created = world.exec_ok(0, "backup create local");
+    assert_contains(&created, "48 distributed volumes");
+    assert!(!created.contains("unsynced"), "{created}");
 }
 
 #[test]

@@ -17,7 +17,6 @@
 use super::address::{self, AddressAgent};
 use super::bound::BoundServices;
 use super::cron::{self, CronAgent};
-use super::directory::forward::DirectoryCalls;
 use super::directory::server::DirectoryServer;
 use super::gauge::{ResourceGauge, linux_memory};
 use super::images::{ImageReplicator, reported_images, reported_unpacked};
@@ -83,6 +82,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     limits: &[rayos_workloads::LIMITS],
     ..SubsystemEntry::with_constructor(|cx| {
         super::remote::listen(cx);
+        super::directory::forward::listen(cx);
         crate::workloads::logs::listen(cx);
         Box::<Scheduler>::default()
     })
@@ -133,7 +133,6 @@ pub struct Scheduler {
     pub(super) bound: BoundServices,
     pub(super) execs: ExecTable,
     pub(super) directories: DirectoryServer,
-    pub(super) directory_calls: DirectoryCalls,
     pub(super) address: AddressAgent,
     pub(super) cron: CronAgent,
     pub(super) inventory: Inventory,
@@ -680,7 +679,6 @@ impl Subsystem for Scheduler {
         self.cron.execs.step(cx);
         if cx.get::<Cluster>().node_id().is_some() {
             self.images.step(cx);
-            self.directory_calls.step(&mut self.directories, cx);
         }
     }
 
@@ -700,7 +698,6 @@ impl Subsystem for Scheduler {
         !self.is_active
             && self.bound.due.is_none()
             && self.images.is_idle()
-            && self.directory_calls.is_idle()
             && !self.directories.needs_tick
     }
 

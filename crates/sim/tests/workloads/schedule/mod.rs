@@ -3,6 +3,7 @@
 mod application;
 mod compose;
 mod compose_ports;
+mod directory;
 mod docker_networks;
 mod docker_volumes;
 mod health;

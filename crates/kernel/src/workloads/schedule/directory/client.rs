@@ -2,19 +2,22 @@
 //!
 //! The responses come from a Linux virtual machine, and are not trusted. Callers check the user's rights.
 
-use super::forward::{self, DirectoryMessage};
+use super::forward::{self, CallError};
 use super::server::{self, DirectoryReply, DirectoryRequest, REQUEST_TIMEOUT};
+use crate::cluster::streams::StreamService;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::schedule::subsystem::{ROUND, node};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::time::Instant;
 use rayos_base::verdict::Verdict;
 use rayos_oci::files::{
     CHUNK_BYTES, ENTRIES_PER_RESPONSE, PathError, PathOperation, PathRequest, PathResponse,
     PathResult, PathStat,
 };
 use rayos_service::project::ProjectName;
+use rayos_workloads::state::NodeNumber;
 
 pub(crate) const PROJECTS_PATH: &str = "/projects/";
 pub(crate) const FILE_MODE: u32 = 0o644;
@@ -159,20 +162,11 @@ impl ProjectFile {
         let deadline = cx.with(|kernel, _| kernel.now() + REQUEST_TIMEOUT);
         while cx.with(|kernel, _| kernel.now()) < deadline {
             let home = cx.with(|kernel, _| server::home_of(kernel, &self.project));
-            let reply = if home == cx.with(|kernel, _| node(kernel)) {
-                let reply = cx.with(|kernel, _| server::submit(kernel, request.clone()));
-                reply.await.unwrap_or(DirectoryReply::Retry)
-            } else {
-                let message = |id| DirectoryMessage::Request(id, request.clone());
-                forward::call(cx, home, message, deadline).await
-            };
-
-            match reply {
+            match send(cx, home, &request, deadline).await {
                 DirectoryReply::Retry => {
                     cx.set_progress(format!("waiting for node {home}, which has the directory"));
                     cx.sleep(ROUND).await;
                 }
-                DirectoryReply::Synced => return Err(INVALID_RESPONSE.into()),
                 DirectoryReply::Error(error) => return Err(sanitized(error)),
                 DirectoryReply::Response { mount, response } => {
                     if self.written_mount.is_some_and(|it| it != mount) {
@@ -188,6 +182,27 @@ impl ProjectFile {
             }
         }
         Err("no node serves the project's directory; see status".into())
+    }
+}
+
+/// Sends a request to the directory's home, once.
+async fn send(
+    cx: &mut TaskContext,
+    home: NodeNumber,
+    request: &DirectoryRequest,
+    deadline: Instant,
+) -> DirectoryReply {
+    if home == cx.with(|kernel, _| node(kernel)) {
+        return server::run(cx, request.clone()).await;
+    }
+
+    match forward::call(cx, home, StreamService::Directories, request, deadline).await {
+        Ok(reply) => reply,
+        Err(CallError::NoReply) if !request.file.operation.is_idempotent() => {
+            let text = format!("no answer from node {home}; check whether the change was made");
+            DirectoryReply::Error(PathError::Failed(text))
+        }
+        Err(CallError::NoReply | CallError::NotSent) => DirectoryReply::Retry,
     }
 }
 

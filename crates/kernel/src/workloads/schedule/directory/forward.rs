@@ -1,184 +1,81 @@
 //! Forwards file requests and syncs to the node that has the volume.
 //!
-//! A client repeats its request until it has the reply. The server remembers `CALLS_MAX` calls, to run each only once.
-//! Syncs are counted apart, so that a backup of many volumes displaces no request for a file.
+//! A *call* is a stream with one request and one reply. Opening it costs no round trip, because the streams to a node
+//! share a connection. A stream delivers its request at most once, so the caller decides whether to repeat a call.
 
-use super::server::{DirectoryReply, DirectoryRequest, DirectoryServer};
-use super::sync;
+use super::server::serve_forwarded;
+use super::sync::serve_sync;
 use crate::cluster::Cluster;
-use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::schedule::{Lookup, Scheduler};
-use alloc::string::String;
-use alloc::vec::Vec;
-use rayos_base::oneshot::{Receiver, Sender, channel};
-use rayos_base::time::{Duration, Instant};
-use rayos_peer::ClusterChannel;
-use rayos_workloads::state::{NodeNumber, decode, encode};
-use serde::{Deserialize, Serialize};
+use crate::cluster::streams::{self, NodeStream, StreamService};
+use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::schedule::Lookup;
+use alloc::boxed::Box;
+use core::future::poll_fn;
+use core::pin::pin;
+use core::task::Poll;
+use rayos_base::time::Instant;
+use rayos_workloads::state::NodeNumber;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-const CALLS_MAX: usize = 64;
-const RESEND_INTERVAL: Duration = Duration::from_millis(250);
-/// A call is forgotten when its client has not repeated it for this long.
-const CALL_EXPIRY: Duration = Duration::from_secs(10);
-
-#[derive(Serialize, Deserialize)]
-pub enum DirectoryMessage {
-    Request(u64, DirectoryRequest),
-    Reply(u64, DirectoryReply),
-    /// Asks to sync any volume of a container, given by its name in `storage`. Answered by `Synced`.
-    Sync(u64, String),
+pub(super) enum CallError {
+    /// The node is down, or the deadline had already passed.
+    NotSent,
+    /// The stream broke, or the deadline passed. The node may have run the request.
+    NoReply,
 }
 
-#[derive(Default)]
-pub(crate) struct DirectoryCalls {
-    outgoing: Vec<(u64, Sender<DirectoryReply>)>,
-    incoming: Vec<IncomingCall>,
+pub(crate) fn listen(cx: &mut KernelContext) {
+    streams::listen(cx, StreamService::Directories, |cx, stream| {
+        Box::pin(stream.serve(cx, serve_forwarded))
+    });
+    streams::listen(cx, StreamService::VolumeSyncs, |cx, stream| {
+        Box::pin(stream.serve(cx, serve_sync))
+    });
 }
 
-struct IncomingCall {
-    id: u64,
-    from: NodeNumber,
-    heard_at: Instant,
-    result: Receiver<DirectoryReply>,
-    /// The encoded reply, once it has been sent. It is kept in case the client repeats the request.
-    reply: Option<Vec<u8>>,
-    sync_task: Option<Receiver<Result<(), Failure>>>,
+pub(super) fn is_down(cx: &KernelContext, peer: NodeNumber) -> bool {
+    !cx.get::<Cluster>().joined_nodes().contains(&peer)
 }
 
-impl IncomingCall {
-    const fn is_sync(&self) -> bool {
-        self.sync_task.is_some()
-    }
-}
-
-pub(super) async fn call(
+/// Sends a request to another node, and waits for the reply.
+pub(super) async fn call<F: Serialize + DeserializeOwned>(
     cx: &mut TaskContext,
     node: NodeNumber,
-    message_with_id: impl FnOnce(u64) -> DirectoryMessage,
+    service: StreamService,
+    request: &impl Serialize,
     deadline: Instant,
-) -> DirectoryReply {
-    let id = cx.with(|kernel, _| u64::from_le_bytes(kernel.random_bytes()));
-    let message = encode(&message_with_id(id));
-    let (sender, receiver) = channel();
-    cx.with(|kernel, _| {
-        let calls = &mut kernel.get_mut::<Scheduler>().directory_calls;
-        calls.outgoing.push((id, sender));
-    });
-    let mut resend_at = Instant::ZERO;
-    let reply = cx.poll_each_tick(|kernel| {
-        let now = kernel.now();
-        if let Some(Ok(reply)) = receiver.try_recv() {
-            return Some(reply);
-        } else if now < resend_at {
-            return None;
-        } else if now >= deadline || !kernel.get::<Cluster>().joined_nodes().contains(&node) {
-            return Some(DirectoryReply::Retry);
-        }
-        resend_at = now + RESEND_INTERVAL;
-        send(kernel, node, &message);
-        None
+) -> Result<F, CallError> {
+    if cx.with(|kernel, _| kernel.now() >= deadline || is_down(kernel, node)) {
+        return Err(CallError::NotSent);
+    }
+
+    let stream: NodeStream<F> = cx.with(|kernel, _| streams::open(kernel, node, service, request));
+    let reply = cx.poll_each_tick(|kernel| match stream.try_receive() {
+        Ok(Some(reply)) => Some(Ok(reply)),
+        Ok(None) if kernel.now() < deadline => None,
+        Ok(None) | Err(_) => Some(Err(CallError::NoReply)),
     });
     reply.await
 }
 
-fn send(cx: &mut KernelContext, node: NodeNumber, message: &[u8]) {
-    // Ignore a failed send, because the client repeats its request.
-    let _ = cx
-        .get_mut::<Cluster>()
-        .send(node, ClusterChannel::Files, message);
-}
+/// Sends the result of `work` to the client. If the client gives up first, `work` is cancelled or never started.
+pub(super) async fn answer<F: Serialize + DeserializeOwned>(
+    cx: &mut TaskContext,
+    client: &NodeStream<F>,
+    work: impl AsyncFnOnce(&mut TaskContext) -> F,
+) {
+    let mut observer = cx.clone();
+    let mut closed = pin!(observer.poll_each_tick(|_| client.is_closed().then_some(())));
+    let mut working = pin!(work(cx));
 
-impl DirectoryCalls {
-    pub(crate) const fn is_idle(&self) -> bool {
-        self.outgoing.is_empty() && self.incoming.is_empty()
-    }
-
-    pub(crate) fn step(&mut self, server: &mut DirectoryServer, cx: &mut KernelContext) {
-        let mut messages = Vec::new();
-        cx.with(|cluster: &mut Cluster, _| {
-            while let Some((from, bytes)) = cluster.next_message(ClusterChannel::Files) {
-                messages
-                    .extend(decode::<DirectoryMessage>(bytes).map(|(message, _)| (from, message)));
-            }
-        });
-
-        for (from, message) in messages {
-            match message {
-                DirectoryMessage::Request(id, request) => {
-                    if self.admit(id, |it| !it.is_sync(), cx) {
-                        let result = server.submit(cx, request);
-                        self.add_incoming(id, from, cx.now(), result, None);
-                    }
-                }
-                DirectoryMessage::Sync(id, volume) => {
-                    if self.admit(id, IncomingCall::is_sync, cx) {
-                        let (reply, result) = channel();
-                        let task = sync::serve(cx, volume, reply);
-                        self.add_incoming(id, from, cx.now(), result, Some(task));
-                    }
-                }
-                DirectoryMessage::Reply(id, reply) => {
-                    if let Some((_, sender)) = self.outgoing.iter().find(|(own, _)| *own == id) {
-                        sender.send_replace(reply);
-                        server.needs_tick = true;
-                    }
-                }
-            }
+    let finished = poll_fn(|context| {
+        if closed.as_mut().poll(context).is_ready() {
+            return Poll::Ready(None);
         }
-
-        for call in self.incoming.iter_mut().filter(|it| it.reply.is_none()) {
-            if let Some(result) = call.result.try_recv() {
-                let reply = result.unwrap_or(DirectoryReply::Retry);
-                let message = encode(&DirectoryMessage::Reply(call.id, reply));
-                send(cx, call.from, &message);
-                call.reply = Some(message);
-            }
-        }
-
-        self.incoming
-            .retain(|it| cx.now() < it.heard_at + CALL_EXPIRY);
-        self.outgoing.retain(|(_, sender)| !sender.is_closed());
-    }
-
-    /// Returns whether the call is new and there is room for it. If the call is a repeat, sends its reply again.
-    fn admit(
-        &mut self,
-        id: u64,
-        is_same_kind: fn(&IncomingCall) -> bool,
-        cx: &mut KernelContext,
-    ) -> bool {
-        if let Some(call) = self.incoming.iter_mut().find(|it| it.id == id) {
-            call.heard_at = cx.now();
-            if let Some(reply) = &call.reply {
-                send(cx, call.from, reply);
-            }
-            return false;
-        }
-        if self.incoming.iter().filter(|it| is_same_kind(it)).count() == CALLS_MAX {
-            let is_evictable = |it: &IncomingCall| is_same_kind(it) && it.reply.is_some();
-            let Some(oldest) = self.incoming.iter().position(is_evictable) else {
-                return false;
-            };
-            self.incoming.remove(oldest);
-        }
-        true
-    }
-
-    fn add_incoming(
-        &mut self,
-        id: u64,
-        from: NodeNumber,
-        heard_at: Instant,
-        result: Receiver<DirectoryReply>,
-        sync_task: Option<Receiver<Result<(), Failure>>>,
-    ) {
-        self.incoming.push(IncomingCall {
-            id,
-            from,
-            heard_at,
-            result,
-            reply: None,
-            sync_task,
-        });
+        working.as_mut().poll(context).map(Some)
+    });
+    if let Some(reply) = finished.await {
+        client.push(&reply);
     }
 }

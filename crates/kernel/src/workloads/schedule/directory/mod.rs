@@ -4,11 +4,13 @@
 //! machine can read, and only on one node at a time: the directory's *home*. The home follows the services that mount
 //! the volume, so it can change between two requests.
 //!
-//! `ProjectFile` is the client. It sends each request to the `DirectoryServer` of the home, if necessary through
-//! `DirectoryCalls`, and repeats it if the home has changed.
+//! `ProjectFile` is the client. It sends each request to the `DirectoryServer` of the home, if necessary on one of
+//! the cluster's streams, and repeats it if the home has changed.
 
 pub(crate) mod client;
 pub(crate) mod commands;
-pub mod forward;
+pub(super) mod forward;
 pub(super) mod server;
 pub(crate) mod sync;
+
+pub use server::{DirectoryReply, DirectoryRequest};

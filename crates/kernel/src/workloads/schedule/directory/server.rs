@@ -3,13 +3,15 @@
 //! A directory's *home* is the one node that may mount its volume. The task *leases* the volume: it has it mounted in a
 //! Linux virtual machine, and keeps it for a while after the last request.
 //!
-//! Limits: `OPEN_DIRECTORIES_MAX`, of which a user has a share; further requests wait. Each client has one request in a
-//! queue.
+//! Limits: `OPEN_DIRECTORIES_MAX`, of which a user has a share, and `FORWARDED_REQUESTS_MAX`; further requests wait.
+//! Each client has one request in a queue.
 //! Invariant: a volume is leased only while the plan gives it to no other node.
 
+use super::forward;
 use crate::cluster::Cluster;
 use crate::cluster::kv::TableUpdate;
 use crate::cluster::objects::has_placement_map;
+use crate::cluster::streams::NodeStream;
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
@@ -43,6 +45,8 @@ use serde::{Deserialize, Serialize};
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// How many directories may be open at once. Each may need a Linux virtual machine of its own.
 const OPEN_DIRECTORIES_MAX: usize = 8;
+/// How many requests of other nodes may be under way at once. Each may hold a chunk of a file.
+const FORWARDED_REQUESTS_MAX: usize = 64;
 const LINGER_TIME: Duration = Duration::from_secs(10);
 /// How long a directory stays mounted after a write. This exceeds `LINGER_TIME`, because a remount fails an upload.
 const UPLOAD_LINGER_TIME: Duration = Duration::from_secs(60);
@@ -65,7 +69,6 @@ pub enum DirectoryReply {
         mount: u64,
         response: PathResponse,
     },
-    Synced,
 }
 
 impl From<Failure> for DirectoryReply {
@@ -79,7 +82,9 @@ type RequestQueue = RefCell<VecDeque<(DirectoryRequest, Sender<DirectoryReply>)>
 #[derive(Default)]
 pub(crate) struct DirectoryServer {
     open: Vec<OpenDirectory>,
-    /// Whether the control loop must run again at once, because a task has a request or a reply to poll.
+    /// Each request of another node holds a clone, so the reference count tells how many are under way.
+    forwarded: Rc<()>,
+    /// Whether the control loop must run again at once, because a task has a new request or has ended.
     pub needs_tick: bool,
 }
 
@@ -94,7 +99,7 @@ struct OpenDirectory {
 
 impl DirectoryServer {
     /// Queues a request. If the returned receiver is cancelled, the caller treats that as `Retry`.
-    pub(super) fn submit(
+    fn submit(
         &mut self,
         cx: &mut KernelContext,
         request: DirectoryRequest,
@@ -137,11 +142,17 @@ impl DirectoryServer {
             queue: Rc::downgrade(&queue),
             _task: cx.start_task(REQUEST_TIMEOUT, async move |mut cx| {
                 serve(&mut cx, &project, &task_queue).await;
-                request_tick(&mut cx);
+                cx.with(|kernel, _| kernel.get_mut::<Scheduler>().directories.needs_tick = true);
                 Ok(())
             }),
         });
         Some(queue)
+    }
+
+    /// Returns a token that counts a request of another node until it is dropped, or `None` if there are too many.
+    fn admit_forwarded(&self) -> Option<Rc<()>> {
+        let count = Rc::strong_count(&self.forwarded) - 1;
+        (count < FORWARDED_REQUESTS_MAX).then(|| self.forwarded.clone())
     }
 
     /// Closes the directories that are on these volumes.
@@ -151,11 +162,28 @@ impl DirectoryServer {
     }
 }
 
-pub(super) fn submit(
-    cx: &mut KernelContext,
+/// Runs a request on this node.
+pub(super) async fn run(cx: &mut TaskContext, request: DirectoryRequest) -> DirectoryReply {
+    let receiver = cx.with(|kernel, _| {
+        kernel.with(|scheduler: &mut Scheduler, cx| scheduler.directories.submit(cx, request))
+    });
+    receiver.await.unwrap_or(DirectoryReply::Retry)
+}
+
+/// Answers a request of another node.
+pub(super) async fn serve_forwarded(
+    cx: &mut TaskContext,
+    client: &NodeStream<DirectoryReply>,
     request: DirectoryRequest,
-) -> Receiver<DirectoryReply> {
-    cx.with(|scheduler: &mut Scheduler, cx| scheduler.directories.submit(cx, request))
+) -> Result<(), Failure> {
+    let token = cx.with(|kernel, _| kernel.get::<Scheduler>().directories.admit_forwarded());
+    let Some(_token) = token else {
+        return client.send(cx, &DirectoryReply::Retry).await;
+    };
+
+    let work = async move |cx: &mut TaskContext| run(cx, request).await;
+    forward::answer(cx, client, work).await;
+    Ok(())
 }
 
 /// The name that `storage` has for a project's directory.
@@ -236,10 +264,6 @@ fn is_still_here(cx: &KernelContext, project: &ProjectName) -> bool {
     attached.is_ok() && home_of(cx, project) == node(cx)
 }
 
-pub(super) fn request_tick(cx: &mut TaskContext) {
-    cx.with(|kernel, _| kernel.get_mut::<Scheduler>().directories.needs_tick = true);
-}
-
 async fn serve(cx: &mut TaskContext, project: &ProjectName, queue: &RequestQueue) {
     let Some((mut request, mut sender)) = queue.borrow_mut().pop_front() else {
         return;
@@ -265,8 +289,6 @@ async fn serve(cx: &mut TaskContext, project: &ProjectName, queue: &RequestQueue
             PathOperation::Create { .. } | PathOperation::Write { .. } => UPLOAD_LINGER_TIME,
             _ => LINGER_TIME,
         };
-        // Another tick is needed in case the reply has to be forwarded to another node.
-        request_tick(cx);
         let deadline = cx.with(|kernel, _| kernel.now() + linger_time);
         let next = cx.poll_each_tick(|kernel| {
             if kernel.now() >= deadline || files.is_closed() || !is_still_here(kernel, project) {

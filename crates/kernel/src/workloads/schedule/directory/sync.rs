@@ -1,22 +1,24 @@
 //! Syncs the volumes of containers before a snapshot, wherever they are.
 //!
-//! Limits: a task for each volume. They run together, so a guest that hangs takes no time from the others.
+//! Limits: a task for each volume. They run together, so a guest that hangs takes no time from the others. Only a
+//! distributed volume needs a stream, and `DISTSTORE_VOLUMES_MAX` is a small part of the streams that a node may open.
 
-use super::forward::{self, DirectoryMessage};
-use super::server::{DirectoryReply, request_tick};
-use crate::cluster::Cluster;
+use super::forward::{self, CallError, is_down};
+use crate::cluster::streams::{NodeStream, StreamService};
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::storage_names;
 use crate::workloads::containers::volumes::sync::{VOLUME_SYNC_TIMEOUT, sync_mounted};
-use crate::workloads::schedule::subsystem::node;
+use crate::workloads::schedule::subsystem::{ROUND, node};
 use crate::workloads::schedule::{Lookup, Scheduler};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::log::Level;
-use rayos_base::oneshot::{Receiver, Sender};
 use rayos_workloads::state::NodeNumber;
+
+/// The error is the text of the failure on the node that has the volume.
+pub(super) type SyncReply = Result<(), String>;
 
 /// Syncs the volumes, and returns a note for each one that could not be synced, which says what a snapshot will lack.
 /// The reasons go to the log.
@@ -56,23 +58,29 @@ async fn sync_volume(cx: &mut TaskContext, name: String) -> Result<(), Failure> 
     let Some(writer) = cx.with(|cx, _| remote_writer(cx, &name)) else {
         return Ok(());
     };
-    let message = |id| DirectoryMessage::Sync(id, name.clone());
-    match forward::call(cx, writer, message, deadline).await {
-        DirectoryReply::Synced => Ok(()),
-        DirectoryReply::Error(error) => Err(format!("node {writer}: {error}").into()),
-        _ if cx.with(|cx, _| is_down(cx, writer) && !is_in_use(cx, &name)) => Ok(()),
-        _ => Err(format!("no answer from node {writer}").into()),
+
+    // A second sync does no harm, so the call is repeated until the writer is down or the deadline has passed.
+    loop {
+        let reply: Result<SyncReply, CallError> =
+            forward::call(cx, writer, StreamService::VolumeSyncs, &name, deadline).await;
+        match reply {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => return Err(format!("node {writer}: {error}").into()),
+            Err(CallError::NoReply) => cx.sleep(ROUND).await,
+            Err(CallError::NotSent) => break,
+        }
     }
+
+    if cx.with(|cx, _| is_down(cx, writer) && !is_in_use(cx, &name)) {
+        return Ok(());
+    }
+    Err(format!("no answer from node {writer}").into())
 }
 
 fn remote_writer(cx: &KernelContext, name: &str) -> Option<NodeNumber> {
     let volumes = cx.get::<Storage>().volumes.distributed.volumes.as_ref()?;
     let writer = volumes.iter().find(|it| it.name.as_str() == name)?.writer;
     (writer != node(cx)).then_some(writer)
-}
-
-fn is_down(cx: &KernelContext, peer: NodeNumber) -> bool {
-    !cx.get::<Cluster>().joined_nodes().contains(&peer)
 }
 
 /// Whether a replica in the plan uses the volume. If none does, the volume's last node is still recorded as its writer,
@@ -85,18 +93,16 @@ fn is_in_use(cx: &KernelContext, name: &str) -> bool {
         .any(|it| it == name)
 }
 
-/// Starts the task that answers another node's `Sync`.
-pub(super) fn serve(
-    cx: &mut KernelContext,
+/// Answers another node's request to sync a volume, which is given by its name in `storage`.
+pub(super) async fn serve_sync(
+    cx: &mut TaskContext,
+    client: &NodeStream<SyncReply>,
     name: String,
-    reply: Sender<DirectoryReply>,
-) -> Receiver<Result<(), Failure>> {
-    cx.start_task(VOLUME_SYNC_TIMEOUT, async move |mut cx| {
-        match sync_mounted(&mut cx, &name).await {
-            Ok(()) => reply.send(DirectoryReply::Synced),
-            Err(failure) => reply.send(failure.into()),
-        }
-        request_tick(&mut cx);
-        Ok(())
-    })
+) -> Result<(), Failure> {
+    let work = async move |cx: &mut TaskContext| {
+        let result = sync_mounted(cx, &name).await;
+        result.map_err(|failure| failure.text)
+    };
+    forward::answer(cx, client, work).await;
+    Ok(())
 }
