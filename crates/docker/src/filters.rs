@@ -11,6 +11,12 @@ use serde_json::Value;
 
 /// Each filter is compared with each object.
 const FILTERS_BYTES_MAX: usize = 2048;
+/// The total size of the `name` and `id` values that are not plain text. Matching takes a pass over the name for each
+/// byte of such a value.
+const PATTERNS_BYTES_MAX: usize = 512;
+/// How many bytes of filters a list applies in one step of the control loop, summed over the objects.
+const STEP_BYTES: usize = 512;
+const STEP_OBJECTS_MAX: usize = 64;
 
 /// Pairs of a filter's name and one of its values.
 #[derive(Clone, Default, Debug)]
@@ -26,7 +32,7 @@ impl Filters {
         if !object.is_object() && !object.is_null() {
             return Err(invalid(text));
         }
-        let mut pairs = Vec::new();
+        let mut pairs: Vec<(String, String)> = Vec::new();
         for (name, values) in object.as_object().into_iter().flatten() {
             if !known.contains(&name.as_str()) {
                 return Err(invalid(name));
@@ -42,7 +48,26 @@ impl Filters {
             }
             pairs.extend(values.into_iter().map(|value| (name.clone(), value)));
         }
+
+        let patterns = pairs
+            .iter()
+            .filter(|(name, value)| matches!(name.as_str(), "name" | "id") && !is_plain(value));
+        let pattern_bytes: usize = patterns.map(|(_, value)| value.len()).sum();
+        if pattern_bytes > PATTERNS_BYTES_MAX {
+            return Err(ApiError::bad_request(
+                "the regular expressions in the filters are too long",
+            ));
+        }
         Ok(Self(pairs))
+    }
+
+    /// Whether a list must yield to the control loop before it examines the object with this index. The longer the
+    /// filters are, the fewer objects fit into one step.
+    pub fn must_yield_before(&self, index: usize) -> bool {
+        let sizes = self.0.iter().map(|(name, value)| name.len() + value.len());
+        let bytes: usize = sizes.sum();
+        let objects_per_step = (STEP_BYTES / bytes.max(1)).clamp(1, STEP_OBJECTS_MAX);
+        index > 0 && index.is_multiple_of(objects_per_step)
     }
 
     pub fn values(&self, name: &str) -> Vec<&str> {
@@ -60,6 +85,9 @@ impl Filters {
     /// escaped punctuation are supported.
     pub fn matches_pattern(&self, name: &str, text: &str) -> bool {
         self.matches(name, |pattern| {
+            if is_plain(pattern) {
+                return text.contains(pattern);
+            }
             pattern
                 .split('|')
                 .any(|branch| is_found(branch, text.as_bytes()))
@@ -110,6 +138,11 @@ fn invalid(filter: &str) -> ApiError {
 fn is_supported_pattern(pattern: &str) -> bool {
     let mut escaped = pattern.split('\\').skip(1);
     !pattern.contains(['(', '[', '{']) && !escaped.any(|it| it.starts_with(char::is_alphanumeric))
+}
+
+/// Whether a pattern matches only its own text.
+fn is_plain(pattern: &str) -> bool {
+    !pattern.bytes().any(|it| br"^$.*+?|\".contains(&it))
 }
 
 /// Tracks all positions at which a match of the pattern so far can end, so it never backtracks.

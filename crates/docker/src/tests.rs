@@ -66,6 +66,26 @@ fn a_name_filter_is_a_regular_expression_or_is_refused() {
 }
 
 #[test]
+fn long_filters_are_plain_text_and_take_a_step_for_each_object() {
+    let parse = |name: &str, values: &[String]| {
+        Filters::parse(&format!(r#"{{"{name}":{values:?}}}"#), &["name", "id"])
+    };
+    for name in ["name", "id"] {
+        assert!(parse(name, &vec!["a*".repeat(100); 3]).is_err());
+    }
+    assert!(parse("name", &[format!("^/{}$", "a".repeat(255))]).is_ok());
+
+    let ids = Vec::from_iter((0..20).map(|it| format!("{it:064}")));
+    let filters = parse("id", &ids).unwrap();
+    assert!(filters.matches_pattern("id", &ids[19]));
+    assert!(!filters.matches_pattern("id", &"f".repeat(64)));
+
+    let yields = |filters: &Filters| (0..100).filter(|it| filters.must_yield_before(*it)).count();
+    assert_eq!(yields(&filters), 99);
+    assert_eq!(yields(&Filters::default()), 1);
+}
+
+#[test]
 fn times_have_fractions_and_zones() {
     for text in [
         "86400.5",

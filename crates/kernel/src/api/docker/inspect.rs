@@ -214,7 +214,10 @@ async fn write_list(
     let mut text = String::from("[");
     let mut image = ImageFacts::default();
     let mut count = 0;
-    for view in views {
+    for (index, view) in views.into_iter().enumerate() {
+        if filters.must_yield_before(index) {
+            cx.yield_now().await;
+        }
         let mut entry = cx.with(|kernel, _| summarize(kernel, &view));
         entry["Labels"] = labels_json(exchange, &view);
         let health = view.status.health.map(Health::name);

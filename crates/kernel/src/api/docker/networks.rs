@@ -43,7 +43,7 @@ pub(super) async fn handle(
 
     let find = |reference: &str| find_network(&snapshot.all, exchange.scope(), reference);
     match &route {
-        NetworkRoute::List => list(exchange, &snapshot),
+        NetworkRoute::List => Box::pin(list(cx, exchange, &snapshot)).await,
         NetworkRoute::Create => Box::pin(create(cx, exchange, &body)).await,
         NetworkRoute::Prune => Box::pin(prune(cx, exchange, &snapshot)).await,
         NetworkRoute::Inspect(reference) => {
@@ -106,13 +106,20 @@ fn to_json(network: &NetworkView) -> Value {
     answer
 }
 
-fn list(exchange: &mut Exchange, snapshot: &Snapshot) -> Result<(), ApiError> {
+async fn list(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    snapshot: &Snapshot,
+) -> Result<(), ApiError> {
     let known = ["dangling", "driver", "id", "label", "name", "scope", "type"];
     let filters = exchange.query().filters(&known)?;
     let wants_dangling = filters.flag("dangling")?;
     let used = &snapshot.used;
     let mut entries = Vec::new();
-    for network in snapshot.visible(exchange.scope()) {
+    for (index, network) in snapshot.visible(exchange.scope()).into_iter().enumerate() {
+        if filters.must_yield_before(index) {
+            cx.yield_now().await;
+        }
         let resource = &network.resource;
         let kind = if network.is_built_in() {
             "builtin"

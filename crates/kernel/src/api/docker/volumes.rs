@@ -182,18 +182,26 @@ async fn list(
         .query()
         .filters(&["dangling", "driver", "label", "name"])?;
     let dangling = filters.flag("dangling")?;
-    let listed = table.visible().filter(|volume| {
-        dangling.is_none_or(|it| it == volume.users.is_empty())
+
+    let mut listed = Vec::new();
+    for (index, volume) in table.visible().enumerate() {
+        if filters.must_yield_before(index) {
+            cx.yield_now().await;
+        }
+        let is_match = dangling.is_none_or(|it| it == volume.users.is_empty())
             && filters.matches("driver", |it| it == DRIVER)
             && filters.matches_pattern("name", &volume.resource.name)
-            && has_labels(volume, &filters)
-    });
+            && has_labels(volume, &filters);
+        if is_match {
+            listed.push(volume);
+        }
+    }
 
     exchange.start_stream(JSON_CONTENT_TYPE);
     exchange
         .write(cx, br#"{"Warnings":null,"Volumes":"#)
         .await?;
-    write_array(cx, exchange, &mut listed.map(describe)).await?;
+    write_array(cx, exchange, &mut listed.into_iter().map(describe)).await?;
     exchange.write(cx, b"}\n").await
 }
 
@@ -278,7 +286,10 @@ async fn prune(
 
     let mut deleted = Vec::new();
     let mut reclaimed_bytes = 0;
-    for volume in table.visible() {
+    for (index, volume) in table.visible().enumerate() {
+        if filters.must_yield_before(index) {
+            cx.yield_now().await;
+        }
         let is_selected =
             (takes_named || volume.resource.is_anonymous()) && has_labels(volume, &filters);
         // Prune only volumes that have a resource. The others may be data that `project delete` has kept, or that a
