@@ -242,7 +242,7 @@ fn grant_exec(state: &ScheduleState, job: &Job, active: &mut ActiveRun) {
     let services = job.exec_services.iter();
     for replica in services.flat_map(|it| state.ready_replicas(it)) {
         let node = replica.node;
-        let is_up = !state.gone.contains(&node) && !state.unconfirmed.contains(&node);
+        let is_up = state.has_current_report(node);
         let is_rebooting = state.desired.rebooting == Some(node);
         if is_up && !is_rebooting && replica.migration.is_none() {
             active.run.node = Some(node);

@@ -155,7 +155,7 @@ fn is_met(state: &ScheduleState, dependency: &Dependency) -> bool {
         return true;
     }
     let mut replicas = state.plan.staying_replicas(name);
-    let is_confirmed = |it: &Replica| !state.unconfirmed.contains(&it.node);
+    let is_confirmed = |it: &Replica| state.has_current_report(it.node);
     match dependency.condition {
         DependencyCondition::Started => {
             let is_running = |it: &Replica| state.readiness(it).is_some() && is_confirmed(it);

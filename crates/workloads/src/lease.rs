@@ -25,8 +25,6 @@ pub struct NodeLeases {
     renewed: Option<Instant>,
     /// Start of this node's current uninterrupted lease.
     since: Option<Instant>,
-    /// Start of this node's first lease since it booted.
-    first_held: Option<Instant>,
 }
 
 #[derive(Clone, Copy)]
@@ -74,7 +72,6 @@ impl NodeLeases {
                 self.since = Some(now);
             }
             self.renewed = Some(sent.at);
-            self.first_held.get_or_insert(now);
         }
     }
 
@@ -119,9 +116,9 @@ impl NodeLeases {
         silent.map(|(node, _)| *node).collect()
     }
 
-    /// Returns the nodes that have not reported since this node's first heartbeat reached the log.
+    /// Returns the nodes that have not reported since this node's current lease began.
     pub(crate) fn unconfirmed_nodes(&self) -> SortedSet<NodeNumber> {
-        let is_old = |seen: &Heartbeat| self.first_held.is_none_or(|first| seen.at <= first);
+        let is_old = |seen: &Heartbeat| self.since.is_none_or(|since| seen.at <= since);
         let old = self.seen.iter().filter(|(_, seen)| is_old(seen));
         old.map(|(node, _)| *node).collect()
     }

@@ -557,11 +557,16 @@ pub struct ScheduleState {
     pub reports: SortedMap<NodeNumber, NodeReport>,
     /// Nodes whose leases have certainly run out.
     pub gone: SortedSet<NodeNumber>,
-    /// Nodes whose reports may be from before a power cut of the whole cluster.
+    /// Nodes whose reports may be from before a power cut of the whole cluster, or a loss of quorum.
     pub unconfirmed: SortedSet<NodeNumber>,
 }
 
 impl ScheduleState {
+    /// Whether the node's report is recent enough to tell what runs there.
+    pub fn has_current_report(&self, node: NodeNumber) -> bool {
+        !self.gone.contains(&node) && !self.unconfirmed.contains(&node)
+    }
+
     /// A node's capacity for the kinds of container that the cluster has.
     pub fn container_capacity(&self, report: &NodeReport) -> Resources {
         let mut capacity = report.capacity;

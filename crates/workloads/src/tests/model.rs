@@ -276,6 +276,7 @@ impl Node {
             self.is_stale = true;
         }
         self.applied = log.len();
+        state.unconfirmed = self.leases.unconfirmed_nodes();
         let gone = self.leases.expired_nodes();
         if bug != Some(Bug::NobodyIsGone) && gone != state.gone {
             state.gone = gone;

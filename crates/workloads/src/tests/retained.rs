@@ -238,3 +238,55 @@ fn only_the_clusters_own_start_waits_and_not_for_ever() {
     settle(&mut model);
     assert_eq!(awaited(&model, 0), None);
 }
+
+/// Creates the services of the project `a`, each with its `depends_on`. They get the nodes in alphabetical order.
+fn compose_project(services: &[(&str, &str)]) -> Model {
+    let mut model = Model::new(Prng::new(1), 3, None);
+    let mut containers = Vec::new();
+    for (service, depends_on) in services {
+        let container = compose_container("a", service, depends_on);
+        create(&mut model, &container.name, true, &[]);
+        containers.push(container);
+    }
+
+    model.update_desired(|desired| desired.resume_after = resume_order(&containers));
+    settle(&mut model);
+    model
+}
+
+/// What a service would wait for if its node resumed it.
+fn awaited_by<'a>(model: &'a Model, name: &str, waited_s: u64) -> Option<&'a str> {
+    let node = retained(model, name).node;
+    let state = &model.nodes[usize::from(node) - 1].state;
+    let replica = state.plan.staying_replicas(name).next().unwrap();
+    awaited_on_resume(state, replica, Duration::from_secs(waited_s))
+}
+
+#[test]
+fn a_report_from_before_a_partition_ends_no_wait() {
+    let mut model = compose_project(&[("db", ""), ("web", "db:service_healthy")]);
+    start(&mut model, "a-db");
+    start(&mut model, "a-web");
+    settle(&mut model);
+    assert_eq!(awaited_by(&model, "a-web", 0), None);
+
+    // The database's node is the only leader, so no plan moves the database.
+    model.nodes[0].is_cut = true;
+    settle(&mut model);
+    assert_eq!(awaited_by(&model, "a-web", 0), Some("a-db"));
+
+    // The last report of that node reaches the log late, so the node does not look gone when the others return.
+    model.nodes.iter_mut().for_each(|it| it.is_cut = true);
+    settle(&mut model);
+    model.nodes[0].is_cut = false;
+    model.step(false);
+    model.nodes.iter_mut().for_each(|it| it.is_cut = !it.is_cut);
+    for _ in 0..4 * STEPS_PER_S {
+        model.step(false);
+        assert_eq!(awaited_by(&model, "a-web", 0), Some("a-db"));
+    }
+
+    model.nodes[0].is_cut = false;
+    settle(&mut model);
+    assert_eq!(awaited_by(&model, "a-web", 0), None);
+}
