@@ -63,7 +63,7 @@ impl RetainedReplica {
     }
 
     /// Whether the program has started for the current request, so that no client waits for any further start.
-    pub(crate) const fn has_started(&self) -> bool {
+    pub const fn has_started(&self) -> bool {
         self.status.starts > self.starts_before_request
     }
 

@@ -199,6 +199,32 @@ fn compose_services_without_restart_outlive_their_node_and_a_power_cut_in_order(
 }
 
 #[test]
+fn a_failed_start_is_repeated_only_if_it_was_the_clusters_own() {
+    let world = &mut cluster("sleep");
+    let set_memory = |world: &mut World, bytes: u32| {
+        let body = json!({ "Memory": bytes }).to_string();
+        call(world, "POST /containers/db/update", &body, 200);
+    };
+    compose_up(world, "db", "app", "");
+
+    // The program needs more than this to start.
+    set_memory(world, 4096);
+    (0..3).for_each(|node| world.crash(node));
+    (0..3).for_each(|node| world.restart(node));
+    world.run_for(Duration::from_secs(12));
+    assert_eq!(state_of(world, "db"), "restarting");
+
+    set_memory(world, 1 << 20);
+    world.run_for(Duration::from_secs(20));
+    assert_eq!(state_of(world, "db"), "running");
+
+    set_memory(world, 4096);
+    call(world, "POST /containers/db/stop", "", 204);
+    call(world, "POST /containers/db/start", "", 500);
+    assert_eq!(state_of(world, "db"), "exited");
+}
+
+#[test]
 fn a_restore_starts_what_ran_at_the_backup() {
     let world = &mut cluster("sleep");
     create(world, "ran", json!({}));

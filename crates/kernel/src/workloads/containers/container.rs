@@ -314,7 +314,13 @@ impl Container {
 
         let should_restart = match self.settings.spec.lifecycle.restart {
             _ if self.state == State::Stopping => false,
-            RestartPolicy::Never | RestartPolicy::OnNodeFailure => false,
+            RestartPolicy::Never => false,
+            // The program has not exited by itself, and no client waits to be told that the start has failed.
+            RestartPolicy::OnNodeFailure => {
+                state == State::Failed
+                    && self.history.has_failed_to_start
+                    && self.history.is_resumable
+            }
             RestartPolicy::OnFailure(limit) => {
                 let retries = self.restarts.saturating_sub(self.restarts_at_start);
                 state == State::Failed && limit.is_none_or(|it| retries < it.get())

@@ -18,6 +18,8 @@ pub struct RunHistory {
     pub run: u32,
     /// Whether the container runs a scheduled job, whose result `cron` records.
     pub is_job: bool,
+    /// Whether the client's own start has succeeded, so that any further start is the cluster's.
+    pub is_resumable: bool,
     /// Since when the pending start has been waiting for other containers.
     pub waiting_since: Option<Instant>,
     pub(super) starts: u32,

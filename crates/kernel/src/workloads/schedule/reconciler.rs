@@ -238,6 +238,7 @@ impl Reconciler<'_> {
         }
 
         container.history.is_job = self.state.desired.jobs.contains(&replica.service);
+        container.history.is_resumable = retained.has_started();
         if action == RunAction::Run {
             self.start_if_due(name, &replica, retiring);
         }
