@@ -80,8 +80,10 @@ pub fn awaited_on_resume<'a>(
         if !is_met(state, dependency) {
             return Some(&dependency.service);
         }
-        // A finished job does not run again, so the replica itself waits for the job's dependencies.
-        if dependency.condition == DependencyCondition::Completed {
+
+        // A finished job or a stopped service is not resumed, so the replica itself waits for its dependencies.
+        let is_completed = dependency.condition == DependencyCondition::Completed;
+        if is_completed || state.plan.is_dormant(&dependency.service) {
             queue.extend(order.get(&dependency.service).into_iter().flatten());
         }
     }

@@ -290,3 +290,19 @@ fn a_report_from_before_a_partition_ends_no_wait() {
     settle(&mut model);
     assert_eq!(awaited_by(&model, "a-web", 0), None);
 }
+
+#[test]
+fn a_wait_passes_through_a_job_whatever_the_condition() {
+    let mut model = compose_project(&[
+        ("db", ""),
+        ("job", "db:service_healthy"),
+        ("web", "job:service_started"),
+    ]);
+    start(&mut model, "a-db");
+    start(&mut model, "a-web");
+    settle(&mut model);
+
+    model.nodes[0].is_cut = true;
+    settle(&mut model);
+    assert_eq!(awaited_by(&model, "a-web", 0), Some("a-db"));
+}
