@@ -31,6 +31,11 @@ pub enum RestartPolicy {
 }
 
 impl RestartPolicy {
+    /// Whether a program that has failed by itself is restarted.
+    pub const fn restarts_after_crash(self) -> bool {
+        matches!(self, Self::OnFailure(_) | Self::Always)
+    }
+
     pub fn parse(text: &str) -> Option<Self> {
         Some(match text {
             "no" | "never" | "false" => Self::Never,

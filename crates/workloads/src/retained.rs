@@ -271,14 +271,16 @@ fn forget_removed(state: &mut ScheduleState) {
 
 /// The services beside which a retained one should run.
 ///
-/// Those without a restart policy cannot move when a later one shares volumes with several of them. So within a
-/// project, their groups count as one.
+/// A later service that shares volumes with several others needs them all on one node. A service without a restart
+/// policy cannot move there. A service that is not restarted after a crash should not: the others of its project
+/// usually lack that policy too, and would stay down if they crashed in its absence. So within a project, the groups of
+/// both kinds count as one.
 fn preferred_group<'a>(state: &'a ScheduleState, name: &str) -> Option<ColocationGroup<'a>> {
     let plan = &state.plan;
     let own = &plan.rollouts.get(name)?.target;
     let mut immovable = Vec::new();
     for (other, request) in &state.desired.retained {
-        if !request.has_restart_policy
+        if !request.restarts_after_crash
             && let Some(rollout) = plan.rollouts.get(other)
             && let Some(project) = project_of(&rollout.target)
             && project_of(own) == Some(project)

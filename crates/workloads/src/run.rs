@@ -126,5 +126,7 @@ pub struct RunRequest {
     pub number: u32,
     /// Whether a run goes on after its node has failed, rebooted or been drained.
     pub has_restart_policy: bool,
+    /// Whether the policy also restarts a program that has failed by itself.
+    pub restarts_after_crash: bool,
     pub stop: StopOptions,
 }

@@ -15,11 +15,9 @@ fn create(model: &mut Model, name: &str, has_restart_policy: bool, volumes: &[&s
     new.template.needs.volumes = volumes.iter().map(|it| it.to_string()).collect();
     model.update_desired(|desired| {
         desired.services.insert(name.into(), new);
-        desired
-            .retained
-            .entry(name.into())
-            .or_default()
-            .has_restart_policy = has_restart_policy;
+        let request = desired.retained.entry(name.into()).or_default();
+        request.has_restart_policy = has_restart_policy;
+        request.restarts_after_crash = has_restart_policy;
     });
 }
 
@@ -164,6 +162,25 @@ fn a_later_container_can_share_the_volumes_of_several_that_cannot_move() {
         settle(&mut model);
         assert_eq!(["a", "b", "c"].map(|it| model.running(it).count()), [1; 3]);
     }
+}
+
+#[test]
+fn a_later_container_restarts_no_service_that_only_outlives_its_node() {
+    let mut model = Model::new(Prng::new(1), 3, None);
+    for (name, volume) in [("a", "v"), ("b", "w")] {
+        create(&mut model, name, true, &[volume]);
+        model.update_desired(|desired| {
+            desired.retained.get_mut(name).unwrap().restarts_after_crash = false;
+        });
+        start(&mut model, name);
+    }
+    settle(&mut model);
+
+    create(&mut model, "c", false, &["v", "w"]);
+    start(&mut model, "c");
+    settle(&mut model);
+    let starts = ["a", "b", "c"].map(|it| retained(&model, it).status.starts);
+    assert_eq!(starts, [1; 3]);
 }
 
 fn compose_container(project: &str, service: &str, depends_on: &str) -> ComposeContainer {

@@ -9,7 +9,6 @@ use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
 use crate::workloads::name::Name;
 use rayos_base::failure::Failure;
 use rayos_base::time::{Duration, Instant};
-use rayos_service::lifecycle::RestartPolicy;
 
 #[derive(Default)]
 pub struct ContainerThrottle {
@@ -79,10 +78,7 @@ impl ContainerTable {
             is_on_core: matches!(it.instance, InstanceSlot::OnWorker(_)),
             is_paused: it.state == State::Paused,
             is_scheduled: it.settings.is_scheduled(),
-            has_restart_policy: matches!(
-                it.settings.spec.lifecycle.restart,
-                RestartPolicy::OnFailure(_) | RestartPolicy::Always
-            ),
+            has_restart_policy: it.settings.spec.lifecycle.restart.restarts_after_crash(),
         })
     }
 

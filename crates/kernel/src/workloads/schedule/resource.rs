@@ -421,12 +421,15 @@ fn read_services(
         }
 
         let is_linux = definition.as_ref().is_ok_and(|it| it.is_linux);
+        let restart = match &definition {
+            Ok(definition) => definition.settings.spec.lifecycle.restart,
+            Err(_) => RestartPolicy::Never,
+        };
         let request = resource.container.as_ref().map(|record| RunRequest {
             container: key_of(&record.id),
             number: record.run,
-            has_restart_policy: definition
-                .as_ref()
-                .is_ok_and(|it| it.settings.spec.lifecycle.restart != RestartPolicy::Never),
+            has_restart_policy: restart != RestartPolicy::Never,
+            restarts_after_crash: restart.restarts_after_crash(),
             stop: record.stop.unwrap_or_default(),
         });
 
