@@ -14,8 +14,10 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
 use rayos_service::lifecycle::{Dependency, DependencyCondition};
 
-/// How long a container that is resumed waits for its dependencies. Then it starts without them.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a container that is resumed waits for each link in its chain of dependencies. Then it starts without them.
+const LINK_TIMEOUT_S: u64 = 120;
+/// A longer chain, or a cycle, counts as this many links.
+const LINKS_MAX: u64 = 5;
 /// The most dependencies that are read from one label, and that one container waits for when it is resumed.
 const RESUME_DEPENDENCIES_MAX: usize = 32;
 
@@ -30,8 +32,17 @@ pub struct ComposeContainer {
     pub depends_on: String,
 }
 
+/// What a container waits for when it is resumed.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ResumeWait {
+    pub(crate) dependencies: Vec<Dependency>,
+    /// The length of the longest chain of dependencies that begins at the container. All containers of a chain begin to
+    /// wait at about the same time, so each must wait longer than its dependencies do.
+    links: u64,
+}
+
 /// Resolves the containers' labels for `DesiredState::resume_after`. A label reaches only its own project.
-pub fn resume_order(containers: &[ComposeContainer]) -> SortedMap<String, Vec<Dependency>> {
+pub fn resume_order(containers: &[ComposeContainer]) -> SortedMap<String, ResumeWait> {
     let mut order = SortedMap::new();
     for container in containers {
         let mut dependencies = Vec::new();
@@ -57,9 +68,33 @@ pub fn resume_order(containers: &[ComposeContainer]) -> SortedMap<String, Vec<De
                 condition,
             }));
         }
-        order.insert(container.name.clone(), dependencies);
+        let wait = ResumeWait {
+            dependencies,
+            links: 0,
+        };
+        order.insert(container.name.clone(), wait);
     }
+
+    count_links(&mut order);
     order
+}
+
+/// Sets `ResumeWait::links`. Each pass follows the chains one link further.
+fn count_links(order: &mut SortedMap<String, ResumeWait>) {
+    for _ in 0..LINKS_MAX {
+        let longest_chain = |wait: &ResumeWait| {
+            let named = wait
+                .dependencies
+                .iter()
+                .filter_map(|it| order.get(&it.service));
+            named.map(|it| it.links + 1).max().unwrap_or(0)
+        };
+        let counts = Vec::from_iter(order.values().map(longest_chain));
+
+        for (wait, links) in order.values_mut().zip(counts) {
+            wait.links = links;
+        }
+    }
 }
 
 /// Returns the first service that a retained replica must still wait for, if the replica is being resumed and has
@@ -69,12 +104,14 @@ pub fn awaited_on_resume<'a>(
     replica: &Replica,
     waited: Duration,
 ) -> Option<&'a str> {
-    if !state.plan.retained_of(replica)?.has_started() || waited >= RESUME_TIMEOUT {
+    let order = &state.desired.resume_after;
+    let wait = order.get(&replica.service)?;
+    let timeout = Duration::from_secs(wait.links * LINK_TIMEOUT_S);
+    if !state.plan.retained_of(replica)?.has_started() || waited >= timeout {
         return None;
     }
 
-    let order = &state.desired.resume_after;
-    let mut queue = VecDeque::from_iter(order.get(&replica.service)?);
+    let mut queue = VecDeque::from_iter(&wait.dependencies);
     for _ in 0..RESUME_DEPENDENCIES_MAX {
         let dependency = queue.pop_front()?;
         if !is_met(state, dependency) {
@@ -84,7 +121,8 @@ pub fn awaited_on_resume<'a>(
         // A finished job or a stopped service is not resumed, so the replica itself waits for its dependencies.
         let is_completed = dependency.condition == DependencyCondition::Completed;
         if is_completed || state.plan.is_dormant(&dependency.service) {
-            queue.extend(order.get(&dependency.service).into_iter().flatten());
+            let next = order.get(&dependency.service);
+            queue.extend(next.into_iter().flat_map(|it| &it.dependencies));
         }
     }
     None

@@ -6,6 +6,7 @@
 //! Each plan is stored in a field named by its number and is never overwritten; only the highest number counts. If two
 //! leaders build on the same plan, only one succeeds, and a late write has no effect.
 
+use super::dependency::ResumeWait;
 use super::lease::NodeLeases;
 use super::peers::PeerScope;
 use super::retained::RetainedReplica;
@@ -234,7 +235,7 @@ pub struct DesiredState {
     /// The services that run on a schedule. They have no replicas between their runs.
     pub jobs: SortedSet<String>,
     /// What each retained service waits for when the cluster starts it again; see `dependency`.
-    pub resume_after: SortedMap<String, Vec<Dependency>>,
+    pub resume_after: SortedMap<String, ResumeWait>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

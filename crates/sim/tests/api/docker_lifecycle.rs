@@ -199,6 +199,33 @@ fn compose_services_without_restart_outlive_their_node_and_a_power_cut_in_order(
 }
 
 #[test]
+fn time_without_a_quorum_does_not_count_as_waiting_for_a_dependency() {
+    let world = &mut cluster("sleep");
+    // Both start on the second node.
+    world.exec_ok(2, "cluster drain 1; cluster drain 3");
+    compose_up(world, "db", "app", "");
+    compose_up(world, "web", "app", "db:service_healthy:false");
+
+    // The database cannot start again with so little memory.
+    call(
+        world,
+        "POST /containers/db/update",
+        r#"{"Memory":4096}"#,
+        200,
+    );
+    (0..3).for_each(|node| world.crash(node));
+    (0..3).for_each(|node| world.restart(node));
+    world.run_for(Duration::from_secs(12));
+    assert_eq!(state_of(world, "web"), "restarting");
+
+    [0, 2].into_iter().for_each(|node| world.crash(node));
+    world.run_for(Duration::from_secs(120));
+    [0, 2].into_iter().for_each(|node| world.restart(node));
+    world.run_for(Duration::from_secs(12));
+    assert_eq!(state_of(world, "web"), "restarting");
+}
+
+#[test]
 fn a_failed_start_is_repeated_only_if_it_was_the_clusters_own() {
     let world = &mut cluster("sleep");
     let set_memory = |world: &mut World, bytes: u32| {

@@ -200,7 +200,8 @@ fn a_label_names_a_bounded_number_of_containers_of_its_own_project() {
         compose_container("a", "greedy", &"db:service_healthy:false,".repeat(1000)),
         compose_container("b", "web", "db,a-db"),
     ]);
-    let counts = ["a-db", "a-web", "a-greedy", "b-web"].map(|it| order.get(it).unwrap().len());
+    let counts =
+        ["a-db", "a-web", "a-greedy", "b-web"].map(|it| order.get(it).unwrap().dependencies.len());
     assert_eq!(counts, [0, 1, 32, 0]);
 }
 
@@ -248,7 +249,7 @@ fn only_the_clusters_own_start_waits_and_not_for_ever() {
 
         settle(&mut model);
         assert_eq!(awaited(&model, 0).as_deref(), Some("a-db"));
-        assert_eq!(awaited(&model, 120), None);
+        assert_eq!(awaited(&model, 600), None);
     }
 
     model.update_desired(|desired| desired.services.get_mut("a-db").unwrap().replicas = 0);
@@ -322,4 +323,23 @@ fn a_wait_passes_through_a_job_whatever_the_condition() {
     model.nodes[0].is_cut = true;
     settle(&mut model);
     assert_eq!(awaited_by(&model, "a-web", 0), Some("a-db"));
+}
+
+#[test]
+fn each_link_of_a_chain_has_its_own_time() {
+    let mut model = compose_project(&[("api", "db"), ("db", ""), ("web", "api")]);
+    for name in ["a-api", "a-db", "a-web"] {
+        start(&mut model, name);
+    }
+    settle(&mut model);
+
+    for node in &mut model.nodes {
+        node.state.gone.extend([1, 2]);
+    }
+
+    let awaited = |name: &str, waited_s: u64| awaited_by(&model, name, waited_s);
+    assert_eq!(awaited("a-api", 119), Some("a-db"));
+    assert_eq!(awaited("a-api", 120), None);
+    assert_eq!(awaited("a-web", 239), Some("a-api"));
+    assert_eq!(awaited("a-web", 240), None);
 }

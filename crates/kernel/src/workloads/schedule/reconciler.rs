@@ -241,6 +241,9 @@ impl Reconciler<'_> {
         container.history.is_resumable = retained.has_started();
         if action == RunAction::Run {
             self.start_if_due(name, &replica, retiring);
+        } else {
+            // Without a lease, the dependencies may be unable to start too, so the wait begins anew.
+            container.history.waiting_since = None;
         }
         Ok(())
     }

@@ -30,8 +30,8 @@ use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use rayos_cron::Job;
 use rayos_proxy::resources::BalancerResource;
 use rayos_service::ServiceSpec;
-use rayos_service::lifecycle::{Dependency, RestartPolicy};
-use rayos_workloads::dependency::{ComposeContainer, resume_order, start_order};
+use rayos_service::lifecycle::RestartPolicy;
+use rayos_workloads::dependency::{ComposeContainer, ResumeWait, resume_order, start_order};
 use rayos_workloads::run::RunRequest;
 use rayos_workloads::state::{
     Binding, DesiredState, NodeNumber, PlacementPolicy, PlacementStrategy, Service,
@@ -457,7 +457,7 @@ fn read_services(
             is_linux,
             request,
             template,
-            resume_after: Vec::new(),
+            resume_after: ResumeWait::default(),
         });
     }
 
@@ -497,7 +497,7 @@ pub(super) struct ConfiguredService {
     template: Option<ServiceTemplate>,
     /// The services that Compose's `depends_on` label names. They are not in `template`, because their names change
     /// whenever Compose replaces or scales them.
-    resume_after: Vec<Dependency>,
+    resume_after: ResumeWait,
 }
 
 impl Scheduler {
@@ -555,10 +555,8 @@ impl Scheduler {
                 }
                 if let Some(request) = service.request {
                     desired.retained.insert(service.name.clone(), request);
-                    let dependencies = service.resume_after.clone();
-                    desired
-                        .resume_after
-                        .insert(service.name.clone(), dependencies);
+                    let wait = service.resume_after.clone();
+                    desired.resume_after.insert(service.name.clone(), wait);
                 }
                 let replicas = service.replicas;
                 desired
