@@ -147,7 +147,8 @@ fn the_tpm_is_shut_down_before_poweroff() {
         let mut config = config(interface, &state);
         config.tpm.as_mut().unwrap().log_file = Some(diary.clone());
         let mut guest = Guest::boot_plain(&config).unwrap();
-        assert!(!diary::ends_with_a_shutdown(&diary).unwrap());
+        // The running node may be sending a command, and then the diary ends in the middle of it.
+        assert!(!diary::ends_with_a_shutdown(&diary).is_ok_and(|it| it));
         assert!(guest.try_run("poweroff").unwrap().0);
         guest.session.wait_for_exit(WITHIN).unwrap();
         assert!(diary::ends_with_a_shutdown(&diary).unwrap());
