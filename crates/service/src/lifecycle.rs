@@ -18,7 +18,7 @@ pub struct Lifecycle {
 }
 
 /// Whether a program is restarted after it has ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RestartPolicy {
     Never,
     /// Starts the program again only if it was running when its node failed, rebooted or was drained. This is the
@@ -26,8 +26,14 @@ pub enum RestartPolicy {
     OnNodeFailure,
     /// Restarts the program after a failure, at most this many times if a limit is given.
     OnFailure(Option<NonZeroU32>),
-    #[default]
     Always,
+}
+
+impl Default for RestartPolicy {
+    /// A server comes back after a crash, a reboot or a failover, and a program that exits with 0 is done.
+    fn default() -> Self {
+        Self::OnFailure(None)
+    }
 }
 
 impl RestartPolicy {

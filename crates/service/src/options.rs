@@ -119,7 +119,7 @@ const CHANGEABLE: Options = choices! { it, word;
         SIZE => it.resources.disk_bytes = parse_or_none(word)?;
     "--bandwidth SIZE" "limit its bytes per second",
         "bytes per second, such as 1M" => it.resources.network_bytes_per_s = parse_or_none(word)?;
-    "--restart POLICY" "when to run it again: no, always, unless-stopped, on-failure[:COUNT] or on-node-failure",
+    "--restart POLICY" "when to run it again: on-failure[:COUNT] (default), no, always, unless-stopped or on-node-failure",
         RestartPolicy::EXPECTED => it.lifecycle.restart = parse(word)?;
     "--log-size SIZE" "how much compressed output each node keeps; by default 100M",
         SIZE => it.resources.log_bytes = Some(parse(word)?);

@@ -85,7 +85,8 @@ fn amending_an_option_replaces_its_old_values() {
 
 #[test]
 fn only_what_differs_from_the_defaults_is_stored() {
-    let spec = parse("-p 8081:80 --memory 16384K --disk 0 --entrypoint= --restart always").unwrap();
+    let spec =
+        parse("-p 8081:80 --memory 16384K --disk 0 --entrypoint= --restart on-failure").unwrap();
     let expected = json!({
         "network": { "port": ["8081:80"] },
         "process": { "entrypoint": [] },
@@ -98,7 +99,7 @@ fn only_what_differs_from_the_defaults_is_stored() {
 fn docker_options_equal_their_native_spelling() {
     assert_eq!(
         parse("-d -e A=-d --env=B=2 -m 32m --cpus 0.29 --restart=unless-stopped -- -d --b=c"),
-        parse("--env A=-d --env B=\"2\" --memory 32M --cpu 29% -- -d --b=c")
+        parse("--env A=-d --env B=\"2\" --memory 32M --cpu 29% --restart always -- -d --b=c")
     );
     assert_eq!(
         parse("--health-interval 1m30s --health-cmd a --health-retries 2 --health-timeout 0s"),

@@ -4,7 +4,7 @@ use crate::programs;
 use rayos_base::prng::Prng;
 
 /// Container options for these programs.
-pub const CONTAINER_OPTIONS: &str = "--memory 1M";
+pub const CONTAINER_OPTIONS: &str = "--memory 1M --restart no";
 
 const FRAME: &str = r#"(module
   (import "wasi_snapshot_preview1" "proc_exit" (func $exit (param i32)))

@@ -173,8 +173,9 @@ fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
 fn defrag_joins_free_frames_and_the_policies_find_cold_pages() -> Result<()> {
     let mut node = boot(160, 2)?;
     // One command line starts both programs, so they grow side by side and their frames alternate.
-    let run =
-        |number| format!("containers run pages --name p{number} --memory 32M -- 28 {number} 0");
+    let run = |number| {
+        format!("containers run pages --name p{number} --memory 32M --restart no -- 28 {number} 0")
+    };
     let (is_ok, output) = node.guest.try_run(&[0, 1].map(run).join("; "))?;
     ensure!(is_ok, "{output}");
     expect_round(&mut node, 2, 1)?;

@@ -138,9 +138,11 @@ impl ContainerNode {
         Ok(())
     }
 
+    /// Runs a container. Unless `options` has a restart policy, a program that fails stays down, so the test sees it.
     pub fn run_container(&mut self, image: &str, name: &str, options: &str) -> anyhow::Result<()> {
-        self.guest
-            .run(&format!("containers run {image} --name {name} {options}"))?;
+        self.guest.run(&format!(
+            "containers run {image} --name {name} --restart no {options}"
+        ))?;
         ensure!(self.container_field(name, "engine")? == self.engine);
         Ok(())
     }

@@ -102,7 +102,8 @@ pub fn run(
 
 /// The shell command that runs the program.
 fn command_line(ports: &[u16], arguments: &[String]) -> anyhow::Result<String> {
-    let mut line = format!("containers run {NAME}");
+    // `containers logs -f` follows a container through its restarts, so it would never end for a program that fails.
+    let mut line = format!("containers run {NAME} --restart no");
     for port in ports {
         line += &format!(" --port {port}");
     }
@@ -160,7 +161,8 @@ mod tests {
     fn arguments_reach_the_program_as_they_were_typed() {
         let arguments = ["a b", "--port", "$x"].map(String::from);
         let line = command_line(&[8081, 8082], &arguments).unwrap();
-        let expected = "containers run app --port 8081 --port 8082 -- 'a b' '--port' '$x'";
+        let expected =
+            "containers run app --restart no --port 8081 --port 8082 -- 'a b' '--port' '$x'";
         assert_eq!(line, expected);
         assert!(command_line(&[], &["it's".to_string()]).is_err());
     }

@@ -326,7 +326,7 @@ impl AttackRig {
         let stored = program.and_then(|bytes| self.world.put_file(0, "actor.wasm", &bytes));
         invariant!(stored.is_ok(), "{stored:?}");
         let line = format!(
-            "containers run actor.wasm --name actor -m 128K --connect 10.77.0.3:9 {options}"
+            "containers run actor.wasm --name actor -m 128K --connect 10.77.0.3:9 --restart no {options}"
         );
         self.world.exec_ok(0, &line);
         self.began = self.world.now();

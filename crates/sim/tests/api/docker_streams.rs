@@ -32,7 +32,7 @@ fn cluster() -> World {
         .unwrap();
     world.exec_ok(
         HOST,
-        "containers create cat.wasm --interactive --stdin-once --memory 512K",
+        "containers create cat.wasm --interactive --stdin-once --memory 512K --restart no",
     );
     world.run_for(SECOND);
     world

@@ -155,8 +155,10 @@ fn only_an_attached_client_outlasts_the_end_of_its_input() {
     site.world
         .put_file(1, "cat.wasm", &wat::parse_str(CAT).unwrap())
         .unwrap();
-    site.world
-        .exec_ok(1, "containers create cat.wasm --interactive --stdin-once");
+    site.world.exec_ok(
+        1,
+        "containers create cat.wasm --interactive --stdin-once --restart no",
+    );
     site.world.exec_ok(1, "containers start cat");
     let certificate = site.issue("al");
     let attach = "POST /containers/cat/attach?stream=1&stdin=1&stdout=1";

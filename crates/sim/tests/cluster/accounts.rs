@@ -194,7 +194,7 @@ fn a_container_s_credential_is_limited_hidden_and_ends_with_it() {
         ("c", "store 6379", false),
     ] {
         lab.run(&format!(
-            "containers run dial.wasm --memory 512K --name {name} --bucket notes -- {target}"
+            "containers run dial.wasm --memory 512K --name {name} --bucket notes --restart no -- {target}"
         ));
         lab.wait_ms(300);
         let output = lab.run(&format!("containers logs {name}"));

@@ -280,7 +280,7 @@ fn exclusive_pinned_and_local_services_do_not_hold_it_up() {
         .put_file(0, "web.wasm", &programs::compile("web").unwrap())
         .unwrap();
     for line in [
-        "containers run web.wasm -m 256K --name once --port 8081",
+        "containers run web.wasm -m 256K --name once --port 8081 --restart no",
         "containers run web.wasm -m 256K --name local --port 8082 --restart always",
         "schedule run web.wasm -m 256K --name pinned --expose 80 --node 2",
         "schedule run web.wasm -m 256K --name single --expose 80 --exclusive",

@@ -98,7 +98,10 @@ fn a_shutdown_keeps_the_open_rows_of_services_volumes_and_routes() {
     world
         .put_file(0, "web.wasm", &programs::compile("web").unwrap())
         .unwrap();
-    world.exec_ok(0, "containers run web.wasm --name bound --port 8081");
+    world.exec_ok(
+        0,
+        "containers run web.wasm --name bound --port 8081 --restart no",
+    );
     world.exec_ok(0, "storage create data --size 1M");
     world.exec_ok(0, "mesh register web 127.0.0.1:8081");
     world.exec_ok(0, "mesh routes add all --path / --to web");
@@ -214,7 +217,7 @@ fn an_idle_node_writes_at_most_100_mib_in_a_whole_day() {
 
 fn node_with_ten_projects() -> World {
     let mut world = node_with_sleeper();
-    // The sleeper would restart every hour.
+    // The sleeper would exit after an hour.
     let sleeps_for_days = CRASH.replace("4000000000", "400000000000000");
     world
         .put_file(0, "b.wasm", &wat::parse_str(sleeps_for_days).unwrap())

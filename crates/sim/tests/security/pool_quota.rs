@@ -37,7 +37,8 @@ fn an_operator_leaves_space_in_the_pool_to_the_others() {
 
     let program = programs::compile("web").unwrap();
     lab.world.put_file(0, "apps/web.wasm", &program).unwrap();
-    let run = "containers run apps/web.wasm --name web -d --expose 80 --volume data:/data";
+    let run =
+        "containers run apps/web.wasm --name web -d --expose 80 --volume data:/data --restart no";
     greedy.run(lab, run).unwrap();
     lab.world
         .put_file(0, "apps/image", &vec![1; 512 << 10])

@@ -162,11 +162,11 @@ fn cut_with_containers(is_encrypted: bool) {
     }
 
     for command in [
-        "containers run web.wasm --name kept --port 8081 --restart always --memory 512K",
-        "containers run web:latest --name once --port 8082 --memory 512K",
+        "containers run web.wasm --name kept --port 8081 --memory 512K",
+        "containers run web:latest --name once --port 8082 --restart no --memory 512K",
         "containers run web --name stopped --port 8083 --restart always --memory 512K",
         "containers stop stopped",
-        "containers run hello.wasm --name done --restart on-failure --env A=1",
+        "containers run hello.wasm --name done --env A=1",
         "containers run count.wasm --volume data:/data --memory 512K",
         "rm web.wasm",
     ] {
@@ -193,7 +193,7 @@ fn cut_with_containers(is_encrypted: bool) {
     let page = later.ask("net fetch http://127.0.0.1:8081/").to_string();
     assert!(page.contains("hello"), "{page}");
     let options = column(&later.ask("containers show done"), "value");
-    assert_eq!(options, ["done", "A=1", "on-failure"]);
+    assert_eq!(options, ["done", "A=1"]);
     let counted = later.ask("containers exec count");
     assert_eq!(lines(&counted).collect::<Vec<_>>(), ["2"]);
 

@@ -115,7 +115,10 @@ fn a_snapshot_is_taken_with_a_note_when_the_sync_times_out() {
     world.exec_ok(0, &format!("containers run sleep.wasm {options}"));
     world.run_for(SECOND);
     world.exec_ok(0, "storage qos fs.data --iops 1 --bandwidth 4K");
-    world.exec_ok(0, &format!("containers run hoard.wasm {options}"));
+    world.exec_ok(
+        0,
+        &format!("containers run hoard.wasm {options} --restart no"),
+    );
     world.run_for(SECOND);
 
     let began = world.now();

@@ -65,7 +65,7 @@ fn an_attached_client_loses_nothing_and_delays_neither_kill_nor_removal() {
     let program = wat::parse_str(CAT).unwrap();
     node.0.put_file(0, "cat.wasm", &program).unwrap();
     node.expect(
-        "containers create cat.wasm -m 512K --interactive --stdin-once",
+        "containers create cat.wasm -m 512K --interactive --stdin-once --restart no",
         "created",
     );
     let input = Vec::from_iter((0..400_000_u32).map(|it| (it % 251) as u8));
@@ -89,7 +89,7 @@ fn the_terminal_of_a_program_edits_lines_and_ends_it() {
     let program = wat::parse_str(CAT).unwrap();
     node.0.put_file(0, "cat.wasm", &program).unwrap();
     node.expect(
-        "containers create cat.wasm -m 512K --interactive --tty",
+        "containers create cat.wasm -m 512K --interactive --tty --restart no",
         "created",
     );
     for (keys, shown, code) in [

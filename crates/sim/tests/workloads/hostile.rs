@@ -22,7 +22,10 @@ impl Node {
         world.run_for(Duration::from_secs(1));
         let web = programs::compile("web").unwrap();
         world.put_file(0, "web.wasm", &web).unwrap();
-        world.exec_ok(0, "containers run web.wasm --port 8081 --memory 1M");
+        world.exec_ok(
+            0,
+            "containers run web.wasm --port 8081 --memory 1M --restart no",
+        );
         Self(world)
     }
 

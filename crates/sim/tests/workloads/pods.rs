@@ -58,10 +58,13 @@ impl Node {
 fn a_pod_has_its_own_rights_and_the_next_one_inherits_none() {
     let mut node = Node::new("", None);
     for (line, part) in [
-        ("containers run web --pod shop -p 8081 -m 128K", "started"),
+        (
+            "containers run web --pod shop -p 8081 -m 128K --restart no",
+            "started",
+        ),
         ("containers run web --name other -p 8082 -m 128K", "started"),
         (
-            "containers run count --pod shop -v data:/data -m 128K",
+            "containers run count --pod shop -v data:/data -m 128K --restart no",
             "started",
         ),
         (

@@ -179,6 +179,22 @@ fn a_file_replaces_only_what_it_changes() {
 }
 
 #[test]
+fn the_commands_and_the_file_have_one_default_for_restart() {
+    let mut world = single();
+    pull(&mut world, 0, "sleep");
+    let service = "[service.file]\nimage = 'sleep'\nresources.memory = '128K'\n";
+    apply(&mut world, &(image("sleep") + service));
+    wait_for(&mut world, 0, "schedule", "running");
+    world.exec_ok(0, "schedule run sleep --name placed -m 128K");
+    world.exec_ok(0, "containers run sleep --name own -m 128K");
+
+    for name in ["file-1", "placed-2", "own"] {
+        let line = format!("containers show {name}");
+        wait_for(&mut world, 0, &line, "restart on-failure restarts");
+    }
+}
+
+#[test]
 fn errors_in_a_file_name_their_line() {
     let mut world = single();
     for (tables, error) in [

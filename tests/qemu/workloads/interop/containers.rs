@@ -58,7 +58,7 @@ fn a_compiled_program_that_fails_harms_nobody() -> anyhow::Result<()> {
     // An endless program runs alongside the others.
     guest.run("containers run spin.native")?;
     for (name, end) in ENDS {
-        guest.run(&format!("containers run {name}.native"))?;
+        guest.run(&format!("containers run {name}.native --restart no"))?;
         let ended = poll::until(&format!("the end of {name}"), WITHIN, || {
             let ending = column(&mut guest, name, "exit_reason")?;
             Ok((!ending.is_empty()).then_some(ending))

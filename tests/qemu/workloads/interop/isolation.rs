@@ -146,7 +146,7 @@ fn check_neighbour(node: &ContainerNode) -> anyhow::Result<()> {
 
 /// Returns why the program was refused or has ended.
 fn run_to_end(node: &mut ContainerNode, name: &str, is_endless: bool) -> anyhow::Result<String> {
-    let line = format!("containers run {name} --memory 4M --key-prefix {name}:");
+    let line = format!("containers run {name} --memory 4M --key-prefix {name}: --restart no");
     if let (false, why) = node.guest.try_run(&line)? {
         return Ok(why);
     }

@@ -474,7 +474,7 @@ fn a_container_is_ready_when_it_listens_and_status_shows_its_failures() -> Resul
 #[ignore = "it needs thousands of pauses"]
 fn a_busy_container_survives_pauses_of_the_emulator() -> Result<()> {
     let mut site = RegistrySite::boot(1, 512)?;
-    site.run("containers run busybox:1 -- yes")?;
+    site.run("containers run busybox:1 --restart no -- yes")?;
     for _ in 0..2000 {
         let qmp = site
             .nodes
@@ -508,7 +508,7 @@ fn a_project_and_its_client_outlive_the_node_of_its_database() -> Result<()> {
     site.wait_for_web_services()?;
     let victim = site.database_node()?;
     site.nodes.at = victim % 3 + 1;
-    site.run("containers run postgres:1 --name writer --memory 128M --secret writer --connect shop-db:5432 -- sh /run/secrets/writer")?;
+    site.run("containers run postgres:1 --name writer --memory 128M --restart no --secret writer --connect shop-db:5432 -- sh /run/secrets/writer")?;
     site.wait_for_rows(10)?;
     site.nodes.cluster.crash(victim)?;
     // The answer for one more row may have been on its way.
@@ -532,7 +532,7 @@ fn a_volume_grows_under_postgresql_and_a_deleted_file_leaves_all_pools() -> Resu
         "schedule run postgres:1 --name shop-db -d --env POSTGRES_PASSWORD=sesame --expose 5432 --volume db:{DATA} --disk 1G"
     ))?;
     site.nodes.at = site.database_node()?;
-    site.run("containers run postgres:1 --name writer --memory 128M --secret writer --connect shop-db:5432 -- sh /run/secrets/writer")?;
+    site.run("containers run postgres:1 --name writer --memory 128M --restart no --secret writer --connect shop-db:5432 -- sh /run/secrets/writer")?;
     site.wait_for_rows(3)?;
     let rows = site.nodes.query_rows("containers list | match shop-db")?;
     let name = rows[0]["name"].as_str().context("no name")?;

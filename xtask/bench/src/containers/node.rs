@@ -196,7 +196,7 @@ impl Node {
         let command = match runtime {
             Runtime::RayOs => {
                 // `exec` waits for the output, but requires an existing container.
-                self.execute("containers run coremark -- 0 0 0x66 1")?;
+                self.execute("containers run coremark --restart no -- 0 0 0x66 1")?;
                 self.ensure_compiled()?;
                 "containers exec coremark --"
             }

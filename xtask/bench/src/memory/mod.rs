@@ -116,7 +116,7 @@ fn start(guest: &mut Guest) -> anyhow::Result<()> {
     guest.resume()?;
     run_each(
         guest,
-        "containers run pages --name p# --memory 104M -- 100 # 0",
+        "containers run pages --name p# --memory 104M --restart no -- 100 # 0",
         "pages 100 # 0 >/p# &",
     )?;
     let begun = Instant::now();

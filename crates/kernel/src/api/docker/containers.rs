@@ -136,7 +136,7 @@ impl NewContainer {
         record.labels = merged_labels(body, &image.config)?;
         record.check()?;
 
-        let mut settings = ContainerSettings::new(&image.name, RestartPolicy::Never);
+        let mut settings = ContainerSettings::new(&image.name);
         settings.digest = image.digest;
         settings.spec = config.spec;
         // The cluster looks like one Docker host, and that host has not stopped when one of its nodes fails.

@@ -338,7 +338,7 @@ fn dropped_options(old: Option<&ServiceTemplate>, new: &ServiceTemplate) -> Stri
     dropped.dedup();
     dropped.retain(|option| kept.iter().all(|it| it.0 != *option));
 
-    // These options also leave the list when the user sets them to their defaults, as in `--restart always`.
+    // These options also leave the list when the user sets them to their defaults, as in `--restart on-failure`.
     dropped.retain(|option| *option != "--restart" && !is_placement_option(option));
     let phrases = dropped.iter().map(|option| format!(", without {option}"));
     phrases.collect()

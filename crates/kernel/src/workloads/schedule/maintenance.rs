@@ -31,7 +31,7 @@ pub(crate) fn ready_counts(cx: &KernelContext) -> ReadyCounts {
             }
         }
     }
-    // Skip this node's own containers without a restart policy, because they stay stopped after any reboot.
+    // Skip this node's own containers with `--restart no`, because they stay stopped after any reboot.
     for container in cx.get::<Containers>().table.listed() {
         let settings = &container.settings;
         if !settings.is_scheduled() && settings.spec.lifecycle.restart == RestartPolicy::Never {

@@ -152,7 +152,7 @@ fn status_names_a_service_that_logs_faster_than_can_be_stored() {
     world.put_file(0, "flood.wasm", &program).unwrap();
     world.exec_ok(
         0,
-        "schedule run flood.wasm -d --name flood --replicas 7 --node 1 --memory 128K",
+        "schedule run flood.wasm -d --name flood --replicas 7 --node 1 --memory 128K --restart always",
     );
     let is_reported = (0..20).any(|_| {
         world.run_for(Duration::from_millis(250));

@@ -245,7 +245,7 @@ fn a_program_that_only_claims_to_be_prepared_harms_nothing_else() {
         "(if (global.get $state) (then (drop (memory.grow (i32.const 1))) unreachable))",
     ] {
         let program = wat::parse_str(pulse.replace(returns, lie)).unwrap();
-        let mut world = cluster_with(&Segment::new(0), &program, "");
+        let mut world = cluster_with(&Segment::new(0), &program, "--restart always");
         let answer = world.exec(2, "schedule migrate one 2").text;
         assert!(answer.contains("the container has stopped"), "{answer}");
         world.run_for(Duration::from_secs(3));

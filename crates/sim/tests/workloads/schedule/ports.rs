@@ -191,7 +191,7 @@ fn a_lock_down_admits_peers_that_start_during_it() {
     let mut site = Site::new(3);
     site.deploy("greeter.wasm --name shop-db --project shop --expose 80 --expose 25 --node 1");
     site.world.exec_ok(0, "threat respond lock-down node");
-    let line = "schedule run dial.wasm --name shop-app --project shop -m 128K --node 2 -- db 25";
+    let line = "schedule run dial.wasm --name shop-app --project shop -m 128K --node 2 --restart always -- db 25";
     site.world.exec_ok(0, line);
     site.wait(6000);
     assert_contains(&site.world.exec_ok(0, "schedule logs shop-app"), "welcome");
@@ -227,8 +227,7 @@ fn only_peers_reach_a_port_that_is_not_published() {
         site.deploy(&format!(
             "greeter.wasm --name shop-db --project shop --expose 80 --expose 25 --node {node_count}"
         ));
-        let line =
-            "schedule run dial.wasm --name shop-app --project shop -m 128K --node 1 -- db 25";
+        let line = "schedule run dial.wasm --name shop-app --project shop -m 128K --node 1 --restart always -- db 25";
         site.world.exec_ok(0, line);
         site.wait(4000);
         assert_contains(&site.world.exec_ok(0, "schedule logs shop-app"), "welcome");

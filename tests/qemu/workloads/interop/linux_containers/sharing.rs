@@ -37,7 +37,7 @@ const TICKS: &str = "containers exec both sh -c 'cp /data/inner/ticks /tmp; slee
 
 fn run_line(name: &str, options: &str, command: &str) -> String {
     format!(
-        "containers run busybox:1 --name {name} -u root --init --disk 64M {options} -- {command}"
+        "containers run busybox:1 --name {name} -u root --init --disk 64M --restart no {options} -- {command}"
     )
 }
 

@@ -142,8 +142,7 @@ pub(crate) fn translate(
             project_name: &name,
             errors: &mut errors,
             secrets: &mut secrets,
-            // With Docker's default, `no`, a server would not come back after a reboot.
-            settings: ContainerSettings::new("", RestartPolicy::OnFailure(None)),
+            settings: ContainerSettings::new(""),
             lines: SortedMap::new(),
             replicas: None,
             anonymous_mounts: Vec::new(),

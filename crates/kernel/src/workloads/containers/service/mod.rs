@@ -452,7 +452,7 @@ impl ServiceDefinition {
     ) -> Result<Self, Failure> {
         let mut replicas = None;
         take_options(&mut line, REPLICAS_OPTION, &mut replicas)?;
-        let mut settings = ContainerSettings::new(image, RestartPolicy::Always);
+        let mut settings = ContainerSettings::new(image);
         settings.apply(line, OptionSet::Scheduled)?;
 
         let mut definition = Self::new(binding, settings)?;
@@ -817,7 +817,7 @@ mod tests {
 
     #[test]
     fn a_template_survives_the_configuration() {
-        let mut example = ContainerSettings::new("a:1", RestartPolicy::Always);
+        let mut example = ContainerSettings::new("a:1");
         example.spec = ServiceSpec::example();
         let machine = ["kernel=k", "mem=64", "mac=020000000009", "--priority", "2"];
 

@@ -63,19 +63,17 @@ pub struct ContainerSettings {
 }
 
 impl ContainerSettings {
-    pub fn new(image: &str, restart: RestartPolicy) -> Self {
-        let mut settings = Self {
+    pub fn new(image: &str) -> Self {
+        Self {
             name: name_of(image),
             image: image.into(),
             ..Self::default()
-        };
-        settings.spec.lifecycle.restart = restart;
-        settings
+        }
     }
 
     /// Parses and validates the options of `containers run`.
     pub fn parse(image: &str, words: &[&str]) -> Result<Self, Failure> {
-        let mut settings = Self::new(image, RestartPolicy::Never);
+        let mut settings = Self::new(image);
         settings.apply(CommandLine::split(words), OptionSet::Bound)?;
         settings.spec.validate()?;
         Ok(settings)
