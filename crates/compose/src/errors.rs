@@ -34,6 +34,10 @@ impl ComposeErrors {
         result.map_err(|why| self.add(line, why)).ok()
     }
 
+    pub fn has_line(&self, line: usize) -> bool {
+        self.by_line.iter().any(|(known, _)| *known == line)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.by_line.is_empty()
     }

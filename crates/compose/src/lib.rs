@@ -28,6 +28,7 @@ mod errors;
 mod interpolate;
 pub mod model;
 mod mounts;
+mod plain;
 mod ports;
 mod project;
 mod reader;
@@ -42,9 +43,7 @@ pub use mounts::project_path;
 pub use project::load;
 pub use reader::{ComposeInput, NeededFiles};
 pub use scalars::{
-    duration as parse_duration, join_path, join_words, quote_word, size as parse_size,
-    words as split_words,
+    boolean as parse_boolean, duration as parse_duration, join_path, join_words, quote_word,
+    size as parse_size, words as split_words,
 };
-pub use support::{
-    LOG_KEYS, check_support, is_default, is_supported_security_option, log_bytes, remedy,
-};
+pub use support::{check_support, is_default, is_supported_security_option, log_bytes, remedy};

@@ -47,6 +47,9 @@ pub struct Declaration {
     pub file: Option<String>,
     /// From `content`, `environment` or, if a service uses it, `file`.
     pub content: Option<Vec<u8>>,
+    pub labels: ByName<Option<String>>,
+    /// The keys of each entry of a network's `ipam.config`.
+    pub address_pools: Vec<OtherKeys>,
     pub other: OtherKeys,
 }
 
@@ -91,6 +94,7 @@ pub struct Service {
     pub shm_size: Option<Located<u64>>,
     pub ulimits: ByName<Ulimit>,
     pub sysctls: ByName<String>,
+    /// Includes the labels of `label_file`.
     pub labels: ByName<Option<String>>,
     pub cap_add: Vec<Located<String>>,
     pub cap_drop: Vec<Located<String>>,
@@ -104,27 +108,16 @@ pub struct Service {
     pub other: OtherKeys,
     /// `SERVICE[:ALIAS]`
     pub links: Vec<Located<String>>,
+    /// `CONTAINER[:ALIAS]`
+    pub external_links: Vec<Located<String>>,
+    /// `SERVICE[:MODE]` or `container:CONTAINER[:MODE]`
+    pub volumes_from: Vec<Located<String>>,
 }
 
 impl Service {
     /// The service whose network namespace it joins.
     pub fn network_owner(&self) -> Option<&str> {
         self.network_mode.as_ref()?.value.strip_prefix("service:")
-    }
-
-    pub fn has_no_network(&self) -> bool {
-        self.network_mode
-            .as_ref()
-            .is_some_and(|it| it.value == "none")
-    }
-
-    /// Whether none of its own networks leads outside.
-    pub fn is_internal(&self, declared: &ByName<Declaration>) -> bool {
-        if self.networks.is_empty() {
-            return self.has_no_network();
-        }
-        let is_internal = |name: &String| declared.get(name).is_some_and(|it| it.value.is_internal);
-        self.networks.keys().all(is_internal)
     }
 }
 
@@ -180,18 +173,27 @@ pub struct FileMount {
     pub source: String,
     /// An absolute path.
     pub target: String,
+    /// The mode and the owner count only for a secret or a config without `file`.
+    pub mode: Option<u32>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
 }
 
 #[derive(PartialEq, Eq, Debug, Default)]
 pub struct NetworkAttachment {
     pub aliases: Vec<String>,
     pub addresses: Vec<IpAddr>,
+    pub driver_opts: BTreeMap<String, String>,
+    /// The network with the highest priority is the container's first.
+    pub priority: i64,
 }
 
 #[derive(PartialEq, Eq, Debug, Default)]
 pub struct DependsOn {
     pub condition: StartCondition,
     pub is_optional: bool,
+    /// The key `restart`: whether Docker's client restarts the service together with this dependency.
+    pub restarts: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

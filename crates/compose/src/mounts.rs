@@ -8,17 +8,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_yaml::YamlNode;
 
-/// The defaults, and the options for SELinux and macOS.
-const NEUTRAL_OPTIONS: [&str; 8] = [
-    "",
-    "rw",
-    "rprivate",
-    "z",
-    "Z",
-    "cached",
-    "delegated",
-    "consistent",
-];
+/// The defaults, the options for SELinux and macOS, and the kinds of propagation.
+const NEUTRAL_OPTIONS: &str =
+    "rw z Z cached delegated consistent private rprivate shared rshared slave rslave";
 
 /// Returns where the source of a bind mount is in the project's directory.
 pub fn project_path(source: &str) -> String {
@@ -66,8 +58,9 @@ impl Reader<'_> {
         let mut options = options.split(',');
         let is_read_only = options.clone().any(|it| it == "ro");
         let is_nocopy = options.clone().any(|it| it == "nocopy");
+        let is_neutral = |option: &str| NEUTRAL_OPTIONS.split(' ').any(|it| it == option);
         if let Some(option) =
-            options.find(|it| !matches!(*it, "ro" | "nocopy") && !NEUTRAL_OPTIONS.contains(it))
+            options.find(|it| !matches!(*it, "" | "ro" | "nocopy") && !is_neutral(it))
         {
             other.insert(format!("volumes.{option}"), self.at(node.line, Vec::new()));
         }
@@ -157,7 +150,6 @@ impl Reader<'_> {
     fn file_mount(&mut self, node: &YamlNode, directory: &str) -> Option<FileMount> {
         let mut source = node;
         if is_mapping(node) {
-            // Docker ignores the owner and mode of a file, too.
             self.allow_keys(node, &["source", "target", "uid", "gid", "mode"]);
             source = self.required(node, "source")?;
         }
@@ -165,6 +157,23 @@ impl Reader<'_> {
         Some(FileMount {
             source: self.text(source)?,
             target: join_path(directory, &target),
+            mode: node.get("mode").and_then(|it| self.secret_mode(it)),
+            uid: node
+                .get("uid")
+                .and_then(|it| self.parse(it, scalars::number)),
+            gid: node
+                .get("gid")
+                .and_then(|it| self.parse(it, scalars::number)),
+        })
+    }
+
+    /// Reads the mode of a secret or a config. In quotes, the mode is octal even without a leading zero.
+    fn secret_mode(&mut self, node: &YamlNode) -> Option<u32> {
+        if node.is_plain {
+            return self.parse(node, scalars::file_mode);
+        }
+        self.parse(node, |it| {
+            scalars::file_mode(&format!("0{}", it.trim_start_matches("0o")))
         })
     }
 }

@@ -2,7 +2,10 @@
 
 use crate::errors::ComposeErrors;
 use crate::interpolate::Variables;
-use crate::model::{ByName, DEFAULT_NETWORK, Declaration, FileMount, Located, Project, Service};
+use crate::model::{
+    ByName, DEFAULT_NETWORK, Declaration, DependsOn, FileMount, Located, OtherKeys, Project,
+    Service,
+};
 use crate::reader::{ComposeInput, EnvFile, NeededFiles, Reader, is_mapping};
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
@@ -147,6 +150,8 @@ impl Reader<'_> {
                 }
                 (_, "external") => declared.is_external = self.flag(node),
                 ("networks", "internal") => declared.is_internal = self.flag(node),
+                (_, "labels") => declared.labels.extend(self.pairs(node, &['='])),
+                ("networks", "ipam") => self.read_ipam(node, &mut declared),
                 ("secrets" | "configs", "file") => declared.file = self.path(node),
                 ("secrets" | "configs", "environment") => {
                     declared.content = self.variable_named_by(node).map(Vec::from)
@@ -161,6 +166,22 @@ impl Reader<'_> {
         declared
     }
 
+    fn read_ipam(&mut self, node: &YamlNode, network: &mut Declaration) {
+        for field in self.fields(node) {
+            if &*field.key != "config" {
+                self.keep("ipam.", field, &mut network.other);
+                continue;
+            }
+            for item in self.items(&field.node) {
+                let mut pool = OtherKeys::new();
+                for entry in self.fields(item) {
+                    self.keep("", entry, &mut pool);
+                }
+                network.address_pools.push(pool);
+            }
+        }
+    }
+
     fn variable_named_by(&mut self, node: &YamlNode) -> Option<String> {
         let name = self.text(node)?;
         let result = self.interpolator.lookup(&name, &Variables::new());
@@ -169,14 +190,28 @@ impl Reader<'_> {
     }
 
     fn resolve_dependencies(&mut self, service: &mut Service, active: &BTreeSet<String>) {
-        let linked = service
-            .links
+        // Whatever uses the name, the network or the volumes of another service depends on that service.
+        let links = service.links.iter().map(|it| (it.line, &*it.value, true));
+        let owner = service.network_mode.as_ref().zip(service.network_owner());
+        let owner = owner.map(|(mode, name)| (mode.line, name, true));
+        let sources = service
+            .volumes_from
             .iter()
-            .filter_map(|it| it.value.split(':').next());
-        for name in Vec::from_iter(linked.chain(service.network_owner()).map(String::from)) {
-            let implied = self.at(service.line, Default::default());
-            service.depends_on.entry(name).or_insert(implied);
+            .filter(|it| !it.value.starts_with("container:"));
+        let sources = sources.map(|it| (it.line, &*it.value, false));
+        let mut implied = Vec::new();
+        for (line, text, restarts) in links.chain(owner).chain(sources) {
+            let name = text.split(':').next().unwrap_or_default();
+            let value = DependsOn {
+                restarts,
+                ..DependsOn::default()
+            };
+            implied.push((String::from(name), Located { line, value }));
         }
+        for (name, dependency) in implied {
+            service.depends_on.entry(name).or_insert(dependency);
+        }
+
         for (name, dependency) in service
             .depends_on
             .extract_if(.., |name, _| !active.contains(name))
@@ -211,7 +246,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Reads the files of the secrets or configs that a service uses. Unlike with Docker, an undeclared one is external.
+    /// Reads the files of the secrets or configs that a service uses.
     fn resolve_files(
         &mut self,
         kind: &str,
@@ -229,7 +264,9 @@ impl Reader<'_> {
                 Some(path) => value.content = self.file(*line, path, true).map(Vec::from),
                 None => self.fail(
                     *line,
-                    format_args!("the {kind} has no value; give it a file, or external: true"),
+                    format_args!(
+                        "the {kind} has no value; give it a file, or a variable in environment"
+                    ),
                 ),
             }
         }

@@ -4,6 +4,7 @@ use crate::dotenv;
 use crate::errors::ComposeErrors;
 use crate::interpolate::{Interpolator, Variables};
 use crate::model::{Located, OtherKeys};
+use crate::plain;
 use crate::scalars::{self, Parsed};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -108,6 +109,16 @@ impl<'a> Reader<'a> {
         self.check(node.line, result)
     }
 
+    /// Like `text`, for a key whose value may also be a number or a boolean.
+    pub(crate) fn value(&mut self, node: &YamlNode) -> Option<String> {
+        let text = self.text(node)?;
+        match &node.value {
+            // The type depends on the text in the file, so the value of a variable stays as it is.
+            YamlValue::Scalar(written) if node.is_plain => plain::respell(written).or(Some(text)),
+            _ => Some(text),
+        }
+    }
+
     /// An empty string counts as unset.
     pub(crate) fn string(&mut self, node: &YamlNode) -> Option<Located<String>> {
         let text = self.text(node).filter(|it| !it.is_empty())?;
@@ -115,7 +126,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn parse<T>(&mut self, node: &YamlNode, parse: fn(&str) -> Parsed<T>) -> Option<T> {
-        let text = self.text(node)?;
+        let text = self.value(node)?;
         self.check(node.line, parse(&text))
     }
 
@@ -216,7 +227,11 @@ impl<'a> Reader<'a> {
         let mut pairs = Vec::new();
         if is_mapping(node) {
             for YamlEntry { key, line, node } in self.entries(node) {
-                let value = if is_null(node) { None } else { self.text(node) };
+                let value = if is_null(node) {
+                    None
+                } else {
+                    self.value(node)
+                };
                 pairs.push((String::from(&**key), self.at(*line, value)));
             }
             return pairs;
@@ -248,7 +263,7 @@ impl<'a> Reader<'a> {
                     self.keep(&inner_prefix, inner, other);
                 }
             } else {
-                values.extend(self.text(item));
+                values.extend(self.value(item));
             }
         }
         if values.iter().any(|it| !it.is_empty()) {

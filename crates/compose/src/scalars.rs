@@ -8,7 +8,7 @@ use core::time::Duration;
 
 pub(crate) type Parsed<T> = Result<T, &'static str>;
 
-pub(crate) fn boolean(text: &str) -> Parsed<bool> {
+pub fn boolean(text: &str) -> Parsed<bool> {
     match &*text.to_ascii_lowercase() {
         "true" | "yes" | "y" | "on" => Ok(true),
         "false" | "no" | "n" | "off" => Ok(false),

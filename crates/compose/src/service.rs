@@ -23,6 +23,7 @@ const EXTENDED_FILES_MAX: usize = 4;
 pub(crate) struct ServiceDraft {
     pub service: Service,
     env_files: Vec<EnvFile>,
+    label_files: Vec<EnvFile>,
     environment: ByName<Option<String>>,
 }
 
@@ -54,6 +55,19 @@ impl Reader<'_> {
                 Some(value) => service.environment.insert(name, Located { line, value }),
                 None => service.environment.remove(&name),
             };
+        }
+
+        let mut labels = Variables::new();
+        for file in &draft.label_files {
+            self.read_env_file(file, &mut labels);
+        }
+        let line = draft.label_files.first().map_or(service.line, |it| it.line);
+        for (name, text) in labels {
+            let value = Some(text);
+            service
+                .labels
+                .entry(name)
+                .or_insert(Located { line, value });
         }
         service
     }
@@ -144,6 +158,8 @@ impl Reader<'_> {
             "pull_policy" => service.pull_policy = self.string(node),
             "build" => service.build = Some(self.at(entry.line, ()).line),
             "links" => self.read_set(node, &mut service.links),
+            "external_links" => self.read_set(node, &mut service.external_links),
+            "volumes_from" => self.read_set(node, &mut service.volumes_from),
             "profiles" => self.read_set(node, &mut service.profiles),
             "command" => service.command = self.command(node),
             "entrypoint" => service.entrypoint = self.command(node),
@@ -151,6 +167,11 @@ impl Reader<'_> {
             "env_file" => {
                 for item in self.items(node) {
                     draft.env_files.extend(self.env_file(item));
+                }
+            }
+            "label_file" => {
+                for item in self.items(node) {
+                    draft.label_files.extend(self.env_file(item));
                 }
             }
             "user" => service.user = self.string(node),
@@ -315,8 +336,7 @@ impl Reader<'_> {
                 dependency.condition = self.parse(&entry.node, condition).unwrap_or_default()
             }
             "required" => dependency.is_optional = !self.flag(&entry.node),
-            // It concerns only the commands of Docker's client.
-            "restart" => {}
+            "restart" => dependency.restarts = self.flag(&entry.node),
             _ => self.unknown(entry),
         }
     }
@@ -324,13 +344,25 @@ impl Reader<'_> {
     fn read_attachment_key(&mut self, entry: &YamlEntry, attachment: &mut NetworkAttachment) {
         match &*entry.key {
             "aliases" => attachment.aliases.extend(self.texts(&entry.node)),
-            "ipv4_address" | "ipv6_address" => {
-                let address = self.parse(&entry.node, |it| {
-                    it.parse::<core::net::IpAddr>()
-                        .or(Err("expected an IP address"))
-                });
-                attachment.addresses.extend(address);
+            "ipv4_address" | "ipv6_address" | "link_local_ips" => {
+                for item in self.items(&entry.node) {
+                    let address = self.parse(item, |it| {
+                        it.parse::<core::net::IpAddr>()
+                            .or(Err("expected an IP address"))
+                    });
+                    attachment.addresses.extend(address);
+                }
             }
+            "driver_opts" => {
+                for (name, option) in self.assignments(&entry.node, &['=']) {
+                    attachment.driver_opts.insert(name, option.value);
+                }
+            }
+            "priority" => {
+                attachment.priority = self.parse(&entry.node, scalars::number).unwrap_or_default()
+            }
+            // A container has one route to the outside, whatever its networks are.
+            "gw_priority" => {}
             _ => self.unknown(entry),
         }
     }

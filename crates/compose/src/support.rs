@@ -1,34 +1,79 @@
 //! What RayOS cannot honour, and what to do instead.
 
 use crate::errors::ComposeErrors;
-use crate::model::{Located, Mount, MountSource, OtherKeys, Project, Service};
+use crate::model::{
+    ByName, Declaration, FileMount, HealthTest, Located, Mount, MountSource, OtherKeys, Project,
+    Service,
+};
 use crate::scalars;
+use alloc::format;
 use alloc::string::String;
 
 /// Keys that describe a service, or concern only Docker's own tools.
 const DESCRIPTIVE_KEYS: &[&str] = &[
     "annotations",
     "attach",
+    "deploy.endpoint_mode",
     "deploy.labels",
-    "deploy.restart_policy.delay",
-    "deploy.restart_policy.window",
+    "deploy.rollback_config",
+    "deploy.update_config.max_failure_ratio",
+    "deploy.update_config.monitor",
+    "deploy.update_config.parallelism",
     // Docker Compose ignores it too.
     "deploy.resources.reservations.cpus",
     "develop",
-    "label_file",
-    "logging",
     // There is no swap.
     "mem_swappiness",
     "memswap_limit",
     "volumes.bind.create_host_path",
+    "volumes.bind.propagation",
     "volumes.bind.selinux",
 ];
 
-/// The keys of `logging` that have an effect, in the order of the parameters of `log_bytes`.
-pub const LOG_KEYS: [&str; 3] = [
+/// The keys that have an effect, although `Service` has no field for them.
+const EFFECTIVE_KEYS: &[&str] = &[
+    "blkio_config.weight",
+    "cpu_period",
+    "cpu_quota",
+    "cpu_shares",
+    "cpuset",
+    "cron",
+    "deploy.placement.constraints",
+    "deploy.placement.max_replicas_per_node",
+    "deploy.replicas",
+    "deploy.restart_policy.condition",
+    "deploy.restart_policy.delay",
+    "deploy.restart_policy.max_attempts",
+    "deploy.restart_policy.window",
+    "deploy.update_config.delay",
+    "deploy.update_config.failure_action",
+    "deploy.update_config.order",
     "logging.driver",
-    "logging.options.max-size",
-    "logging.options.max-file",
+    "logging.options",
+    "oom_score_adj",
+    "scale",
+];
+
+/// Keys that are not in the specification, but name a feature of RayOS. Each has the way to ask for that feature.
+const MISPLACED_KEYS: &[(&str, &str)] = &[
+    ("bandwidth", "the label rayos.bandwidth"),
+    ("buckets", "the label rayos.bucket"),
+    ("connect", "the label rayos.connect"),
+    ("deploy.exclusive", "deploy.update_config.order: stop-first"),
+    ("deploy.gpus", "the label rayos.gpus"),
+    ("deploy.group", "the label rayos.group"),
+    ("deploy.node", "the label rayos.node"),
+    ("deploy.placement", "the label rayos.placement"),
+    ("deploy.priority", "the label rayos.priority"),
+    ("disk_limit", "the label rayos.disk"),
+    ("handler", "the label rayos.handler"),
+    ("http_port", "the label rayos.http-port"),
+    ("key_prefixes", "the label rayos.key-prefix"),
+    ("livenessProbe", "the label rayos.liveness"),
+    ("pod", "network_mode: service:NAME"),
+    ("readinessProbe", "the label rayos.readiness"),
+    ("startupProbe", "the label rayos.startup"),
+    ("tenant", "the label rayos.tenant"),
 ];
 
 /// Keys with a value that asks for what RayOS does anyway.
@@ -37,6 +82,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("deploy.mode", "replicated"),
     ("ipc", "private"),
     ("isolation", "default"),
+    ("oom_kill_disable", "false"),
     ("platform", "linux"),
     ("platform", "linux/amd64"),
     ("platform", "linux/x86_64"),
@@ -121,15 +167,10 @@ const UNSUPPORTED_KEYS: &[(&[&str], &str)] = &[
         &["dns", "dns_opt", "dns_search", "domainname"],
         "remove it, because the node resolves names",
     ),
-    (&["external_links"], "use connect"),
-    (&["volumes_from"], "name the volumes"),
     (&["deploy.mode"], "use deploy.replicas"),
     (
-        &[
-            "deploy.placement.constraints",
-            "deploy.placement.preferences",
-        ],
-        "use deploy.node",
+        &["deploy.placement.preferences"],
+        "use constraints or max_replicas_per_node",
     ),
     (
         &["post_start", "pre_stop"],
@@ -142,29 +183,16 @@ const UNSUPPORTED_KEYS: &[(&[&str], &str)] = &[
             "cpu_percent",
             "cpu_period",
             "cpu_quota",
-            "cpu_shares",
-            "cpuset",
             "deploy.resources",
             "oom_kill_disable",
-            "oom_score_adj",
             "storage_opt",
         ],
-        "use mem_limit, cpus or disk_limit",
+        "use mem_limit, cpus or the label rayos.disk",
     ),
-    (
-        &[
-            "deploy.endpoint_mode",
-            "deploy.rollback_config",
-            "deploy.update_config",
-            "mac_address",
-            "use_api_socket",
-            "volumes",
-        ],
-        "remove it",
-    ),
+    (&["mac_address", "use_api_socket", "volumes"], "remove it"),
 ];
 
-/// Adds an error for all that cannot be honoured. Of a service's `other` keys, only those unknown here remain.
+/// Adds an error for all that cannot be honoured. Of a service's `other` keys, only those with an effect remain.
 pub fn check_support(project: &mut Project, errors: &mut ComposeErrors) {
     for service in &mut project.services {
         if let (Some(line), None) = (service.build, &service.image) {
@@ -176,37 +204,38 @@ pub fn check_support(project: &mut Project, errors: &mut ComposeErrors) {
             );
         }
 
-        let is_isolated = service.is_internal(&project.networks);
-        // Docker does not publish such a port, so the author may rely on it being closed.
-        if is_isolated && let Some(port) = service.ports.first() {
-            refuse(
-                errors,
-                port.line,
-                "publishing from an internal network",
-                "use expose, or join another network",
-            );
-        }
-
         check_network(service, errors);
-        check_mounts(service, errors);
+        check_mounts(service, &project.volumes, errors);
+        check_files("secret", &service.secrets, &project.secrets, errors);
+        check_files("config", &service.configs, &project.configs, errors);
         check_process(service, errors);
         check_other_keys(&mut service.other, errors);
     }
 
-    let sections = [
-        &project.volumes,
-        &project.networks,
-        &project.secrets,
-        &project.configs,
-    ];
-    for (_, declaration) in sections.into_iter().flatten() {
-        for (path, Located { line, value }) in &declaration.value.other {
-            let key = path.split('.').next().unwrap_or_default();
-            match (key, value.first().map(String::as_str)) {
-                ("labels" | "attachable" | "ipam" | "enable_ipv6", _)
-                | ("driver", Some("local" | "bridge" | "overlay")) => {}
-                _ => refuse(errors, *line, key, "remove it"),
-            }
+    for network in project.networks.values() {
+        let keys = [
+            "attachable",
+            "driver",
+            "driver_opts",
+            "enable_ipv4",
+            "enable_ipv6",
+            "ipam",
+        ];
+        check_declaration(&network.value, &keys, errors);
+    }
+    for volume in project.volumes.values() {
+        check_declaration(&volume.value, &["driver"], errors);
+    }
+    for file in project.secrets.values().chain(project.configs.values()) {
+        check_declaration(&file.value, &[], errors);
+    }
+}
+
+fn check_declaration(declaration: &Declaration, keys: &[&str], errors: &mut ComposeErrors) {
+    for (path, Located { line, .. }) in &declaration.other {
+        let key = path.split('.').next().unwrap_or_default();
+        if !keys.contains(&key) {
+            refuse(errors, *line, key, "remove it");
         }
     }
 }
@@ -216,35 +245,55 @@ fn refuse(errors: &mut ComposeErrors, line: usize, what: &str, remedy: &str) {
 }
 
 fn check_network(service: &Service, errors: &mut ComposeErrors) {
-    if let Some(mode) = &service.network_mode
-        && !matches!(&*mode.value, "bridge" | "none")
-        && service.network_owner().is_none()
-    {
+    let Some(mode) = &service.network_mode else {
+        return;
+    };
+    if mode.value == "host" {
         refuse(
             errors,
             mode.line,
             "network_mode",
             "publish ports, or use network_mode: service:NAME",
         );
-    }
-    for Located { line, value: port } in service.ports.iter().chain(&service.expose) {
-        if port.host_ip.is_some_and(|it| !it.is_unspecified()) {
-            refuse(
-                errors,
-                *line,
-                "a port on one address",
-                "use expose, or remove the address to publish it to everybody",
-            );
-        }
+    } else if !service.networks.is_empty() {
+        errors.add(mode.line, "a service has either network_mode or networks");
     }
 }
 
-fn check_mounts(service: &Service, errors: &mut ComposeErrors) {
+fn check_mounts(service: &Service, declared: &ByName<Declaration>, errors: &mut ComposeErrors) {
     for Located { line, value: mount } in &service.volumes {
         if let Some((what, remedy)) = mount.refusal() {
             refuse(errors, *line, what, remedy);
         }
+        if let MountSource::Volume(name) = &mount.source
+            && !declared.contains_key(name)
+        {
+            errors.add(*line, undeclared("volume", name));
+        }
     }
+}
+
+/// Checks a service's secrets or configs.
+fn check_files(
+    kind: &str,
+    mounts: &[Located<FileMount>],
+    declared: &ByName<Declaration>,
+    errors: &mut ComposeErrors,
+) {
+    for Located { line, value: mount } in mounts {
+        match declared.get(&mount.source) {
+            None => errors.add(*line, undeclared(kind, &mount.source)),
+            Some(file) if file.value.is_external => {
+                let what = format!("an external {kind}");
+                refuse(errors, file.line, &what, "use the label rayos.secret");
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+fn undeclared(kind: &str, name: &str) -> String {
+    format!("unknown {kind} {name}; declare it under the top-level key {kind}s")
 }
 
 impl Mount {
@@ -278,6 +327,15 @@ fn check_process(service: &Service, errors: &mut ComposeErrors) {
             refuse(errors, *line, value, IN_MACHINE);
         }
     }
+    if let Some(Located { line, value }) = &service.healthcheck
+        && let Some(HealthTest::Text(test)) = &value.test
+        && (test.split(',').next() == Some("tcp") || test.starts_with("exec:"))
+    {
+        errors.add(
+            *line,
+            "the test is not a command for a shell; use the label rayos.health",
+        );
+    }
     for Located { line, value } in service.extra_hosts.values() {
         if value.iter().any(|it| it == "host-gateway") {
             refuse(errors, *line, "host-gateway", "write an IP address");
@@ -296,17 +354,24 @@ pub fn is_supported_security_option(option: &str) -> bool {
 
 fn check_other_keys(other: &mut OtherKeys, errors: &mut ComposeErrors) {
     other.retain(|path, Located { line, value }| {
-        if LOG_KEYS.contains(&path.as_str()) {
+        if is_within(path, EFFECTIVE_KEYS) {
             return true;
         }
         let has_default = matches!(&value[..], [only] if is_default(path, only));
         if has_default || is_within(path, DESCRIPTIVE_KEYS) {
             return false;
         }
-        let Some(remedy) = remedy(path) else {
-            return true;
-        };
-        refuse(errors, *line, path, remedy);
+
+        let misplaced = MISPLACED_KEYS
+            .iter()
+            .find(|(key, _)| is_within(path, &[key]));
+        match (remedy(path), misplaced) {
+            (Some(remedy), _) => refuse(errors, *line, path, remedy),
+            (None, Some((_, way))) => {
+                errors.add(*line, format_args!("unknown key {path}; use {way}"))
+            }
+            (None, None) => errors.add(*line, format_args!("unknown key {path}")),
+        }
         false
     });
 }

@@ -12,7 +12,5 @@ mod tests;
 mod values;
 
 pub use config::{ContainerConfig, check_platform};
-pub use labels::{
-    COMPOSE_LABEL_PREFIX, PROJECT_LABEL, generated_name, merged_labels, metrics_endpoint,
-};
+pub use labels::{COMPOSE_LABEL_PREFIX, PROJECT_LABEL, generated_name, merged_labels};
 pub use list::{LIST_FILTERS, check_filters, is_listed, status_text};

@@ -17,6 +17,7 @@
 extern crate alloc;
 
 pub mod archive;
+pub mod compose;
 pub mod containers;
 mod error;
 mod filters;

@@ -19,7 +19,9 @@ use serde_json::{Map, Value};
 const MOUNTS_MAX: usize = 128;
 /// No valid source is as deep.
 const DEPTH_MAX: usize = 512;
-const WORKING_DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
+pub(crate) const WORKING_DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
+/// Followed by the target of a bind mount, this is a label whose value is the source as the Compose file spells it.
+pub(crate) const SPELLING_LABEL_PREFIX: &str = "com.docker.compose.source:";
 
 pub struct MountRequest {
     /// The source of a bind mount is as a Compose file would have it.
@@ -55,6 +57,8 @@ pub struct MountRequests {
     pub driver: String,
     /// Empty unless the client is Compose.
     pub working_directory: String,
+    /// The sources that the request's labels give for bind mounts, by the target.
+    labelled_spellings: SortedMap<String, String>,
 }
 
 impl MountRequests {
@@ -65,6 +69,13 @@ impl MountRequests {
             working_directory: text(field(body, "Labels"), WORKING_DIRECTORY_LABEL)?.into(),
             ..Self::default()
         };
+
+        for (key, source) in pairs(body, "Labels")? {
+            if let Some(target) = key.strip_prefix(SPELLING_LABEL_PREFIX) {
+                all.labelled_spellings
+                    .insert(target.into(), join_path("", &source));
+            }
+        }
 
         for bind in texts(host, "Binds")? {
             all.mounts.push(all.parse_bind(&bind)?);
@@ -113,6 +124,10 @@ impl MountRequests {
 
     /// How else the Compose file may spell a source that its client has made absolute.
     pub fn spellings(&self, mount: &Mount) -> Vec<String> {
+        if let Some(spelling) = self.labelled_spellings.get(&mount.target) {
+            return Vec::from([spelling.clone()]);
+        }
+
         let directory = unix_path(&self.working_directory);
         let path = match &mount.source {
             MountSource::Bind(path) if path.starts_with('/') && !directory.is_empty() => path,
@@ -382,7 +397,7 @@ fn starts_with_drive(path: &str) -> bool {
 }
 
 /// Turns `C:\a` into `/c/a`, as `COMPOSE_CONVERT_WINDOWS_PATHS` does.
-fn unix_path(path: &str) -> String {
+pub(crate) fn unix_path(path: &str) -> String {
     if !starts_with_drive(path) {
         return path.into();
     }

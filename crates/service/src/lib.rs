@@ -1,8 +1,8 @@
 //! The specification of a service: how its containers run, and where.
 //!
-//! A [`ServiceSpec`] is to RayOS what a `PodSpec` is to Kubernetes. The shell ([`options`]), Compose files, the Docker
-//! API and the configuration file are four parsers for it. They only fill in fields, and [`ServiceSpec::validate`]
-//! judges the result, so all four accept the same services. The configuration and the scheduler's plan store the
+//! A [`ServiceSpec`] is to RayOS what a `PodSpec` is to Kubernetes. The shell ([`options`]), the Docker API and the
+//! configuration file are three parsers for it. They only fill in fields, and [`ServiceSpec::validate`]
+//! judges the result, so all three accept the same services. The configuration and the scheduler's plan store the
 //! specification with serde.
 //!
 //! A service's name, its image and its number of replicas are not part of the specification, because they change

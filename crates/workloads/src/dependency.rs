@@ -35,7 +35,7 @@ pub struct ComposeContainer {
 /// What a container waits for when it is resumed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ResumeWait {
-    pub(crate) dependencies: Vec<Dependency>,
+    pub dependencies: Vec<Dependency>,
     /// The length of the longest chain of dependencies that begins at the container. All containers of a chain begin to
     /// wait at about the same time, so each must wait longer than its dependencies do.
     links: u64,

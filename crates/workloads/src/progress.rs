@@ -6,6 +6,7 @@ use super::state::{Replica, ReplicaStatus, ScheduleState};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_service::lifecycle::DependencyCondition;
 
 #[derive(PartialEq, Eq, Debug)]
 pub enum RolloutProgress {
@@ -17,6 +18,74 @@ pub enum RolloutProgress {
     Failed(String),
     /// All replicas have the desired version and are ready or have succeeded. Of a deleted or stopped service, none is left.
     Done,
+}
+
+/// What a client awaits of the run that it has requested of a retained service. An exit with code 0 meets every goal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RunGoal {
+    /// The program has started, even if it has failed since.
+    Started,
+    /// The container passes its own probes and health check.
+    Ready,
+    /// The container also passes the health check of its image.
+    Healthy,
+    Completed,
+}
+
+impl From<DependencyCondition> for RunGoal {
+    fn from(condition: DependencyCondition) -> Self {
+        match condition {
+            DependencyCondition::Started => Self::Started,
+            DependencyCondition::Ready => Self::Healthy,
+            DependencyCondition::Completed => Self::Completed,
+        }
+    }
+}
+
+/// Returns how far the latest run of a retained service has come towards `goal`.
+pub fn run_progress(state: &ScheduleState, name: &str, goal: RunGoal) -> RolloutProgress {
+    let Some(request) = state.desired.retained.get(name) else {
+        return RolloutProgress::Failed("it has been removed".into());
+    };
+    // Until the planner has accepted the request, the plan describes an earlier run.
+    let planned = state.plan.retained.get(name);
+    let accepted = planned.filter(|it| {
+        it.request.container == request.container && it.request.number >= request.number
+    });
+    if goal == RunGoal::Started && accepted.is_some_and(|it| it.has_started()) {
+        return RolloutProgress::Done;
+    }
+
+    if let Some(retained) = accepted
+        && state.has_ended(name, request.number)
+    {
+        let status = &retained.status;
+        return match status.exit_code {
+            _ if !status.error.is_empty() => RolloutProgress::Failed(status.error.clone()),
+            Some(0) => RolloutProgress::Done,
+            Some(code) => RolloutProgress::Failed(format!("exit code {code}")),
+            None => RolloutProgress::Failed("it is not running".into()),
+        };
+    }
+
+    let progress = rollout_progress(state, name);
+    if progress != RolloutProgress::Done {
+        return progress;
+    }
+
+    let mut replicas = state.plan.staying_replicas(name);
+    let is_met = match goal {
+        RunGoal::Started | RunGoal::Ready => true,
+        RunGoal::Healthy => replicas.any(|it| state.is_healthy(it) || state.has_succeeded(it)),
+        RunGoal::Completed => replicas.any(|it| state.has_succeeded(it)),
+    };
+    if is_met {
+        return RolloutProgress::Done;
+    }
+    match probe_failure(state, name) {
+        Some(why) if goal == RunGoal::Healthy => RolloutProgress::Failed(why),
+        _ => RolloutProgress::Underway,
+    }
 }
 
 /// A service that waits for another one shares its fate.

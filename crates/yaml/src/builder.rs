@@ -27,6 +27,7 @@ pub fn parse(text: &str) -> Result<YamlNode, YamlError> {
     Ok(builder.root.unwrap_or(YamlNode {
         line: 1,
         value: YamlValue::Null,
+        is_plain: false,
     }))
 }
 
@@ -87,8 +88,12 @@ impl TreeBuilder {
                 value,
                 style,
                 anchor_id,
+                tag,
                 ..
-            } => self.on_scalar(&value, style, anchor_id, line),
+            } => {
+                let is_plain = matches!(style, ScalarStyle::Plain { .. }) && tag.is_none();
+                self.on_scalar(&value, is_plain, anchor_id, line)
+            }
             Event::Alias { anchor_id, .. } => self.on_alias(anchor_id, line),
             Event::SequenceStart { anchor_id, .. } => {
                 self.on_start(Children::Sequence(Vec::new()), anchor_id, line)
@@ -104,7 +109,7 @@ impl TreeBuilder {
     fn on_scalar(
         &mut self,
         text: &str,
-        style: ScalarStyle,
+        is_plain: bool,
         anchor_id: usize,
         line: usize,
     ) -> Result<(), ErrorKind> {
@@ -113,14 +118,17 @@ impl TreeBuilder {
             bytes: text.len(),
         };
         self.charge(size)?;
-        let is_null = matches!(style, ScalarStyle::Plain { .. })
-            && matches!(text, "" | "~" | "null" | "Null" | "NULL");
+        let is_null = is_plain && matches!(text, "" | "~" | "null" | "Null" | "NULL");
         let value = if is_null && !self.expects_key() {
             YamlValue::Null
         } else {
             YamlValue::Scalar(text.into())
         };
-        let node = YamlNode { line, value };
+        let node = YamlNode {
+            line,
+            value,
+            is_plain,
+        };
         let height = 0;
         self.attach(Subtree { node, size, height }, anchor_id)
     }
@@ -173,6 +181,7 @@ impl TreeBuilder {
             node: YamlNode {
                 line: collection.line,
                 value,
+                is_plain: false,
             },
             size: TreeSize {
                 nodes: self.size.nodes - collection.start.nodes,

@@ -1,6 +1,6 @@
 //! Parses a YAML document into a tree with line numbers.
 //!
-//! Aliases and merge keys (`<<`) are resolved. Scalars stay text, and tags are ignored.
+//! Aliases and merge keys (`<<`) are resolved. Scalars stay text; `is_plain` tells which may stand for other types.
 //!
 //! Limits: `DEPTH_MAX`, `NODES_MAX` and `TEXT_BYTES_MAX`. An alias counts as a copy of its anchor, so they also bound
 //! the stack and the time needed to walk or drop the tree.
@@ -33,6 +33,8 @@ pub struct YamlNode {
     /// The first line is 1.
     pub line: usize,
     pub value: YamlValue,
+    /// Whether this is a scalar without quotes or a tag, whose text may stand for a number or a boolean.
+    pub is_plain: bool,
 }
 
 impl YamlNode {

@@ -99,10 +99,13 @@ async function deployAndDrain(user, audit) {
   await audit("apply");
   await user.press("button", "Apply file", "dialog");
   await user.dialogClosed();
-  await user.press("link", "shop-web", "[data-key=Services]");
+  await user.press("link", "shop-web-2", "[data-key=Services]");
+  await user.see(".facts", "1 of 1");
+  await user.see(".log", "<b>tick</b>");
+  await user.open("Services", "clock");
   await user.press("button", "Scale");
-  await user.submit("Replicas", "3");
-  await user.see(".facts", "3 of 3");
+  await user.submit("Replicas", "2");
+  await user.see(".facts", "2 of 2");
   await user.see(".log", "<b>tick</b>");
   await audit("service");
   // Enter alone cancels a destructive action; the next steps need the service.
@@ -134,8 +137,12 @@ async function startAndStop(user, audit) {
   await user.confirm("Stop");
   await user.see("article", "0 of 0");
   await user.press("button", "Start");
-  await user.see("article", "3 of 3");
-  await user.open("Services", "shop-web");
+  await user.gone("article", "0 of 0");
+  await user.see("article", "1 of 1");
+  await user.open("Services", "shop-web-1");
+  await user.confirm("Stop");
+  await user.state("exited");
+  await user.open("Services", "clock");
   await user.confirm("Stop");
   await user.state("stopped");
 }
@@ -144,7 +151,7 @@ async function readAndSearch(user, audit) {
   await user.open("Overview");
   await user.see(".problems", /\w+ \w+/);
   await audit("overview");
-  for (const [title, name] of [["Services", "shop-web"], ["Nodes", "node 3"], ["Virtual machines", "guest"], ["Projects", "shop"]]) {
+  for (const [title, name] of [["Services", "shop-web-1"], ["Nodes", "node 3"], ["Virtual machines", "guest"], ["Projects", "shop"]]) {
     await user.open(title, name);
     assert.equal(await user.page.locator(".heading button, .prompt").count(), 0, title);
   }
@@ -176,6 +183,7 @@ export async function operate({ page, setForm, audit, adminToken }) {
   await run("user create rita --role reader");
   await run("vm create guest kernel=vmlinuz mem=8");
   await run("containers create ticker --name job");
+  await run("schedule run ticker --name clock");
   await run("monitor add always uptime > 1s");
   await run("trace sampling 100");
   const [operator, reader] = [await run("user token create olga"), await run("user token create rita")];
@@ -195,7 +203,7 @@ export async function operate({ page, setForm, audit, adminToken }) {
 
   await setForm("desktop-dark");
   await readAndSearch(user, audit);
-  for (const command of ["schedule scale shop-web 1", "schedule drain 3", "schedule apply -", "vm start guest", "containers start job"]) {
+  for (const command of ["schedule scale clock 1", "schedule drain 3", "schedule apply -", "vm start guest", "containers start job"]) {
     assert.equal((await post(command, reader)).status(), 403, command);
   }
   await run("user delete rita");
@@ -324,7 +332,7 @@ export async function investigate({ page, setForm, audit, adminToken }) {
   await user.gone("td .chip", "deployed");
   await user.see("td", "exit code 3");
   // The first crash is the one before the power cut.
-  await user.press("link", "night-app", "tbody tr:last-child");
+  await user.press("link", "night-app-1", "tbody tr:last-child");
   await readCharts(user, audit);
   await searchLogs(user, audit);
   await setForm("phone-dark");

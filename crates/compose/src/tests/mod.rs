@@ -214,9 +214,41 @@ fn the_system_of_the_host_is_not_mounted() {
 }
 
 #[test]
-fn an_internal_network_publishes_no_port() {
-    let text = "services: {a: {image: a, ports: [80]}}\nnetworks: {default: {internal: true}}";
-    assert!(errors(text, &[]).contains("internal network"));
+fn a_feature_of_rayos_is_not_a_key() {
+    for (keys, error) in [
+        (
+            "handler: cgi",
+            "unknown key handler; use the label rayos.handler",
+        ),
+        ("pod: p", "unknown key pod; use network_mode: service:NAME"),
+        (
+            "livenessProbe: {periodSeconds: 1}",
+            "use the label rayos.liveness",
+        ),
+        (
+            "deploy: {placement: spread}",
+            "use the label rayos.placement",
+        ),
+        ("healthcheck: {test: tcp}", "use the label rayos.health"),
+        ("secrets: [s]", "use the label rayos.secret"),
+        ("secrets: [t]", "unknown secret t; declare it"),
+        ("volumes: [v:/v]", "unknown volume v; declare it"),
+        ("colour: red", "unknown key colour"),
+    ] {
+        let text =
+            format!("services: {{a: {{image: a, {keys}}}}}\nsecrets: {{s: {{external: true}}}}");
+        assert!(errors(&text, &[]).contains(error), "{keys}");
+    }
+}
+
+#[test]
+fn a_value_without_quotes_may_be_a_number_or_a_boolean() {
+    let text = "services: {a: {image: a, environment: {A: 022, B: '022', C: True, D: $N, E: !!str 1.0, F: 1.10}}}";
+    let service = &services(text, &[(".env", "N=022")])[0];
+    assert_eq!(
+        environment(service),
+        ["A=18", "B=022", "C=true", "D=022", "E=1.0", "F=1.1"]
+    );
 }
 
 #[test]

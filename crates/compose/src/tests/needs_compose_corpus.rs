@@ -127,7 +127,9 @@ fn canonical_line(path: &str, value: &str) -> Option<String> {
             "healthcheck",
             "interval" | "timeout" | "start_period" | "start_interval",
         ] => Some(format!("{path}={:?}", scalars::duration(value).unwrap())),
-        [_, _, "volumes", .., "source"] => Some(format!("{path}={}", value.trim_end_matches('/'))),
+        [_, _, "volumes", .., "source"] => {
+            Some(format!("{path}={}", scalars::join_path("", value)))
+        }
         [_, _, "cpus"] => Some(format!("{path}={}", value.parse::<f32>().unwrap())),
         _ => Some(format!("{path}={value}")),
     }
@@ -252,6 +254,8 @@ fn service_json(service: &Service, directory: &Path) -> Value {
         "shm_size": one(&service.shm_size),
         "ulimits": map(&service.ulimits, |it| json!({ "soft": it.soft, "hard": it.hard })),
         "sysctls": map(&service.sysctls, String::clone),
+        "external_links": list(&service.external_links, String::clone),
+        "volumes_from": list(&service.volumes_from, String::clone),
         "cap_add": list(&service.cap_add, String::clone),
         "cap_drop": list(&service.cap_drop, String::clone),
         "group_add": list(&service.group_add, String::clone),

@@ -58,7 +58,7 @@ pub(super) fn apply_labels(body: &Value, spec: &mut ServiceSpec) -> Result<(), A
 }
 
 /// Returns the endpoint that the labels `prometheus.io/...` stand for, with the defaults of Prometheus.
-pub fn metrics_endpoint(
+fn metrics_endpoint(
     label: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Option<MetricsEndpoint>, SpecError> {
     if label("prometheus.io/scrape").as_deref() != Some("true") {

@@ -3,6 +3,7 @@
 use crate::{Harness, accepted, messages, text};
 use rayos_base::time::Instant;
 use rayos_base::wall_time::WallTime;
+use rayos_compose::{ComposeInput, NeededFiles};
 use rayos_config::ConfigFile;
 use rayos_editor::keys::KeyDecoder;
 use rayos_editor::parse::{ParsedLine, TokenBuffer};
@@ -11,7 +12,6 @@ use rayos_kernel::api::agent::{AGENT_REQUEST_BYTES_MAX, GuestAgent};
 use rayos_kernel::boot::cloud;
 use rayos_kernel::config::Config;
 use rayos_kernel::subsystem::ConfigState;
-use rayos_kernel::workloads::containers::service::compose;
 use rayos_kernel::workloads::vm;
 use rayos_monitoring::alert::rule::AlertRule;
 use rayos_notify::smtp::{SmtpEvent, SmtpSession};
@@ -39,8 +39,19 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("compose", |it| {
         // The files that it asks for follow the Compose file, starting with `.env`.
         let mut files = text(it)?.split("===");
-        let project = compose::parse("a.yml", files.next()?, |_| files.next().map(Vec::from));
-        accepted(project.ok()?.services)
+        let mut input = ComposeInput::new(files.next()?, Some("a".into()));
+        let (project, errors) = loop {
+            match rayos_compose::load(&input) {
+                Ok(loaded) => break loaded,
+                Err(NeededFiles(paths)) => {
+                    for path in paths {
+                        input.files.insert(path, files.next().map(Vec::from));
+                    }
+                }
+            }
+        };
+        let requests = rayos_docker::compose::translate(project, errors, "/projects/a");
+        accepted(requests.ok()?.services)
     }),
     ("container", |it| {
         let mut spec = ServiceSpec::default();

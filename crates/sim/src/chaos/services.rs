@@ -1,4 +1,4 @@
-//! WebAssembly services that an operator keeps changing, and their HTTP clients.
+//! Services and a Compose project that an operator changes, and their clients.
 //!
 //! Checks: each answer is that of the right service to the right request, synced files outlive their container, no
 //! exclusive service runs twice, and no two nodes hold the cluster's address. In the end, exactly the desired replicas run.
@@ -10,20 +10,27 @@ use rayos_kernel::net::network::Network;
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::workloads::containers::Containers;
 use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 const PROJECT: &str = "services";
+const COMPOSE_PROJECT: &str = "shop";
 const COMPOSE_FILE: &str = "services.yml";
 const ECHO_IMAGE: &str = "services-echo";
 const JOURNAL_IMAGE: &str = "services-journal";
 
 const API: &str = "services-api";
 const SOLO: &str = "services-solo";
-const WEB: &str = "services-web";
 const DB: &str = "services-db";
-const ALL: [&str; 4] = [API, SOLO, WEB, DB];
-const ECHOING: [&str; 3] = [API, SOLO, WEB];
-const EXCLUSIVE: [&str; 2] = [SOLO, DB];
+/// The services of the Compose file. Each of their containers is a service of the cluster.
+const SHOP_WEB: &str = "shop-web";
+const SHOP_DB: &str = "shop-db";
+
+const ALL: [&str; 5] = [API, SOLO, DB, SHOP_WEB, SHOP_DB];
+const OF_SHELL: [&str; 3] = [API, SOLO, DB];
+const ECHOING: [&str; 3] = [API, SOLO, SHOP_WEB];
+const JOURNALING: [&str; 2] = [DB, SHOP_DB];
+const EXCLUSIVE: [&str; 3] = [SOLO, DB, SHOP_DB];
 const STANDALONE: [&str; 2] = [API, SOLO];
 
 const CLUSTER_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
@@ -33,6 +40,8 @@ const REPLICAS_MAX: u64 = 3;
 const JOURNAL_BYTES_MAX: usize = 48 << 10;
 const CLIENT_PAUSE_MAX: Duration = Duration::from_secs(2);
 const OPERATOR_PAUSE_MAX: Duration = Duration::from_secs(12);
+/// After this time the operator interrupts `schedule apply`, so that the other workloads get the console.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than the minute after which an update is rolled back.
 const HEALED_TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -40,8 +49,8 @@ const HEALED_TIMEOUT: Duration = Duration::from_secs(90);
 struct Services {
     /// Numbers both versions and requests.
     last_number: Cell<u64>,
-    /// The file of `DB`, as it was last acknowledged.
-    journal: RefCell<String>,
+    /// The file of each of `JOURNALING`, as it was last acknowledged.
+    journals: RefCell<BTreeMap<&'static str, String>>,
     /// How many calls of `watch` in a row have seen something run twice.
     duplicate_count: Cell<u64>,
 }
@@ -51,6 +60,7 @@ struct Services {
 struct Replica {
     node: usize,
     name: String,
+    service: String,
     environment: Vec<String>,
 }
 
@@ -87,10 +97,12 @@ impl Workload for Services {
                 Ok(())
             }),
             repeat(sim, CLIENT_PAUSE_MAX, async move || {
-                if self.journal.borrow().len() >= JOURNAL_BYTES_MAX {
+                let service = sim.pick(&JOURNALING);
+                let size = self.journals.borrow().get(service).map_or(0, String::len);
+                if size >= JOURNAL_BYTES_MAX {
                     return Ok(());
                 }
-                self.append(sim, any_node()).await
+                self.append(sim, any_node(), service).await
             }),
         ];
         Box::pin(async move {
@@ -115,6 +127,7 @@ impl Workload for Services {
             for line in [
                 format!("cluster address remove {CLUSTER_ADDRESS}"),
                 format!("project delete {PROJECT} --volumes --force"),
+                format!("project delete {COMPOSE_PROJECT} --volumes --force"),
                 format!("schedule delete {API}"),
                 format!("schedule delete {SOLO}"),
             ] {
@@ -154,10 +167,11 @@ impl Services {
     /// Gives all services a new version, which must then answer at every address.
     async fn deploy_and_check(&self, sim: &Sim, node: usize) -> Result<(), String> {
         let version = self.next_version();
-        for service in STANDALONE {
+        for service in OF_SHELL {
             sim.exec(node, &run_line(sim, service, &version)).await?;
         }
-        apply_project(sim, node, &version).await?;
+        apply_project(sim, node, &version, HEALED_TIMEOUT).await?;
+
         let mut addresses = vec![CLUSTER_ADDRESS];
         addresses.extend(sim.members().into_iter().map(|node| sim.address(node)));
         let is_serving = async || {
@@ -173,7 +187,9 @@ impl Services {
                         return Err(format!("{service} answered {page:?}; expected {version}"));
                     }
                 }
-                self.append(sim, address).await?;
+                for service in JOURNALING {
+                    self.append(sim, address, service).await?;
+                }
             }
             Ok(())
         };
@@ -183,17 +199,16 @@ impl Services {
     async fn operate(&self, sim: &Sim) -> Result<(), String> {
         let node = sim.any_member();
         let version = self.next_version();
-        let service = sim.pick(&ALL);
+        let service = sim.pick(&OF_SHELL);
         let standalone = sim.pick(&STANDALONE);
 
-        let (event, line) = match sim.below(12) {
-            0 => return apply_project(sim, node, &version).await,
+        let (event, line) = match sim.below(13) {
+            0 | 12 => return apply_project(sim, node, &version, APPLY_TIMEOUT).await,
             1 => ("removals", format!("schedule delete {standalone}")),
             2..4 => ("deployments", run_line(sim, standalone, &version)),
             4..6 => {
-                let scalable = sim.pick(&[API, WEB]);
                 let count = sim.below(REPLICAS_MAX + 1);
-                ("scalings", format!("schedule scale {scalable} {count}"))
+                ("scalings", format!("schedule scale {API} {count}"))
             }
             6..8 => ("updates", format!("schedule set {service} --env {version}")),
             8 => ("rollbacks", format!("schedule rollback {service}")),
@@ -230,15 +245,22 @@ impl Services {
         Ok(page)
     }
 
-    async fn append(&self, sim: &Sim, address: Ipv4Addr) -> Result<(), String> {
+    async fn append(
+        &self,
+        sim: &Sim,
+        address: Ipv4Addr,
+        service: &'static str,
+    ) -> Result<(), String> {
         let record = self.next_number() + " ";
-        let file = post(sim, address, DB, &record).await?;
-        let synced = self.journal.replace(file.clone());
+        let file = post(sim, address, service, &record).await?;
+        let synced = self.journals.borrow_mut().insert(service, file.clone());
+        let synced = synced.unwrap_or_default();
+
         // The mesh must not repeat a POST that it has sent.
         let is_appended_once = file.ends_with(&record) && file.matches(&record).count() == 1;
         if !file.starts_with(&synced) || !is_appended_once {
             let text =
-                format!("{DB} had synced {synced:?}, and appending {record:?} gave {file:?}");
+                format!("{service} had synced {synced:?}, and appending {record:?} gave {file:?}");
             sim.fail("volume", text);
         }
         sim.count("synced writes");
@@ -289,30 +311,45 @@ pub(super) async fn delete_image(sim: &Sim, image: &str) -> Result<(), String> {
 }
 
 fn run_line(sim: &Sim, service: &str, version: &str) -> String {
-    let replicas = match service {
+    let image = if service == DB {
+        JOURNAL_IMAGE
+    } else {
+        ECHO_IMAGE
+    };
+    let options = match service {
         SOLO => "--exclusive".into(),
+        DB => format!("--project {PROJECT} --http-port 80 --volume {PROJECT}-data:/data"),
         _ => format!("--replicas {}", 1 + sim.below(REPLICAS_MAX)),
     };
     format!(
-        "schedule run {ECHO_IMAGE} --name {service} --handler cgi --expose 80 --memory 512K \
-        --env SERVICE={service} --env {version} {replicas}"
+        "schedule run {image} --name {service} --handler cgi --expose 80 --memory 512K --restart always \
+        --env SERVICE={service} --env {version} {options}"
     )
 }
 
-async fn apply_project(sim: &Sim, node: usize, version: &str) -> Result<(), String> {
-    const COMMON: &str =
-        "handler: cgi, expose: [80], http_port: 80, mem_limit: 512K, restart: always";
+async fn apply_project(
+    sim: &Sim,
+    node: usize,
+    version: &str,
+    within: Duration,
+) -> Result<(), String> {
+    const COMMON: &str = "labels: {rayos.handler: cgi, rayos.http-port: '80'}, expose: [80], mem_limit: 512K, restart: always";
     let replicas = 1 + sim.below(REPLICAS_MAX);
+    let order = sim.pick(&["stop-first", "start-first"]);
+    let action = sim.pick(&["pause", "rollback"]);
+    let update = format!("update_config: {{order: {order}, failure_action: {action}}}");
     let file = format!(
-        "name: {PROJECT}
+        "name: {COMPOSE_PROJECT}
 services:
-  web: {{image: {ECHO_IMAGE}, {COMMON}, environment: ['SERVICE={WEB}', '{version}'], deploy: {{replicas: {replicas}}}}}
-  db: {{image: {JOURNAL_IMAGE}, {COMMON}, environment: ['{version}'], volumes: ['data:/data']}}
+  web: {{image: {ECHO_IMAGE}, {COMMON}, environment: ['SERVICE={SHOP_WEB}', '{version}'], deploy: {{replicas: {replicas}, {update}}}}}
+  db: {{image: {JOURNAL_IMAGE}, {COMMON}, environment: ['{version}'], volumes: ['data:/data'], deploy: {{{update}}}}}
+volumes: {{data: {{}}}}
 "
     );
+
     sim.put_file(node, COMPOSE_FILE, file.as_bytes()).await?;
-    sim.exec(node, &format!("schedule apply {COMPOSE_FILE} --detach"))
-        .await?;
+    let line = format!("schedule apply {COMPOSE_FILE} --detach");
+    sim.exec_within(node, &line, within).await?;
     sim.count("Compose files");
     Ok(())
 }
@@ -333,11 +370,18 @@ async fn post(sim: &Sim, address: Ipv4Addr, service: &str, body: &str) -> Result
 async fn check_replicas(sim: &Sim) -> Result<(), String> {
     let node = sim.any_member();
     let services = rows(&sim.json(node, "schedule status").await?, "services");
-    for service in ALL {
+
+    // A service that is not listed must have no replicas.
+    let all = Vec::from_iter(ALL.into_iter().flat_map(|it| replicas(sim, it)));
+    let listed = services.iter().filter_map(|row| row["service"].as_str());
+    let mut names = BTreeSet::from_iter(all.iter().map(|it| it.service.as_str()));
+    names.extend(listed.filter(|name| ALL.iter().any(|it| name.starts_with(it))));
+
+    for service in names {
         let row = services.iter().find(|row| row["service"] == service);
         let desired = row.and_then(|row| row["replicas"].as_u64()).unwrap_or(0);
         let ready = row.and_then(|row| row["ready"].as_u64()).unwrap_or(0);
-        let running = replicas(sim, service);
+        let running = Vec::from_iter(all.iter().filter(|it| it.service == service));
         if running.len() as u64 != desired || ready != desired {
             return Err(format!("{service} is {row:?}, and runs as {running:?}"));
         }
@@ -382,6 +426,7 @@ pub(super) fn unfrozen_nodes(sim: &Sim) -> Vec<usize> {
         .collect()
 }
 
+/// The replicas of a service of the shell, or the containers of a Compose service.
 fn replicas(sim: &Sim, service: &str) -> Vec<Replica> {
     let mut replicas = Vec::new();
     for node in unfrozen_nodes(sim) {
@@ -394,6 +439,7 @@ fn replicas(sim: &Sim, service: &str) -> Vec<Replica> {
                 replicas.push(Replica {
                     node,
                     name: program.name.to_string(),
+                    service: container.settings.service().to_string(),
                     environment: container.settings.spec.process.environment.clone(),
                 });
             }

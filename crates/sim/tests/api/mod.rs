@@ -6,6 +6,7 @@ mod docker_streams;
 mod docker_tls;
 mod http;
 pub mod lab;
+pub mod login;
 mod openapi;
 mod ssh;
 pub mod ssh_logins;

@@ -158,10 +158,15 @@ fn a_volume_of_the_first_node_outlives_it_once_two_more_have_joined() {
     let mut world = installed(3);
     world.exec_ok(0, "cluster create");
     let program = programs::compile("web").unwrap();
-    let file = b"services: {db: {image: web.wasm, expose: [80], volumes: ['data:/data']}}";
+    let file = b"services: {db: {image: web.wasm, expose: [80], volumes: ['data:/data']}}\nvolumes: {data: {}}";
     world.put_file(0, "web.wasm", &program).unwrap();
     world.put_file(0, "shop.yml", file).unwrap();
-    expect(&mut world, 0, "schedule apply shop.yml", "started shop-db");
+    expect(
+        &mut world,
+        0,
+        "schedule apply shop.yml",
+        "started shop-db-1",
+    );
     expect(&mut world, 0, "status problems", "has one copy");
     world.exec_ok(0, "mkdir seed; put seed/note hello");
     world.exec_ok(0, "containers volumes import shop-data seed");

@@ -55,10 +55,10 @@ impl Starts {
         world.run_until(Duration::from_millis(millis), |world| {
             for node in 0..world.node_count() {
                 for program in world.kernel(node).cx().get::<Containers>().table.programs() {
-                    // A command in the replica `shop-app-1` runs as `shop-app-1-2`.
+                    // The container `shop-app-1` runs as `shop-app-1-2`, and a command in it as `shop-app-1-2-3`.
                     if program.name.starts_with(JOBS[0]) {
                         self.0[0].insert((node, program.started));
-                    } else if program.name.split('-').count() == 4 {
+                    } else if program.name.split('-').count() == 5 {
                         self.0[1].insert((node, program.started));
                     }
                 }
@@ -343,7 +343,7 @@ fn a_restored_job_has_its_volume_and_its_own_runs() {
 #[test]
 fn a_project_may_have_only_jobs() {
     let world = &mut shop(1);
-    world.exec_ok(0, "schedule delete shop-app");
+    world.exec_ok(0, "schedule delete shop-app-1; schedule delete shop-app-2");
     assert_contains(&world.exec_ok(0, "project list"), "scheduled");
     world.exec_ok(0, "backup target add local backups; backup create local");
     wait(world, 1);

@@ -18,7 +18,7 @@ const READER: &str = "kv get, kv list, kv watch, diststore get, diststore list, 
 const OPERATOR: &str = "containers, schedule, project, vm, network, lb, mesh, kv, dtxn, diststore, storage, monitor, dhcp, ls, \
     df, net ping, net dns, net fetch, cluster ping, cron";
 /// Includes the actions whose sample names a file outside `apps/`.
-const NOT_OPERATOR: &str = "containers apply, containers secrets create, schedule apply, schedule policy, vm import, \
+const NOT_OPERATOR: &str = "containers secrets create, schedule apply, schedule policy, vm import, \
     vm display, vm restore, network connect, network disconnect, network nat add, network nat remove, network mirror, \
     network capture, kv restore, diststore start, diststore keys, diststore keys create, diststore keys delete, \
     diststore rebalance, diststore drain, diststore undrain, storage format, storage accept-loss, storage join, \

@@ -152,8 +152,8 @@ fn an_operator_works_but_reaches_no_file_of_the_system() {
     // The gate lets this pass, because a program may be anywhere.
     expect_error(&mut lab, "containers pull one/hidden", "permission denied");
     lab.run("containers create a.wasm -m 128K -v one:/x");
-    lab.run("mkdir apps; put apps/c.yml \"{services: {b: {image: a, mem_limit: 128K, volumes: ['two:/x']}}, volumes: {two: {external: true}}}\"");
-    lab.run("containers apply apps/c.yml; storage create fs.three --type block --size 1G");
+    lab.run("containers run a --name b -m 128K --restart no -v two:/x");
+    lab.run("storage create fs.three --type block --size 1G");
 
     lab.run("schedule set served --env A=1");
     let config = lab.world.kernel(0).cx().config.current();

@@ -14,6 +14,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const SHOP: &str = "services:
   a: {image: web.wasm, expose: [80], volumes: ['a:/data']}
   b: {image: web.wasm, expose: [80], volumes: ['b:/data']}
+volumes: {a: {}, b: {}}
 ";
 
 fn cluster() -> World {
@@ -44,12 +45,12 @@ fn a_project_is_rolled_back_as_a_whole_and_only_while_it_is_stopped() {
     assert_contains(&taken, "of fs.shop-a, fs.shop-b");
     world.exec_ok(0, "storage schedules add project:shop --every 24h --keep 1");
     world.exec_ok(0, "storage schedules add fs.shop-a --every 24h --keep 1");
-    world.exec_ok(0, "schedule scale shop-a 0");
+    world.exec_ok(0, "schedule scale shop-a-1 0");
     world.run_for(SECOND);
     for node in 0..3 {
-        assert_contains(&world.exec(node, RESTORE).text, "service shop-b uses");
+        assert_contains(&world.exec(node, RESTORE).text, "service shop-b-1 uses");
     }
-    world.exec_ok(0, "schedule scale shop-b 0");
+    world.exec_ok(0, "schedule scale shop-b-1 0");
     world.run_for(Duration::from_secs(6));
     // Neither schedule counts or deletes the snapshots of the other.
     assert_eq!(scheduled_snapshots(world, 0).len(), 3);
@@ -178,7 +179,7 @@ fn a_full_pool_loses_only_the_oldest_automatic_snapshots_that_hold_space() {
     world.put_file(node, "data", &vec![1; 1536 << 10]).unwrap();
     world.put_file(node, "filler", &vec![1; 512 << 10]).unwrap();
     world.exec_ok(node, "schedule apply shop.yml");
-    world.exec_ok(node, "schedule scale shop-a 0; schedule scale shop-b 0");
+    world.exec_ok(node, "schedule scale shop-a-1 0; schedule scale shop-b-1 0");
     world.run_for(Duration::from_secs(6));
     for line in [
         "storage create db --type distributed --size 1M",

@@ -349,6 +349,12 @@ fn a_broken_download_resumes_from_a_server_that_ignores_the_range() {
     assert_eq!(hub.request_count(&layer), 2);
 }
 
+#[track_caller]
+fn apply(world: &mut World, hub: &mut Hub) {
+    let answer = hub.run_command(world, "schedule apply shop.yml");
+    assert!(answer.has_succeeded, "{}", answer.text);
+}
+
 #[test]
 fn apply_pulls_its_images_side_by_side_and_each_once() {
     let (world, hub) = &mut boot(1);
@@ -359,13 +365,13 @@ fn apply_pulls_its_images_side_by_side_and_each_once() {
     hub.is_private = false;
     let mut file = String::from("services:\n");
     for (service, tag) in [("a", 1), ("b", 2), ("c", 1)] {
-        file += &format!("  {service}:\n    image: {REGISTRY}/app:{tag}\n");
+        // No container can start in the simulator.
+        file += &format!("  {service}:\n    image: {REGISTRY}/app:{tag}\n    scale: 0\n");
     }
     world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
-    let answer = hub.exec(world, "schedule apply shop.yml --detach");
-    assert_eq!(hub.request_count(CONFIG), 2, "{answer}");
+    apply(world, hub);
+    assert_eq!(hub.request_count(CONFIG), 2);
     assert_eq!(hub.cdn_requests.last(), Some(&digest(&layer)));
-    assert_contains(&answer, "shop-c");
 }
 
 #[test]
@@ -374,12 +380,11 @@ fn apply_pulls_again_only_on_request_or_from_another_host() {
     hub.push("1", &[b"small"]);
     hub.is_private = false;
     for (policy, pulls) in [("missing", 1), ("missing", 1), ("always", 2)] {
-        let file = format!("services: {{a: {{image: '{REGISTRY}/app:1', pull_policy: {policy}}}}}");
-        world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
-        assert_contains(
-            &hub.exec(world, "schedule apply shop.yml --detach"),
-            "shop-a",
+        let file = format!(
+            "services: {{a: {{image: '{REGISTRY}/app:1', pull_policy: {policy}, scale: 0}}}}"
         );
+        world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
+        apply(world, hub);
         assert_eq!(hub.request_count(CONFIG), pulls);
     }
     let file = b"services: {a: {image: '10.77.0.100:5001/app:1'}}";
@@ -447,7 +452,7 @@ fn pull_and_apply_end_when_a_second_node_has_the_layers() {
     // No replica can start in the simulator.
     let file = format!("services: {{a: {{image: '{REGISTRY}/app:2', deploy: {{replicas: 0}}}}}}");
     world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
-    assert_contains(&hub.exec(world, "schedule apply shop.yml"), "shop-a");
+    apply(world, hub);
     assert_eq!(copied(world), 2);
 }
 

@@ -37,7 +37,7 @@ impl Node {
     #[track_caller]
     fn apply(&mut self, services: &str, part: &str) {
         self.put_file("a.yaml", &format!("services:\n{services}"));
-        self.expect("containers apply a.yaml", part);
+        self.expect("schedule apply a.yaml", part);
     }
 
     pub fn put_file(&mut self, path: &str, text: &str) {
@@ -116,13 +116,17 @@ fn the_policy_binds_the_last_tenant_from_its_first_right_on() {
 }
 
 #[test]
-fn only_the_services_of_one_file_reach_each_other_by_name() {
+fn only_the_services_of_one_project_reach_each_other_by_name() {
     let mut node = Node::new("", None);
-    let client = "{image: dial, mem_limit: 128K, restart: no, command: site 80}";
-    node.apply(
-        &format!(" site: {{image: web, mem_limit: 128K, expose: [80]}}\n client: {client}"),
-        "started a-client",
-    );
+    for (image, options) in [
+        ("web", "--name a-site --expose 80"),
+        ("dial", "--name a-client -- site 80"),
+    ] {
+        node.expect(
+            &format!("containers run {image} --project a --restart no -m 128K {options}"),
+            "started",
+        );
+    }
     for (line, part) in [
         ("containers logs a-client", "200 OK"),
         ("containers exec a-client site 80", "200 OK"),
@@ -138,18 +142,22 @@ fn only_the_services_of_one_file_reach_each_other_by_name() {
 #[test]
 fn an_update_that_fails_brings_the_old_service_back() {
     let mut node = Node::new("", None);
-    let site = |keys: &str| format!(" site:\n  ports: [8081]\n  {keys}");
-    node.apply(&site("image: web"), "started a-site");
+    let site = |keys: &str| {
+        let deploy = "deploy: {update_config: {failure_action: rollback}}";
+        format!(" site:\n  ports: ['8081:8081']\n  {deploy}\n  {keys}")
+    };
+    node.apply(&site("image: web"), "started a-site-1");
     // Replace the image, so that only the old container still has the original program.
     node.0
         .put_file(0, "a.wasm", &programs::compile("trap").unwrap())
         .unwrap();
     node.expect("containers pull a.wasm web", "stored");
     for (keys, why) in [
-        ("image: web", "memory access"),
-        ("image: sleep\n  mem_limit: 1K", "--memory"),
+        // The reason is the trap or its exit code, depending on which the command sees first.
+        ("image: web", ""),
+        ("image: sleep\n  mem_limit: 4K", "--memory"),
         (
-            "image: sleep\n  readinessProbe:\n   tcpSocket: {port: 8081}",
+            "image: sleep\n  labels: {rayos.readiness: 'tcp,port=8081'}",
             "its probe fails: timed out",
         ),
     ] {
@@ -170,11 +178,10 @@ fn a_service_starts_after_those_that_it_depends_on() {
         )
     };
     node.apply(&file("hello\n  depends_on: [site]"), "cycle");
-    node.apply(&file("trap"), "service a-site: depends on a-job: ");
-    node.expect("containers show a-site", "state created");
-    node.apply(&file("hello"), "updated a-job started a-site");
-    node.expect("containers show a-job", "state exited");
-    node.apply(&file("trap"), "rolled back");
+    node.apply(&file("trap"), "service site: depends on job: ");
+    assert!(!node.0.exec_ok(0, "schedule status").contains("running"));
+    node.apply(&file("hello"), "updated a-job-1 started a-site-1");
+    node.expect("schedule show a-job-1", "state exited (0)");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use xtask::serve_once::serve_once;
 const TOKEN: &str = "dashboard-test-token";
 const NIGHT: &str = "name: night
 services:
-  app: {image: crasher}
+  app: {image: crasher, restart: on-failure}
   report: {image: crasher, cron: \"@yearly\"}
 ";
 /// How much of a log a power cut may lose.

@@ -65,18 +65,17 @@ fn code_of_the_compile_service_runs_only_with_the_right_signature() -> Result<()
 fn apply_compiles_before_it_stops_a_service(guest: &mut Guest) -> Result<()> {
     fetch(guest, "bad.wasm", &wat::parse_str("(component)")?)?;
     for (image, expected) in [
-        ("hello", "started app-job"),
+        ("hello", "started app-job-1"),
         ("bad.wasm", "exports neither"),
     ] {
         let file = format!("services:\n  job:\n    image: {image}\n");
         fetch(guest, "app.yml", file.as_bytes())?;
-        let (_, answer) = guest.try_run("containers apply app.yml")?;
-        ensure!(
-            answer.contains(expected) && !answer.contains("rolled back"),
-            "{answer}"
-        );
+        let (_, answer) = guest.try_run("schedule apply app.yml")?;
+        ensure!(answer.contains(expected), "{answer}");
     }
-    Ok(())
+
+    // The file with the bad program has not replaced the container.
+    guest.expect_output("schedule options app-job-1", "hello")
 }
 
 /// Returns a module, and a compiler that can compile only that.

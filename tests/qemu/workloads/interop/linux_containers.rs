@@ -35,28 +35,29 @@ const COMPOSE: &str = "services:
   web:
     image: nginx:1
     expose: [80]
-    http_port: 80
+    labels: {rayos.http-port: '80'}
     mem_limit: 128M
   db:
     image: postgres:1
     environment: [POSTGRES_PASSWORD=sesame]
     volumes: [db:/var/lib/postgresql/data]
     expose: [5432]
-    http_port: 5432
+    labels: {rayos.http-port: '5432'}
     mem_limit: 256M
   api:
     image: cgi
-    handler: cgi
     expose: [80]
-    http_port: 80
+    labels: {rayos.handler: cgi, rayos.http-port: '80'}
     deploy:
       replicas: 3
+volumes:
+  db:
 ";
 
 /// Inserts 1, 2, 3 and so on, each until it is committed, and ends if an earlier row is missing.
 const WRITER: &str = r#"n=1
 while :; do
-    count=$(timeout 60 psql -qAt postgres://postgres:sesame@shop-db -c "set client_min_messages = error;
+    count=$(timeout 60 psql -qAt postgres://postgres:sesame@shop-db-1 -c "set client_min_messages = error;
         create table if not exists t (n int); insert into t values ($n); select count(distinct n) from t") ||
         { sleep 5; continue; }
     [ "$count" = $n ] || { echo "LOST: $count of $n rows"; exit 1; }
@@ -85,17 +86,10 @@ const DAMAGE_VOLUME: &str = "set -e; \
     touch /srv/rounds";
 
 /// `front` reaches `api` at a port that is not declared, but not at one that listens on loopback.
-const PEERS: &str = "services:
-  api:
-    image: busybox:1
-    mem_limit: 128M
-    ports: ['8081:80']
-    command: sh -c 'httpd -p 81; httpd -p 127.0.0.1:82; exec serve'
-  front:
-    image: busybox:1
-    mem_limit: 128M
-    restart: no
-";
+const PEERS: [&str; 2] = [
+    "--name peers-api -p 8081:80 -v site:/srv --restart on-failure -- sh -c 'httpd -p 81; httpd -p 127.0.0.1:82; exec serve'",
+    "--name peers-front --restart no",
+];
 
 /// Neither port of `db` is declared, and on 82 the server speaks first.
 const SHOP: &str = "x-common: &common {image: 'busybox:1', mem_limit: 128M}
@@ -188,11 +182,27 @@ impl RegistrySite {
     }
 
     fn expect(&mut self, line: &str, is_ok: bool, text: &str) -> Result<()> {
+        self.expect_within(line, is_ok, text, WITHIN)
+    }
+
+    /// Applies a Compose file. That takes longer than other commands, because its containers start one after another.
+    fn apply(&mut self, arguments: &str, text: &str) -> Result<()> {
+        let line = format!("schedule apply {arguments}");
+        self.expect_within(&line, true, text, 3 * WITHIN)
+    }
+
+    fn expect_within(
+        &mut self,
+        line: &str,
+        is_ok: bool,
+        text: &str,
+        within: Duration,
+    ) -> Result<()> {
         let answer = self
             .nodes
             .cluster
             .session(self.nodes.at)?
-            .run_within(line, WITHIN)?;
+            .run_within(line, within)?;
         ensure!(
             answer.ok == is_ok && answer.output.contains(text),
             "{line}: {}\n{}",
@@ -390,8 +400,12 @@ fn a_service_outlasts_hostile_clients_and_neighbours() -> Result<()> {
     // A container fills the pool, and an emulated guest writes only a few megabytes per second.
     plan.disk_bytes = 1 << 30;
     let mut site = RegistrySite::boot_with(plan, 768)?;
-    site.put_file("peers.yml", PEERS)?;
-    site.run("containers apply peers.yml")?;
+    for options in PEERS {
+        site.run(&format!(
+            "containers run busybox:1 --project peers --memory 128M {options}"
+        ))?;
+    }
+    site.wait_for_page("api", 8081, "hello from busybox")?;
 
     let port = site.nodes.cluster.forward_port(1, 8081)?;
     let silent = (0..140)
@@ -504,11 +518,11 @@ fn a_project_and_its_client_outlive_the_node_of_its_database() -> Result<()> {
     )?;
     site.put_secret("writer", WRITER)?;
     site.put_file("shop.yml", COMPOSE)?;
-    site.run("schedule apply shop.yml --detach")?;
+    site.apply("shop.yml --detach", "started shop-api-3")?;
     site.wait_for_web_services()?;
     let victim = site.database_node()?;
     site.nodes.at = victim % 3 + 1;
-    site.run("containers run postgres:1 --name writer --memory 128M --restart no --secret writer --connect shop-db:5432 -- sh /run/secrets/writer")?;
+    site.run("containers run postgres:1 --name writer --memory 128M --restart no --secret writer --connect shop-db-1:5432 -- sh /run/secrets/writer")?;
     site.wait_for_rows(10)?;
     site.nodes.cluster.crash(victim)?;
     // The answer for one more row may have been on its way.
@@ -529,10 +543,10 @@ fn a_volume_grows_under_postgresql_and_a_deleted_file_leaves_all_pools() -> Resu
     site.wait_for("diststore start --replicas 3", "started")?;
     site.put_secret("writer", WRITER)?;
     site.run(&format!(
-        "schedule run postgres:1 --name shop-db -d --env POSTGRES_PASSWORD=sesame --expose 5432 --volume db:{DATA} --disk 1G"
+        "schedule run postgres:1 --name shop-db-1 -d --env POSTGRES_PASSWORD=sesame --expose 5432 --volume db:{DATA} --disk 1G"
     ))?;
     site.nodes.at = site.database_node()?;
-    site.run("containers run postgres:1 --name writer --memory 128M --restart no --secret writer --connect shop-db:5432 -- sh /run/secrets/writer")?;
+    site.run("containers run postgres:1 --name writer --memory 128M --restart no --secret writer --connect shop-db-1:5432 -- sh /run/secrets/writer")?;
     site.wait_for_rows(3)?;
     let rows = site.nodes.query_rows("containers list | match shop-db")?;
     let name = rows[0]["name"].as_str().context("no name")?;
@@ -564,17 +578,13 @@ fn a_volume_grows_under_postgresql_and_a_deleted_file_leaves_all_pools() -> Resu
 #[test]
 #[ignore = "it boots six Linux machines"]
 fn a_compose_file_gives_the_same_result_on_one_node_and_on_three() -> Result<()> {
-    for (command, node_count) in [("containers", 1), ("schedule", 3)] {
+    for node_count in [1, 3] {
         let mut site = RegistrySite::boot(node_count, 768)?;
         site.put_file("shop.yml", SHOP)?;
-        site.expect(
-            &format!("{command} apply shop.yml"),
-            true,
-            "started shop-web",
-        )?;
+        site.apply("shop.yml", "started shop-web-1")?;
         site.expect("schedule logs shop-migrate", true, "hello from busybox")?;
         site.expect("schedule logs shop-migrate", true, "welcome")?;
-        if command == "schedule" {
+        if node_count == 3 {
             site.run("cron create shop-job '* * * * *' --exec shop-db --env A=tock -- sh -c 'echo tick $A; exit 3'")?;
             site.wait_for("cluster timeline", "run 1 failed: exit code 3")?;
             site.expect("cron logs shop-job --run 1", true, "tick tock")?;

@@ -3,12 +3,13 @@
 //! Invariant: no handler runs before the kernel has authorised that command. So roles, the policy and the audit trail
 //! apply as in the shell, whatever a handler forgets.
 
+use super::{Docker, Lookup};
 use crate::subsystem::{Failure, KernelContext, Permit};
 use alloc::format;
 use rayos_base::subject::Subject;
 use rayos_docker::{
-    ArchiveRoute, ContainerRoute, ImageRoute, LifecycleRoute, NetworkRoute, Route, StreamRoute,
-    SystemRoute, VolumeRoute,
+    ApiError, ArchiveRoute, ContainerRoute, ImageRoute, LifecycleRoute, NetworkRoute, Route,
+    StreamRoute, SystemRoute, VolumeRoute,
 };
 
 /// What becomes of a handler when its client leaves.
@@ -88,11 +89,20 @@ pub(super) const fn command_for(route: &Route) -> (&'static str, OnDisconnect) {
     }
 }
 
+/// Admits a request that counts as the command `words`, if the node has memory for it and the caller may run it.
 pub(super) fn authorize(
     cx: &mut KernelContext,
     subject: Subject,
     words: &str,
     summary: &str,
 ) -> Result<Permit, Failure> {
+    cx.get::<Docker>().check_memory(cx)?;
     cx.authorize_scoped(subject, words, &format!("docker {summary}"))
+}
+
+/// Records in the audit trail that a change has failed after it was authorised.
+pub(super) fn on_failed(cx: &mut KernelContext, permit: &Permit, error: &ApiError) {
+    if permit.is_for_change() {
+        cx.for_each_subsystem(|it, cx| it.on_refused(cx, permit, &error.message));
+    }
 }

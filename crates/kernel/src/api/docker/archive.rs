@@ -1,7 +1,7 @@
 //! The endpoints for the files of containers.
 
 use super::exchange::Exchange;
-use crate::subsystem::TaskContext;
+use crate::subsystem::{ConfigChange, TaskContext};
 use crate::workloads::containers::volumes::initial_files::{INITIAL_BYTES_MAX, InitialFiles};
 use crate::workloads::schedule::inventory::{ContainerKind, ContainerView};
 use crate::workloads::schedule::remote::{
@@ -26,6 +26,15 @@ struct RemoteCopy {
     not_found: ApiError,
 }
 
+/// An archive on its way into a container.
+pub(super) struct Upload<'a> {
+    container: &'a ContainerView,
+    spec: ExtractSpec,
+    copy: RemoteCopy,
+    /// The beginning of the archive, for `InitialFiles`.
+    start: Vec<u8>,
+}
+
 pub(super) async fn handle(
     cx: &mut TaskContext,
     exchange: &mut Exchange,
@@ -36,7 +45,7 @@ pub(super) async fn handle(
     | ArchiveRoute::Put(reference)
     | ArchiveRoute::Export(reference)
     | ArchiveRoute::Changes(reference)) = &route;
-    let container = exchange.find_container(cx, reference).await?;
+    let container = exchange.caller.find_container(cx, reference).await?;
 
     let path = String::from(exchange.query().get("path").unwrap_or_default());
     let operation = match route {
@@ -89,7 +98,7 @@ async fn put(
     container: &ContainerView,
     path: &str,
 ) -> Result<(), ApiError> {
-    let change = exchange.authorize(container.project.as_deref())?;
+    let change = exchange.caller.authorize(container.project.as_deref())?;
     let query = exchange.query();
     let spec = ExtractSpec {
         directory: path.into(),
@@ -103,39 +112,75 @@ async fn put(
         keeps_kinds: query.flag("noOverwriteDirNonDir"),
     };
 
-    let copy = RemoteCopy::open(cx, container, path, ArchiveOperation::Put(spec.clone()))?;
-    let stream = &copy.stream;
-
-    let mut start = Vec::new();
-    // The node closes the stream after an error, or at the archive's last entry. Its answer can still be read then.
-    while !stream.is_closed()
+    let mut upload = Upload::open(cx, container, spec)?;
+    while upload.is_open()
         && let Some(bytes) = exchange.read_body(cx).await?
     {
-        if start.len() <= INITIAL_BYTES_MAX {
-            start.extend_from_slice(&bytes);
+        upload.write(cx, bytes).await;
+    }
+    upload.finish(cx, &change).await?;
+
+    exchange.reply_empty(StatusCode::OK);
+    Ok(())
+}
+
+impl<'a> Upload<'a> {
+    pub(super) fn open(
+        cx: &mut TaskContext,
+        container: &'a ContainerView,
+        spec: ExtractSpec,
+    ) -> Result<Self, ApiError> {
+        let operation = ArchiveOperation::Put(spec.clone());
+        let copy = RemoteCopy::open(cx, container, &spec.directory, operation)?;
+        Ok(Self {
+            container,
+            spec,
+            copy,
+            start: Vec::new(),
+        })
+    }
+
+    /// Whether the container's node takes more bytes. The node closes the stream after an error, or at the archive's
+    /// last entry, and `finish` can still read its answer then.
+    pub(super) fn is_open(&self) -> bool {
+        !self.copy.stream.is_closed()
+    }
+
+    pub(super) async fn write(&mut self, cx: &mut TaskContext, bytes: Vec<u8>) {
+        if self.start.len() <= INITIAL_BYTES_MAX {
+            self.start.extend_from_slice(&bytes);
         }
+
+        let stream = &self.copy.stream;
         stream.push(&ContainerFrame::Data(bytes));
         cx.poll_each_tick(|_| (stream.has_room() || stream.is_closed()).then_some(()))
             .await;
     }
-    stream.push(&ContainerFrame::End);
 
-    let event = copy.next_event(cx).await?;
-    let is_new = container.kind == ContainerKind::Retained && container.status.starts == 0;
-    if event != ArchiveEvent::RootChanged {
-        check_done(&event)?;
-    } else if is_new {
-        change
-            .commit(cx, &mut |config, _| {
-                InitialFiles::add(config, &container.id, &spec, &start);
-                Ok(String::new())
-            })
-            .await
-            .map_err(Failure::from)?;
+    /// Waits until the archive is extracted. If the container has never started, the archive is also stored.
+    pub(super) async fn finish(
+        self,
+        cx: &mut TaskContext,
+        change: &ConfigChange,
+    ) -> Result<(), ApiError> {
+        self.copy.stream.push(&ContainerFrame::End);
+        let event = self.copy.next_event(cx).await?;
+        if event != ArchiveEvent::RootChanged {
+            return check_done(&event);
+        }
+
+        let container = self.container;
+        if container.kind == ContainerKind::Retained && container.status.starts == 0 {
+            change
+                .commit(cx, &mut |config, _| {
+                    InitialFiles::add(config, &container.id, &self.spec, &self.start);
+                    Ok(String::new())
+                })
+                .await
+                .map_err(Failure::from)?;
+        }
+        Ok(())
     }
-
-    exchange.reply_empty(StatusCode::OK);
-    Ok(())
 }
 
 fn check_done(event: &ArchiveEvent) -> Result<(), ApiError> {

@@ -90,7 +90,6 @@ impl Connection {
         let route = exchange.request.route()?;
         let (command, on_disconnect) = access::command_for(&route);
         let permit = cx.with(|cx, _| {
-            cx.get::<Docker>().check_memory(cx)?;
             access::authorize(
                 cx,
                 self.caller.subject,
@@ -99,16 +98,12 @@ impl Connection {
             )
         })?;
         let change = cx.with(|cx, _| ConfigChange::by_subject(self.caller.subject, command, cx));
-        exchange.change = Some(change);
+        exchange.caller.change = Some(change);
         self.on_disconnect.set(on_disconnect);
         let result = dispatch(cx, exchange, route).await;
         self.on_disconnect.set(OnDisconnect::Cancel);
-        if let Err(error) = &result
-            && permit.is_for_change()
-        {
-            cx.with(|cx, _| {
-                cx.for_each_subsystem(|it, cx| it.on_refused(cx, &permit, &error.message))
-            });
+        if let Err(error) = &result {
+            cx.with(|cx, _| access::on_failed(cx, &permit, error));
         }
         result
     }

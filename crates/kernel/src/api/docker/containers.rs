@@ -1,7 +1,9 @@
 //! The endpoints for creating and updating containers.
 
+use super::caller::ApiCaller;
 use super::exchange::Exchange;
-use super::{images, inspect, mounts, networking};
+use super::mounts::{self, MountPlan};
+use super::{images, inspect, networking};
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use crate::workloads::containers::images::catalog::FoundImage;
 use crate::workloads::containers::{ContainerSettings, limit_to_author};
@@ -25,7 +27,19 @@ pub(super) async fn handle(
     route: ContainerRoute,
 ) -> Result<(), ApiError> {
     match route {
-        ContainerRoute::Create => Box::pin(create(cx, exchange)).await,
+        ContainerRoute::Create => {
+            let body = exchange.json(cx).await?;
+            if let Some(platform) = exchange.query().get("platform") {
+                check_platform(platform)?;
+            }
+            let name = exchange.query().get("name");
+            let (id, warnings) = Box::pin(create(cx, &exchange.caller, name, &body)).await?;
+            exchange.reply_json(
+                StatusCode::CREATED,
+                &json!({ "Id": id, "Warnings": warnings }),
+            );
+            Ok(())
+        }
         ContainerRoute::Update(reference) => Box::pin(update(cx, exchange, &reference)).await,
         ContainerRoute::List => Box::pin(inspect::list(cx, exchange)).await,
         ContainerRoute::Inspect(reference) => {
@@ -35,38 +49,58 @@ pub(super) async fn handle(
 }
 
 /// A container that has been parsed from a create request, but is not stored in the configuration yet.
-struct NewContainer {
-    image: FoundImage,
-    record: ContainerRecord,
-    settings: ContainerSettings,
-    warnings: Vec<String>,
+pub(super) struct NewContainer {
+    pub image: FoundImage,
+    pub record: ContainerRecord,
+    pub settings: ContainerSettings,
+    pub warnings: Vec<String>,
 }
 
-async fn create(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiError> {
-    let body = exchange.json(cx).await?;
-    if let Some(platform) = exchange.query().get("platform") {
-        check_platform(platform)?;
-    }
-    let reference = json::text(&body, "Image")?;
+/// Creates a container, and returns its ID and warnings. Without `name`, the container gets a generated one.
+pub(super) async fn create(
+    cx: &mut TaskContext,
+    caller: &ApiCaller,
+    name: Option<&str>,
+    body: &Value,
+) -> Result<(String, Vec<String>), ApiError> {
+    let (mut new, mounts, change) = Box::pin(plan(cx, caller, name, body)).await?;
+    Box::pin(new.store(cx, caller, &change, body, &mounts)).await?;
+
+    let short_id = &new.record.id[..SHORT_ID_DIGITS];
+    new.warnings
+        .extend(Box::pin(mounts.warnings(cx, short_id)).await);
+    Ok((new.record.id, new.warnings))
+}
+
+/// Translates and authorises a create request, except for its networks and ports, which `NewContainer::complete` adds.
+pub(super) async fn plan(
+    cx: &mut TaskContext,
+    caller: &ApiCaller,
+    name: Option<&str>,
+    body: &Value,
+) -> Result<(NewContainer, MountPlan, ConfigChange), ApiError> {
+    let reference = json::text(body, "Image")?;
     if reference.is_empty() {
         return Err(ApiError::bad_request("the container has no Image"));
     }
-    let network_owner = Box::pin(networking::find_owner(cx, exchange, &body)).await?;
+
+    let network_owner = Box::pin(networking::find_owner(cx, caller, body)).await?;
     let inherited = network_owner
         .as_ref()
         .and_then(|it| it.settings.project().cloned());
-    let project = project_of(cx, exchange, &body).await?.or(inherited);
+    let project = project_of(cx, caller, body).await?.or(inherited);
     let project_name = project.as_ref().map(ToString::to_string);
-    let change = exchange.authorize(project_name.as_deref())?;
-    let image = Box::pin(images::find(cx, exchange, reference)).await?;
-    let mut new = NewContainer::parse(cx, exchange, &body, image)?;
+    let change = caller.authorize(project_name.as_deref())?;
+
+    let image = Box::pin(images::find(cx, caller, reference)).await?;
+    let mut new = NewContainer::parse(cx, name, body, image)?;
     new.settings.spec.project = project;
 
-    let mounts = Box::pin(mounts::plan(cx, exchange, &body, &new.settings)).await?;
+    let mounts = Box::pin(mounts::plan(cx, caller, body, &new.settings)).await?;
     new.settings.spec.mounts.clone_from(&mounts.mounts);
-    new.record.requested.mounts = RequestedMounts::parse(&body)?;
-    let caller = cx.caller();
-    limit_to_author(cx, caller, &change, &mut new.settings).await?;
+    new.record.requested.mounts = RequestedMounts::parse(body)?;
+    let subject = cx.caller();
+    limit_to_author(cx, subject, &change, &mut new.settings).await?;
 
     let is_pinned = new.settings.spec.placement.node.is_some();
     if is_pinned && !new.settings.spec.mounts.volumes.is_empty() {
@@ -77,12 +111,7 @@ async fn create(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
     if let Some(owner) = &network_owner {
         Box::pin(networking::join_pod(cx, &change, owner, &mut new.settings)).await?;
     }
-    Box::pin(new.store(cx, exchange, &change, &body, &mounts)).await?;
-    new.warnings
-        .extend(Box::pin(mounts.warnings(cx, &new.record.id[..SHORT_ID_DIGITS])).await);
-    let answer = json!({ "Id": new.record.id, "Warnings": new.warnings });
-    exchange.reply_json(StatusCode::CREATED, &answer);
-    Ok(())
+    Ok((new, mounts, change))
 }
 
 /// Whether the request creates a container for a Compose service that has no `restart` key. An explicit `restart: "no"`
@@ -95,14 +124,14 @@ fn lacks_restart_policy(body: &Value) -> bool {
 
 async fn project_of(
     cx: &mut TaskContext,
-    exchange: &Exchange,
+    caller: &ApiCaller,
     body: &Value,
 ) -> Result<Option<ProjectName>, ApiError> {
     let named = match json::field(body, "Labels")[PROJECT_LABEL].as_str() {
         Some(label) => Some(String::from(label)),
-        None => Box::pin(mounts::project_of(cx, exchange, body)).await?,
+        None => Box::pin(mounts::project_of(cx, caller, body)).await?,
     };
-    let scope = exchange.scope();
+    let scope = caller.scope();
     let named = named.or_else(|| {
         cx.with(|kernel, _| networking::project_of(kernel.config.current(), scope, body))
     });
@@ -118,7 +147,7 @@ async fn project_of(
 impl NewContainer {
     fn parse(
         cx: &mut TaskContext,
-        exchange: &Exchange,
+        name: Option<&str>,
         body: &Value,
         image: FoundImage,
     ) -> Result<Self, ApiError> {
@@ -129,7 +158,7 @@ impl NewContainer {
 
         let mut record = cx.with(|kernel, _| {
             let generated = generated_name(&image.name, &kernel.random_bytes::<4>());
-            lifecycle::new_record(kernel, exchange.query().get("name").unwrap_or(&generated))
+            lifecycle::new_record(kernel, name.unwrap_or(&generated))
         });
         record.requested = config.requested;
         record.auto_remove = json::flag(json::field(body, "HostConfig"), "AutoRemove")?;
@@ -159,37 +188,54 @@ impl NewContainer {
     async fn store(
         &mut self,
         cx: &mut TaskContext,
-        exchange: &Exchange,
+        caller: &ApiCaller,
         change: &ConfigChange,
         body: &Value,
-        mounts: &mounts::MountPlan,
+        mounts: &MountPlan,
     ) -> Result<(), ApiError> {
-        let exposed = self.image.config["ExposedPorts"].as_object();
-        let image_ports = Vec::from_iter(exposed.into_iter().flat_map(|it| it.keys()).cloned());
-
-        let mut networks = Ok(Vec::new());
+        let mut completed = Ok(Vec::new());
         let mut edit = |config: &mut Configuration,
                         settings: &mut ContainerSettings,
-                        record: &mut ContainerRecord| {
-            networks = networking::configure(
-                config,
-                exchange.scope(),
-                body,
-                &image_ports,
-                settings,
-                &mut record.requested,
-            );
-            networks.as_ref().map_err(to_failure)?;
-            mounts.create_volumes(config)?;
-            check(settings, record, self.image.is_linux)
+                        record: &mut ContainerRecord|
+         -> Result<(), Failure> {
+            completed = self.complete(config, caller, body, mounts, settings, record);
+            completed.as_ref().map_err(to_failure)?;
+            Ok(())
         };
 
         let result = lifecycle::create(cx, change, &self.record, &self.settings, &mut edit).await;
 
-        // Return a networking error first, because only the original has the HTTP status that the client expects.
-        self.warnings.extend(networks?);
+        // Return an error of `complete` first, because only the original has the HTTP status that the client expects.
+        self.warnings.extend(completed?);
         result?;
         Ok(())
+    }
+
+    /// Adds the networks and ports to copies of the container's settings and record, creates the new volumes, and
+    /// returns warnings. Call this within the configuration change that stores the settings.
+    pub(super) fn complete(
+        &self,
+        config: &mut Configuration,
+        caller: &ApiCaller,
+        body: &Value,
+        mounts: &MountPlan,
+        settings: &mut ContainerSettings,
+        record: &mut ContainerRecord,
+    ) -> Result<Vec<String>, ApiError> {
+        let exposed = self.image.config["ExposedPorts"].as_object();
+        let image_ports = Vec::from_iter(exposed.into_iter().flat_map(|it| it.keys()).cloned());
+        let warnings = networking::configure(
+            config,
+            caller.scope(),
+            body,
+            &image_ports,
+            settings,
+            &mut record.requested,
+        )?;
+
+        mounts.create_volumes(config)?;
+        check(settings, record, self.image.is_linux)?;
+        Ok(warnings)
     }
 }
 
@@ -199,8 +245,8 @@ async fn update(
     reference: &str,
 ) -> Result<(), ApiError> {
     let body = exchange.json(cx).await?;
-    let view = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(view.project.as_deref())?;
+    let view = exchange.caller.find_container(cx, reference).await?;
+    let change = exchange.caller.authorize(view.project.as_deref())?;
     let mut warnings = Vec::new();
     let mut edit =
         |_: &mut Configuration, settings: &mut ContainerSettings, record: &mut ContainerRecord| {

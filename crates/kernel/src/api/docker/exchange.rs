@@ -1,22 +1,17 @@
 //! One request and its response, as a handler sees them.
 //!
-//! Before a handler runs, the kernel has authorised and audited the shell command that `command_for` gives for its
-//! route. The handler must still check the projects: it shows only what `scope` sees, and changes only what `authorize`
-//! allows. `ConfigChange::commit` itself checks the final settings of the services that a user with limits changes.
-//!
 //! A handler answers once: with `reply*`, `start_stream`, `hijack` or an error. When the client leaves, a handler that
 //! reads or streams is dropped, and one that changes something runs to its end.
 
+use super::caller::ApiCaller;
 use super::{Docker, Lookup};
 use crate::security::users::Scope;
-use crate::subsystem::{ConfigChange, SharedPipe, TaskContext};
-use crate::workloads::schedule::inventory::{self, ContainerView};
+use crate::subsystem::{SharedPipe, TaskContext};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::console::Console;
 use rayos_base::time::Duration;
-use rayos_docker::containers::COMPOSE_LABEL_PREFIX;
 use rayos_docker::json::{self, JSON_BYTES_MAX};
 use rayos_docker::{ApiError, ApiVersion, Query, Request, StatusCode};
 use rayos_http::{BAD_CHUNK, BodyFraming, CONTINUE, JSON_CONTENT_TYPE, OutgoingFraming};
@@ -37,11 +32,8 @@ enum Response {
 
 pub(super) struct Exchange {
     pub(super) request: Request,
-    /// The author of any configuration change, captured when the request was authorised. If it were looked up later, a
-    /// user who has been deleted meanwhile would seem to have no limits.
-    pub(super) change: Option<ConfigChange>,
+    pub(super) caller: ApiCaller,
     pipe: SharedPipe,
-    scope: Scope,
     /// The header lines of the response.
     headers: String,
     response: Response,
@@ -51,9 +43,8 @@ impl Exchange {
     pub(super) fn new(request: Request, pipe: SharedPipe, scope: Scope) -> Self {
         Self {
             request,
-            change: None,
+            caller: ApiCaller::new(scope, None),
             pipe,
-            scope,
             headers: format!("Api-Version: {}\r\nOstype: linux\r\n", ApiVersion::CURRENT),
             response: Response::NotStarted,
         }
@@ -69,35 +60,6 @@ impl Exchange {
 
     pub(super) const fn version(&self) -> ApiVersion {
         self.request.version
-    }
-
-    pub(super) const fn scope(&self) -> &Scope {
-        &self.scope
-    }
-
-    /// Whether the caller may see a container's label. Labels can hold passwords, such as those for a proxy, so a
-    /// caller who may not see settings gets only the labels of Compose.
-    pub(super) fn sees_label(&self, key: &str) -> bool {
-        self.scope.sees_settings() || key.starts_with(COMPOSE_LABEL_PREFIX)
-    }
-
-    /// Checks that the caller may change things in `project`, and returns the `ConfigChange` with which to do so.
-    pub(super) fn authorize(&self, project: Option<&str>) -> Result<ConfigChange, ApiError> {
-        self.scope.check_project(project)?;
-        let change = self.change.clone();
-        change.ok_or_else(|| ApiError::forbidden("the request is not authorised"))
-    }
-
-    /// Finds a container by its name, its ID or a prefix of its ID. A container that the caller may not see is not
-    /// found.
-    pub(super) async fn find_container(
-        &self,
-        cx: &mut TaskContext,
-        reference: &str,
-    ) -> Result<ContainerView, ApiError> {
-        let is_visible = |it: &ContainerView| self.scope.sees(it.project.as_deref());
-        let found = inventory::find(cx, reference, &is_visible).await;
-        found.ok_or_else(|| ApiError::not_found(format!("No such container: {reference}")))
     }
 
     /// Returns the next bytes of the body, or `None` at its end.

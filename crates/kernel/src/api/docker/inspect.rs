@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 
 fn visible_config(exchange: &Exchange, view: &ContainerView) -> ContainerConfig {
     let mut config = ContainerConfig::new(view.settings.spec.clone(), (*view.requested).clone());
-    if !exchange.scope().sees_settings() {
+    if !exchange.caller.scope().sees_settings() {
         config.redact();
     }
     config
@@ -60,7 +60,7 @@ impl ImageFacts {
                     .fold(0, u64::saturating_add),
             );
             // If the container's command is hidden, omit the image's too, because it would be shown as the container's.
-            if exchange.scope().sees_settings() {
+            if exchange.caller.scope().sees_settings() {
                 facts.config = contents.config(&digest)["config"].clone();
             }
         }
@@ -81,7 +81,7 @@ pub(super) async fn inspect(
     exchange: &mut Exchange,
     reference: &str,
 ) -> Result<(), ApiError> {
-    let view = exchange.find_container(cx, reference).await?;
+    let view = exchange.caller.find_container(cx, reference).await?;
     let image = ImageFacts::read(cx, exchange, view.settings.digest).await?;
     let config = visible_config(exchange, &view);
     let mut answer = cx.with(|kernel, _| describe(kernel, &view, &config, &image.config));
@@ -89,7 +89,7 @@ pub(super) async fn inspect(
     if let Some(health) = view.status.health {
         let mut log = fetch_health_log(cx, &view).await.unwrap_or_default();
         // The output of a failed health check may quote its command, which this caller must not see.
-        if !exchange.scope().sees_settings() {
+        if !exchange.caller.scope().sees_settings() {
             log.results.clear();
         }
         answer["State"]["Health"] = health_json(health, &view.status, log);
@@ -262,11 +262,11 @@ async fn candidates(
     filters: &Filters,
 ) -> Result<Vec<ContainerView>, ApiError> {
     let mut views = inventory::list(cx).await;
-    views.retain(|it| exchange.scope().sees(it.project.as_deref()));
+    views.retain(|it| exchange.caller.scope().sees(it.project.as_deref()));
     views.sort_indirect_by_key(|it| Reverse(it.created_unix_ns));
     for (name, order) in [("before", Ordering::Less), ("since", Ordering::Greater)] {
         if let Some(reference) = filters.values(name).pop().or(exchange.query().get(name)) {
-            let other = exchange.find_container(cx, reference).await?;
+            let other = exchange.caller.find_container(cx, reference).await?;
             views.retain(|it| it.created_unix_ns.cmp(&other.created_unix_ns) == order);
         }
     }
@@ -275,7 +275,7 @@ async fn candidates(
         return Ok(views);
     }
     let mut ids = Vec::new();
-    let catalog = images::visible(cx, exchange);
+    let catalog = images::visible(cx, &exchange.caller);
     for reference in ancestors {
         ids.extend(catalog.find(reference).map(|it| it.id));
     }
@@ -322,7 +322,7 @@ fn labels_json(exchange: &Exchange, view: &ContainerView) -> Value {
     let labels = view
         .labels
         .iter()
-        .filter(|(key, _)| exchange.sees_label(key));
+        .filter(|(key, _)| exchange.caller.sees_label(key));
     labels
         .map(|(key, value)| (key.as_str(), value.as_str()))
         .collect()

@@ -1,5 +1,6 @@
 //! The endpoints for the life cycle of containers, and events.
 
+use super::caller::ApiCaller;
 use super::exchange::Exchange;
 use super::networking::reassign_ports;
 use crate::subsystem::{KernelContext, TaskContext};
@@ -41,11 +42,21 @@ pub(super) async fn handle(
     exchange: &mut Exchange,
     route: LifecycleRoute,
 ) -> Result<(), ApiError> {
+    let caller = &exchange.caller;
+    let query = exchange.query();
     let status = match route {
-        LifecycleRoute::Start(reference) => Box::pin(start(cx, exchange, &reference)).await?,
-        LifecycleRoute::Stop(reference) => Box::pin(stop(cx, exchange, &reference)).await?,
+        LifecycleRoute::Start(_) if query.get("checkpoint").is_some() => {
+            return Err(ApiError::unsupported(
+                "there are no checkpoints; omit --checkpoint",
+            ));
+        }
+        LifecycleRoute::Start(reference) => Box::pin(start(cx, caller, &reference)).await?,
+        LifecycleRoute::Stop(reference) => Box::pin(stop(cx, caller, &reference, query)).await?,
         LifecycleRoute::Restart(reference) => Box::pin(restart(cx, exchange, &reference)).await?,
-        LifecycleRoute::Rename(reference) => Box::pin(rename(cx, exchange, &reference)).await?,
+        LifecycleRoute::Rename(reference) => {
+            let name = query.get("name").unwrap_or_default();
+            Box::pin(rename(cx, caller, &reference, name)).await?
+        }
         LifecycleRoute::Delete(reference) => Box::pin(delete(cx, exchange, &reference)).await?,
         LifecycleRoute::Wait(reference) => return wait(cx, exchange, &reference).await,
         LifecycleRoute::Prune => return Box::pin(prune(cx, exchange)).await,
@@ -55,18 +66,13 @@ pub(super) async fn handle(
     Ok(())
 }
 
-async fn start(
+pub(super) async fn start(
     cx: &mut TaskContext,
-    exchange: &Exchange,
+    caller: &ApiCaller,
     reference: &str,
 ) -> Result<StatusCode, ApiError> {
-    let view = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(view.project.as_deref())?;
-    if exchange.query().get("checkpoint").is_some() {
-        return Err(ApiError::unsupported(
-            "there are no checkpoints; omit --checkpoint",
-        ));
-    }
+    let view = caller.find_container(cx, reference).await?;
+    let change = caller.authorize(view.project.as_deref())?;
     if view.status.state == RunState::Paused {
         return Err(ApiError::conflict(
             "cannot start a paused container; unpause it",
@@ -80,14 +86,15 @@ async fn start(
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn stop(
+pub(super) async fn stop(
     cx: &mut TaskContext,
-    exchange: &Exchange,
+    caller: &ApiCaller,
     reference: &str,
+    query: &Query,
 ) -> Result<StatusCode, ApiError> {
-    let view = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(view.project.as_deref())?;
-    let options = stop_options(exchange.query(), &view)?;
+    let view = caller.find_container(cx, reference).await?;
+    let change = caller.authorize(view.project.as_deref())?;
+    let options = stop_options(query, &view)?;
     if is_stopped(&view) {
         return Ok(StatusCode::NOT_MODIFIED);
     }
@@ -100,8 +107,8 @@ async fn restart(
     exchange: &Exchange,
     reference: &str,
 ) -> Result<StatusCode, ApiError> {
-    let view = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(view.project.as_deref())?;
+    let view = exchange.caller.find_container(cx, reference).await?;
+    let change = exchange.caller.authorize(view.project.as_deref())?;
     let options = stop_options(exchange.query(), &view)?;
     if let Some(node) = view.node
         && view.is_enabled
@@ -117,14 +124,14 @@ async fn restart(
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn rename(
+pub(super) async fn rename(
     cx: &mut TaskContext,
-    exchange: &Exchange,
+    caller: &ApiCaller,
     reference: &str,
+    name: &str,
 ) -> Result<StatusCode, ApiError> {
-    let view = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(view.project.as_deref())?;
-    let name = exchange.query().get("name").unwrap_or_default();
+    let view = caller.find_container(cx, reference).await?;
+    let change = caller.authorize(view.project.as_deref())?;
     lifecycle::rename(cx, &change, &view, name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -140,8 +147,8 @@ async fn delete(
             "cannot remove a link; create the container without it",
         ));
     }
-    let view = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(view.project.as_deref())?;
+    let view = exchange.caller.find_container(cx, reference).await?;
+    let change = exchange.caller.authorize(view.project.as_deref())?;
     if !is_stopped(&view) && !query.flag("force") {
         return Err(ApiError::conflict(format!(
             "cannot remove container \"/{}\": it is running; stop the container before removing it, or use --force",
@@ -196,7 +203,7 @@ async fn wait(
     let condition = WaitCondition::parse(condition).ok_or_else(|| {
         ApiError::bad_request("invalid condition; expected not-running, next-exit or removed")
     })?;
-    let view = exchange.find_container(cx, reference).await?;
+    let view = exchange.caller.find_container(cx, reference).await?;
     // Send the headers before the wait, because `docker run` starts the container only when it has them.
     exchange.start_stream(JSON_CONTENT_TYPE);
     let status = lifecycle::wait(cx, &view, condition).await;
@@ -215,7 +222,7 @@ async fn prune(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiE
     let mut reclaimed_bytes = 0_u64;
     for view in inventory::list(cx).await {
         let is_selected = view.kind == ContainerKind::Retained
-            && exchange.scope().sees(view.project.as_deref())
+            && exchange.caller.scope().sees(view.project.as_deref())
             && view.created_unix_ns <= until_ns
             && filters.matches_labels(|key| view.labels.get(key).map(|it| it.as_str()));
         if !is_selected {
@@ -225,7 +232,7 @@ async fn prune(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiE
         let bytes = sizes.get(cx, &view).await.unwrap_or(0);
         // Check the current state, because the container may have been started while others were removed.
         if cx.with(|kernel, _| inventory::get(kernel, &view.id).is_some_and(is_stopped)) {
-            let change = exchange.authorize(view.project.as_deref())?;
+            let change = exchange.caller.authorize(view.project.as_deref())?;
             match lifecycle::remove(cx, &change, &view, false).await {
                 Ok(()) => {
                     deleted.push(view.id);
@@ -277,7 +284,7 @@ async fn events(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
 
         number += 1;
         let message = message_of(exchange, &event);
-        if exchange.scope().sees(event.project.as_deref())
+        if exchange.caller.scope().sees(event.project.as_deref())
             && times.contains(&event.unix_ns)
             && message.matches(&filters)
         {
@@ -288,7 +295,7 @@ async fn events(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
 
 fn message_of<'a>(exchange: &Exchange, event: &'a Event) -> EventMessage<'a> {
     let mut attributes = (*event.labels).clone();
-    attributes.retain(|key, _| exchange.sees_label(key));
+    attributes.retain(|key, _| exchange.caller.sees_label(key));
     attributes.insert("name".into(), event.name.clone());
     if let Some(image) = &event.image {
         attributes.insert("image".into(), image.clone());

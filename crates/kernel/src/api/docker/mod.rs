@@ -3,7 +3,8 @@
 //! Docker's clients expect one daemon on one host, with one all-powerful user. Here they get a cluster with many users:
 //! a request may arrive at any node, and concern a container on any other. Clients come through SSH, or through TLS
 //! with a certificate. The server authenticates the client and hands its bytes over in a *pipe*, a pair of buffers. A
-//! `Connection` reads the requests, and passes each to its handler as an `Exchange`.
+//! `Connection` reads the requests, and passes each to its handler as an `Exchange`. The command `schedule apply` is a
+//! client inside the node, which calls the handlers without HTTP.
 //!
 //! - Each endpoint is authorised and audited as the shell command that does the same.
 //! - A caller's *scope* is the set of projects that the caller may see. A *user with limits* has only some projects.
@@ -14,7 +15,9 @@
 
 mod access;
 mod archive;
+mod caller;
 mod certificates;
+mod compose;
 mod connection;
 mod containers;
 mod exchange;
@@ -58,7 +61,7 @@ use tls::DockerPort;
 uses!(Docker: Security, Storage, Network, Cluster, Containers, Scheduler);
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: &[certificates::COMMANDS],
+    commands: &[certificates::COMMANDS, compose::COMMANDS],
     listens_while_idle: true,
     ..SubsystemEntry::with_constructor(|_| Box::<Docker>::default())
 };

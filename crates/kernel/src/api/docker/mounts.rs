@@ -5,7 +5,7 @@
 //! files. `plan` translates a request into the container's `Mounts`, and `MountPlan::warnings` tells the user which
 //! sources have yet to be copied.
 
-use super::exchange::Exchange;
+use super::caller::ApiCaller;
 use super::volumes::{VolumeTable, parse_project};
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::ContainerSettings;
@@ -13,6 +13,7 @@ use crate::workloads::containers::images::defaults;
 use crate::workloads::containers::images::image_with_digest;
 use crate::workloads::containers::volumes::anonymous::{subpath_for, unmounted_image_paths};
 use crate::workloads::containers::volumes::catalog::{VolumeEntry, VolumeResource};
+use crate::workloads::name::Name;
 use crate::workloads::schedule::directory::client::{DIRECTORY_MODE, PROJECTS_PATH, ProjectFile};
 use crate::workloads::schedule::inventory::ContainerView;
 use crate::workloads::schedule::volumes;
@@ -52,16 +53,16 @@ pub(super) struct MountPlan {
 /// Returns the project of the volumes that a create request names, which a container without a project label joins.
 pub(super) async fn project_of(
     cx: &mut TaskContext,
-    exchange: &Exchange,
+    caller: &ApiCaller,
     body: &Value,
 ) -> Result<Option<String>, ApiError> {
     let requests = MountRequests::parse(body)?;
     if let Some(from) = requests.volumes_from.first() {
-        return Ok(exchange.find_container(cx, &from.container).await?.project);
+        return Ok(caller.find_container(cx, &from.container).await?.project);
     } else if requests.mounts.is_empty() {
         return Ok(None);
     }
-    let table = VolumeTable::read(cx, exchange).await;
+    let table = VolumeTable::read(cx, caller).await;
     let mut sources = requests.mounts.iter().map(|it| &it.source);
     Ok(sources.find_map(|source| {
         let volume = table.find(source)?;
@@ -71,19 +72,19 @@ pub(super) async fn project_of(
         let is_id = source.len() == 2 * size_of::<Digest>() && volume.resource.is_anonymous();
         let names_project = project.is_prefix_of(source) || source == volume.key.as_str();
         let may_be_bait = project.owns(&volume.key) && !names_project && !is_id;
-        (exchange.scope().is_limited() || !may_be_bait).then(|| project.to_string())
+        (caller.scope().is_limited() || !may_be_bait).then(|| project.to_string())
     }))
 }
 
 /// Translates the mounts of a request, and the volumes of its image. This changes nothing.
 pub(super) async fn plan(
     cx: &mut TaskContext,
-    exchange: &Exchange,
+    caller: &ApiCaller,
     body: &Value,
     settings: &ContainerSettings,
 ) -> Result<MountPlan, ApiError> {
     let mut requests = MountRequests::parse(body)?;
-    let mut table = VolumeTable::read(cx, exchange).await;
+    let mut table = VolumeTable::read(cx, caller).await;
     let project = settings.project();
     let mut plan = MountPlan {
         mounts: settings.spec.mounts.clone(),
@@ -114,7 +115,7 @@ pub(super) async fn plan(
     let mut targets = Vec::from_iter(requests.targets().cloned());
     // Later containers override earlier ones.
     for from in requests.volumes_from.iter().rev() {
-        let other = exchange.find_container(cx, &from.container).await?;
+        let other = caller.find_container(cx, &from.container).await?;
         plan.check_project(&other.name, other.project.as_deref())?;
         for mut mount in other.settings.spec.mounts.volumes.iter().cloned() {
             if let Some(volume) = table.visible().find(|it| it.key == mount.volume) {
@@ -202,8 +203,8 @@ impl MountPlan {
         mount.subpath.clone_from(&wanted.subpath);
         mount.is_read_only = wanted.is_read_only;
         mount.is_nocopy = wanted.is_nocopy;
-        // When Compose replaces a container of `schedule apply`, it passes on the anonymous volumes without their
-        // subpaths, so restore the subpath.
+        // When Compose replaces a replica of `schedule run --project`, it passes on the anonymous volumes without
+        // their subpaths, so restore the subpath.
         if is_compose
             && mount.subpath.is_empty()
             && self.directory.is_anonymous_volume(&mount.volume)
@@ -263,6 +264,21 @@ impl MountPlan {
                 format!("{name} belongs to the project {owner}, and projects share no volumes"),
             )),
             _ => Ok(()),
+        }
+    }
+
+    /// Replaces the new anonymous volumes by directories of `volume`. A job has no container whose anonymous volumes
+    /// its next version could inherit, so they need a name that stays the same.
+    pub(super) fn keep_anonymous_in(&mut self, volume: &Name) {
+        let anonymous = self
+            .new_volumes
+            .extract_if(.., |it| it.resource.is_anonymous());
+        let keys = Vec::from_iter(anonymous.map(|it| it.key));
+        for mount in &mut self.mounts.volumes {
+            if keys.contains(&mount.volume) {
+                mount.volume = volume.clone();
+                mount.subpath = subpath_for(&mount.path);
+            }
         }
     }
 
@@ -370,6 +386,13 @@ impl MountPlan {
 }
 
 fn copy_advice(source: &str, subpath: &str, id: &str) -> String {
+    // The sources of `schedule apply` are paths in the cluster, which `docker cp` would not find on the client.
+    if source.starts_with(PROJECTS_PATH) {
+        return format!(
+            "the cluster has no files of {source}; if the container needs them, copy them there with scp and restart it"
+        );
+    }
+
     let contents = if subpath.is_empty() { "/." } else { "" };
     let from = quote_word(&format!("{}{contents}", source.trim_end_matches('/')));
     let to = quote_word(&format!("{id}:{PROJECT_MOUNT}/{}", parent_of(subpath)));
@@ -383,7 +406,8 @@ fn parent_of(path: &str) -> &str {
     path.trim_end_matches(|it: char| it != '/')
 }
 
-fn bind_subpath(mount: &Mount) -> Option<String> {
+/// Returns where the source of a bind mount is in the project's directory.
+pub(super) fn bind_subpath(mount: &Mount) -> Option<String> {
     match &mount.source {
         MountSource::Bind(path) if !mount.is_time_zone() && !mount.is_system_data() => {
             Some(project_path(path))

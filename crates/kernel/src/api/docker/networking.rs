@@ -1,11 +1,11 @@
 //! The networks and ports of a container, for create and inspect.
 
-use super::exchange::Exchange;
+use super::caller::ApiCaller;
 use crate::security::users::Scope;
 use crate::subsystem::{ConfigChange, TaskContext};
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::network::peers::{ConfinedProject, NO_NETWORK};
-use crate::workloads::name::{self, NAME_BYTES_MAX};
+use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
 use crate::workloads::schedule::compose_ports::PortTable;
 use crate::workloads::schedule::inventory::ContainerView;
 use crate::workloads::schedule::lifecycle;
@@ -76,17 +76,17 @@ pub(super) fn project_of(config: &Configuration, scope: &Scope, body: &Value) ->
 /// Finds the container whose network a new container is to share, as with `--network container:NAME`.
 pub(super) async fn find_owner(
     cx: &mut TaskContext,
-    exchange: &Exchange,
+    caller: &ApiCaller,
     body: &Value,
 ) -> Result<Option<ContainerView>, ApiError> {
     let mode = NetworkingRequest::parse(body)?.mode;
     match network_owner(&mode) {
-        Some(reference) => exchange.find_container(cx, reference).await.map(Some),
+        Some(reference) => caller.find_container(cx, reference).await.map(Some),
         None => Ok(None),
     }
 }
 
-/// Puts a new container into the pod of `owner`, so that they share a network. If `owner` has no pod, it gets one.
+/// Puts a new container into the pod of `owner`, so that they share a network.
 pub(super) async fn join_pod(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -100,30 +100,38 @@ pub(super) async fn join_pod(
         )));
     }
 
+    settings.spec.placement.pod = ensure_pod(cx, change, owner).await?;
+    Ok(())
+}
+
+/// Returns the pod of a container whose network others are to share. If the container has no pod, it gets one.
+pub(super) async fn ensure_pod(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    owner: &ContainerView,
+) -> Result<Option<Name>, ApiError> {
     if let Some(pod) = &owner.settings.spec.placement.pod {
-        settings.spec.placement.pod = Some(pod.clone());
-        return Ok(());
+        return Ok(Some(pod.clone()));
     }
 
     if is_attached(owner) {
         return Err(ApiError::conflict(format!(
-            "{name} was started without sharing its network; stop it first"
+            "{} was started without sharing its network; stop it first",
+            owner.name
         )));
     }
 
     // Name the pod after the owner's ID. When Compose recreates the owner, both containers exist for a while with the
     // same ports, so they need different pods.
     let short = &owner.id[..NAME_BYTES_MAX];
-    let pod = settings
-        .name_in_project(short)
-        .or_else(|| name::parse(short));
+    let in_project = owner.settings.name_in_project(short);
+    let pod = in_project.or_else(|| name::parse(short));
     lifecycle::update(cx, change, owner, &mut |_, theirs, _| {
         theirs.spec.placement.pod.clone_from(&pod);
         Ok(())
     })
     .await?;
-    settings.spec.placement.pod = pod;
-    Ok(())
+    Ok(pod)
 }
 
 /// Finds the network of each endpoint. A request may name its first network twice, and then the later endpoint wins.

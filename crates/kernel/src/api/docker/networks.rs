@@ -1,5 +1,6 @@
 //! The endpoints for networks.
 
+use super::caller::ApiCaller;
 use super::exchange::Exchange;
 use super::networking::{self, find_network, is_visible};
 use crate::security::users::Scope;
@@ -41,10 +42,15 @@ pub(super) async fn handle(
         used,
     };
 
-    let find = |reference: &str| find_network(&snapshot.all, exchange.scope(), reference);
+    let find = |reference: &str| find_network(&snapshot.all, exchange.caller.scope(), reference);
     match &route {
         NetworkRoute::List => Box::pin(list(cx, exchange, &snapshot)).await,
-        NetworkRoute::Create => Box::pin(create(cx, exchange, &body)).await,
+        NetworkRoute::Create => {
+            let (id, warnings) = Box::pin(create(cx, &exchange.caller, &body)).await?;
+            let answer = json!({ "Id": id, "Warning": warnings.join("; ") });
+            exchange.reply_json(StatusCode::CREATED, &answer);
+            Ok(())
+        }
         NetworkRoute::Prune => Box::pin(prune(cx, exchange, &snapshot)).await,
         NetworkRoute::Inspect(reference) => {
             let network = find(reference)?;
@@ -116,7 +122,11 @@ async fn list(
     let wants_dangling = filters.flag("dangling")?;
     let used = &snapshot.used;
     let mut entries = Vec::new();
-    for (index, network) in snapshot.visible(exchange.scope()).into_iter().enumerate() {
+    for (index, network) in snapshot
+        .visible(exchange.caller.scope())
+        .into_iter()
+        .enumerate()
+    {
         if filters.must_yield_before(index) {
             cx.yield_now().await;
         }
@@ -152,7 +162,7 @@ fn inspect(
     }
     let mut answer = to_json(network);
     for container in &snapshot.containers {
-        if exchange.scope().sees(container.project.as_deref())
+        if exchange.caller.scope().sees(container.project.as_deref())
             && networking::is_attached(container)
             && let Some(membership) = container.settings.membership(&network.key)
         {
@@ -170,11 +180,12 @@ fn inspect(
     Ok(())
 }
 
-async fn create(
+/// Creates a network, and returns its ID and warnings.
+pub(super) async fn create(
     cx: &mut TaskContext,
-    exchange: &mut Exchange,
+    caller: &ApiCaller,
     body: &Value,
-) -> Result<(), ApiError> {
+) -> Result<(String, Vec<String>), ApiError> {
     let request = NetworkRequest::parse(body)?;
     let name = request.name.as_str();
     if name == "default" || NetworkView::named(name).is_built_in() {
@@ -185,18 +196,18 @@ async fn create(
 
     let labels = SortedMap::from_iter(request.labels);
     let labelled = labels.get(PROJECT_LABEL).map(String::as_str);
-    let project = match labelled.or(exchange.scope().only_project()) {
-        Some(text) => Some(check_project(exchange.scope(), text, name)?),
+    let project = match labelled.or(caller.scope().only_project()) {
+        Some(text) => Some(check_project(caller.scope(), text, name)?),
         None => None,
     };
-    let change = exchange.authorize(project.as_deref())?;
+    let change = caller.authorize(project.as_deref())?;
 
     let now = cx.with(|kernel, _| kernel.clock.at(kernel.now()));
     let resource = ContainerNetworkResource {
         name: name.into(),
         project,
         internal: request.is_internal,
-        confined: exchange.scope().is_limited(),
+        confined: caller.scope().is_limited(),
         created: now.map(WallTime::as_secs),
         labels,
         details: Value::from(request.details).to_string(),
@@ -220,9 +231,7 @@ async fn create(
         )));
     }
 
-    let answer = json!({ "Id": network.id(), "Warning": request.warnings.join("; ") });
-    exchange.reply_json(StatusCode::CREATED, &answer);
-    Ok(())
+    Ok((network.id(), request.warnings))
 }
 
 /// Checks that the caller may give a new network of `project` this name, and returns the project's normalised name.
@@ -251,7 +260,9 @@ async fn delete(
             "{name} is a pre-defined network and cannot be removed"
         )));
     }
-    let change = exchange.authorize(network.resource.project.as_deref())?;
+    let change = exchange
+        .caller
+        .authorize(network.resource.project.as_deref())?;
 
     let mut attached = snapshot
         .containers
@@ -301,7 +312,7 @@ async fn prune(
     let until = filters.until(now)?.map_or(u64::MAX, |it| it.as_secs());
     let used = &snapshot.used;
     let mut deleted = Vec::new();
-    for network in snapshot.visible(exchange.scope()) {
+    for network in snapshot.visible(exchange.caller.scope()) {
         let resource = &network.resource;
         let is_stored = cx.with(|kernel, _| {
             kernel
@@ -328,8 +339,8 @@ async fn set_endpoint(
     reference: &str,
     endpoint: Option<EndpointRequest>,
 ) -> Result<(), ApiError> {
-    let container = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(container.project.as_deref())?;
+    let container = exchange.caller.find_container(cx, reference).await?;
+    let change = exchange.caller.authorize(container.project.as_deref())?;
     lifecycle::update(cx, &change, &container, &mut |config, settings, record| {
         match &endpoint {
             Some(endpoint) => {

@@ -94,7 +94,7 @@ async fn call(
 }
 
 async fn logs(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
-    let view = exchange.find_container(cx, name).await?;
+    let view = exchange.caller.find_container(cx, name).await?;
     let query = exchange.query();
     let encoder = OutputEncoder::for_logs(view.settings.spec.process.has_terminal, query)?;
     let until_ns = query.time("until")?.map(|it| it.as_nanos());
@@ -156,8 +156,8 @@ async fn send_log(
 }
 
 async fn attach(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
-    let mut view = exchange.find_container(cx, name).await?;
-    exchange.authorize(view.project.as_deref())?;
+    let mut view = exchange.caller.find_container(cx, name).await?;
+    exchange.caller.authorize(view.project.as_deref())?;
     if matches!(view.status.state, RunState::Paused | RunState::Restarting) {
         return Err(wrong_state(&view));
     }
@@ -265,8 +265,8 @@ async fn follow_start(
 }
 
 async fn resize(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
-    let view = exchange.find_container(cx, name).await?;
-    exchange.authorize(view.project.as_deref())?;
+    let view = exchange.caller.find_container(cx, name).await?;
+    exchange.caller.authorize(view.project.as_deref())?;
     let size = streams::parse_resize(exchange.query())?;
     call(cx, &view, ProcessRequest::Resize(size)).await?;
     exchange.reply_empty(StatusCode::OK);
@@ -274,8 +274,8 @@ async fn resize(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Ap
 }
 
 async fn kill(cx: &mut TaskContext, exchange: &Exchange, name: &str) -> ApiResult {
-    let view = exchange.find_container(cx, name).await?;
-    let change = exchange.authorize(view.project.as_deref())?;
+    let view = exchange.caller.find_container(cx, name).await?;
+    let change = exchange.caller.authorize(view.project.as_deref())?;
     let text = exchange.query().get("signal").unwrap_or("KILL");
     let signal = signal_number(text)
         .ok_or_else(|| ApiError::bad_request(format!("invalid signal: {}", excerpt(text))))?;
@@ -304,8 +304,8 @@ async fn change_state(
     name: &str,
     request: ProcessRequest,
 ) -> ApiResult {
-    let view = exchange.find_container(cx, name).await?;
-    exchange.authorize(view.project.as_deref())?;
+    let view = exchange.caller.find_container(cx, name).await?;
+    exchange.caller.authorize(view.project.as_deref())?;
     let old_state = match request {
         ProcessRequest::Pause => RunState::Running,
         _ => RunState::Paused,
@@ -329,7 +329,7 @@ async fn change_state(
 }
 
 async fn top(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
-    let view = exchange.find_container(cx, name).await?;
+    let view = exchange.caller.find_container(cx, name).await?;
     if !matches!(exchange.query().get("ps_args"), None | Some("-ef")) {
         return Err(ApiError::bad_request(
             "top takes no options of ps; use docker exec CONTAINER ps",
@@ -355,7 +355,7 @@ async fn sample(cx: &mut TaskContext, view: &ContainerView) -> ApiResult<Option<
 }
 
 async fn stats(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
-    let mut view = exchange.find_container(cx, name).await?;
+    let mut view = exchange.caller.find_container(cx, name).await?;
     let is_stream = exchange.query().flag_or("stream", true);
     let is_one_shot = exchange.query().flag("one-shot");
     if is_stream && is_one_shot {
@@ -421,7 +421,10 @@ impl<'a> ExecRef<'a> {
         if let Some(node) = cx.with(|cx, _| remote::exec_node(cx, id)) {
             let exec = Self { id, node };
             if let ContainerFrame::Exec(config, state) = exec.call(cx, ExecRequest::Inspect).await?
-                && exchange.scope().sees(config.replica.project.as_deref())
+                && exchange
+                    .caller
+                    .scope()
+                    .sees(config.replica.project.as_deref())
             {
                 return Ok((exec, config, state));
             }
@@ -432,8 +435,8 @@ impl<'a> ExecRef<'a> {
 
 async fn create_exec(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
     let body = exchange.json(cx).await?;
-    let view = exchange.find_container(cx, name).await?;
-    exchange.authorize(view.project.as_deref())?;
+    let view = exchange.caller.find_container(cx, name).await?;
+    exchange.caller.authorize(view.project.as_deref())?;
 
     let config = Box::new(ExecConfig {
         container_id: view.id.clone(),
@@ -468,7 +471,9 @@ async fn create_exec(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) 
 async fn start_exec(cx: &mut TaskContext, exchange: &mut Exchange, id: &str) -> ApiResult {
     let body = exchange.json(cx).await?;
     let (exec, config, _) = ExecRef::find(cx, exchange, id).await?;
-    exchange.authorize(config.replica.project.as_deref())?;
+    exchange
+        .caller
+        .authorize(config.replica.project.as_deref())?;
     let is_detached = fields::flag(&body, "Detach")?;
     // `Tty` of this start request chooses the framing of the output, even if the process was created with a terminal.
     let encoder = OutputEncoder::new(

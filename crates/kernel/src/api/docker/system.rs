@@ -37,7 +37,7 @@ pub(super) async fn handle(
         }
         SystemRoute::Version => version(VERSION, env!("RAYOS_BUILD_COMMIT")),
         SystemRoute::Info => cx
-            .with(|cx, _| info(cx, exchange.scope(), caller))
+            .with(|cx, _| info(cx, exchange.caller.scope(), caller))
             .to_json(),
         SystemRoute::DiskUsage => return Box::pin(disk_usage(cx, exchange)).await,
         // There is no build cache, but `docker system prune` calls this endpoint too.
@@ -48,7 +48,7 @@ pub(super) async fn handle(
 }
 
 async fn disk_usage(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiError> {
-    let table = VolumeTable::read(cx, exchange).await;
+    let table = VolumeTable::read(cx, &exchange.caller).await;
     let (images, bytes) = Box::pin(images::disk_usage(cx, exchange)).await;
 
     let head = format!(r#"{{"LayersSize":{bytes},"Images":{images},"BuildCache":[],"Volumes":"#);

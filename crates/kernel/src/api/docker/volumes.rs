@@ -1,5 +1,6 @@
 //! The endpoints for volumes.
 
+use super::caller::ApiCaller;
 use super::exchange::Exchange;
 use crate::security::users::Scope;
 use crate::subsystem::{Failure, TaskContext};
@@ -34,11 +35,11 @@ pub(super) struct VolumeTable {
 }
 
 impl VolumeTable {
-    pub(super) async fn read(cx: &mut TaskContext, exchange: &Exchange) -> Self {
+    pub(super) async fn read(cx: &mut TaskContext, caller: &ApiCaller) -> Self {
         inventory::catch_up(cx).await;
         Self {
             all: cx.with(|cx, _| catalog::list(cx)),
-            scope: exchange.scope().clone(),
+            scope: caller.scope().clone(),
         }
     }
 
@@ -102,7 +103,7 @@ impl VolumeTable {
             .iter()
             .filter(|it| it.key == entry.key || it.resource.name == name)
         {
-            // Compose may take over a volume that `schedule apply` has created, which has the same key but no resource.
+            // Compose may take over a volume of a service of the shell, which has the same key but no resource.
             let is_own = other.users.is_empty() || other.resource.project == entry.resource.project;
             if has_resource || other.key != entry.key || !is_own {
                 return Err(ApiError::conflict(format!(
@@ -123,12 +124,12 @@ pub(super) async fn handle(
     route: VolumeRoute,
 ) -> Result<(), ApiError> {
     let body = exchange.json(cx).await?;
-    let mut table = VolumeTable::read(cx, exchange).await;
+    let mut table = VolumeTable::read(cx, &exchange.caller).await;
     let not_found = |name: &str| ApiError::not_found(format!("get {name}: no such volume"));
     match route {
         VolumeRoute::List => Box::pin(list(cx, exchange, &table)).await?,
         VolumeRoute::Create => {
-            let volume = Box::pin(create(cx, exchange, &mut table, &body)).await?;
+            let volume = Box::pin(create(cx, &exchange.caller, &mut table, &body)).await?;
             exchange.reply_json(StatusCode::CREATED, &describe(&volume));
         }
         VolumeRoute::Prune => Box::pin(prune(cx, exchange, &table)).await?,
@@ -229,9 +230,10 @@ pub(super) async fn write_array(
     exchange.write(cx, text.as_bytes()).await
 }
 
-async fn create(
+/// Creates a volume, unless `table` has one of that name.
+pub(super) async fn create(
     cx: &mut TaskContext,
-    exchange: &Exchange,
+    caller: &ApiCaller,
     table: &mut VolumeTable,
     body: &Value,
 ) -> Result<VolumeEntry, ApiError> {
@@ -243,11 +245,11 @@ async fn create(
     let labels = Labels::from_iter(pairs(body, "Labels")?);
     let label = labels.get(PROJECT_LABEL).map(String::as_str);
     let project = label
-        .or(exchange.scope().only_project())
+        .or(caller.scope().only_project())
         .map(parse_project)
         .transpose()?;
     let volume = table.add(cx, name, project.as_ref(), labels)?;
-    let change = exchange.authorize(volume.resource.project.as_deref())?;
+    let change = caller.authorize(volume.resource.project.as_deref())?;
     change
         .commit(cx, &mut |config, _| {
             volumes::put(config, &volume).map(|()| String::new())
@@ -266,7 +268,9 @@ async fn delete(
     exchange: &Exchange,
     volume: &VolumeEntry,
 ) -> Result<(), ApiError> {
-    let change = exchange.authorize(volume.resource.project.as_deref())?;
+    let change = exchange
+        .caller
+        .authorize(volume.resource.project.as_deref())?;
     cx.with(|cx, _| volumes::check_deletable(cx, volume))
         .map_err(|why| {
             ApiError::conflict(format!("remove {}: {}", volume.resource.name, why.text))

@@ -10,5 +10,4 @@ mod subsystem;
 
 pub use containers::NetworkAttachment;
 pub(super) use reconcile::NETWORKS;
-pub(crate) use resources::NetworkResource;
 pub(super) use shaping::NETIO;

@@ -52,7 +52,6 @@ const OPERATOR: &[Permission] = &[
     ("containers", "pods start, pods stop, pods delete, serve, images delete, images prune", Unlimited),
     ("containers", "receive, secrets receive, secrets delete", Unlimited),
     ("containers", "volumes show, volumes import, volumes export", Unlimited),
-    ("containers", "apply", ComposeFile),
     ("containers", "secrets create", Input),
     ("vm", "start, stop, kill, delete, pause, resume, balloon, snapshot, migrate, console, type, logs", Unlimited),
     ("vm", "create, clone", BootFiles),

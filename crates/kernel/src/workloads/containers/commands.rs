@@ -110,8 +110,7 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
         cx.wait_until(files::is_storage_ready).await;
         cx.with(|kernel, _| kernel.get::<Containers>().table.check_name(&settings))?;
 
-        let pulled = PulledImages::default();
-        resolve_image(&mut cx, subject, &change, &mut settings, &pulled).await?;
+        resolve_image(&mut cx, subject, &change, &mut settings).await?;
         let image = defaults::read(&mut cx, settings.digest).await?;
         let paths = anonymous::unmounted_paths(&image, &settings);
         anonymous::warn(&mut cx, &settings, &paths);
@@ -205,9 +204,17 @@ pub(crate) async fn resolve_image(
     subject: Subject,
     change: &ConfigChange,
     settings: &mut ContainerSettings,
-    pulled: &PulledImages,
 ) -> Result<(), Failure> {
-    let image = image_of(cx, subject, change, &settings.image, &settings.name, pulled).await?;
+    let pulled = PulledImages::default();
+    let image = image_of(
+        cx,
+        subject,
+        change,
+        &settings.image,
+        &settings.name,
+        &pulled,
+    )
+    .await?;
     settings.image = image.name.as_str().into();
     settings.digest = image.digest;
     limit_to_author(cx, subject, change, settings).await
@@ -247,7 +254,7 @@ fn default_memory_of_user(cx: &KernelContext, image: &ImageResource) -> usize {
 }
 
 /// Finds an image by name, or creates it from a file or a registry artefact.
-async fn image_of(
+pub(crate) async fn image_of(
     cx: &mut TaskContext,
     subject: Subject,
     change: &ConfigChange,

@@ -23,7 +23,7 @@
 //!
 //! | folder | subject |
 //! |---|---|
-//! | `service` | what the user asks for: definitions of services, Compose files, and their stored form |
+//! | `service` | what the user asks for: definitions of services, and their stored form |
 //! | `project` | the names in a project, and what belongs to it |
 //! | `images` | the names of programs, their files, and pulls from registries |
 //! | `wasm` | the WebAssembly runtime |
@@ -56,15 +56,14 @@ mod throttle;
 pub(crate) mod volumes;
 pub mod wasm;
 
-pub(crate) use self::commands::limit_to_author;
 pub(super) use self::commands::{confirm, resolve_image, wait_for_program};
+pub(crate) use self::commands::{image_of, limit_to_author};
 pub(super) use self::container::{Container, State as ContainerState};
 pub use self::images::IMAGE_TIMEOUT;
-pub(super) use self::images::prefetch::PulledImages;
+pub(crate) use self::images::prefetch::PulledImages;
 pub use self::images::pull::MANIFEST_MEDIA_TYPE;
 pub(super) use self::images::{ImageResource, command_task, configured_digests, image_task};
 pub(crate) use self::network::http_port::{HttpPortResource, add_to_mesh, routes_to};
-pub(super) use self::pods::inherit_mounts;
 pub(crate) use self::project::contents::{ProjectCatalog, ProjectVolume};
 pub use self::secrets::SECRET_BYTES_MAX;
 pub use self::service::settings::ContainerSettings;

@@ -137,10 +137,7 @@ impl ContainerTable {
 }
 
 /// Adds to a container's `own` mounts those of the other containers in its pod, except private and conflicting ones.
-pub(crate) fn inherit_mounts<'a>(
-    own: &mut Vec<VolumeMount>,
-    others: impl Iterator<Item = &'a VolumeMount>,
-) {
+fn inherit_mounts<'a>(own: &mut Vec<VolumeMount>, others: impl Iterator<Item = &'a VolumeMount>) {
     for mount in others.filter(|it| !it.is_private) {
         if !own
             .iter()

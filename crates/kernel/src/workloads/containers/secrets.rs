@@ -140,24 +140,20 @@ fn users(config: &Configuration) -> SortedMap<String, Vec<(&'static str, Name)>>
     users
 }
 
-/// Checks that a project may overwrite the secrets `names`. Fails if one of them is in use, but by none of `members`,
-/// the project's services.
-pub(crate) fn check_replaces(
-    config: &Configuration,
-    names: &[&str],
-    members: &[String],
-) -> Result<(), Failure> {
-    let users = users(config);
+/// Checks that a user with limits may overwrite a secret. Fails if the secret is in use, but by none of `members`, the
+/// services of the user's projects.
+fn check_replaces(config: &Configuration, name: &str, members: &[String]) -> Result<(), Failure> {
     let is_member = |(kind, user): &(&str, Name)| {
         *kind != "image" && members.iter().any(|it| it == user.as_str())
     };
-    for name in names {
-        if let Some(users) = users.get(*name)
-            && let Some((kind, user)) = users.first()
-            && !users.iter().any(is_member)
-        {
-            return Err(format!("the secret {name} is used by the {kind} {user}; choose another name, or make it external").into());
-        }
+    let users = users(config);
+    if let Some(users) = users.get(name)
+        && let Some((kind, user)) = users.first()
+        && !users.iter().any(is_member)
+    {
+        return Err(
+            format!("the secret {name} is used by the {kind} {user}; choose another name").into(),
+        );
     }
     Ok(())
 }
@@ -207,7 +203,7 @@ fn create(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRes
         cx.wait_until(files::is_storage_ready).await;
         let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
             if scope.user_with_projects().is_some() {
-                check_replaces(config, &[name.as_str()], &visible_services(config, &scope))?;
+                check_replaces(config, &name, &visible_services(config, &scope))?;
             }
             put(config, &name, &value);
             Ok(describe_stored(kernel, &name))
@@ -224,13 +220,13 @@ fn visible_services(config: &Configuration, scope: &Scope) -> Vec<String> {
     own.map(|it| String::from(it.name.as_str())).collect()
 }
 
-pub(crate) fn put(config: &mut Configuration, name: &str, value: &[u8]) {
+fn put(config: &mut Configuration, name: &str, value: &[u8]) {
     let value = Base64Bytes(value.into());
     remove_everywhere(config, Secret::KIND, name);
     config.put(name, &Secret { value });
 }
 
-pub(crate) fn describe_stored(cx: &KernelContext, name: &str) -> String {
+fn describe_stored(cx: &KernelContext, name: &str) -> String {
     if cx.get::<Storage>().is_encrypted() {
         format!("stored secret {name}")
     } else {

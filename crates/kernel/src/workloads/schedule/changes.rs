@@ -15,15 +15,14 @@ use crate::workloads::containers::service::{
     REPLICAS_OPTION, ServiceDefinition, ServiceResource, check_dependencies, is_placement_option,
 };
 use crate::workloads::containers::wasm::loader::Preload;
-use crate::workloads::containers::{
-    self, ContainerSettings, PulledImages, command_task, image_task,
-};
+use crate::workloads::containers::{self, ContainerSettings, command_task, image_task};
 use crate::workloads::vm;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
@@ -92,7 +91,7 @@ pub(super) fn store_and_report(request: TableUpdate, done: String) -> CommandRes
 type ScheduleEdit<'a> =
     dyn FnMut(&mut Configuration, &ScheduleState) -> Result<String, Failure> + 'a;
 
-pub(super) async fn commit(
+pub(crate) async fn commit(
     cx: &mut TaskContext,
     change: &ConfigChange,
     binding: Binding,
@@ -143,11 +142,10 @@ pub(super) fn deploy(
     let subject = call.subject;
     let change = ConfigChange::by_caller(call, cx);
     image_task(async move |mut cx| {
-        let pulled = PulledImages::default();
         // Set the project before `prepare`, which gives anonymous volumes only to a service in a project.
         cx.with(|kernel, _| keep_project(kernel.config.current(), &mut definition));
         cx.with(|kernel, _| confinement::adopt(kernel, subject, &mut definition.settings))?;
-        let _program = prepare(&mut cx, subject, &change, &mut definition, &pulled).await?;
+        let _program = prepare(&mut cx, subject, &change, &mut definition).await?;
         commit(
             &mut cx,
             &change,
@@ -163,12 +161,11 @@ pub(super) fn deploy(
 
 /// Fetches a service's image and prepares its storage, so that no replica is stopped for a replacement that cannot
 /// start. If it returns a `Preload`, the compiled program stays loaded until that is dropped.
-pub(super) async fn prepare(
+async fn prepare(
     cx: &mut TaskContext,
     subject: Subject,
     change: &ConfigChange,
     definition: &mut ServiceDefinition,
-    pulled: &PulledImages,
 ) -> Result<Option<Rc<Preload>>, Failure> {
     cx.wait_until(files::is_storage_ready).await;
     let binding = definition.needs.binding;
@@ -189,7 +186,7 @@ pub(super) async fn prepare(
     definition.has_quota = change.has_quota;
     let settings = &mut definition.settings;
     cx.set_progress(format!("waiting for image {}", settings.image));
-    if let Err(failure) = containers::resolve_image(cx, subject, change, settings, pulled).await {
+    if let Err(failure) = containers::resolve_image(cx, subject, change, settings).await {
         if is_bound || failure.verdict == Verdict::Forbidden {
             return Err(failure);
         }
@@ -214,23 +211,32 @@ pub(super) async fn prepare(
     if is_bound {
         containers::wait_for_program(cx, settings).await;
     }
-    // If a replica stops before its replacement starts, compile the new program now. Otherwise the service would be
-    // down during the compilation.
-    let should_preload = cx.with(|kernel, _| {
-        let is_update = kernel
-            .config
-            .current()
-            .contains::<ServiceResource>(&settings.name);
-        let stops_first = is_bound || (definition.needs.is_exclusive && is_update);
-        let programs = &kernel.get::<containers::Containers>().programs;
-        stops_first && bundle::has_compiler(kernel) && programs.contains(&settings.digest)
+
+    let is_update = cx.with(|kernel, _| {
+        let config = kernel.config.current();
+        config.contains::<ServiceResource>(&settings.name)
     });
-    if !should_preload {
+    let stops_first = is_bound || (definition.needs.is_exclusive && is_update);
+    if !stops_first {
         return Ok(None);
     }
-    Ok(Some(
-        containers::wasm::loader::preload(cx, settings.digest).await?,
-    ))
+    maybe_preload(cx, settings.digest).await
+}
+
+/// Compiles the program of a replacement before the container that it replaces is stopped. Otherwise the service would
+/// be down during the compilation. The program stays loaded until the `Preload` is dropped.
+pub(crate) async fn maybe_preload(
+    cx: &mut TaskContext,
+    digest: Digest,
+) -> Result<Option<Rc<Preload>>, Failure> {
+    let can_preload = cx.with(|kernel, _| {
+        let programs = &kernel.get::<containers::Containers>().programs;
+        bundle::has_compiler(kernel) && programs.contains(&digest)
+    });
+    if !can_preload {
+        return Ok(None);
+    }
+    Ok(Some(containers::wasm::loader::preload(cx, digest).await?))
 }
 
 /// Returns the image and digest that the service has now, if its new `settings` name the same image.
@@ -279,7 +285,7 @@ fn keep_own_program(config: &Configuration, binding: Binding, settings: &mut Con
 }
 
 /// Starts distributed storage unless it has been started before, and waits until this node has the list of volumes.
-pub(super) async fn ensure_diststore(cx: &mut TaskContext) -> Result<(), Failure> {
+pub(crate) async fn ensure_diststore(cx: &mut TaskContext) -> Result<(), Failure> {
     cx.set_progress("waiting for distributed storage".into());
     let is_started = cx.with(|kernel, _| has_placement_map(kernel));
     if !is_started && start_storage(cx, DEFAULT_REPLICAS).await? {
@@ -351,7 +357,6 @@ named_enum! {
         Updated => "updating",
         Scaled => "scaling",
         Unchanged => "unchanged",
-        Removed => "removed",
     }
 }
 
@@ -374,7 +379,7 @@ pub(super) fn revise_and_describe(
 }
 
 /// Creates or updates the resource of a service.
-pub(super) fn revise(
+pub(crate) fn revise(
     config: &mut Configuration,
     state: &ScheduleState,
     definition: &ServiceDefinition,

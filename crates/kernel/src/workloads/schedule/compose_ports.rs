@@ -1,4 +1,4 @@
-//! Chooses the published ports of Compose services and Docker containers.
+//! Chooses the published ports of Docker containers.
 //!
 //! A service's port is published on every node, so it can collide with a port that the nodes need themselves. Such a
 //! TCP port is replaced by a *substitute*, the first free port from `SUBSTITUTE_OFFSET` above it.
@@ -10,7 +10,6 @@
 use super::ports::reserved_for;
 use super::udp_ports;
 use crate::workloads::containers::ContainerSettings;
-use crate::workloads::containers::service::compose::ComposeProject;
 use crate::workloads::containers::service::record::Labels;
 use crate::workloads::containers::service::{ServiceResource, all_containers};
 use alloc::format;
@@ -18,85 +17,17 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 use rayos_base::failure::Failure;
-use rayos_base::sorted::{SortedMap, SortedSet};
-use rayos_compose::ComposeErrors;
+use rayos_base::sorted::SortedSet;
 use rayos_config::Configuration;
 use rayos_http::virtual_hosts::{HTTPS_PORT, is_web_port};
 use rayos_proxy::resources::BalancerResource;
 use rayos_service::network::PublishedPort;
-use rayos_workloads::PUBLISHED_PORTS_MAX;
 use rayos_workloads::state::Binding;
 
 const SUBSTITUTE_OFFSET: u16 = 30_000;
 /// The host ports for Docker containers that ask for any port. The source ports of NAT and of the nodes' own
 /// connections are higher.
 const DYNAMIC_PORTS: RangeInclusive<u16> = 16_000..=16_255;
-
-/// Chooses a host port for each TCP port that the file leaves open or that the nodes need themselves. Adds an error for
-/// each fixed port that is already in use.
-pub(super) fn choose_ports(
-    config: &Configuration,
-    binding: Binding,
-    project: &mut ComposeProject,
-    errors: &mut ComposeErrors,
-) {
-    let is_scheduled = project.binding(binding) == Binding::Cluster;
-    let mut table = PortTable::new(config, false, &|it, _| it.project() == Some(&project.name));
-
-    let mut open = Vec::new();
-    for (service_index, service) in project.services.iter().enumerate() {
-        let ports = service.settings.spec.network.ports.iter();
-        for (index, (published, origin)) in ports.zip(&service.port_origins).enumerate() {
-            if published.is_udp {
-                continue;
-            }
-            let port = published.node;
-            if origin.is_any || reserved_for(port).is_some() {
-                open.push((service_index, index, origin.line));
-                continue;
-            }
-            let other = table
-                .users
-                .insert(port, format!("service {}", service.settings.name));
-            // A service bound to this node may reuse the port, because the other user may be stopped or on another
-            // node.
-            if is_scheduled && let Some(other) = other {
-                errors.add(
-                    origin.line,
-                    format!("{other} has port {port}; publish another"),
-                );
-            }
-        }
-    }
-
-    if let Some(&(.., line)) = open.get(PUBLISHED_PORTS_MAX) {
-        return errors.add(
-            line,
-            format!("too many published ports (at most {PUBLISHED_PORTS_MAX})"),
-        );
-    }
-
-    for (service_index, index, line) in open {
-        let settings = &mut project.services[service_index].settings;
-        let Some(port) = errors.check(line, table.choose(settings, index).ok_or("no port is free"))
-        else {
-            continue;
-        };
-        table
-            .users
-            .insert(port, format!("service {}", settings.name));
-        let wanted = core::mem::replace(&mut settings.spec.network.ports[index].node, port);
-
-        let name = &settings.name;
-        if port != wanted {
-            project.notes.push(substitution_note(name, wanted, port));
-        }
-        let advice = mesh_advice(name);
-        if is_scheduled && is_web_port(wanted) && !project.notes.contains(&advice) {
-            project.notes.push(advice);
-        }
-    }
-}
 
 fn substitution_note(name: &str, wanted: u16, port: u16) -> String {
     let user = reserved_for(wanted).unwrap_or("others");
@@ -115,7 +46,7 @@ const fn substitutes(wanted: u16) -> RangeInclusive<u16> {
 #[derive(Default)]
 pub(crate) struct PortTable {
     is_udp: bool,
-    users: SortedMap<u16, String>,
+    used: SortedSet<u16>,
     /// The ports of stopped containers and of the services in `earlier`. They are free, but are not chosen for others.
     avoided: SortedSet<u16>,
     /// The services that are being replaced.
@@ -133,13 +64,11 @@ impl PortTable {
             ..Self::default()
         };
 
-        for (name, balancer) in config
+        for (_, balancer) in config
             .all::<BalancerResource>()
             .filter(|(_, it)| it.udp == is_udp)
         {
-            table
-                .users
-                .insert(balancer.port.get(), format!("load balancer {name}"));
+            table.used.insert(balancer.port.get());
         }
 
         let mut add = |service: ContainerSettings, is_dormant: bool, labels: Labels| {
@@ -148,9 +77,7 @@ impl PortTable {
                 if is_earlier || is_dormant {
                     table.avoided.insert(port);
                 } else {
-                    table
-                        .users
-                        .insert(port, format!("service {}", service.name));
+                    table.used.insert(port);
                 }
             }
             if is_earlier {
@@ -211,14 +138,14 @@ impl PortTable {
 
         let port = match self.reserved_for(first) {
             _ if first != *range.end() => {
-                let unused = self.find(old, inner, core::slice::from_ref(&range));
+                let unused = self.find(old, inner, range.clone());
                 let port = unused.or_else(|| range.clone().find(|it| self.is_free(*it)));
                 port.ok_or("no port is free")?
             }
             None => first,
             Some(_) if !self.is_udp => {
                 let port = self
-                    .find(old, inner, &[substitutes(first)])
+                    .find(old, inner, substitutes(first))
                     .ok_or("no port is free")?;
                 notes.push(substitution_note(&name, first, port));
                 if is_web_port(first) && !notes.contains(&mesh_advice(&name)) {
@@ -237,7 +164,7 @@ impl PortTable {
             }
         };
 
-        self.users.insert(port, format!("service {name}"));
+        self.used.insert(port);
         settings.spec.network.ports.push(PublishedPort {
             node: port,
             container: inner,
@@ -265,7 +192,7 @@ impl PortTable {
             let mut table = Self::new(config, is_udp, &|it, _| it.name == settings.name);
             for port in ports {
                 if !table.is_free(*port)
-                    && let Some(free) = table.find(None, 0, &[DYNAMIC_PORTS])
+                    && let Some(free) = table.find(None, 0, DYNAMIC_PORTS)
                 {
                     table.avoided.insert(free);
                     *port = free;
@@ -276,38 +203,25 @@ impl PortTable {
         has_changed
     }
 
-    /// Chooses the host port for a service's published port `index`. When the file is applied again, the service keeps
-    /// the port that it has.
-    fn choose(&self, settings: &ContainerSettings, index: usize) -> Option<u16> {
-        let port = settings.spec.network.ports.get(index)?;
-        let wanted = port.node;
-        let old = self.earlier.iter().find(|it| it.name == settings.name);
-        self.find(old, port.container, &[wanted..=wanted, substitutes(wanted)])
-    }
-
-    /// Returns a free host port in `ranges`, if possible the one at which `old` publishes the container port `inner`.
+    /// Returns a free host port in `range`, if possible the one at which `old` publishes the container port `inner`.
     fn find(
         &self,
         old: Option<&ContainerSettings>,
         inner: u16,
-        ranges: &[RangeInclusive<u16>],
+        mut range: RangeInclusive<u16>,
     ) -> Option<u16> {
         let networks = old.iter().map(|it| &it.spec.network);
         for published in networks.flat_map(|it| it.published(self.is_udp)) {
             let port = published.node;
-            if published.container == inner
-                && self.is_free(port)
-                && ranges.iter().any(|it| it.contains(&port))
-            {
+            if published.container == inner && self.is_free(port) && range.contains(&port) {
                 return Some(port);
             }
         }
-        let mut candidates = ranges.iter().flat_map(Clone::clone);
-        candidates.find(|it| self.is_free(*it) && !self.avoided.contains(it))
+        range.find(|it| self.is_free(*it) && !self.avoided.contains(it))
     }
 
     fn is_free(&self, port: u16) -> bool {
-        self.reserved_for(port).is_none() && !self.users.contains_key(&port)
+        self.reserved_for(port).is_none() && !self.used.contains(&port)
     }
 
     fn reserved_for(&self, port: u16) -> Option<&'static str> {

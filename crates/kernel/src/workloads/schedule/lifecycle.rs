@@ -7,9 +7,9 @@
 //! its ID and files while it is stopped. Each requested start is a *run*, whose number is in the `ContainerRecord`. The
 //! replicas of an ordinary service are interchangeable, so starting or stopping one of them changes their count.
 
-use super::apply::wait_for;
 use super::changes::{commit, ensure_diststore};
 use super::inventory::{self, ContainerKind, ContainerView};
+use super::rollout::wait_for;
 use super::subsystem::ROUND;
 use super::volumes::delete_anonymous;
 use super::{Lookup, Scheduler};
@@ -69,6 +69,13 @@ pub(crate) fn new_record(cx: &mut KernelContext, name: &str) -> ContainerRecord 
     }
 }
 
+/// Waits for the disk, and fails unless the node is in a cluster, which Docker containers need.
+pub(crate) async fn check_cluster(cx: &mut TaskContext) -> Result<(), Failure> {
+    cx.wait_until(is_storage_ready).await;
+    cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
+    Ok(())
+}
+
 /// Creates a Docker container (a retained service) without starting it. `settings` must have the image's digest. The
 /// name in `settings` is replaced by a free service name.
 pub(crate) async fn create(
@@ -79,8 +86,7 @@ pub(crate) async fn create(
     edit: &mut ContainerEdit<'_>,
 ) -> LifecycleResult<ContainerView> {
     record.check()?;
-    cx.wait_until(is_storage_ready).await;
-    cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
+    check_cluster(cx).await?;
     if !settings.spec.mounts.volumes.is_empty() {
         Box::pin(ensure_diststore(cx)).await?;
     }
@@ -369,6 +375,30 @@ pub(crate) async fn remove(
         Box::pin(delete_anonymous(cx, change, view)).await?;
     }
     Ok(())
+}
+
+/// Removes a stopped Docker container, but only if the container with the ID `survivor` still exists.
+///
+/// While a container is being replaced, only it and its replacement know its anonymous volumes. The check is part of
+/// the change, so that two clients cannot remove one of the two containers each.
+pub(crate) async fn remove_duplicate(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    view: &ContainerView,
+    survivor: &str,
+) -> LifecycleResult {
+    configure(cx, change, Binding::Cluster, &mut |config, _| {
+        retained_resource(config, view)?;
+        let has_survivor = ServiceResource::all(config, Binding::Cluster)
+            .any(|(_, it)| it.container.is_some_and(|record| record.id == survivor));
+        if !has_survivor {
+            return Err(Failure::from("another client is changing the project; try again").into());
+        }
+
+        ServiceResource::remove(config, Binding::Cluster, &view.service);
+        Ok(())
+    })
+    .await
 }
 
 named_enum! {

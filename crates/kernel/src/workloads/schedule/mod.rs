@@ -20,13 +20,11 @@
 
 mod address;
 mod amend;
-mod apply;
 mod bound;
-mod changes;
+pub(crate) mod changes;
 mod claims;
 mod commands;
 pub(crate) mod compose_ports;
-mod compose_source;
 mod confinement;
 mod cron;
 pub mod directory;
@@ -49,6 +47,7 @@ mod referral;
 pub mod remote;
 mod removal;
 mod resource;
+pub(crate) mod rollout;
 mod runs;
 mod subsystem;
 mod udp_ports;

@@ -2,12 +2,11 @@
 //!
 //! A network has the name that Docker's clients use, such as `shop_default`, and a *key*, such as `shop-default`, which
 //! names its resource and by which services join it.
-//! A network exists if it is built in, has a resource, or belongs to a project that `schedule apply` has deployed.
+//! A network exists if it is built in, has a resource, or is a project's own network that a service or a job joins.
 //!
 //! Limits: `NETWORKS_MAX` resources.
 //! Invariant: a project owns the keys of its networks, and no project owns any other key.
 
-use crate::net::fabric::NetworkResource;
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::network::peers::{BRIDGE_NETWORK, NO_NETWORK};
 use crate::workloads::containers::service::{all_containers, all_services};
@@ -259,29 +258,5 @@ pub(crate) fn update_isolation(
     own.is_internal = networks.all(|it| it.resource.internal);
     if own.memberships.is_empty() {
         own.memberships.push(NetworkMembership::new(NO_NETWORK));
-    }
-}
-
-/// Resolves the external network of a Compose service to the container network of that name in `all`, and joins it. A
-/// virtual network (`NetworkResource`) of the same name takes precedence.
-pub(super) fn join_external(
-    config: &Configuration,
-    all: &SortedMap<String, NetworkView>,
-    settings: &mut ContainerSettings,
-) {
-    let Some(name) = settings.spec.network.virtual_network.clone() else {
-        return;
-    };
-    if config.contains::<NetworkResource>(&name) {
-        return;
-    }
-    let mut candidates = all.values().filter(|it| !it.is_built_in());
-    if let Some(network) = candidates.find(|it| it.resource.name == name.as_str())
-        && network.admits(settings.project())
-    {
-        let own = &mut settings.spec.network;
-        own.virtual_network = None;
-        own.is_internal |= network.resource.internal && own.project_networks.is_empty();
-        own.memberships.push(NetworkMembership::new(&network.key));
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! Invariant: a command that was interrupted can be repeated. So the services, which name the volumes, are deleted last.
 
-use super::apply::wait_for;
 use super::changes::commit;
 use super::commands::{service_state, warn};
 use super::overview::ServiceState;
+use super::rollout::{wait_for, wait_for_run};
 use super::volumes::{delete_storage, release_volumes};
 use super::{Lookup, Scheduler, networks};
 use crate::cluster::objects::{check_no_snapshots, has_placement_map};
@@ -26,6 +26,7 @@ use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_monitoring::logs::LogSelector;
+use rayos_service::lifecycle::Dependency;
 use rayos_service::project::{ProjectName, is_directory_volume};
 use rayos_volumes::{VolumeError, VolumeOwner};
 use rayos_workloads::dependency::start_order;
@@ -263,6 +264,15 @@ fn replicas_to_start(
     (service.replicas == 0 && is_unfinished && !is_one_off(&record.labels)).then_some(1)
 }
 
+/// Returns the containers that the Docker container of this service depends on, according to its Compose file.
+fn compose_dependencies<'a>(cx: &'a KernelContext, service: &str) -> &'a [Dependency] {
+    let waits = &cx.get::<Scheduler>().state.desired.resume_after;
+    waits
+        .get(service)
+        .map(|it| &it.dependencies[..])
+        .unwrap_or_default()
+}
+
 struct Project {
     name: ProjectName,
     binding: Binding,
@@ -304,11 +314,23 @@ impl Project {
             if members.is_empty() {
                 continue;
             }
-            let graph = members
-                .iter()
-                .map(|it| (it.name.as_str(), &it.spec.lifecycle.dependencies[..]));
-            let order = start_order(&Vec::from_iter(graph));
+
+            let mut own = Vec::new();
+            let mut with_labels = Vec::new();
+            for member in &members {
+                let service = member.name.as_str();
+                let dependencies = &member.spec.lifecycle.dependencies[..];
+                own.push((service, dependencies));
+                if member.is_retained {
+                    with_labels.push((service, compose_dependencies(cx, service)));
+                } else {
+                    with_labels.push((service, dependencies));
+                }
+            }
+            // Nobody has validated the labels of Docker containers, so a cycle in them must not fail the command.
+            let order = start_order(&with_labels).or_else(|_| start_order(&own));
             let order = order.map_err(|_| "depends_on leads to a cycle; see config export")?;
+
             return Ok(Self {
                 name,
                 binding,
@@ -368,14 +390,60 @@ impl Project {
         Ok(())
     }
 
-    /// Starts the project's stopped services. This is one change of the configuration, so it fits the caller's share as
-    /// a whole or not at all. The reconcilers start the services in the order of their dependencies.
+    /// Starts the project's stopped services.
+    ///
+    /// The reconcilers order the starts of ordinary services, so those start in one change of the configuration, which
+    /// fits the caller's share as a whole or not at all. A requested start of a Docker container waits for nothing, so
+    /// a container with `depends_on` gets its own change, once its dependencies are met.
     async fn start(&self, cx: &mut TaskContext) -> Result<(), Failure> {
+        let mut at_once = Vec::new();
+        let mut later = SortedMap::new();
+        for service in &self.services {
+            let name = service.name.as_str();
+            let dependencies = cx.with(|kernel, _| compose_dependencies(kernel, name).to_vec());
+            if service.is_retained && !dependencies.is_empty() {
+                later.insert(String::from(name), dependencies);
+            } else {
+                at_once.push(name);
+            }
+        }
+
+        let mut started = self.enable(cx, &at_once).await?;
+        for name in self.service_names() {
+            if let Some(dependencies) = later.get(name) {
+                // A dependency that this command has not started is running already, or is meant to stay down.
+                for Dependency { service, condition } in dependencies {
+                    if started.contains(&service.as_str())
+                        && let Some(why) =
+                            wait_for_run(cx, service, service, (*condition).into()).await?
+                    {
+                        return Err(format!("service {name}: depends on {service}: {why}").into());
+                    }
+                }
+                started.extend(self.enable(cx, &[name]).await?);
+            }
+
+            if started.contains(&name) {
+                self.settle(cx, name).await?;
+                cx.print_line(format_args!("started {name}"));
+            } else {
+                cx.print_line(format_args!("unchanged {name}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives replicas to those of the services that are to start, and returns their names.
+    async fn enable<'a>(
+        &self,
+        cx: &mut TaskContext,
+        names: &[&'a str],
+    ) -> Result<Vec<&'a str>, Failure> {
         let binding = self.binding;
         let mut started = Vec::new();
         commit(cx, &self.change, binding, &mut |config, state| {
             started.clear();
-            for name in self.service_names() {
+            for &name in names {
                 let service = ServiceResource::get(config, binding, name);
                 if let Some(replicas) = service.and_then(|it| replicas_to_start(state, name, &it)) {
                     ServiceResource::scale(config, binding, name, replicas);
@@ -385,15 +453,7 @@ impl Project {
             Ok(String::new())
         })
         .await?;
-        for name in self.service_names() {
-            if started.contains(&name) {
-                self.settle(cx, name).await?;
-                cx.print_line(format_args!("started {name}"));
-            } else {
-                cx.print_line(format_args!("unchanged {name}"));
-            }
-        }
-        Ok(())
+        Ok(started)
     }
 
     async fn remove(&self, cx: &mut TaskContext, deleted: &[ProjectVolume]) -> Result<(), Failure> {

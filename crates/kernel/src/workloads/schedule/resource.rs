@@ -59,7 +59,7 @@ pub(super) const CONTROLLER: Controller = Controller {
 /// each plan holds three versions of every service.
 const SERVICES_HEAP_DIVISOR: usize = 1024;
 /// The most bytes that the encoded services may take on any node, because a plan must fit into one value of the store.
-pub(super) const SERVICES_BYTES_MAX: usize = rayos_redis::STORE_STRING_BYTES_MAX / 4;
+const SERVICES_BYTES_MAX: usize = rayos_redis::STORE_STRING_BYTES_MAX / 4;
 
 #[derive(PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]

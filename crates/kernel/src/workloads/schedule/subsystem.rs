@@ -66,7 +66,6 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
         super::commands::COMMANDS,
         super::changes::COMMANDS,
-        super::apply::COMMANDS,
         super::amend::COMMANDS,
         super::moves::COMMANDS,
         removal::COMMANDS,

@@ -1,22 +1,21 @@
 //! A project keeps its data through updates, snapshots, backups and restores.
 //!
-//! The simulator runs no Linux. So the services have no replicas, and the tests create and write their volumes.
+//! The simulator runs no Linux. So no container starts, and the tests create and write their volumes.
 
 mod model;
 
 use super::layers::{self, Hub, REGISTRY, descriptor, digest};
 use crate::api::docker_client::DockerClient;
+use crate::api::login::run_as;
 use crate::assert_contains;
 use rayos_base::time::Duration;
 use rayos_sim::World;
-use rayos_sim::peer::Response;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-const WITHIN: Duration = Duration::from_secs(30);
 /// What the images declare as a volume.
 const IMAGE_PATH: &str = "/var/db";
-const MOUNTS: [&str; 2] = ["data:/named", "./site:/bind"];
+const MOUNTS: [&str; 2] = ["shop-data:/named", "shop-_dir/site:/bind"];
 
 /// The answer to a command or a request, which is an error if that has failed.
 type Outcome = Result<String, String>;
@@ -32,11 +31,13 @@ struct Site {
     pull_count: usize,
 }
 
-fn compose_file(mounts: &[&str]) -> String {
-    format!(
-        "services: {{db: {{image: 'app:1', volumes: {mounts:?}, deploy: {{replicas: 0}}}}}}
-volumes: {{data: {{}}, extra: {{}}}}"
-    )
+fn volume_options(mounts: &[&str]) -> String {
+    mounts.iter().map(|it| format!(" --volume {it}")).collect()
+}
+
+fn run_line(mounts: &[&str]) -> String {
+    let volumes = volume_options(mounts);
+    format!("schedule run app:1 --name shop-db --project shop --replicas 0{volumes}")
 }
 
 impl Site {
@@ -105,34 +106,24 @@ impl Site {
         self.docker("DELETE /images/app:1?force=1", "")
     }
 
-    fn apply(&mut self, mounts: &[&str]) -> Outcome {
-        let file = compose_file(mounts);
-        self.world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
-        self.run("schedule apply shop.yml")
+    fn deploy(&mut self, mounts: &[&str]) -> Outcome {
+        self.run(&run_line(mounts))
     }
 
-    fn apply_as_user(&mut self, mounts: &[&str]) -> Outcome {
-        let file = compose_file(mounts);
-        let request = format!(
-            "PUT /api/v1/schedule/apply/-?name=shop HTTP/1.1\r\nHost: 10.77.0.1\r\nAuthorization: Bearer {}\r\nContent-Length: {}\r\n\r\n{file}",
-            self.user_token,
-            file.len()
-        );
-        let peer = &mut self.hub.peer;
-        let handle = peer.dial(([10, 77, 0, 1], 80), 8192);
-        self.world
-            .run_with_host(peer, WITHIN, |_, peer| peer.socket(handle).may_send());
-        peer.socket(handle).send_slice(request.as_bytes()).unwrap();
+    fn deploy_as_user(&mut self, mounts: &[&str]) -> Outcome {
+        run_as(&mut self.world, &self.user_token, &run_line(mounts), "")
+    }
 
-        let mut response = None;
-        self.world.run_with_host(peer, WITHIN, |_, peer| {
-            let mut arrived = peer.socket(handle).peek(8192).unwrap_or_default().to_vec();
-            response = Response::take(&mut arrived, false, false).unwrap();
-            response.is_some()
-        });
-        peer.socket(handle).abort();
-        let response = response.expect("the request is answered");
-        outcome_of(response.status, response.body)
+    /// Creates or recreates the container `shop-db-1`. The container fits on no node, so that its start creates no
+    /// volume.
+    fn apply(&mut self, mounts: &[&str]) {
+        let file = format!(
+            "services: {{db: {{image: 'app:1', volumes: {mounts:?}, mem_limit: 64G}}}}
+volumes: {{data: {{}}, extra: {{}}}}"
+        );
+        self.world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
+        let refusal = self.run("schedule apply shop.yml").unwrap_err();
+        assert_contains(&refusal, "fits on no node");
     }
 
     /// Returns `None` if there is no service.
@@ -158,10 +149,10 @@ impl Site {
         .unwrap();
     }
 
-    /// Returns a site whose project has been applied, and has its three volumes.
+    /// Returns a site whose project has been deployed, and has its three volumes.
     fn with_project() -> Self {
         let mut site = Self::new();
-        site.apply(&MOUNTS).unwrap();
+        site.deploy(&MOUNTS).unwrap();
         for volume in site.mounts().unwrap().values() {
             site.create_volume(volume);
         }
@@ -192,10 +183,10 @@ fn outcome_of(status: u16, body: Vec<u8>) -> Outcome {
 fn an_update_keeps_what_an_image_declares_after_its_tag_has_moved_or_gone() {
     let mut site = Site::with_project();
     let mounts = site.mounts();
-    site.apply_as_user(&MOUNTS).unwrap();
+    site.deploy_as_user(&MOUNTS).unwrap();
 
     site.move_tag().unwrap();
-    assert_contains(&site.apply_as_user(&MOUNTS).unwrap(), "unchanged shop-db");
+    assert_contains(&site.deploy_as_user(&MOUNTS).unwrap(), "unchanged shop-db");
     site.run("schedule set shop-db --volume shop-data:/named --volume shop-_dir/site:/bind")
         .unwrap();
     assert_eq!(site.mounts(), mounts);
@@ -204,7 +195,7 @@ fn an_update_keeps_what_an_image_declares_after_its_tag_has_moved_or_gone() {
     site.run("schedule run app:1 --name blog --replicas 0")
         .unwrap();
     site.remove_tag().unwrap();
-    site.apply(&MOUNTS).unwrap();
+    site.deploy(&MOUNTS).unwrap();
     site.run("schedule delete blog").unwrap();
     assert_eq!(site.mounts(), mounts);
     let images = site.docker("GET /images/json", "").unwrap();
@@ -215,8 +206,11 @@ fn an_update_keeps_what_an_image_declares_after_its_tag_has_moved_or_gone() {
 fn an_image_that_declares_another_volume_does_not_leave_the_data_behind() {
     let mut site = Site::with_project();
     site.pull("app:1", "/var").unwrap();
-    assert_contains(&site.apply(&MOUNTS).unwrap_err(), "list /var/db under");
-    site.apply(&[IMAGE_PATH]).unwrap();
+    assert_contains(
+        &site.deploy(&MOUNTS).unwrap_err(),
+        "add --volume shop-__db/var%2Fdb:/var/db",
+    );
+    site.deploy(&["shop-__db/var%2Fdb:/var/db"]).unwrap();
     assert_eq!(site.mounts().unwrap()[IMAGE_PATH], "ext4.shop-__db");
 }
 

@@ -1,6 +1,6 @@
 //! Random commands on a project, compared with a model of its mounts and its data.
 
-use super::{IMAGE_PATH, MOUNTS, Mounts, Outcome, Site};
+use super::{IMAGE_PATH, MOUNTS, Mounts, Outcome, Site, volume_options};
 use crate::assert_contains;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::{seeds, short_or_long};
@@ -17,6 +17,8 @@ type Contents = BTreeMap<String, String>;
 enum Client {
     Shell,
     DockerCompose,
+    /// `docker compose up` and `schedule apply` take turns at random.
+    DockerComposeAndApply,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -148,7 +150,8 @@ impl Trial {
 
         let anonymous_volume = match self.client {
             Client::Shell => self.update_service(step, has_extra),
-            Client::DockerCompose => self.recreate_container(has_extra),
+            Client::DockerComposeAndApply if matches!(step, Step::Up) => self.apply(has_extra),
+            _ => self.recreate_container(has_extra),
         };
         if let Some(volume) = anonymous_volume {
             mounts.insert(IMAGE_PATH.into(), volume);
@@ -159,18 +162,15 @@ impl Trial {
     /// Returns the volume that must be at the image's path, unless the command has failed.
     fn update_service(&mut self, step: Step, has_extra: bool) -> Option<String> {
         let mut mounts = Vec::from(MOUNTS);
-        let mut set = String::from(
-            "schedule set shop-db --volume shop-data:/named --volume shop-_dir/site:/bind",
-        );
         if has_extra {
-            mounts.push("extra:/extra");
-            set += " --volume shop-extra:/extra";
+            mounts.push("shop-extra:/extra");
         }
 
+        let set = format!("schedule set shop-db{}", volume_options(&mounts));
         let outcome = match step {
             Step::Set => self.site.run(&set),
-            Step::UpByUser => self.site.apply_as_user(&mounts),
-            _ => self.site.apply(&mounts),
+            Step::UpByUser => self.site.deploy_as_user(&mounts),
+            _ => self.site.deploy(&mounts),
         };
 
         // A service keeps its image. A user sees a common image only if a service of the project has it.
@@ -194,29 +194,58 @@ impl Trial {
                 binds.push(format!("{name}:{path}"));
             }
         }
-        let inherited = self.state.mounts.as_ref().map(|it| it[IMAGE_PATH].clone());
+        let inherited = self.anonymous_volume();
         if let Some(volume) = &inherited {
             binds.push(format!("{}:{IMAGE_PATH}", &volume["ext4.".len()..]));
         }
 
         self.down();
+        let labels = json!({
+            "com.docker.compose.project": "shop",
+            "com.docker.compose.service": "db",
+            "com.docker.compose.container-number": "1",
+            "com.docker.compose.oneoff": "False",
+            "com.docker.compose.config-hash": "0",
+        });
         let body = json!({"Image": "app:1", "Labels": labels, "HostConfig": {"Binds": binds}});
         self.site
             .docker("POST /containers/create?name=shop-db-1", &body.to_string())
             .unwrap();
 
-        inherited.or_else(|| {
-            let volume = self.site.mounts().unwrap()[IMAGE_PATH].clone();
-            assert!(!self.anonymous_volumes.contains(&volume));
-            self.anonymous_volumes.push(volume.clone());
-            Some(volume)
-        })
+        Some(inherited.unwrap_or_else(|| self.record_anonymous_volume()))
+    }
+
+    /// Like `recreate_container`, by `schedule apply`.
+    fn apply(&mut self, has_extra: bool) -> Option<String> {
+        if !self.has_tag() {
+            return None;
+        }
+        let mut mounts = vec!["data:/named", "./site:/bind"];
+        if has_extra {
+            mounts.push("extra:/extra");
+        }
+
+        let inherited = self.anonymous_volume();
+        self.site.apply(&mounts);
+        Some(inherited.unwrap_or_else(|| self.record_anonymous_volume()))
+    }
+
+    fn anonymous_volume(&self) -> Option<String> {
+        self.state.mounts.as_ref().map(|it| it[IMAGE_PATH].clone())
+    }
+
+    /// Returns the anonymous volume of a container that has no predecessor. The volume must be new.
+    fn record_anonymous_volume(&mut self) -> String {
+        let volume = self.site.mounts().unwrap()[IMAGE_PATH].clone();
+        assert!(!self.anonymous_volumes.contains(&volume));
+        self.anonymous_volumes.push(volume.clone());
+        volume
     }
 
     fn down(&mut self) {
         let outcome = match self.client {
             Client::Shell => self.site.run("project delete shop"),
-            Client::DockerCompose => self.site.docker("DELETE /containers/shop-db-1", ""),
+            _ => self.site.docker("DELETE /containers/shop-db-1", ""),
         };
         expect(outcome, self.state.mounts.take().is_some());
     }
@@ -357,5 +386,12 @@ fn a_project_of_the_shell_has_the_data_of_the_model_for_any_seed() {
 fn a_project_of_docker_compose_has_the_data_of_the_model_for_any_seed() {
     for seed in seeds(2..4) {
         Trial::run(Client::DockerCompose, seed);
+    }
+}
+
+#[test]
+fn a_project_of_docker_compose_and_apply_has_the_data_of_the_model_for_any_seed() {
+    for seed in seeds(2..4) {
+        Trial::run(Client::DockerComposeAndApply, seed);
     }
 }

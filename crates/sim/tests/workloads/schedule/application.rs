@@ -150,27 +150,3 @@ fn a_container_reaches_a_service_by_name_wherever_it_runs() {
         assert_contains(&world.exec_ok(2, "containers exec dial web 80"), "200 OK");
     }
 }
-
-#[test]
-fn the_commands_of_a_compose_file_keep_their_words() {
-    let file = r#"services:
-  a:
-    image: a
-    command: [nginx, "daemon off;", "it's"]
-    healthcheck:
-      test: [CMD-SHELL, "echo $${A}, b"]
-  b:
-    image: b
-    command: sh -c 'echo a'
-"#;
-    let project =
-        rayos_kernel::workloads::containers::service::compose::parse("a.yml", file, |_| None);
-    let services = project.unwrap().services;
-    let [a, b] = [0, 1].map(|it| &services[it].settings.spec);
-    assert_eq!(a.process.arguments, ["nginx", "daemon off;", "it's"]);
-    assert_eq!(
-        a.health.check.as_ref().unwrap().to_string(),
-        "exec:/bin/sh -c 'echo ${A}, b'"
-    );
-    assert_eq!(b.process.arguments, ["sh", "-c", "echo a"]);
-}

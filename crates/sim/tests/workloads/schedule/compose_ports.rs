@@ -6,11 +6,11 @@ use crate::assert_contains;
 #[test]
 fn a_service_is_in_the_mesh_only_while_a_route_leads_to_it() {
     const FILE: &str = "services:
-  web: {image: web.wasm, mem_limit: 128K, ports: ['3001:3000', '222:22'], container_name: git}
+  web: {image: web.wasm, mem_limit: 128K, ports: ['3001:3000', '222:5022'], container_name: git}
   db: {image: web.wasm, mem_limit: 128K, expose: [5432]}";
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: git.mesh\r\n\r\n";
     let mut site = Site::new(1);
-    assert_contains(&site.apply("schedule", FILE), "started shop-db");
+    assert_contains(&site.apply(FILE), "started shop-db-1");
     assert_eq!(site.answer("mesh status"), "none");
     for (arguments, part) in [
         ("git.mesh shop-web", "port 3000"),
@@ -21,17 +21,35 @@ fn a_service_is_in_the_mesh_only_while_a_route_leads_to_it() {
     }
     site.wait(4000);
     assert_contains(
-        &site.answer("schedule crashes shop-web"),
+        &site.answer("schedule crashes shop-git"),
         "no container is failing",
     );
-    assert_eq!(
-        site.apply("schedule", FILE),
-        "unchanged shop-web unchanged shop-db"
-    );
+    let answer = site.apply(FILE);
+    for part in ["unchanged git", "unchanged shop-db-1"] {
+        assert_contains(&answer, part);
+    }
     assert_contains(&site.fetch(1, 8000, REQUEST), "hello");
+
     site.world.exec_ok(0, "mesh routes remove db-mesh");
-    assert_contains(&site.apply("schedule", FILE), "updated shop-db");
+    let answer = site.apply(&FILE.replace("128K", "256K"));
+    for part in ["updated git", "updated shop-db-1"] {
+        assert_contains(&answer, part);
+    }
+    site.wait(1000);
+    assert_contains(&site.fetch(1, 8000, REQUEST), "hello");
     assert!(!site.answer("mesh status").contains("shop-db"));
+}
+
+#[test]
+fn a_service_of_the_shell_keeps_its_route_and_its_alias_when_it_is_run_again() {
+    let mut site = Site::new(1);
+    site.run_in_shop(
+        "schedule",
+        "web.wasm",
+        "web",
+        "-p 3001:3000 --network-alias git",
+    );
+    site.world.exec_ok(0, "mesh serve git.mesh shop-web");
 
     site.world
         .exec_ok(0, "schedule run web --name shop-web -m 128K -p 3001:3000");
@@ -43,27 +61,29 @@ fn a_service_is_in_the_mesh_only_while_a_route_leads_to_it() {
 #[test]
 fn ports_that_are_reserved_or_left_open_get_free_ones_and_keep_them() {
     const FILE: &str = "services:
-  web: {image: web.wasm, mem_limit: 128K, ports: ['80:80', 81]}
+  web: {image: web.wasm, mem_limit: 128K, ports: ['80:80', 80]}
   api: {image: web.wasm, mem_limit: 128K, ports: ['8000:8000']}
   db: {image: web.wasm, mem_limit: 128K, ports: ['127.0.0.1:5432:5432']}";
     let mut site = Site::new(1);
-    let answer = site.apply("schedule", FILE);
-    assert_contains(&answer, "shop-web is published at port 30080");
+    let answer = site.apply(FILE);
+    assert_contains(&answer, "note: shop-web is published at port 30080");
     assert_contains(&answer, "mesh serve HOST shop-web");
-    assert_contains(&answer, "only the project reaches db at port 5432");
+    assert_contains(&answer, "is not published on loopback");
     let blog = format!("name: blog\n{FILE}");
-    assert_contains(&site.apply("containers", &blog), "port 30082, because 81");
-    for port in [30080, 30081, 38000, 38001] {
+    assert_contains(&site.apply(&blog), "port 30081, because 80");
+    for port in [30080, 30081, 16000, 16001, 38000, 38001] {
         assert_contains(&site.fetch(1, port, GET), "hello");
     }
     assert_eq!(site.fetch(1, 5432, GET), "");
     assert_contains(
-        &site.apply("schedule", &FILE.replace("8000:", "38001:")),
-        "line 3: service blog-api has port 38001",
+        &site.apply(&FILE.replace("8000:", "38001:")),
+        "port is already allocated",
     );
-    site.apply("schedule", "services:");
-    assert_contains(
-        &site.apply("containers", &blog),
-        "unchanged blog-web unchanged blog-api",
-    );
+
+    site.apply("services:");
+    let answer = site.apply(&blog.replace("128K", "256K"));
+    assert_contains(&answer, "updated blog-web-1");
+    for port in [30081, 16001, 38001] {
+        assert_contains(&site.fetch(1, port, GET), "hello");
+    }
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 impl Site {
     #[track_caller]
-    fn docker(&mut self, line: &str, body: &str, status: u16) -> Value {
+    pub(super) fn docker(&mut self, line: &str, body: &str, status: u16) -> Value {
         DockerClient::connect(&mut self.world, 0).expect(&mut self.world, line, body, status)
     }
 

@@ -54,16 +54,24 @@ fn a_report_from_before_a_power_cut_does_not_meet_a_dependency() {
 }
 
 #[test]
-fn an_unhealthy_service_gets_clients_and_a_job_without_restart_runs_once() {
-    const FILE: &[u8] = b"services:
-  web: {image: web.wasm, mem_limit: 128K, ports: ['8080:80'], expose: [81], healthcheck: {test: 'tcp,port=81'}}
-  eager: {image: dial.wasm, mem_limit: 128K, command: web 80, depends_on: [web]}
-  picky: {image: sleep.wasm, mem_limit: 128K, depends_on: {web: {condition: service_healthy}}}";
+fn an_unhealthy_service_gets_clients_and_a_job_runs_once() {
     for command in ["containers", "schedule"] {
         let mut site = Site::new(1);
-        site.world.put_file(0, "shop.yml", FILE).unwrap();
-        site.world
-            .exec_ok(0, &format!("{command} apply shop.yml --detach"));
+        for (image, name, options) in [
+            (
+                "web.wasm",
+                "web",
+                "-p 8080:80 --expose 81 --health tcp,port=81",
+            ),
+            (
+                "dial.wasm",
+                "eager",
+                "--depends-on shop-web:started -- web 80",
+            ),
+            ("sleep.wasm", "picky", "--depends-on shop-web"),
+        ] {
+            site.run_in_shop(command, image, name, options);
+        }
         site.wait(4000);
         assert_contains(&site.answer("schedule show shop-eager"), "completed");
         assert_contains(

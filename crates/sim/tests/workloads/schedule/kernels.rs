@@ -9,7 +9,6 @@ use rayos_sim::{Settings, World, programs};
 use crate::assert_contains;
 
 const SECOND: Duration = Duration::from_secs(1);
-const FILE: &str = "services:\n  one:\n    image: web.wasm\n    expose: [80]\n    http_port: 80\n    deploy:\n      exclusive: true\n";
 
 pub fn empty_cluster(lan: &Segment) -> World {
     World::with_formatted_disks(Settings::founding_nodes(lan, 3, ""), SECOND)
@@ -29,12 +28,11 @@ fn cluster(lan: &Segment) -> World {
     ]
     .concat();
     world.put_file(2, "web.wasm", &program).unwrap();
-    world.put_file(2, "a.yaml", FILE.as_bytes()).unwrap();
-    assert_eq!(world.exec_ok(2, "schedule apply a.yaml"), "started a-one\n");
-    assert_eq!(
-        world.exec_ok(2, "containers apply a.yaml"),
-        "unchanged a-one\n"
+    world.exec_ok(
+        2,
+        "schedule run web.wasm --name a-one --expose 80 --exclusive",
     );
+    world.run_for(SECOND);
     world
 }
 

@@ -3,6 +3,7 @@
 mod application;
 mod compose;
 mod compose_ports;
+mod compose_updates;
 mod directory;
 mod docker_networks;
 mod docker_volumes;
@@ -14,6 +15,7 @@ mod needs_compose_corpus;
 mod packing;
 mod ports;
 mod sharing;
+mod shell_projects;
 mod thin_volumes;
 mod timeline;
 mod views;

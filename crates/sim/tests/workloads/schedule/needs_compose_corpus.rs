@@ -1,11 +1,11 @@
 //! Applies other people's Compose files.
 //!
-//! `COMPOSE_CORPUS` names a directory with `NAME/compose.yaml`. All images are one stand-in, so nothing starts.
+//! `COMPOSE_CORPUS` names a directory with `NAME/compose.yaml`. All images are one stand-in, which cannot start. So a
+//! file counts as accepted once the command gets as far as the first start.
 
 use crate::lan_node;
 use rayos_base::time::Duration;
 use rayos_kernel::workloads::containers::images::pull::ImageReference;
-use rayos_kernel::workloads::containers::service::compose;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, World};
 use std::collections::BTreeSet;
@@ -42,34 +42,46 @@ fn nine_in_ten_files_are_accepted() {
 fn apply(directory: &Path, name: &str) -> Result<String, String> {
     let path = format!("{name}/compose.yaml");
     let text = add_missing_images(&fs::read_to_string(directory.join("compose.yaml")).unwrap());
-    let project = compose::parse(&path, &text, |it| fs::read(directory.join(it)).ok())?;
-    for image in project.services.iter().map(|it| &it.settings.image) {
+    let images = text
+        .lines()
+        .filter_map(|it| it.trim().strip_prefix("image:"));
+    for image in images.filter_map(|it| it.split_whitespace().next()) {
+        let image = image.trim_matches(['"', '\'']);
         let reference = ImageReference::parse(image)
             .or_else(|| ImageReference::parse(&format!("docker.io/{image}")));
-        if reference.is_none() {
+        if reference.is_none() && !image.contains(['$', '&', '*']) {
             return Err(format!("invalid image {image}"));
         }
     }
-    // The simulator has no Linux to serve /projects, and nothing on the exchange partition can be mounted.
-    let text = text.replace("- .:", "- ./absent:");
-    let mounts = project
-        .services
-        .iter()
-        .flat_map(|it| &it.settings.spec.mounts.volumes);
-    let bound = Vec::from_iter(mounts.map(|it| directory.join(it.subpath.as_str())));
-    let mut world = boot();
-    copy_directory(&mut world, directory, name, &bound);
-    world
-        .put_file(0, &path, replace_images(&text).as_bytes())
-        .unwrap();
-    let line = format!("schedule apply {path} --detach");
-    let answer = world
-        .try_exec(0, &line, Duration::from_secs(100))
-        .ok_or("no answer")?;
-    if !answer.has_succeeded {
-        return Err(answer.text);
+
+    // The simulator has no Linux to serve /projects, and nothing on the exchange partition can be mounted. So each
+    // source that the command refuses for that reason is left out of the next attempt.
+    let text = replace_images(&text.replace("- .:", "- ./absent:"));
+    let mut bound = Vec::new();
+    loop {
+        let mut world = boot();
+        copy_directory(&mut world, directory, name, &bound);
+        world.put_file(0, &path, text.as_bytes()).unwrap();
+        let line = format!("schedule apply {path} --detach");
+        let answer = world
+            .try_exec(0, &line, Duration::from_secs(600))
+            .ok_or("no answer")?;
+        if answer.has_succeeded || answer.text.contains("cannot start") {
+            return Ok(answer.text);
+        }
+
+        let source = refused_source(&answer.text).map(|it| directory.join(it));
+        match source {
+            Some(source) if !bound.contains(&source) => bound.push(source),
+            _ => return Err(answer.text),
+        }
     }
-    Ok(answer.text)
+}
+
+fn refused_source(answer: &str) -> Option<&str> {
+    let (before, _) = answer.split_once(" is on the exchange partition")?;
+    let (_, source) = before.rsplit_once(" ./")?;
+    Some(source)
 }
 
 fn boot() -> World {

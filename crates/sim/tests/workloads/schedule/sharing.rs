@@ -2,35 +2,79 @@
 
 use super::ports::Site;
 use crate::assert_contains;
-use rayos_sim::programs;
 
 /// `count` prints how often it has run with its volume.
 const SHOP: &str = "x-small: &small {image: sleep.wasm, mem_limit: 128K}
 services:
   db: {<<: *small, volumes: ['db:/data']}
   job: {<<: *small, image: count.wasm, volumes: ['media:/data'], depends_on: [db]}
-  web: {<<: *small, volumes: ['db:/db', 'media:/media'], depends_on: {job: {condition: service_completed_successfully}}}";
+  web: {<<: *small, volumes: ['db:/db', 'media:/media'], depends_on: {job: {condition: service_completed_successfully}}}
+volumes: {db: {}, media: {}}";
 
-#[test]
-fn services_that_share_volumes_are_updated_alone_and_fail_over_together() {
+fn drained_site() -> Site {
     let mut site = Site::new(3);
-    let count = programs::compile("count").unwrap();
-    site.world.put_file(0, "count.wasm", &count).unwrap();
+    site.put_program("count");
     // The first node takes the commands, so it must not be the one that dies.
     site.world.exec_ok(0, "cluster drain 1");
-    assert_contains(&site.apply("schedule", SHOP), "started shop-web");
-    for name in ["__removed", "_dir"] {
-        let line = format!("storage create ext4.shop-{name} --type distributed --size 16M");
-        site.world.exec_ok(0, &line);
-    }
+    site
+}
+
+#[test]
+fn containers_that_share_volumes_are_updated_alone_and_fail_over_together() {
+    let mut site = drained_site();
+    assert_contains(&site.apply(SHOP), "started shop-web-1");
 
     let db = site.answer("schedule containers | match shop-db");
     let update = SHOP.replace("depends_on", "environment: [A=1], depends_on");
     assert_contains(
-        &site.apply("schedule", &update),
-        "unchanged shop-db updated shop-job updated shop-web",
+        &site.apply(&update),
+        "unchanged shop-db-1 updated shop-job-1 updated shop-web-1",
     );
     assert_eq!(site.answer("schedule containers | match shop-db"), db);
+
+    fail_over_and_delete(site);
+}
+
+#[test]
+fn services_that_share_volumes_are_updated_alone_and_fail_over_together() {
+    let mut site = drained_site();
+    for (image, name, options) in [
+        ("sleep.wasm", "db", "-v shop-db:/data"),
+        (
+            "count.wasm",
+            "job",
+            "-v shop-media:/data --depends-on shop-db:started",
+        ),
+        (
+            "sleep.wasm",
+            "web",
+            "-v shop-db:/db -v shop-media:/media --depends-on shop-job:completed",
+        ),
+    ] {
+        site.run_in_shop("schedule", image, name, options);
+    }
+    site.wait(10_000);
+
+    let db = site.answer("schedule containers | match shop-db");
+    site.world.exec_ok(
+        0,
+        "schedule set shop-job --env A=1; schedule set shop-web --env A=1",
+    );
+    site.wait(6000);
+    assert_contains(
+        &site.answer("schedule status"),
+        "shop-web sleep:latest 1 1 1 running",
+    );
+    assert_eq!(site.answer("schedule containers | match shop-db"), db);
+
+    fail_over_and_delete(site);
+}
+
+fn fail_over_and_delete(mut site: Site) {
+    for name in ["__removed", "_dir"] {
+        let line = format!("storage create ext4.shop-{name} --type distributed --size 16M");
+        site.world.exec_ok(0, &line);
+    }
 
     let has_both = |site: &mut Site, node: usize| {
         let list = site.world.exec_ok(node, "containers list");
@@ -56,7 +100,7 @@ fn a_local_directory_is_not_left_behind_by_apply_or_delete() {
     site.world
         .exec_ok(0, "storage create ext4.shop-_dir --type block --size 16M");
     let file = "services: {web: {image: web, volumes: ['./data:/data']}}";
-    assert_contains(&site.apply("schedule", file), "is local to this node");
+    assert_contains(&site.apply(file), "is local to this node");
     for (line, part) in [
         ("project delete shop", "no such project"),
         (
@@ -86,6 +130,12 @@ fn a_udp_port_or_a_fixed_address_has_one_user() {
     ] {
         assert_contains(&site.answer(line), part);
     }
-    let many = "services: {a: {image: sleep, ports: ['1000-1063:1000-1063/udp']}}";
-    assert_contains(&site.apply("schedule", many), "published UDP ports");
+
+    let [_, _, third] = [1000, 1100, 1200].map(|first| {
+        let ports = String::from_iter((first..first + 22).map(|it| format!(" -p {it}/udp")));
+        site.answer(&format!(
+            "schedule run sleep --name p{first} --replicas 0{ports}"
+        ))
+    });
+    assert_contains(&third, "published UDP ports");
 }

@@ -60,13 +60,12 @@ fn one_node_reports_on_all_and_names_those_that_do_not_answer() {
 
 #[test]
 fn a_project_shows_a_backup_only_if_that_has_all_its_volumes() {
-    const FILE: &str = "services:
-  web: {image: web.wasm, mem_limit: 128K, ports: ['8081:80'], volumes: ['data:/data'], deploy: {node: 1}}
-  job: {image: hello.wasm, mem_limit: 128K, restart: 'no'}";
     let mut site = Site::new(1);
-    let hello = rayos_sim::programs::compile("hello").unwrap();
-    site.world.put_file(0, "hello.wasm", &hello).unwrap();
-    assert_contains(&site.apply("schedule", FILE), "started shop-web");
+    site.put_program("hello");
+    let web = "-p 8081:80 -v shop-data:/data --node 1";
+    site.run_in_shop("schedule", "web.wasm", "web", web);
+    site.run_in_shop("schedule", "hello.wasm", "job", "");
+    site.wait(2000);
     site.world.exec_ok(0, "mesh serve shop.mesh shop-web");
     site.world.exec_ok(0, "backup target add daily backups");
     site.wait(2000);
@@ -86,7 +85,9 @@ fn a_project_shows_a_backup_only_if_that_has_all_its_volumes() {
     assert_contains(&site.answer("backup create daily"), "created backup");
     site.wait(500);
     assert_contains(&site.answer("project show shop"), "backup target daily");
-    site.apply("schedule", &FILE.replace("data:", "new:"));
+    site.world
+        .exec_ok(0, "schedule set shop-web --volume shop-new:/data");
+    site.wait(2000);
     assert_contains(&site.answer("project show shop"), "last backup none");
 }
 
@@ -97,12 +98,11 @@ fn discovery_needs_a_token_and_lists_the_services_that_ask_for_it() {
     image: web.wasm
     mem_limit: 128K
     expose: [81]
-    http_port: 81
-    labels: {prometheus.io/scrape: true, prometheus.io/port: 81, prometheus.io/path: /stats}
-  db: {image: web.wasm, mem_limit: 128K, expose: [80], http_port: 80}";
+    labels: {rayos.http-port: 81, prometheus.io/scrape: true, prometheus.io/port: 81, prometheus.io/path: /stats}
+  db: {image: web.wasm, mem_limit: 128K, expose: [80], labels: {rayos.http-port: 80}}";
     const REQUEST: &str = "GET /metrics/targets HTTP/1.0\r\n";
     let mut site = Site::new(1);
-    assert_contains(&site.apply("schedule", FILE), "started shop-web");
+    assert_contains(&site.apply(FILE), "started shop-web");
     site.world.exec_ok(
         0,
         "user create prometheus --role reader --project prometheus",

@@ -28,9 +28,9 @@ const NODES: [u8; 3] = [1, 2, 3];
 const PROJECTS: [&str; 3] = ["proxy", "dns", "reports"];
 const SERVICES: [&str; 4] = [
     "proxy-tinyproxy",
-    "dns-knot",
-    "reports-db",
-    "reports-worker",
+    "dns-knot-1",
+    "reports-db-1",
+    "reports-worker-1",
 ];
 /// The address of `www.example.test`, which the PCs reach through their gateway.
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 7);

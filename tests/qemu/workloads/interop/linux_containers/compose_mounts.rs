@@ -1,8 +1,8 @@
 //! The mounts and names of a Compose file, as its containers see them.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
-use super::RegistrySite;
+use super::{RegistrySite, WITHIN};
 
 /// The image declares the volumes `/srv` and `/srv2`.
 const SHOP: &str = "x-common: &common {image: 'busybox:1', user: root, stop_grace_period: 1s}
@@ -11,10 +11,11 @@ services:
     <<: *common
     container_name: www
     volumes: ['/opt/shop:/shop', /cache]
-    configs: [{source: motd, target: /shop/conf/motd}]
+    configs: [{source: motd, target: /conf/motd}]
     networks: {default: {ipv4_address: 172.20.0.2}}
   worker: {<<: *common, command: sleep 9999, volumes: ['/opt:/opt']}
 configs: {motd: {content: welcome}}
+networks: {default: {ipam: {config: [{subnet: 172.20.0.0/24}]}}}
 ";
 
 #[test]
@@ -22,24 +23,29 @@ configs: {motd: {content: welcome}}
 fn binds_and_anonymous_volumes_outlast_an_update_but_not_their_project() -> Result<()> {
     let mut site = RegistrySite::boot(1, 768)?;
     site.put_file("shop.yml", SHOP)?;
-    site.run("containers apply shop.yml")?;
-    site.run("containers exec shop-web touch /shop/a /cache/a /srv2/a")?;
+    site.apply("shop.yml", "started www")?;
+    site.run("containers exec www touch /shop/a /cache/a /srv2/a")?;
+
     site.put_file("shop.yml", &SHOP.replace("www", "front"))?;
-    site.expect("containers apply shop.yml", true, "updated shop-web")?;
+    site.apply("shop.yml", "updated front")?;
     for (command, text) in [
-        ("web ls /shop/a /cache/a /srv2/a", ""),
-        ("web cat /shop/conf/motd", "welcome"),
-        ("worker ls /opt/shop/a", ""),
-        ("worker test ! -s /opt/shop/conf/motd", ""),
-        ("worker test ! -e /srv2/a", ""),
-        ("worker wget -qO- front", "hello from busybox"),
-        ("worker wget -qO- 172.20.0.2", "hello from busybox"),
+        ("front ls /shop/a /cache/a /srv2/a", ""),
+        ("front cat /conf/motd", "welcome"),
+        ("shop-worker-1 ls /opt/shop/a", ""),
+        ("shop-worker-1 test ! -e /conf/motd", ""),
+        ("shop-worker-1 test ! -e /srv2/a", ""),
+        ("shop-worker-1 wget -qO- front", "hello from busybox"),
+        ("shop-worker-1 wget -qO- 172.20.0.2", "hello from busybox"),
     ] {
-        site.expect(&format!("containers exec shop-{command}"), true, text)?;
+        site.expect(&format!("containers exec {command}"), true, text)?;
     }
-    site.expect(
-        "project delete shop --volumes",
-        true,
-        "deleted volume ext4.shop-__web",
-    )
+
+    // One volume is the project's directory, `web` has three anonymous volumes, and `worker` has two.
+    let session = site.nodes.cluster.session(1)?;
+    let output = session
+        .run_within("project delete shop --volumes", WITHIN)?
+        .output;
+    let deleted = output.matches("deleted volume ext4.shop-").count();
+    ensure!(deleted == 6 && !output.contains("kept"), "{output}");
+    Ok(())
 }

@@ -78,6 +78,7 @@ fn limited_operator(site: &Site, pc: &mut Pc) -> Result<DockerCli> {
     Ok(docker)
 }
 
+/// Before the power cut, the PC also serves the check that Compose and `schedule apply` can take turns.
 #[test]
 #[ignore = "it starts several Linux containers, and reboots"]
 fn a_root_disk_outlasts_the_compose_of_a_limited_operator_and_a_power_cut() -> Result<()> {
@@ -85,6 +86,8 @@ fn a_root_disk_outlasts_the_compose_of_a_limited_operator_and_a_power_cut() -> R
         let write = "docker run -d --name kept -m 64M --restart always busybox sleep 9999
             docker exec kept sh -c 'echo written > /file; sync'";
         run_client(site, pc, write)?;
+        run_client(site, pc, "timeout 3600 ./both-tools.sh")?;
+
         let alice = limited_operator(site, pc)?;
         let tour = "tests/clients/docker/tour.sh compose_up compose_run compose_down";
         alice.show(tour, WITHIN)?;

@@ -35,7 +35,7 @@ services:
     command: sh -c 'until rm /data/flood 2> /dev/null; do sleep 1; done; sync; exec yes'
   crash:
     <<: *common
-    restart: no
+    restart: 'no'
     command: sh -c 'until mv /data/words /data/said 2> /dev/null; do sleep 1; done; sync; cat /data/said; exit 42'
   note:
     <<: *common
@@ -84,7 +84,7 @@ fn a_crash_beside_a_job_and_a_flood_is_found_after_a_power_cut_of_all_nodes() ->
     let mut site = RegistrySite::boot(3, 1024)?;
     site.wait_for("diststore start --replicas 3", "started")?;
     site.put_file("shop.yml", SHOP)?;
-    site.run("schedule apply shop.yml --detach")?;
+    site.apply("shop.yml --detach", "started shop-note")?;
     site.wait_for("schedule logs shop-counter --tail 1", "tick")?;
     // The flood begins when it finds the job's file.
     site.wait_for("schedule logs shop-flood --tail 2", "): y")?;

@@ -10,21 +10,11 @@ use rayos_tests::lab::{self, GUEST, HOST, Lab, host};
 use rayos_tests::poll;
 use xtask::compile::service;
 use xtask::registry::StockRegistry;
-use xtask::serve_once::serve_once_at;
 
 use super::WITHIN;
 
-const EVIL: &str = "x-root: &root {image: 'busybox:1', user: root, cap_add: [ALL], restart: no}
-services:
-  attacker: {<<: *root, command: tail -f /dev/null, mem_limit: 64M, pids_limit: 50}
-  inmate: {<<: *root, command: tail -f /dev/null, networks: [jail]}
-  peer: {<<: *root, expose: [80], networks: [default, jail]}
-networks:
-  jail: {internal: true}
-";
-const GOOD: &str = "services:
-  victim: {image: 'busybox:1', ports: ['8081:80'], restart: no}
-";
+/// The options that all containers of the project `evil` have.
+const EVIL: &str = "--project evil --user root --cap-add ALL";
 const ATTACKER: &str = "evil-attacker";
 const INMATE: &str = "evil-inmate";
 const PEER: &str = "evil-peer";
@@ -66,11 +56,22 @@ impl AttackSite {
             retry(&line, || guest.run(&line))?;
         }
         guest.wait_until_reachable(&lab, FLOATING)?;
-        for (file, text) in [("good.yml", GOOD), ("evil.yml", EVIL)] {
-            let (port, _) = lab.in_namespace(|| serve_once_at(HOST, text.into()))?;
-            guest.run(&format!("net fetch http://{HOST}:{port}/ -o {file}"))?;
-            guest.run(&format!("containers apply {file}"))?;
+
+        for options in [
+            format!("--name {VICTIM} --project good -p 8081:80"),
+            format!("--name {ATTACKER} {EVIL} --memory 64M --pids-limit 50 -- tail -f /dev/null"),
+            format!(
+                "--name {INMATE} {EVIL} --project-network jail --internal -- tail -f /dev/null"
+            ),
+            format!(
+                "--name {PEER} {EVIL} --expose 80 --project-network default --project-network jail"
+            ),
+        ] {
+            guest.run(&format!("containers run busybox:1 --restart no {options}"))?;
         }
+        let listens = exec_line(PEER, "nc 127.0.0.1 80 -e true");
+        retry(&listens, || guest.run(&listens))?;
+
         Ok(Self {
             guest,
             registry,
@@ -232,7 +233,7 @@ impl AttackSite {
     }
 
     fn attack(&mut self) -> Result<()> {
-        self.expect_victim_serves()?;
+        retry("the victim's page", || self.expect_victim_serves())?;
         self.reach_other_networks()?;
         self.reach_the_node()?;
         self.forge_addresses()?;

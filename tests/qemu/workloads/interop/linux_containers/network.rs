@@ -6,26 +6,19 @@ use xtask::serve_once::serve_once;
 
 use super::RegistrySite;
 
-const PROJECT: &str = "services:
-  web:
-    image: busybox:1
-    ports: ['8081:80']
-    networks: {default: {}, back: {aliases: [www]}}
-    readinessProbe: {httpGet: {path: /, port: 80}, periodSeconds: 2}
-  inner:
-    image: busybox:1
-    networks: [back]
-networks:
-  back: {internal: true}
-";
+const LINUX: [&str; 2] = [
+    "--name net-web -p 8081:80 --project-network default --project-network back --network-alias www \
+    --readiness /,port=80,period=2s",
+    "--name net-inner --project-network back --internal",
+];
 
-const WEBASSEMBLY: &str = "services:
-  server: {image: web.wasm, mem_limit: 512K, expose: [80]}
-  client: {image: dial.wasm, mem_limit: 512K, restart: no, command: web 80}
-";
 /// Asks for `web` over TCP, and counts the bytes of the answer.
 const TCP_QUERY: &str = "sh -c '(echo ABUAAQEAAAEAAAAAAAADd2ViAAABAAE= | base64 -d; sleep 2) | nc 10.78.0.1 53 | wc -c'";
 const PAGE: &str = "hello from busybox";
+
+fn run_in_project(site: &mut RegistrySite, image: &str, options: &str) -> Result<()> {
+    site.run(&format!("containers run {image} --project net {options}"))
+}
 
 fn call_own_host_name(site: &mut RegistrySite) -> Result<()> {
     site.run("mesh set shop --check none")?;
@@ -49,8 +42,16 @@ fn talk_to_webassembly(site: &mut RegistrySite) -> Result<()> {
         let (port, _) = serve_once(program)?;
         site.run(&format!("net fetch http://10.0.2.2:{port}/ -o {name}.wasm"))?;
     }
-    site.put_file("net.yml", &PROJECT.replace("services:\n", WEBASSEMBLY))?;
-    site.run("containers apply net.yml")?;
+    run_in_project(
+        site,
+        "web.wasm",
+        "--name net-server --memory 512K --expose 80",
+    )?;
+    run_in_project(
+        site,
+        "dial.wasm",
+        "--name net-client --memory 512K --restart no -- web 80",
+    )?;
     site.wait_for("containers logs net-client", "200 OK")?;
     site.expect("containers exec net-web -- wget -qO- server", true, "hello")
 }
@@ -64,8 +65,9 @@ fn a_container_reaches_its_peers_and_the_outside_but_nothing_else() -> Result<()
     plan.machine = plan.machine.setting("dns=10.0.2.15");
     let mut site = RegistrySite::boot_with(plan, 768)?;
 
-    site.put_file("net.yml", PROJECT)?;
-    site.run("containers apply net.yml")?;
+    for options in LINUX {
+        run_in_project(&mut site, "busybox:1", options)?;
+    }
     site.run("containers run busybox:1 --name other --key-prefix a:")?;
     site.wait_for_page("web", 8081, PAGE)?;
     site.wait_for("containers logs net-web", "10.0.2.2]")?;

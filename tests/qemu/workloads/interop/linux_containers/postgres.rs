@@ -29,6 +29,9 @@ const COMPOSE: &str = "services:
     volumes: [db:/var/lib/postgresql/data]
     ports: ['5432:5432']
     mem_limit: 256M
+    restart: on-failure
+volumes:
+  db:
 ";
 
 /// Makes psql insert rows until its connection breaks, and print each once it is committed.
@@ -124,7 +127,7 @@ fn boot_with_database() -> Result<RegistrySite> {
     site.registry.push_pgbench_image()?;
     site.wait_for("diststore start --replicas 3", "started")?;
     site.put_file("shop.yml", COMPOSE)?;
-    site.run("schedule apply shop.yml --detach")?;
+    site.apply("shop.yml --detach", "started shop-db-1")?;
     Ok(site)
 }
 

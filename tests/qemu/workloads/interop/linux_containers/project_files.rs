@@ -44,7 +44,6 @@ printf 'cd /projects/shop\nrename new/copy moved\nrmdir new\nrm big\n' | sftp $o
 http $api2/projects/shop/moved | cmp - shop/big
 expect 404 http -i $api1/projects/shop/big
 expect 'come from /projects/blog' ssh $o -p $ssh1 127.0.0.1 schedule apply /projects/shop/compose.yaml --name blog
-expect 'use schedule apply' ssh $o -p $ssh1 127.0.0.1 containers apply /projects/shop/compose.yaml
 
 ssh $o -p $ssh2 127.0.0.1 schedule apply /projects/shop/compose.yaml
 http --retry 5 --retry-all-errors $web/motd | cmp - shop/motd
@@ -52,7 +51,7 @@ http --retry 5 --retry-all-errors $web/motd | cmp - shop/motd
 chmod 644 shop/motd
 expect 'every node: 8081:80' "$xtask" deploy --to $api1 shop/compose.yaml
 echo second > shop/motd
-expect 'unchanged shop-web' "$xtask" deploy --to $api2 shop/compose.yaml
+expect 'unchanged shop-web-1' "$xtask" deploy --to $api2 shop/compose.yaml
 http $web/motd | cmp - shop/motd
 for api in $api1 $api2; do
     expect fresh http $api/projects/shop/site/state
@@ -81,8 +80,8 @@ http -fT shop/motd $api1/projects/typo/motd
 ssh $o -p $ssh1 127.0.0.1 project delete typo --volumes
 
 mkdir bare
-echo 'services: {idle: {image: "busybox:1", deploy: {replicas: 0}}}' > bare/compose.yaml
-expect bare-idle "$xtask" deploy --to $api1 bare/compose.yaml
+echo 'services: {idle: {image: "busybox:1", command: echo}}' > bare/compose.yaml
+expect 'started bare-idle-1' "$xtask" deploy --to $api1 bare/compose.yaml
 expect 404 http -i $api1/projects/bare/compose.yaml
 "#;
 

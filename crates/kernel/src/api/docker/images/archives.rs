@@ -52,7 +52,9 @@ async fn load_image(
         let id = archived.id(cx).await?;
         lines.push(format!("Loaded image ID: {}\n", digest_text(&id)));
         // Only the caller's own images count, because somebody else's private image may merely pretend to have this ID.
-        let is_known = visible(cx, exchange).with_id(id).any(|it| it.is_own);
+        let is_known = visible(cx, &exchange.caller)
+            .with_id(id)
+            .any(|it| it.is_own);
         if !is_known {
             names.push(untagged_name(author.namespace.as_deref(), &id));
         }
@@ -115,7 +117,7 @@ pub(super) async fn save(
     exchange: &mut Exchange,
     references: &[&str],
 ) -> Result<(), ApiError> {
-    let catalog = visible(cx, exchange);
+    let catalog = visible(cx, &exchange.caller);
     let mut wanted = Vec::new();
     for &reference in references {
         // A name without a tag stands for all tags of its repository.

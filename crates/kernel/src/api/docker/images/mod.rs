@@ -3,6 +3,7 @@
 mod archives;
 mod registry;
 
+use super::caller::ApiCaller;
 use super::exchange::Exchange;
 use crate::subsystem::{ConfigChange, TaskContext};
 use crate::workloads::containers::images::catalog::{
@@ -53,9 +54,9 @@ pub(super) async fn handle(
     Ok(())
 }
 
-pub(super) fn visible(cx: &mut TaskContext, exchange: &Exchange) -> ImageCatalog {
-    let caller = cx.caller();
-    cx.with(|cx, _| ImageCatalog::new(cx, exchange.scope(), caller))
+pub(super) fn visible(cx: &mut TaskContext, caller: &ApiCaller) -> ImageCatalog {
+    let subject = cx.caller();
+    cx.with(|cx, _| ImageCatalog::new(cx, caller.scope(), subject))
 }
 
 fn entry_of<'a>(catalog: &'a ImageCatalog, reference: &str) -> Result<&'a CatalogEntry, ApiError> {
@@ -67,10 +68,10 @@ fn entry_of<'a>(catalog: &'a ImageCatalog, reference: &str) -> Result<&'a Catalo
 /// Finds the image for a new container.
 pub(super) async fn find(
     cx: &mut TaskContext,
-    exchange: &Exchange,
+    caller: &ApiCaller,
     reference: &str,
 ) -> Result<FoundImage, ApiError> {
-    let catalog = visible(cx, exchange);
+    let catalog = visible(cx, caller);
     let entry = entry_of(&catalog, reference)?;
     let Image { name, digest } = entry.image.clone();
     let contents = ImageContents::wait(cx, &digest).await?;
@@ -95,14 +96,15 @@ impl ImageAuthor {
         // A user with limits changes only private image names, which affect no project, so any of their projects will
         // do.
         let project = exchange
+            .caller
             .scope()
             .limited_user()
             .and_then(|it| it.projects.first());
         let caller = cx.caller();
         Ok(Self {
-            change: exchange.authorize(project.map(String::as_str))?,
+            change: exchange.caller.authorize(project.map(String::as_str))?,
             user: cx.with(|cx, _| cx.charged_user(caller)),
-            namespace: catalog::namespace_of(exchange.scope(), caller),
+            namespace: catalog::namespace_of(exchange.caller.scope(), caller),
         })
     }
 
@@ -181,11 +183,11 @@ async fn inspect(
     exchange: &Exchange,
     reference: &str,
 ) -> Result<ImageDetails, ApiError> {
-    let catalog = visible(cx, exchange);
+    let catalog = visible(cx, &exchange.caller);
     let entry = entry_of(&catalog, reference)?;
     let contents = ImageContents::wait(cx, &entry.image.digest).await?;
     let mut details = describe(&catalog, entry, Some(contents));
-    if !exchange.scope().sees_settings() {
+    if !exchange.caller.scope().sees_settings() {
         details.redact();
     }
     Ok(details)
@@ -210,7 +212,7 @@ async fn list(cx: &mut TaskContext, exchange: &Exchange) -> Result<Value, ApiErr
             .min(inspect(cx, exchange, name).await?.created_secs());
     }
 
-    let catalog = visible(cx, exchange);
+    let catalog = visible(cx, &exchange.caller);
     let now = cx.with(|cx, _| cx.clock.at(cx.now()));
     let mut rows = Vec::<Value>::new();
     for entry in catalog.distinct() {
@@ -231,7 +233,7 @@ async fn list(cx: &mut TaskContext, exchange: &Exchange) -> Result<Value, ApiErr
 
 /// Returns the images for `system df`, and their size, in which each layer counts once.
 pub(super) async fn disk_usage(cx: &mut TaskContext, exchange: &Exchange) -> (Value, u64) {
-    let catalog = visible(cx, exchange);
+    let catalog = visible(cx, &exchange.caller);
     let mut images = Vec::new();
     let mut user_counts = SortedMap::<Digest, usize>::new();
     let mut total_bytes = 0_u64;
@@ -278,7 +280,9 @@ async fn tag(
         query.get("repo").unwrap_or_default(),
         query.get("tag"),
     ))?;
-    let source = entry_of(&visible(cx, exchange), reference)?.image.clone();
+    let source = entry_of(&visible(cx, &exchange.caller), reference)?
+        .image
+        .clone();
     catalog::tag(cx, &author.change, &source, name).await?;
     exchange.reply_empty(StatusCode::CREATED);
     Ok(())
@@ -291,7 +295,7 @@ async fn delete(
 ) -> Result<Value, ApiError> {
     let author = ImageAuthor::authorize(cx, exchange)?;
     let is_forced = exchange.query().flag("force");
-    let catalog = visible(cx, exchange);
+    let catalog = visible(cx, &exchange.caller);
     let id = entry_of(&catalog, reference)?.id;
 
     let mut doomed = match catalog.named(reference) {
@@ -347,7 +351,7 @@ async fn prune(cx: &mut TaskContext, exchange: &Exchange) -> Result<Value, ApiEr
         .query()
         .filters(&["dangling", "label", "label!", "until"])?;
     let takes_named = filters.flag("dangling")? == Some(false);
-    let catalog = visible(cx, exchange);
+    let catalog = visible(cx, &exchange.caller);
     let now = cx.with(|cx, _| cx.clock.at(cx.now()));
 
     let mut doomed = Vec::new();

@@ -31,13 +31,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 fn new_client(cx: &mut TaskContext, exchange: &Exchange) -> Result<RegistryClient, Failure> {
     // A user with limits lacks the capability NET, so the kernel connects for them. Their role has allowed the request.
-    let subject = if exchange.scope().is_limited() {
+    let subject = if exchange.caller.scope().is_limited() {
         Subject::KERNEL
     } else {
         cx.caller()
     };
     let mut client = cx.with(|cx, _| RegistryClient::new(cx, subject, None))?;
-    client.namespace = namespace_of(exchange.scope(), cx.caller());
+    client.namespace = namespace_of(exchange.caller.scope(), cx.caller());
     Ok(client)
 }
 

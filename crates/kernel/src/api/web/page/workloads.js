@@ -13,7 +13,7 @@ import { routesCard } from "./routes.js";
 import { timelineCard } from "./timeline.js";
 import { CLUSTER_MS, report } from "./view.js";
 
-const COMPOSE_EXAMPLE = "name: shop\nservices:\n  web:\n    image: web:1\n    expose: [80]\n    http_port: 80\n    deploy:\n      replicas: 3";
+const COMPOSE_EXAMPLE = "name: shop\nservices:\n  web:\n    image: web:1\n    ports: ['8080:80']";
 // For commands that wait until containers have stopped or started.
 export const NO_TIMEOUT = { signal: null };
 
@@ -52,7 +52,7 @@ function composeInputs() {
     make("label", {}, "Project", project), make("label", {}, "Contents", text), progress];
 }
 
-// Uploads and pulls may take long, so these requests have no time limit.
+// Uploads, pulls and starts may take long, so these requests have no time limit.
 async function applyCompose({ text, project }) {
   const { others, progress } = chosen;
   if (!others.length) {
@@ -67,12 +67,12 @@ async function applyCompose({ text, project }) {
     if (!answer.ok) return answer;
     if (!progress.isConnected) return { ok: false, error: `cancelled after uploading ${path}` };
   }
-  progress.textContent = "Pulling images";
+  progress.textContent = "Pulling images and starting containers";
   return change(`schedule apply /projects/${project}/compose.yaml --detach`, { signal: null });
 }
 
 export const applyButton = () => mayOperate() && dialogButton("Apply file", {
-  title: "Apply a Compose file", text: "Its services are created or updated. Services of its project that it no longer has are removed.", inputs: composeInputs,
+  title: "Apply a Compose file", text: "Its containers are created, or replaced if they have changed. Containers of its project that it no longer has are removed. Volumes stay.", inputs: composeInputs,
   submit: applyCompose,
 });
 

@@ -55,15 +55,31 @@ impl TarHeader {
     /// Returns the header of a regular file, if the path and the size fit into one. The mode is 0600, because the file
     /// may be a private key.
     pub fn encode_file(path: &str, size: u64) -> Option<Vec<u8>> {
-        if path.len() > 100 || size >= 1 << 33 {
+        Self::encode(path, size, &[(100, 0o600)])
+    }
+
+    /// Like `encode_file`, with a mode and an owner.
+    pub(crate) fn encode_owned(
+        path: &str,
+        size: u64,
+        mode: u32,
+        uid: u32,
+        gid: u32,
+    ) -> Option<Vec<u8>> {
+        Self::encode(path, size, &[(100, mode), (108, uid), (116, gid)])
+    }
+
+    /// `numbers` has the offsets and values of fields with seven octal digits.
+    fn encode(path: &str, size: u64, numbers: &[(usize, u32)]) -> Option<Vec<u8>> {
+        if path.len() > 100 || size >= 1 << 33 || numbers.iter().any(|it| it.1 >= 1 << 21) {
             return None;
         }
+
         let mut header = alloc::vec![0; HEADER_BYTES];
         let size = format!("{size:011o}");
-        // The name, mode, size, blank checksum, type, magic and version.
+        // The name, size, blank checksum, type, magic and version.
         let fields = [
             (0, path),
-            (100, "0000600"),
             (124, size.as_str()),
             (148, "        "),
             (156, "0"),
@@ -73,6 +89,10 @@ impl TarHeader {
         for (start, text) in fields {
             header[start..][..text.len()].copy_from_slice(text.as_bytes());
         }
+        for &(start, number) in numbers {
+            header[start..][..7].copy_from_slice(format!("{number:07o}").as_bytes());
+        }
+
         let sum: u32 = header.iter().copied().map(u32::from).sum();
         header[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());
         Some(header)

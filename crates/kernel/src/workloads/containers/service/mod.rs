@@ -13,7 +13,6 @@
 //! A *retained* service stands for one container of a Docker client, which is kept after it exits. A *job* is a service
 //! that runs on a schedule.
 
-pub mod compose;
 pub(super) mod docker_syntax;
 pub(crate) mod record;
 pub(super) mod resource;
@@ -37,7 +36,6 @@ use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceKey,
 use rayos_cron::JobSettings;
 use rayos_service::ServiceSpec;
 use rayos_service::lifecycle::RestartPolicy;
-use rayos_service::mounts::VolumeMount;
 use rayos_service::options::{CommandLine, OptionSet};
 use rayos_service::placement::Placement;
 use rayos_workloads::state::{Binding, Requirements, Resources, Service, ServiceTemplate, encode};
@@ -431,8 +429,6 @@ pub(crate) struct ServiceDefinition {
     vm_options: Vec<String>,
     has_default_memory: bool,
     pub is_linux: bool,
-    /// The mounts of a Compose file that have no volume yet.
-    pub anonymous_mounts: Vec<VolumeMount>,
     /// Whether the user who defines the service has a quota. If so, even a Linux image needs a memory limit.
     pub has_quota: bool,
     pub job: Option<JobSettings>,
@@ -530,7 +526,6 @@ impl ServiceDefinition {
             is_linux,
             has_quota: false,
             job: None,
-            anonymous_mounts: Vec::new(),
         };
         definition.update_volume_needs();
         if binding == Binding::Cluster {

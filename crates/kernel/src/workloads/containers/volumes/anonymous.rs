@@ -1,4 +1,4 @@
-//! Anonymous volumes: those of a Compose file, and an image's `VOLUME`.
+//! The anonymous volumes of the shell's services, from an image's `VOLUME`.
 //!
 //! An anonymous volume is a path that needs storage, but names no volume. When a service is deployed, each such path
 //! becomes an ordinary mount of a directory in one volume of that service. Only the services of a project get this
@@ -41,34 +41,29 @@ fn mount(
     definition: &mut ServiceDefinition,
     image: &ImageResource,
 ) -> Result<Vec<String>, Failure> {
-    let mut mounts = core::mem::take(&mut definition.anonymous_mounts);
-    for path in unmounted_paths(image, &definition.settings) {
-        if mounts.iter().all(|it| it.path != path) {
-            mounts.push(VolumeMount {
-                path,
-                ..VolumeMount::default()
-            });
-        }
-    }
+    let paths = unmounted_paths(image, &definition.settings);
 
     let binding = definition.needs.binding;
     let old = ServiceResource::get(config, binding, &definition.settings.name);
     if let Some(old) = &old
         && let Ok(old) = old.definition(config, binding, &definition.settings.name)
     {
-        check_new_image(&old.settings, &definition.settings, &mounts)?;
+        check_new_image(&old.settings, &definition.settings, &paths)?;
     }
 
     let old_replicas = old.map_or(1, |it| it.stopped.unwrap_or(it.replicas));
     let is_single = definition.replicas.unwrap_or(old_replicas) <= 1;
     let Some(volume) = definition.settings.anonymous_volume().filter(|_| is_single) else {
-        return Ok(mounts.into_iter().map(|it| it.path).collect());
+        return Ok(paths);
     };
-    for mut mount in mounts {
-        mount.volume = volume.clone();
-        mount.subpath = subpath_for(&mount.path);
-        mount.is_private = true;
-        definition.settings.spec.mounts.volumes.push(mount);
+    for path in paths {
+        definition.settings.spec.mounts.volumes.push(VolumeMount {
+            volume: volume.clone(),
+            subpath: subpath_for(&path),
+            path,
+            is_private: true,
+            ..VolumeMount::default()
+        });
     }
     definition.settings.spec.validate()?;
     definition.update_volume_needs();
@@ -80,7 +75,7 @@ fn mount(
 fn check_new_image(
     old: &ContainerSettings,
     new: &ContainerSettings,
-    anonymous_mounts: &[VolumeMount],
+    anonymous_paths: &[String],
 ) -> Result<(), Failure> {
     if old.digest == new.digest {
         return Ok(());
@@ -90,11 +85,10 @@ fn check_new_image(
     let mount_points = mount_points(new);
     for mount in &old.spec.mounts.volumes {
         let path = &mount.path;
-        let is_kept =
-            is_within(path, &mount_points) || anonymous_mounts.iter().any(|it| it.path == *path);
+        let is_kept = is_within(path, &mount_points) || anonymous_paths.contains(path);
         if Some(&mount.volume) == volume.as_ref() && !is_kept {
             return Err(format!(
-                "{} has an anonymous volume at {path}, but the new image declares none there; list {path} under volumes to keep it, or delete the service first",
+                "{} has an anonymous volume at {path}, but the new image declares none there; add --volume {mount} to keep it, or delete the service first",
                 new.name
             )
             .into());

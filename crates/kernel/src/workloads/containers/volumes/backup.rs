@@ -157,7 +157,7 @@ fn renamed_volume(
     });
     let renamed = match owner {
         // Derive an anonymous volume's name from its service again: the old name may be abbreviated in a way that
-        // depends on the project, and a Compose file cannot name this volume itself.
+        // depends on the project, and the service does not name this volume itself.
         Some(service) => new
             .anonymous_volume(old.short_name(&service.name))
             .ok_or("the new name is too long")?,

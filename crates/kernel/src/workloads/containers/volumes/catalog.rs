@@ -84,7 +84,7 @@ impl VolumeResource {
         self.labels.contains_key(ANONYMOUS_LABEL)
     }
 
-    /// Returns the key for a new volume, which is the same that `schedule apply` would use, or `None` if the name is
+    /// Returns the key for a new volume, such as `shop-data` for `shop_data`, or `None` if the name is
     /// invalid. If the resource has a project, a limited user always gets a key within that project.
     pub(crate) fn new_key(&self, is_limited: bool) -> Option<Name> {
         let name = self.name.as_str();

@@ -10,7 +10,7 @@
 pub(crate) mod client;
 pub(crate) mod commands;
 pub(super) mod forward;
-pub(super) mod server;
+pub(crate) mod server;
 pub(crate) mod sync;
 
 pub use server::{DirectoryReply, DirectoryRequest};

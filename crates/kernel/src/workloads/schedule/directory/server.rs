@@ -192,15 +192,13 @@ fn volume_of(project: &ProjectName) -> String {
     linux
 }
 
-pub(crate) fn find_volume(
-    cx: &KernelContext,
-    project: &ProjectName,
-) -> Result<VolumeId, VolumeError> {
+fn find_volume(cx: &KernelContext, project: &ProjectName) -> Result<VolumeId, VolumeError> {
     let volumes = &cx.get::<Storage>().volumes;
     volumes.volume_named(VolumeOwner::Users, &volume_of(project))
 }
 
-fn is_local(cx: &KernelContext, project: &ProjectName) -> bool {
+/// Whether the project's directory is a volume in this node's own pool.
+pub(crate) fn is_local(cx: &KernelContext, project: &ProjectName) -> bool {
     find_volume(cx, project).is_ok_and(|it| !it.is_distributed())
 }
 

@@ -16,7 +16,7 @@ services:
   web:
     image: tinyproxy:1
     command: [sh, -c, 'echo orders 7 > /tmp/stats; httpd -p 8081 -h /tmp; exec httpd -f -p 8080 -h /tmp']
-    labels: {prometheus.io/scrape: true, prometheus.io/port: 8080, prometheus.io/path: /stats}
+    labels: {prometheus.io/scrape: 'true', prometheus.io/port: '8080', prometheus.io/path: /stats}
     deploy: {replicas: 2}
   other: {image: 'tinyproxy:1', command: [sleep, 1d], networks: [apart]}
 networks:

@@ -3,20 +3,20 @@
 //! The files are in the directory of a project or on the exchange partition. A Compose file from the standard input has
 //! no files beside it.
 
-use super::compose_ports::choose_ports;
-use super::directory::client::{PROJECTS_PATH, ProjectFile};
+use super::PreparedService;
 use crate::storage::commands::files;
 use crate::subsystem::{Failure, TaskContext};
-use crate::workloads::containers::service::compose::{ComposeProject, input_of, translate};
+use crate::workloads::schedule::directory::client::{PROJECTS_PATH, ProjectFile};
+use crate::workloads::schedule::directory::server::is_local;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::sorted::SortedSet;
-use rayos_compose::{NeededFiles, load};
+use rayos_compose::{ComposeInput, NeededFiles, load};
+use rayos_docker::compose::{ComposeRequests, translate};
 use rayos_fat::files::FileAction;
 use rayos_oci::files::PathError;
-use rayos_service::project::directory_volume;
-use rayos_workloads::state::Binding;
+use rayos_service::project::ProjectName;
 
 /// The maximum size of a Compose file together with the files that it names.
 const FILES_BYTES_MAX: usize = 256 << 10;
@@ -32,11 +32,7 @@ pub(super) struct ComposeSource {
 }
 
 impl ComposeSource {
-    pub(super) async fn read(
-        &self,
-        cx: &mut TaskContext,
-        binding: Binding,
-    ) -> Result<ComposeProject, Failure> {
+    pub(super) async fn read(&self, cx: &mut TaskContext) -> Result<ComposeRequests, Failure> {
         let path = self.path.as_str();
         let mut in_project = project_file(path)?;
         let bytes = match &mut in_project {
@@ -79,15 +75,10 @@ impl ComposeSource {
         }
 
         cx.yield_now().await;
-        let result = cx.with(|kernel, _| {
-            translate(project, errors, |project, errors| {
-                choose_ports(kernel.config.current(), binding, project, errors)
-            })
-        });
-        let project = result.map_err(|errors| report(cx, path, &errors.messages()))?;
-        let checked = self.check_binds(cx, &project).await;
-        checked.map_err(|why| format!("{path}: {}", why.text))?;
-        Ok(project)
+        let name = project.name.as_ref().map_or("", |it| it.value.as_str());
+        let working_directory = format!("{PROJECTS_PATH}{name}");
+        let requests = translate(project, errors, &working_directory);
+        requests.map_err(|errors| report(cx, path, &errors.messages()))
     }
 
     fn path_beside(&self, name: &str) -> String {
@@ -119,21 +110,20 @@ impl ComposeSource {
 
     /// Fails if the sources of bind mounts lie beside the Compose file, where the containers would not see them. Bind
     /// mounts always come from the project's own directory, wherever the file is.
-    async fn check_binds(
+    pub(super) async fn check_binds(
         &self,
         cx: &mut TaskContext,
-        project: &ComposeProject,
+        name: &ProjectName,
+        services: &[PreparedService],
     ) -> Result<(), Failure> {
-        let name = &project.name;
-        let volume = directory_volume(name)?;
-        let mounts = project
-            .services
-            .iter()
-            .flat_map(|it| &it.settings.spec.mounts.volumes);
-        let binds = mounts.filter(|it| it.volume == volume);
-        let sources = SortedSet::from_iter(binds.map(|it| it.subpath.as_str()));
+        let all = services.iter().flat_map(|it| &it.bind_sources);
+        let sources = SortedSet::from_iter(all.map(String::as_str));
         if sources.is_empty() {
             return Ok(());
+        }
+
+        if cx.with(|kernel, _| is_local(kernel, name)) {
+            return Err(format!("{PROJECTS_PATH}{name} is local to this node, so the cluster's containers cannot mount it; choose another name for the project").into());
         }
 
         let origin = format!("bind mounts come from {PROJECTS_PATH}{name}");
@@ -156,6 +146,13 @@ impl ComposeSource {
         }
         Ok(())
     }
+}
+
+fn input_of<'a>(path: &str, text: &'a str) -> ComposeInput<'a> {
+    let mut input = ComposeInput::new(text, ProjectName::from_path(path).map(|it| it.to_string()));
+    let file = path.rsplit('/').next().unwrap_or(path).to_ascii_lowercase();
+    input.shares_directory = !file.starts_with("compose.") && !file.starts_with("docker-compose.");
+    input
 }
 
 fn project_file(path: &str) -> Result<Option<ProjectFile>, Failure> {

@@ -1,0 +1,350 @@
+//! Makes the containers of one service match the Compose file.
+//!
+//! A container is replaced in one of two ways:
+//!
+//! - *In place*, as by Compose: the new container is created under a temporary name, the old one is removed, and the
+//!   new one is renamed and started.
+//! - *Beside* the old one, for `start-first` and `rollback`: the old container is renamed, and is removed only when
+//!   the new one is ready.
+//!
+//! An interruption can thus leave *duplicates*, two containers with the same service and number, and a container with a
+//! temporary name. The next update keeps one of the duplicates, and gives it its name.
+//!
+//! Invariant: the new container has the old one's anonymous volumes, and a duplicate is removed only while the other
+//! one exists. So some container always mounts those volumes.
+
+use super::client::{Client, Member};
+use super::{Outcome, PreparedService, in_context};
+use crate::api::docker::mounts::mount_points;
+use crate::subsystem::{Failure, TaskContext};
+use crate::workloads::containers::images::defaults;
+use crate::workloads::containers::volumes::anonymous::unmounted_image_paths;
+use crate::workloads::containers::volumes::initial_files::InitialFiles;
+use crate::workloads::schedule::changes::maybe_preload;
+use crate::workloads::schedule::inventory::ContainerView;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::sorted::SortedSet;
+use rayos_base::time::Duration;
+use rayos_compose::model::StartCondition;
+use rayos_docker::SHORT_ID_DIGITS;
+use rayos_docker::compose::{FailureAction, HASH_LABEL, inherit_volumes};
+use rayos_workloads::progress::RunGoal;
+use rayos_workloads::run::RunState;
+use serde_json::Value;
+
+/// The longest pause between two replacements, whatever `update_config.delay` says.
+const DELAY_MAX: Duration = Duration::from_secs(3600);
+
+pub(super) struct ServiceUpdate<'a> {
+    client: &'a Client,
+    service: &'a PreparedService,
+    /// The replacements whose old containers still exist.
+    pending: Vec<Replacement>,
+    has_replaced: bool,
+}
+
+struct Replacement {
+    name: String,
+    old: ContainerView,
+    /// The ID of the new container, once that exists.
+    new: Option<String>,
+}
+
+impl<'a> ServiceUpdate<'a> {
+    pub(super) const fn new(client: &'a Client, service: &'a PreparedService) -> Self {
+        Self {
+            client,
+            service,
+            pending: Vec::new(),
+            has_replaced: false,
+        }
+    }
+
+    /// Updates the containers one at a time. An `Err` ends the command; failures that do not are added to `outcome`.
+    pub(super) async fn run(
+        mut self,
+        cx: &mut TaskContext,
+        outcome: &mut Outcome<'a>,
+    ) -> Result<(), Failure> {
+        let service = self.service;
+        let request = &service.request;
+        let members = self.client.members(cx).await;
+        if request.replicas > 0 {
+            Box::pin(self.wait_for_dependencies(cx, &members)).await?;
+        }
+
+        // Keep the numbers that exist, even if there are gaps, because their containers may have anonymous volumes.
+        let own = members.iter().filter(|it| it.service == request.name);
+        let mut numbers = SortedSet::from_iter(own.map(|it| it.number));
+        for number in 1..=request.replicas {
+            if numbers.len() < request.replicas {
+                numbers.insert(number);
+            }
+        }
+
+        let count = numbers.len();
+        for (index, number) in numbers.into_iter().enumerate() {
+            let is_last = index + 1 == count;
+            match Box::pin(self.converge(cx, &members, number, is_last)).await {
+                Ok(id) => outcome.awaited.push((service, id)),
+                Err(why) => {
+                    let why = Box::pin(self.roll_back(cx, why)).await;
+                    if !matches!(request.update.on_failure, FailureAction::Continue) {
+                        return Err(why);
+                    }
+                    outcome.failures.push(service.failure(&why));
+                }
+            }
+
+            if !self.rolls_back() || is_last {
+                Box::pin(self.remove_replaced(cx)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    const fn rolls_back(&self) -> bool {
+        matches!(
+            self.service.request.update.on_failure,
+            FailureAction::Rollback
+        )
+    }
+
+    async fn wait_for_dependencies(
+        &self,
+        cx: &mut TaskContext,
+        members: &[Member],
+    ) -> Result<(), Failure> {
+        for (name, condition) in &self.service.request.depends_on {
+            let goal = match condition {
+                // The services before this one have been started.
+                StartCondition::Started => continue,
+                StartCondition::Healthy => RunGoal::Healthy,
+                StartCondition::Completed => RunGoal::Completed,
+            };
+            for member in members.iter().filter(|it| it.service == *name) {
+                let result = self.client.wait(cx, &member.view.id, goal).await;
+                result.map_err(|why| in_context(&format!("depends on {name}"), &why))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates, replaces or starts the container with this number, and returns its ID.
+    async fn converge(
+        &mut self,
+        cx: &mut TaskContext,
+        members: &[Member],
+        number: usize,
+        is_last: bool,
+    ) -> Result<String, Failure> {
+        let client = self.client;
+        let service = self.service;
+        let name = service.request.container_name(number);
+        let body = service.create_body(number, members);
+        let hash = body["Labels"][HASH_LABEL].as_str();
+        let is_current = |view: &ContainerView| {
+            view.labels.get(HASH_LABEL).map(String::as_str) == hash
+                && view.settings.digest == service.digest
+        };
+
+        let is_own = |it: &&Member| it.service == service.request.name && it.number == number;
+        let duplicates = members.iter().filter(is_own).map(|it| &it.view);
+        let rank = |it: &&ContainerView| (is_running(it), is_current(it), it.created_unix_ns);
+        let Some(kept) = duplicates.clone().max_by_key(rank) else {
+            let id = client.create(cx, &name, &body).await?;
+            Box::pin(self.maybe_start(cx, &id)).await?;
+            cx.print_line(format_args!("started {name}"));
+            return Ok(id);
+        };
+
+        // Clean up after an update that was interrupted.
+        for other in duplicates.filter(|it| it.id != kept.id) {
+            Box::pin(client.remove(cx, &other.id, Some(&kept.id))).await?;
+        }
+        if kept.name != name {
+            Box::pin(client.rename(cx, &kept.id, &name)).await?;
+        }
+
+        if !is_current(kept) {
+            return Box::pin(self.replace(cx, kept, name, body, is_last)).await;
+        }
+        let is_started = Box::pin(self.maybe_start(cx, &kept.id)).await?;
+        let verb = if is_started { "started" } else { "unchanged" };
+        cx.print_line(format_args!("{verb} {name}"));
+        Ok(kept.id.clone())
+    }
+
+    /// Prepares and starts a container, unless it is running. Returns whether it has started the container.
+    async fn maybe_start(&self, cx: &mut TaskContext, id: &str) -> Result<bool, Failure> {
+        let client = self.client;
+        let mut view = client.find(cx, id).await?;
+
+        // A container cannot get a pod while it runs, and those that share its network are created after its start.
+        if self.service.is_network_shared && view.settings.spec.placement.pod.is_none() {
+            Box::pin(client.stop(cx, id)).await?;
+            Box::pin(client.share_network(cx, id)).await?;
+            view = client.find(cx, id).await?;
+        }
+        if is_running(&view) {
+            return Ok(false);
+        }
+
+        let files = &self.service.request.files;
+        let has_files = cx.with(|kernel, _| kernel.config.current().contains::<InitialFiles>(id));
+        if !files.is_empty() && view.status.starts == 0 && !has_files {
+            Box::pin(client.copy_files(cx, &view, files)).await?;
+        }
+
+        client.start(cx, &view).await?;
+        Ok(true)
+    }
+
+    /// Replaces an outdated container, and returns the ID of the new one.
+    async fn replace(
+        &mut self,
+        cx: &mut TaskContext,
+        old: &ContainerView,
+        name: String,
+        mut body: Value,
+        is_last: bool,
+    ) -> Result<String, Failure> {
+        let client = self.client;
+        let service = self.service;
+        let update = &service.request.update;
+        if self.has_replaced {
+            cx.set_progress(format!("waiting for {name}: update_config.delay"));
+            cx.sleep(update.delay.min(DELAY_MAX)).await;
+        }
+        self.has_replaced = true;
+
+        let image = defaults::read(cx, service.digest).await?;
+        let old_mounts = cx.with(|kernel, _| mount_points(kernel.config.current(), old));
+        inherit_volumes(&mut body, &old_mounts, &unmounted_image_paths(&image, &[]));
+
+        let starts_first = update.starts_first && can_run_twice(old);
+        if update.starts_first && !starts_first {
+            let note = format!(
+                "service {} is updated stop-first, because it has volumes, published ports, a fixed address or a shared network",
+                service.request.name
+            );
+            client.print_notes(cx, Vec::from([note]));
+        }
+
+        let _program = maybe_preload(cx, service.digest).await?;
+        if starts_first || self.rolls_back() {
+            return Box::pin(self.replace_beside(cx, old, &name, &body, starts_first)).await;
+        }
+
+        let temporary = format!("{}_{name}", &old.id[..SHORT_ID_DIGITS]);
+        let id = client.create(cx, &temporary, &body).await?;
+        Box::pin(client.remove(cx, &old.id, Some(&id))).await?;
+        Box::pin(client.rename(cx, &id, &name)).await?;
+        Box::pin(self.maybe_start(cx, &id)).await?;
+
+        // Nothing follows the last container, so the command waits for it only at its end. The container may need a
+        // later service of the file to become ready.
+        if !is_last {
+            client.wait(cx, &id, RunGoal::Ready).await?;
+        }
+        cx.print_line(format_args!("updated {name}"));
+        Ok(id)
+    }
+
+    /// Starts a new container, waits until it is ready, and stops the old one. The replacement stays in `pending`.
+    async fn replace_beside(
+        &mut self,
+        cx: &mut TaskContext,
+        old: &ContainerView,
+        name: &str,
+        body: &Value,
+        starts_first: bool,
+    ) -> Result<String, Failure> {
+        let client = self.client;
+        let index = self.pending.len();
+        self.pending.push(Replacement {
+            name: name.into(),
+            old: old.clone(),
+            new: None,
+        });
+
+        // The name must differ from `ID_NAME`, which Compose would need for a replacement of the old container.
+        let aside = format!("{}_old_{name}", &old.id[..SHORT_ID_DIGITS]);
+        Box::pin(client.rename(cx, &old.id, &aside)).await?;
+        let id = client.create(cx, name, body).await?;
+        self.pending[index].new = Some(id.clone());
+
+        if !starts_first {
+            Box::pin(client.stop(cx, &old.id)).await?;
+        }
+        Box::pin(self.maybe_start(cx, &id)).await?;
+        client.wait(cx, &id, RunGoal::Ready).await?;
+        Box::pin(client.stop(cx, &old.id)).await?;
+        Ok(id)
+    }
+
+    /// Completes the pending replacements.
+    async fn remove_replaced(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+        for Replacement { name, old, new } in core::mem::take(&mut self.pending) {
+            self.client.remove(cx, &old.id, new.as_deref()).await?;
+            cx.print_line(format_args!("updated {name}"));
+        }
+        Ok(())
+    }
+
+    /// Undoes the pending replacements after a failure, and returns the failure with the result.
+    async fn roll_back(&mut self, cx: &mut TaskContext, mut why: Failure) -> Failure {
+        let pending = core::mem::take(&mut self.pending);
+        let mut is_restored = !pending.is_empty();
+        for replacement in pending.iter().rev() {
+            if let Err(error) = Box::pin(self.restore(cx, replacement)).await {
+                why.text += &format!("; cannot roll back {}: {}", replacement.name, error.text);
+                is_restored = false;
+            }
+        }
+
+        if is_restored && self.rolls_back() {
+            why.text += "; rolled back";
+        }
+        why
+    }
+
+    async fn restore(
+        &self,
+        cx: &mut TaskContext,
+        replacement: &Replacement,
+    ) -> Result<(), Failure> {
+        let client = self.client;
+        let Replacement { name, old, new } = replacement;
+        if let Some(new) = new {
+            Box::pin(client.remove(cx, new, Some(&old.id))).await?;
+        }
+        Box::pin(client.rename(cx, &old.id, name)).await?;
+
+        // A container that had ended stays down, so that a finished job does not run again.
+        if !is_running(old) {
+            return Ok(());
+        }
+        let view = client.find(cx, &old.id).await?;
+        client.start(cx, &view).await?;
+        client.wait(cx, &old.id, RunGoal::Ready).await
+    }
+}
+
+/// Whether the container runs, or the cluster is about to restart it.
+fn is_running(view: &ContainerView) -> bool {
+    view.is_enabled && matches!(view.status.state, RunState::Running | RunState::Restarting)
+}
+
+/// Whether the container holds nothing that its replacement would need at the same time.
+fn can_run_twice(view: &ContainerView) -> bool {
+    let spec = &view.settings.spec;
+    let mut memberships = spec.network.memberships.iter();
+    spec.mounts.volumes.is_empty()
+        && spec.network.ports.is_empty()
+        && spec.placement.pod.is_none()
+        && memberships.all(|it| it.addresses.is_empty())
+}
