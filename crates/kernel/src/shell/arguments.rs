@@ -188,6 +188,7 @@ fn check_kind(argument: &'static Argument, word: &str) -> Result<(), Failure> {
     let text = match argument.kind {
         ArgumentKind::Text
         | ArgumentKind::File
+        | ArgumentKind::Service
         | ArgumentKind::Phrase(_)
         | ArgumentKind::Options(_)
         | ArgumentKind::Flag => return Ok(()),

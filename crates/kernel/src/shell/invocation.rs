@@ -4,11 +4,13 @@ use super::arguments::bind;
 use super::catalog::aliases::{self, Candidate};
 use super::catalog::suggest::{did_you_mean, unknown_name};
 use crate::subsystem::{Action, ArgumentKind, Call, Command, Failure, FullCommandName, UsageLine};
+use crate::workloads::containers::service::record::service_of_container;
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use rayos_base::subject::Subject;
+use rayos_config::Configuration;
 
 /// A valid command line.
 pub struct ResolvedCommand<'a> {
@@ -20,6 +22,18 @@ pub struct ResolvedCommand<'a> {
 impl ResolvedCommand<'_> {
     pub fn arguments(&self) -> Vec<&str> {
         self.arguments.iter().map(AsRef::as_ref).collect()
+    }
+
+    /// Replaces Docker's name of a container with the name of its service. Call this before authorisation, so that a
+    /// role's check and the handler see the same service.
+    pub(super) fn resolve_services(&mut self, config: &Configuration) {
+        for (word, argument) in self.arguments.iter_mut().zip(self.action.arguments) {
+            if matches!(argument.kind, ArgumentKind::Service)
+                && let Some(service) = service_of_container(config, word)
+            {
+                *word = Cow::Owned(service);
+            }
+        }
     }
 
     pub(super) fn call<'a>(&self, arguments: &'a [&'a str], subject: Subject) -> Call<'a> {

@@ -164,6 +164,8 @@ pub enum ArgumentKind {
     Flag,
     /// The path of a file or directory of the exchange partition.
     File,
+    /// The name of a service, or Docker's name of its container. The handler always gets the name of the service.
+    Service,
     Text,
 }
 

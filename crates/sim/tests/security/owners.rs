@@ -316,7 +316,7 @@ fn state(lab: &mut Lab) -> Vec<String> {
 fn is_text(argument: &Argument) -> bool {
     matches!(
         argument.kind,
-        ArgumentKind::Text | ArgumentKind::File | ArgumentKind::Phrase(_)
+        ArgumentKind::Text | ArgumentKind::File | ArgumentKind::Service | ArgumentKind::Phrase(_)
     )
 }
 

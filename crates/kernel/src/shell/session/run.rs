@@ -150,7 +150,8 @@ impl CommandInvocation<'_> {
             return Err(Failure::with_verdict(Verdict::Forbidden, text));
         }
 
-        let resolved = invocation::resolve(command.words)?;
+        let mut resolved = invocation::resolve(command.words)?;
+        resolved.resolve_services(cx.config.current());
         let arguments = resolved.arguments();
         let call = resolved.call(&arguments, self.caller.subject);
         let named = call.command;

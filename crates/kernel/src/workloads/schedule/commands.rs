@@ -20,7 +20,7 @@ use rayos_workloads::state::{
 };
 
 pub(super) const NO_SERVICE: &str = "no such service; see schedule status";
-pub(super) const SERVICE: Argument = required("SERVICE", ArgumentKind::Text);
+pub(super) const SERVICE: Argument = required("SERVICE", ArgumentKind::Service);
 
 pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,

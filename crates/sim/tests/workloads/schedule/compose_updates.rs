@@ -2,6 +2,7 @@
 
 use super::ports::Site;
 use crate::api::docker_client::DockerClient;
+use crate::api::login::run_as;
 use crate::assert_contains;
 use rayos_base::time::Duration;
 use rayos_sim::World;
@@ -303,5 +304,29 @@ fn an_update_that_a_power_cut_ends_at_any_step_can_be_repeated_and_loses_no_volu
             );
             assert_eq!(container["Mounts"][0]["Name"], volume, "{context}");
         }
+    }
+}
+
+#[test]
+fn the_shell_takes_the_name_that_docker_has_for_a_container() {
+    let mut site = Site::new(1);
+    for version in [1, 2] {
+        site.apply(&web_file("web", version, "order: start-first"));
+    }
+    assert_contains(&site.answer("schedule options shop-web-1"), "VERSION=2");
+
+    site.docker("POST /containers/shop-web-1/rename?name=blog-web", "", 204);
+    for action in ["show", "logs", "restart"] {
+        site.world
+            .exec_ok(0, &format!("schedule {action} blog-web"));
+    }
+
+    // The project of the service decides, whatever the container is called.
+    for (project, is_allowed) in [("shop", true), ("blog", false)] {
+        let create = format!("user create {project} --role operator --project {project}");
+        site.world.exec_ok(0, &create);
+        let token = site.answer(&format!("user token create {project} --expires never"));
+        let answer = run_as(&mut site.world, &token, "schedule options blog-web", "");
+        assert_eq!(answer.is_ok(), is_allowed, "{answer:?}");
     }
 }

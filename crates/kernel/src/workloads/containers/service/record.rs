@@ -8,8 +8,8 @@
 //!
 //! The record is not part of the service's `ServiceTemplate`, so changing it never replaces the container.
 
-use super::ServiceResource;
 use super::settings::ContainerSettings;
+use super::{DecodedService, ServiceResource};
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::name::{NAME_BYTES_MAX, Name};
@@ -17,6 +17,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_base::failure::{Failure, excerpt};
 use rayos_base::sorted::SortedMap;
+use rayos_config::Configuration;
 use rayos_docker::RequestedSettings;
 use rayos_service::project::{ProjectName, abbreviate};
 use rayos_workloads::run::StopOptions;
@@ -99,6 +100,20 @@ fn service_name(project: Option<&ProjectName>, container: &str) -> Option<Name> 
     let short = rest.and_then(|it| it.strip_prefix(['-', '_']));
     let qualify = |name: &str| project.qualify_within(name, NAME_BYTES_MAX).ok();
     short.and_then(qualify).or_else(|| qualify(container))
+}
+
+/// Returns the service of the container that Docker calls `name`. Returns `None` if a service has that name, so that no
+/// container can hide a service.
+pub(crate) fn service_of_container(config: &Configuration, name: &str) -> Option<String> {
+    let is_service = |binding| DecodedService::get(config, binding, name).is_some();
+    if is_service(Binding::Cluster) || is_service(Binding::Node) {
+        return None;
+    }
+
+    DecodedService::all(config, Binding::Cluster).find_map(|(service, stored)| {
+        let record = stored.resource.container.as_ref()?;
+        (record.name == name).then(|| String::from(service))
+    })
 }
 
 /// Translates Docker's name for a container of this node into that of `containers list`. Other names stay as they are.
