@@ -25,5 +25,5 @@ pub use members::{MemberObserver, MemberView};
 pub use plans::PlanObserver;
 pub use problems::ProblemObserver;
 pub use query::{QUERY_COUNT_MAX, TimelinePage, TimelineQuery, TimelineRequest, TimelineScan};
-pub use revisions::revision_events;
+pub use revisions::{ContainerIdentity, lasting_name, revision_events};
 pub use writer::TimelineWriter;

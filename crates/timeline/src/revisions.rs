@@ -1,6 +1,9 @@
 //! Derives events from a change of the configuration.
 //!
 //! Invariant: the texts name resources and their keys. Of the values, they quote only images, nodes and counts of replicas.
+//!
+//! Compose replaces a container in several revisions, during which the old and the new container both exist, and one of
+//! the two has a *temporary name*. Each is then the other's *twin*. The timeline shows the replacement as one update.
 
 use crate::{EventKind, TimelineEvent};
 use alloc::format;
@@ -12,8 +15,29 @@ use serde_json::Value;
 /// The keys of a service that say how many replicas run, and not what they run.
 const SCALE_KEYS: [&str; 4] = ["replicas", "stopped", "numbers", "container"];
 
+/// A temporary name starts with this many digits of a container's ID.
+const TEMPORARY_ID_DIGITS: usize = 12;
+
+/// What a revision does not tell about a container of Compose.
+pub struct ContainerIdentity {
+    /// The name that the container's service would have without a temporary name or a twin.
+    pub subject: String,
+    pub twin_created_unix_ns: Option<u64>,
+}
+
+/// Identifies a container by its service, its project and its `lasting_name`.
+type Identify<'a> = dyn Fn(&str, Option<&str>, &str) -> ContainerIdentity + 'a;
+
 /// Returns an event for each service, and one for all other resources of a project.
-pub fn revision_events(revision: &PendingRevision, schemas: &[Schema]) -> Vec<TimelineEvent> {
+pub fn revision_events(
+    revision: &PendingRevision,
+    schemas: &[Schema],
+    identify: &Identify<'_>,
+) -> Vec<TimelineEvent> {
+    if is_temporary_rename(revision) {
+        return Vec::new();
+    }
+
     let command = &revision.info.command;
     let user = Some(&revision.info.author).filter(|it| *it != "kernel");
 
@@ -30,7 +54,19 @@ pub fn revision_events(revision: &PendingRevision, schemas: &[Schema]) -> Vec<Ti
             continue;
         }
 
-        let mut event = if change.key.kind == "service" {
+        let is_compose = resource["container"]["labels"]["com.docker.compose.service"].is_string();
+        let mut event = if is_compose {
+            let project = project_of(resource);
+            let identity = identify(
+                &change.key.name,
+                project.as_deref(),
+                container_name(resource),
+            );
+            let Some(event) = compose_event(&identity, &old, &new, command) else {
+                continue;
+            };
+            event
+        } else if change.key.kind == "service" {
             service_event(&change.key.name, &old, &new, command)
         } else if let Some(event) = drain_event(&old, &new) {
             event
@@ -69,6 +105,63 @@ fn project_of(resource: &Value) -> Option<String> {
     }
 }
 
+/// Returns Docker's name of a container without the prefix of a temporary name: `ID_`, or `ID_old_`.
+pub fn lasting_name(name: &str) -> &str {
+    let is_id =
+        |it: &str| it.len() == TEMPORARY_ID_DIGITS && it.bytes().all(|it| it.is_ascii_hexdigit());
+    match name.split_once('_') {
+        Some((id, rest)) if is_id(id) => rest.strip_prefix("old_").unwrap_or(rest),
+        _ => name,
+    }
+}
+
+fn container_name(service: &Value) -> &str {
+    lasting_name(service["container"]["name"].as_str().unwrap_or_default())
+}
+
+/// Whether the revision gives a container a temporary name, or takes it away. A rename changes one service, or replaces
+/// it with another.
+fn is_temporary_rename(revision: &PendingRevision) -> bool {
+    let services = revision
+        .changes
+        .iter()
+        .filter(|it| it.key.kind == "service");
+    let versions = services.flat_map(|it| [it.old.as_deref(), it.new.as_deref()]);
+    let versions = Vec::from_iter(versions.filter(Option::is_some).take(3).map(parse));
+    let [first, second] = &versions[..] else {
+        return false;
+    };
+
+    first["container"]["id"] == second["container"]["id"]
+        && first["container"]["name"] != second["container"]["name"]
+        && container_name(first) == container_name(second)
+}
+
+/// Describes a change of a container of Compose. Returns `None` for a step of a replacement that is already recorded.
+fn compose_event(
+    identity: &ContainerIdentity,
+    old: &Value,
+    new: &Value,
+    command: &str,
+) -> Option<TimelineEvent> {
+    let name = &identity.subject;
+    let Some(twin_created_unix_ns) = identity.twin_created_unix_ns else {
+        return Some(service_event(name, old, new, command));
+    };
+
+    if old.is_null() {
+        let text = format!("updated {name} to {}", image_of(new));
+        return Some(TimelineEvent::new(EventKind::Updated, name, text));
+    }
+    if new.is_null() {
+        let is_newer = old["container"]["created-unix-ns"].as_u64()? > twin_created_unix_ns;
+        let text = format!("rolled back {name}");
+        return is_newer.then(|| TimelineEvent::new(EventKind::RolledBack, name, text));
+    }
+    let is_stopped = new["replicas"].as_u64() == Some(0);
+    (!is_stopped).then(|| service_event(name, old, new, command))
+}
+
 /// Describes a change of the scheduler's settings that drains or undrains a node.
 fn drain_event(old: &Value, new: &Value) -> Option<TimelineEvent> {
     let [before, after] =
@@ -97,15 +190,19 @@ fn resource_event(change: &ResourceChange) -> TimelineEvent {
     TimelineEvent::new(EventKind::Configured, &key, format!("{verb} {key}"))
 }
 
-fn service_event(name: &str, old: &Value, new: &Value, command: &str) -> TimelineEvent {
-    let [before, after] = [old, new].map(|it| it["replicas"].as_u64().unwrap_or(1));
-    let without_image = if new["cron"]["exec"].is_null() {
+fn image_of(service: &Value) -> &str {
+    let without_image = if service["cron"]["exec"].is_null() {
         "a virtual machine"
     } else {
         "a command"
     };
-    let pinned = new["image"].as_str().unwrap_or(without_image);
-    let image = pinned.split('@').next().unwrap_or_default();
+    let pinned = service["image"].as_str().unwrap_or(without_image);
+    pinned.split('@').next().unwrap_or_default()
+}
+
+fn service_event(name: &str, old: &Value, new: &Value, command: &str) -> TimelineEvent {
+    let [before, after] = [old, new].map(|it| it["replicas"].as_u64().unwrap_or(1));
+    let image = image_of(new);
     let keys = changed_keys(old, new).join(", ");
     let is_new_run = old["container"]["run"] != new["container"]["run"];
 

@@ -12,6 +12,7 @@ use crate::storage::chunks::Chunks;
 use crate::subsystem::{
     ConfigDisk, Failure, KernelContext, Subsystem, SubsystemEntry, TaskContext, uses,
 };
+use crate::workloads::schedule::inventory::identify_container;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
@@ -225,7 +226,11 @@ impl Subsystem for Timeline {
         let now = cx.now();
         self.advance_boot(cx);
         for revision in core::mem::take(&mut cx.config.new_revisions) {
-            for event in revision_events(&revision, cx.config.schemas()) {
+            let events =
+                revision_events(&revision, cx.config.schemas(), &|service, project, name| {
+                    identify_container(cx, service, project, name)
+                });
+            for event in events {
                 self.add(cx, now, event);
             }
         }

@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
 use crate::workloads::containers::service::ServiceResource;
-use crate::workloads::containers::service::record::key_of;
+use crate::workloads::containers::service::record::{key_of, service_name};
 use crate::workloads::containers::{ContainerSettings, Containers};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -22,6 +22,8 @@ use rayos_base::digest::{Digest, sha256};
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource};
 use rayos_monitoring::logs::{LogRetention, LogSelector};
+use rayos_service::project::ProjectName;
+use rayos_timeline::{ContainerIdentity, lasting_name};
 pub(crate) use rayos_workloads::run::RunStatus;
 use rayos_workloads::state::{Binding, NodeNumber, ScheduleState};
 
@@ -229,4 +231,26 @@ pub(crate) async fn find(
         }
         None
     })
+}
+
+/// Tells the timeline what to call a container of Compose, and whether another container has the same lasting `name`.
+pub(crate) fn identify_container(
+    cx: &KernelContext,
+    service: &str,
+    project: Option<&str>,
+    name: &str,
+) -> ContainerIdentity {
+    let twin = containers(cx).find(|it| {
+        it.kind == ContainerKind::Retained
+            && it.service.as_str() != service
+            && it.project.as_deref() == project
+            && lasting_name(&it.name) == name
+    });
+
+    let project = project.and_then(ProjectName::parse);
+    let subject = service_name(project.as_ref(), name);
+    ContainerIdentity {
+        subject: subject.as_ref().map_or(service, |it| it.as_str()).into(),
+        twin_created_unix_ns: twin.map(|it| it.created_unix_ns),
+    }
 }

@@ -330,3 +330,27 @@ fn the_shell_takes_the_name_that_docker_has_for_a_container() {
         assert_eq!(answer.is_ok(), is_allowed, "{answer:?}");
     }
 }
+
+#[test]
+fn the_timeline_shows_a_replacement_as_one_update() {
+    for update_config in ["", "order: start-first"] {
+        let mut site = Site::new(1);
+        for version in [1, 2] {
+            site.apply(&web_file("web", version, update_config));
+        }
+        site.wait(100);
+
+        let timeline =
+            site.answer("cluster timeline --kind deployed,updated,started,stopped,deleted");
+        for (text, count) in [
+            ("as shop-web-1", 1),
+            ("updated shop-web-1 to web", 1),
+            ("stopped", 0),
+            ("deleted", 0),
+            ("_shop", 0),
+            ("shop-web-1-", 0),
+        ] {
+            assert_eq!(timeline.matches(text).count(), count, "{text}: {timeline}");
+        }
+    }
+}

@@ -92,7 +92,7 @@ pub(crate) fn is_one_off(labels: &Labels) -> bool {
     label.is_some_and(|it| it == "True")
 }
 
-fn service_name(project: Option<&ProjectName>, container: &str) -> Option<Name> {
+pub(crate) fn service_name(project: Option<&ProjectName>, container: &str) -> Option<Name> {
     let Some(project) = project else {
         return abbreviate(container, NAME_BYTES_MAX);
     };
