@@ -33,7 +33,7 @@ pub(crate) struct DirectoryEntries {
     pub lost_addresses: SortedSet<IpAddr>,
     /// All IPv4 addresses that nodes have reported.
     pub node_addresses: SortedSet<IpAddr>,
-    /// The ready replicas of each Linux service, or all if none is ready.
+    /// The ready replicas of each Linux service, or all if none is ready. A Compose service has an entry too.
     pub linux_replicas: SortedMap<String, Vec<Ipv4Addr>>,
     /// What service discovery lists, and so what `--scrape` may reach besides the nodes.
     pub scrape_targets: Vec<ScrapeTarget>,

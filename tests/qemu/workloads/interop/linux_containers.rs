@@ -57,7 +57,7 @@ volumes:
 /// Inserts 1, 2, 3 and so on, each until it is committed, and ends if an earlier row is missing.
 const WRITER: &str = r#"n=1
 while :; do
-    count=$(timeout 60 psql -qAt postgres://postgres:sesame@shop-db-1 -c "set client_min_messages = error;
+    count=$(timeout 60 psql -qAt postgres://postgres:sesame@shop-db -c "set client_min_messages = error;
         create table if not exists t (n int); insert into t values ($n); select count(distinct n) from t") ||
         { sleep 5; continue; }
     [ "$count" = $n ] || { echo "LOST: $count of $n rows"; exit 1; }
@@ -522,7 +522,7 @@ fn a_project_and_its_client_outlive_the_node_of_its_database() -> Result<()> {
     site.wait_for_web_services()?;
     let victim = site.database_node()?;
     site.nodes.at = victim % 3 + 1;
-    site.run("containers run postgres:1 --name writer --memory 128M --restart no --secret writer --connect shop-db-1:5432 -- sh /run/secrets/writer")?;
+    site.run("containers run postgres:1 --name writer --memory 128M --restart no --secret writer --connect shop-db:5432 -- sh /run/secrets/writer")?;
     site.wait_for_rows(10)?;
     site.nodes.cluster.crash(victim)?;
     // The answer for one more row may have been on its way.
@@ -543,10 +543,10 @@ fn a_volume_grows_under_postgresql_and_a_deleted_file_leaves_all_pools() -> Resu
     site.wait_for("diststore start --replicas 3", "started")?;
     site.put_secret("writer", WRITER)?;
     site.run(&format!(
-        "schedule run postgres:1 --name shop-db-1 -d --env POSTGRES_PASSWORD=sesame --expose 5432 --volume db:{DATA} --disk 1G"
+        "schedule run postgres:1 --name shop-db -d --env POSTGRES_PASSWORD=sesame --expose 5432 --volume db:{DATA} --disk 1G"
     ))?;
     site.nodes.at = site.database_node()?;
-    site.run("containers run postgres:1 --name writer --memory 128M --restart no --secret writer --connect shop-db-1:5432 -- sh /run/secrets/writer")?;
+    site.run("containers run postgres:1 --name writer --memory 128M --restart no --secret writer --connect shop-db:5432 -- sh /run/secrets/writer")?;
     site.wait_for_rows(3)?;
     let rows = site.nodes.query_rows("containers list | match shop-db")?;
     let name = rows[0]["name"].as_str().context("no name")?;

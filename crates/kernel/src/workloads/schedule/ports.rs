@@ -234,7 +234,7 @@ pub(super) fn update_network(
         published: published_ports(state, suspected, network),
         peers: peers(state, names, suspected, network),
         projects: projects.clone(),
-        linux_replicas: linux_replicas(state, suspected),
+        linux_replicas: linux_replicas(state, names, suspected),
         scrape_targets: scrape_targets(state, names, network),
         ..DirectoryEntries::default()
     };
@@ -361,27 +361,39 @@ fn has_scope(state: &ScheduleState, replica: &Replica, target: &ServiceTemplate)
 
 fn linux_replicas(
     state: &ScheduleState,
+    names: &NamesByService,
     suspected: &SortedSet<NodeNumber>,
 ) -> SortedMap<String, Vec<Ipv4Addr>> {
-    let mut services = SortedMap::new();
+    let mut services = SortedMap::<String, Vec<Ipv4Addr>>::new();
+    let mut ready_services = SortedMap::<String, Vec<Ipv4Addr>>::new();
     for (name, rollout) in &state.plan.rollouts {
         if !state.is_linux(rollout.target.revision) {
             continue;
         }
         let is_suitable =
             |it: &&Replica| is_routed(state, it) && has_scope(state, it, &rollout.target);
-        let ready = serving_replicas(state, suspected, name).filter(is_suitable);
-        let mut addresses = Vec::from_iter(ready.map(routed_address));
-        if addresses.is_empty() {
-            addresses.extend(
-                state
-                    .plan
-                    .replicas_of(name)
-                    .filter(is_suitable)
-                    .map(routed_address),
-            );
+
+        // The name of a Compose service stands for all its containers, unless a service has that name.
+        let mesh_service = names.get(name).map(|it| &it.mesh_service);
+        let alias = mesh_service.filter(|it| !state.plan.rollouts.contains_key(it.as_str()));
+        for listed in core::iter::once(name).chain(alias) {
+            let all = state.plan.replicas_of(name).filter(is_suitable);
+            services
+                .entry(listed.clone())
+                .or_default()
+                .extend(all.map(routed_address));
+            let ready = serving_replicas(state, suspected, name).filter(is_suitable);
+            ready_services
+                .entry(listed.clone())
+                .or_default()
+                .extend(ready.map(routed_address));
         }
-        services.insert(name.clone(), addresses);
+    }
+
+    for (name, addresses) in ready_services {
+        if !addresses.is_empty() {
+            services.insert(name, addresses);
+        }
     }
     services
 }

@@ -87,3 +87,17 @@ fn ports_that_are_reserved_or_left_open_get_free_ones_and_keep_them() {
         assert_contains(&site.fetch(1, port, GET), "hello");
     }
 }
+
+#[test]
+fn connect_reaches_a_compose_service_by_its_name_in_the_mesh() {
+    const FILE: &str = "services:
+  db: {image: web.wasm, mem_limit: 128K, expose: [5432], labels: {rayos.http-port: '5432'}}";
+    let mut site = Site::new(1);
+    assert_eq!(site.apply(FILE), "started shop-db-1");
+    site.world.exec_ok(
+        0,
+        "containers create dial.wasm --memory 128K --connect shop-db:5432",
+    );
+    site.wait(1000);
+    assert_contains(&site.answer("containers exec dial shop-db 5432"), "200 OK");
+}

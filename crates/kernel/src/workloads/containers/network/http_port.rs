@@ -7,7 +7,7 @@
 //! ports private.
 
 use crate::workloads::containers::service::ServiceResource;
-use crate::workloads::containers::service::record::{Labels, is_one_off};
+use crate::workloads::containers::service::record::{Labels, compose_service};
 use crate::workloads::containers::service::settings::ContainerSettings;
 use crate::workloads::name::Name;
 use alloc::format;
@@ -42,10 +42,7 @@ impl Resource for HttpPortResource {
 impl ContainerSettings {
     /// The full name of the Compose service to which a Docker container with these labels belongs.
     pub(crate) fn compose_service(&self, labels: &Labels) -> Option<Name> {
-        if is_one_off(labels) {
-            return None;
-        }
-        self.name_in_project(labels.get("com.docker.compose.service")?)
+        compose_service(self.project(), labels)
     }
 
     pub(crate) fn served_port(&self) -> Option<u16> {

@@ -756,10 +756,24 @@ pub(crate) fn running_services(config: &Configuration) -> impl Iterator<Item = C
     settings_where(config, Binding::Cluster, |it| it.replicas > 0)
 }
 
-/// Returns the port at which the replicas of a service take connections.
+/// Returns the port at which the replicas of a service, or the containers of a Compose service, take connections.
 pub(super) fn exposed_port(config: &Configuration, name: &str) -> Option<u16> {
-    let stored = DecodedService::get(config, Binding::Cluster, name)?;
-    let definition = stored.resource.definition(config, Binding::Cluster, name);
+    let is_member = |resource: &ServiceResource| {
+        let container = resource.container.as_ref();
+        let project = resource.spec.project.as_ref();
+        let service = container.and_then(|it| record::compose_service(project, &it.labels));
+        service.is_some_and(|it| it.as_str() == name)
+    };
+    let (service, stored) = match DecodedService::get(config, Binding::Cluster, name) {
+        Some(stored) => (name, stored),
+        None => {
+            DecodedService::all(config, Binding::Cluster).find(|(_, it)| is_member(&it.resource))?
+        }
+    };
+
+    let definition = stored
+        .resource
+        .definition(config, Binding::Cluster, service);
     definition.ok()?.settings.served_port()
 }
 

@@ -92,6 +92,15 @@ pub(crate) fn is_one_off(labels: &Labels) -> bool {
     label.is_some_and(|it| it == "True")
 }
 
+/// The full name of the Compose service to which a container with this project and these labels belongs.
+pub(crate) fn compose_service(project: Option<&ProjectName>, labels: &Labels) -> Option<Name> {
+    if is_one_off(labels) {
+        return None;
+    }
+    let short = labels.get("com.docker.compose.service")?;
+    project?.qualify_within(short, NAME_BYTES_MAX).ok()
+}
+
 pub(crate) fn service_name(project: Option<&ProjectName>, container: &str) -> Option<Name> {
     let Some(project) = project else {
         return abbreviate(container, NAME_BYTES_MAX);
