@@ -215,6 +215,21 @@ fn an_image_that_declares_another_volume_does_not_leave_the_data_behind() {
 }
 
 #[test]
+fn apply_refuses_an_image_that_would_leave_an_anonymous_volume_behind() {
+    let mut site = Site::new();
+    site.apply(&[]);
+    let mounts = site.mounts().unwrap();
+
+    site.pull("app:1", "/var").unwrap();
+    let refusal = site.run("schedule apply shop.yml").unwrap_err();
+    assert_contains(&refusal, "add /var/db to the service's volumes");
+    assert_eq!(site.mounts().unwrap(), mounts);
+
+    site.apply(&[IMAGE_PATH]);
+    assert_eq!(site.mounts().unwrap()[IMAGE_PATH], mounts[IMAGE_PATH]);
+}
+
+#[test]
 fn a_schedule_keeps_whole_snapshots_of_a_project_that_is_down() {
     let mut site = Site::with_project();
     site.run("storage schedules add project:shop --every 10s --keep 2")

@@ -10,6 +10,7 @@ use crate::api::docker::{containers, lifecycle, networking, networks};
 use crate::subsystem::{ConfigChange, Failure, Permit, TaskContext};
 use crate::workloads::containers::linux::archive::{HEADER_BYTES, TarHeader};
 use crate::workloads::containers::service::record::is_one_off;
+use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
 use crate::workloads::schedule::lifecycle::{remove, remove_duplicate};
 use crate::workloads::schedule::rollout::wait_for_run;
@@ -28,6 +29,7 @@ use rayos_docker::{
     VolumeRoute,
 };
 use rayos_oci::archive::ExtractSpec;
+use rayos_service::mounts::VolumeMount;
 use rayos_service::project::ProjectName;
 use rayos_workloads::progress::RunGoal;
 use serde_json::Value;
@@ -67,6 +69,21 @@ impl Member {
             number: labels.get(NUMBER_LABEL)?.parse().ok()?,
             view: view.clone(),
         })
+    }
+
+    /// Returns Docker's name of each anonymous volume of the container, with the volume's mount.
+    pub(super) fn anonymous_volumes(&self, cx: &mut TaskContext) -> Vec<(String, &VolumeMount)> {
+        let settings = &self.view.settings;
+        let mut volumes = Vec::new();
+        for mount in &settings.spec.mounts.volumes {
+            let volume = cx.with(|kernel, _| {
+                VolumeResource::of(kernel.config.current(), &mount.volume, settings.project())
+            });
+            if volume.is_anonymous() {
+                volumes.push((volume.name, mount));
+            }
+        }
+        volumes
     }
 }
 

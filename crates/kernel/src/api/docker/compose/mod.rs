@@ -11,6 +11,7 @@
 //! - An *orphan* is a member whose service the file no longer has.
 //! - A *job* is a service with the key `cron`. It has no member, because each of its runs gets a new container.
 
+mod checks;
 mod client;
 mod jobs;
 mod service;
@@ -94,6 +95,7 @@ async fn deploy(
     Box::pin(source.check_binds(cx, &client.project, &services)).await?;
     lifecycle::check_cluster(cx).await?;
     Box::pin(get_images(cx, client, &mut services)).await?;
+    Box::pin(checks::check_volumes(cx, client, &services)).await?;
     Box::pin(create_networks(cx, client, &requests.networks)).await?;
     Box::pin(create_volumes(cx, client, &requests.volumes)).await?;
 
@@ -146,6 +148,10 @@ impl PreparedService {
     /// Whether the service has an image. A job with `exec` has none, because it runs in another service's container.
     fn has_image(&self) -> bool {
         self.request.job.as_ref().is_none_or(|it| it.exec.is_none())
+    }
+
+    const fn has_containers(&self) -> bool {
+        self.request.job.is_none() && self.request.replicas > 0
     }
 
     /// Returns the create request for a container. `members` must be ordered by their numbers.
