@@ -26,6 +26,8 @@ pub struct Project {
     pub name: Option<Located<String>>,
     /// Those of the active profiles, in the order of the file.
     pub services: Vec<Service>,
+    /// The names of the services whose profiles are all inactive.
+    pub inactive_services: Vec<String>,
     pub volumes: ByName<Declaration>,
     pub networks: ByName<Declaration>,
     pub secrets: ByName<Declaration>,

@@ -56,7 +56,7 @@ impl Reader<'_> {
         for entry in self.fields(root) {
             match &*entry.key {
                 "name" | "version" => {}
-                "services" => project.services = self.read_services(input, root, &entry.node),
+                "services" => self.read_services(input, root, &entry.node, &mut project),
                 "volumes" => project.volumes = self.read_declarations(entry),
                 "networks" => project.networks = self.read_declarations(entry),
                 "secrets" => project.secrets = self.read_declarations(entry),
@@ -102,18 +102,18 @@ impl Reader<'_> {
         input: &ComposeInput<'_>,
         root: &YamlNode,
         node: &YamlNode,
-    ) -> Vec<Service> {
+        project: &mut Project,
+    ) {
         let default = self.interpolator.variables.get("COMPOSE_PROFILES").cloned();
         let profiles = input.profiles.or(default.as_deref()).unwrap_or_default();
         let active = BTreeSet::from_iter(profiles.splitn(PROFILES_MAX, ',').map(str::trim));
-        let mut services = Vec::new();
         let entries = self.entries(node);
         if let Some(excess) = entries.get(SERVICES_MAX) {
             self.fail(
                 excess.line,
                 format_args!("too many services (at most {SERVICES_MAX})"),
             );
-            return services;
+            return;
         }
         for entry in entries {
             let draft = self.read_service(root, entry);
@@ -121,10 +121,11 @@ impl Reader<'_> {
             let is_selected =
                 active.contains("*") || own.iter().any(|it| active.contains(&*it.value));
             if own.is_empty() || is_selected {
-                services.push(self.resolve_environment(draft));
+                project.services.push(self.resolve_environment(draft));
+            } else {
+                project.inactive_services.push(entry.key.to_string());
             }
         }
-        services
     }
 
     fn read_declarations(&mut self, section: &YamlEntry) -> ByName<Declaration> {

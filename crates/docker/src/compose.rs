@@ -51,6 +51,8 @@ pub struct ComposeRequests {
     pub volumes: Vec<NamedRequest>,
     /// Each service comes after the services that it depends on.
     pub services: Vec<ServiceRequest>,
+    /// The names of the services whose profiles are all inactive.
+    pub inactive_services: Vec<String>,
 }
 
 /// A network or a volume.
@@ -176,6 +178,7 @@ pub fn translate(
         networks,
         volumes,
         services,
+        inactive_services: project.inactive_services,
     })
 }
 

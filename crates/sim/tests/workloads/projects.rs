@@ -153,7 +153,8 @@ services:
     node.0.run_for(Duration::from_secs(2));
     node.expect("schedule logs shop-client-1", "200 OK");
     node.expect("schedule logs shop-tool-1", "sesame");
-    node.expect(apply, "removed shop-tool-1");
+    node.expect(apply, "started shop-client-1");
+    node.expect("schedule logs shop-tool-1", "sesame");
 
     let ports = "\n  - 53/sctp".repeat(20);
     node.put_file(

@@ -354,3 +354,20 @@ fn the_timeline_shows_a_replacement_as_one_update() {
         }
     }
 }
+
+#[test]
+fn an_inactive_profile_is_spared_and_an_orphan_names_its_anonymous_volume() {
+    let file = "services:
+  db: {image: sleep.wasm, mem_limit: 128K, volumes: [/data]}
+  job: {image: sleep.wasm, mem_limit: 128K, cron: '0 3 * * *'}";
+    let mut site = Site::new(1);
+    assert_contains(&site.apply(file), "started shop-job");
+    let volume = site.inspect("shop-db-1")["Mounts"][0]["Name"].take();
+
+    let answer = site.apply(&file.replace("image:", "profiles: [tools], image:"));
+    assert!(!answer.contains("removed"), "{answer}");
+
+    let answer = site.apply("services:");
+    assert_contains(&answer, "removed shop-job");
+    assert_contains(&answer, volume.as_str().unwrap());
+}

@@ -171,12 +171,21 @@ pub(super) async fn remove_obsolete(
     cx: &mut TaskContext,
     client: &Client,
     services: &[PreparedService],
+    inactive: &[String],
 ) -> Result<(), Failure> {
     let project = &client.project;
+    let full_names = inactive
+        .iter()
+        .map(|it| project.qualify_within(it, NAME_BYTES_MAX));
+    let spared = Vec::from_iter(full_names.flatten());
     let is_obsolete = |name: &str, resource: &ServiceResource| {
         let is_own = resource.spec.project.as_ref() == Some(project) && project.owns(name);
         let mut jobs = services.iter().filter(|it| it.request.job.is_some());
-        resource.cron.is_some() && is_own && jobs.all(|it| it.full_name.as_str() != name)
+        let is_spared = spared.iter().any(|it| it.as_str() == name);
+        resource.cron.is_some()
+            && is_own
+            && !is_spared
+            && jobs.all(|it| it.full_name.as_str() != name)
     };
     let names = cx.with(|kernel, _| {
         let all = ServiceResource::all(kernel.config.current(), Binding::Cluster);

@@ -8,7 +8,7 @@
 //! next one continues from what it finds.
 //!
 //! - A *member* is a container that Compose or this command has created for a service of the project.
-//! - An *orphan* is a member whose service the file no longer has.
+//! - An *orphan* is a member whose service the file no longer has. A service of an inactive profile is left alone.
 //! - A *job* is a service with the key `cron`. It has no member, because each of its runs gets a new container.
 
 mod checks;
@@ -90,6 +90,8 @@ async fn deploy(
     requests: ComposeRequests,
     is_detached: bool,
 ) -> Result<(), Failure> {
+    let inactive = &requests.inactive_services;
+
     // Whatever can be checked or fetched in advance comes before the first change to a container.
     let mut services = Box::pin(prepare(cx, &client.project, requests.services)).await?;
     Box::pin(source.check_binds(cx, &client.project, &services)).await?;
@@ -99,8 +101,8 @@ async fn deploy(
     Box::pin(create_networks(cx, client, &requests.networks)).await?;
     Box::pin(create_volumes(cx, client, &requests.volumes)).await?;
 
-    Box::pin(remove_obsolete(cx, client, &services)).await?;
-    Box::pin(jobs::remove_obsolete(cx, client, &services)).await?;
+    Box::pin(remove_obsolete(cx, client, &services, inactive)).await?;
+    Box::pin(jobs::remove_obsolete(cx, client, &services, inactive)).await?;
 
     let mut outcome = Outcome::default();
     for service in &services {
@@ -356,8 +358,10 @@ async fn remove_obsolete(
     cx: &mut TaskContext,
     client: &Client,
     services: &[PreparedService],
+    inactive: &[String],
 ) -> Result<(), Failure> {
-    let members = client.members(cx).await;
+    let mut members = client.members(cx).await;
+    members.retain(|it| !inactive.contains(&it.service));
     for member in members.iter().rev() {
         let mut requests = services.iter().map(|it| &it.request);
         let request = requests.find(|it| it.job.is_none() && it.name == member.service);
@@ -372,6 +376,12 @@ async fn remove_obsolete(
         let result = Box::pin(client.remove(cx, &member.view.id, None)).await;
         result.map_err(|why| in_context(&format!("service {}", member.service), &why))?;
         cx.print_line(format_args!("removed {}", member.view.name));
+
+        for (volume, mount) in member.anonymous_volumes(cx) {
+            let name = &member.view.name;
+            let path = &mount.path;
+            cx.print_line(format_args!("note: {name} leaves the anonymous volume {volume} of {path} behind; a new container will not get it"));
+        }
     }
     Ok(())
 }
