@@ -349,6 +349,29 @@ impl TaskContext {
         receiver
     }
 
+    /// Runs `work` as a subtask that goes on even if this task is cancelled.
+    pub(crate) async fn run_to_completion<W>(
+        &mut self,
+        timeout: Duration,
+        work: W,
+    ) -> Result<(), Failure>
+    where
+        W: AsyncFnOnce(Self) -> Result<(), Failure> + 'static,
+    {
+        // Dropping a subtask's receiver cancels the subtask. So the subtask owns that receiver, and sends its result
+        // through another channel.
+        let handle = Rc::new(Cell::new(None::<Receiver<Result<(), Failure>>>));
+        let own_handle = handle.clone();
+        let (sender, result) = channel();
+        let subtask = self.start_subtask(timeout, async move |cx: Self| {
+            sender.send(work(cx).await);
+            drop(own_handle);
+            Ok(())
+        });
+        handle.set(Some(subtask));
+        result.await?
+    }
+
     /// Submits a request, which may be rejected immediately, and returns the receiver for its response.
     pub fn start_request<T, E: Into<Failure>>(
         &mut self,

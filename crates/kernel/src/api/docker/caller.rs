@@ -11,6 +11,7 @@ use alloc::format;
 use rayos_docker::ApiError;
 use rayos_docker::containers::COMPOSE_LABEL_PREFIX;
 
+#[derive(Clone)]
 pub(super) struct ApiCaller {
     scope: Scope,
     /// The author of any configuration change, captured when the request was authorised. If it were looked up later, a

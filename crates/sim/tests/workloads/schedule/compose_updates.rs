@@ -371,3 +371,28 @@ fn an_inactive_profile_is_spared_and_an_orphan_names_its_anonymous_volume() {
     assert_contains(&answer, "removed shop-job");
     assert_contains(&answer, volume.as_str().unwrap());
 }
+
+#[test]
+fn ctrl_c_at_any_step_of_an_update_leaves_a_container_running() {
+    for update_config in ["", "failure_action: rollback"] {
+        let file = |version| web_file("web", version, update_config).replace("replicas: 2, ", "");
+        for changes in 1..=4 {
+            let mut site = Site::new(1);
+            site.apply(&file(1));
+            site.world
+                .put_file(0, "shop.yml", file(2).as_bytes())
+                .unwrap();
+            site.world.feed(0, b"schedule apply shop.yml\n");
+            assert!(run_until_changed(&mut site.world, changes));
+            site.world.feed(0, b"\x03");
+            site.wait(15_000);
+
+            let running = site.docker("GET /containers/json", "", 200);
+            assert_eq!(
+                running.as_array().unwrap().len(),
+                1,
+                "{update_config}, {changes} changes"
+            );
+        }
+    }
+}

@@ -39,6 +39,7 @@ const NOTES_MAX: usize = 128;
 /// How much of an archive is sent to a container's node at a time.
 const CHUNK_BYTES: usize = 16 << 10;
 
+#[derive(Clone)]
 pub(super) struct Client {
     pub caller: ApiCaller,
     pub subject: Subject,

@@ -15,6 +15,7 @@
 
 use super::client::{Client, Member};
 use super::{Outcome, PreparedService, in_context};
+use crate::api::docker::FINISH_TIMEOUT;
 use crate::api::docker::mounts::mount_points;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::images::defaults;
@@ -30,7 +31,7 @@ use rayos_base::sorted::SortedSet;
 use rayos_base::time::Duration;
 use rayos_compose::model::StartCondition;
 use rayos_docker::SHORT_ID_DIGITS;
-use rayos_docker::compose::{FailureAction, HASH_LABEL, inherit_volumes};
+use rayos_docker::compose::{FailureAction, HASH_LABEL, ServiceFile, inherit_volumes};
 use rayos_workloads::progress::RunGoal;
 use rayos_workloads::run::RunState;
 use serde_json::Value;
@@ -51,6 +52,44 @@ struct Replacement {
     old: ContainerView,
     /// The ID of the new container, once that exists.
     new: Option<String>,
+}
+
+/// What a container needs before its first start.
+#[derive(Default)]
+struct Startup {
+    files: Vec<ServiceFile>,
+    is_network_shared: bool,
+}
+
+impl Startup {
+    /// Prepares and starts a container, unless it is running. Returns whether it has started the container.
+    async fn maybe_start(
+        &self,
+        cx: &mut TaskContext,
+        client: &Client,
+        id: &str,
+    ) -> Result<bool, Failure> {
+        let mut view = client.find(cx, id).await?;
+
+        // A container cannot get a pod while it runs, and those that share its network are created after its start.
+        if self.is_network_shared && view.settings.spec.placement.pod.is_none() {
+            Box::pin(client.stop(cx, id)).await?;
+            Box::pin(client.share_network(cx, id)).await?;
+            view = client.find(cx, id).await?;
+        }
+        if is_running(&view) {
+            return Ok(false);
+        }
+
+        let files = &self.files;
+        let has_files = cx.with(|kernel, _| kernel.config.current().contains::<InitialFiles>(id));
+        if !files.is_empty() && view.status.starts == 0 && !has_files {
+            Box::pin(client.copy_files(cx, &view, files)).await?;
+        }
+
+        client.start(cx, &view).await?;
+        Ok(true)
+    }
 }
 
 impl<'a> ServiceUpdate<'a> {
@@ -156,7 +195,7 @@ impl<'a> ServiceUpdate<'a> {
         let rank = |it: &&ContainerView| (is_running(it), is_current(it), it.created_unix_ns);
         let Some(kept) = duplicates.clone().max_by_key(rank) else {
             let id = client.create(cx, &name, &body).await?;
-            Box::pin(self.maybe_start(cx, &id)).await?;
+            Box::pin(self.startup().maybe_start(cx, client, &id)).await?;
             cx.print_line(format_args!("started {name}"));
             return Ok(id);
         };
@@ -172,35 +211,45 @@ impl<'a> ServiceUpdate<'a> {
         if !is_current(kept) {
             return Box::pin(self.replace(cx, kept, name, body, is_last)).await;
         }
-        let is_started = Box::pin(self.maybe_start(cx, &kept.id)).await?;
+        let is_started = Box::pin(self.startup().maybe_start(cx, client, &kept.id)).await?;
         let verb = if is_started { "started" } else { "unchanged" };
         cx.print_line(format_args!("{verb} {name}"));
         Ok(kept.id.clone())
     }
 
-    /// Prepares and starts a container, unless it is running. Returns whether it has started the container.
-    async fn maybe_start(&self, cx: &mut TaskContext, id: &str) -> Result<bool, Failure> {
-        let client = self.client;
-        let mut view = client.find(cx, id).await?;
+    /// Stops the container `from`, and starts the container `to`. With `name`, it also removes `from`, and gives `to`
+    /// that name. The service is down between these steps, so they finish even if the caller leaves.
+    async fn switch(
+        &self,
+        cx: &mut TaskContext,
+        from: &str,
+        to: &str,
+        name: Option<&str>,
+        startup: Startup,
+    ) -> Result<(), Failure> {
+        let client = self.client.clone();
+        let from = String::from(from);
+        let to = String::from(to);
+        let name = name.map(String::from);
 
-        // A container cannot get a pod while it runs, and those that share its network are created after its start.
-        if self.service.is_network_shared && view.settings.spec.placement.pod.is_none() {
-            Box::pin(client.stop(cx, id)).await?;
-            Box::pin(client.share_network(cx, id)).await?;
-            view = client.find(cx, id).await?;
-        }
-        if is_running(&view) {
-            return Ok(false);
-        }
+        let steps = async move |mut cx: TaskContext| -> Result<(), Failure> {
+            if let Some(name) = &name {
+                Box::pin(client.remove(&mut cx, &from, Some(&to))).await?;
+                Box::pin(client.rename(&mut cx, &to, name)).await?;
+            } else {
+                Box::pin(client.stop(&mut cx, &from)).await?;
+            }
+            Box::pin(startup.maybe_start(&mut cx, &client, &to)).await?;
+            Ok(())
+        };
+        cx.run_to_completion(FINISH_TIMEOUT, steps).await
+    }
 
-        let files = &self.service.request.files;
-        let has_files = cx.with(|kernel, _| kernel.config.current().contains::<InitialFiles>(id));
-        if !files.is_empty() && view.status.starts == 0 && !has_files {
-            Box::pin(client.copy_files(cx, &view, files)).await?;
+    fn startup(&self) -> Startup {
+        Startup {
+            files: self.service.request.files.clone(),
+            is_network_shared: self.service.is_network_shared,
         }
-
-        client.start(cx, &view).await?;
-        Ok(true)
     }
 
     /// Replaces an outdated container, and returns the ID of the new one.
@@ -241,9 +290,7 @@ impl<'a> ServiceUpdate<'a> {
 
         let temporary = format!("{}_{name}", &old.id[..SHORT_ID_DIGITS]);
         let id = client.create(cx, &temporary, &body).await?;
-        Box::pin(client.remove(cx, &old.id, Some(&id))).await?;
-        Box::pin(client.rename(cx, &id, &name)).await?;
-        Box::pin(self.maybe_start(cx, &id)).await?;
+        Box::pin(self.switch(cx, &old.id, &id, Some(&name), self.startup())).await?;
 
         // Nothing follows the last container, so the command waits for it only at its end. The container may need a
         // later service of the file to become ready.
@@ -277,10 +324,11 @@ impl<'a> ServiceUpdate<'a> {
         let id = client.create(cx, name, body).await?;
         self.pending[index].new = Some(id.clone());
 
-        if !starts_first {
-            Box::pin(client.stop(cx, &old.id)).await?;
+        if starts_first {
+            Box::pin(self.startup().maybe_start(cx, client, &id)).await?;
+        } else {
+            Box::pin(self.switch(cx, &old.id, &id, None, self.startup())).await?;
         }
-        Box::pin(self.maybe_start(cx, &id)).await?;
         client.wait(cx, &id, RunGoal::Ready).await?;
         Box::pin(client.stop(cx, &old.id)).await?;
         Ok(id)
@@ -319,17 +367,22 @@ impl<'a> ServiceUpdate<'a> {
     ) -> Result<(), Failure> {
         let client = self.client;
         let Replacement { name, old, new } = replacement;
+
+        // A container that had ended stays down, so that a finished job does not run again.
+        let must_run = is_running(old);
         if let Some(new) = new {
-            Box::pin(client.remove(cx, new, Some(&old.id))).await?;
+            if must_run {
+                Box::pin(self.switch(cx, new, &old.id, Some(name), Startup::default())).await?;
+            } else {
+                Box::pin(client.remove(cx, new, Some(&old.id))).await?;
+            }
         }
         Box::pin(client.rename(cx, &old.id, name)).await?;
 
-        // A container that had ended stays down, so that a finished job does not run again.
-        if !is_running(old) {
+        if !must_run {
             return Ok(());
         }
-        let view = client.find(cx, &old.id).await?;
-        client.start(cx, &view).await?;
+        Box::pin(Startup::default().maybe_start(cx, client, &old.id)).await?;
         client.wait(cx, &old.id, RunGoal::Ready).await
     }
 }

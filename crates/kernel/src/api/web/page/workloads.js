@@ -72,7 +72,7 @@ async function applyCompose({ text, project }) {
 }
 
 export const applyButton = () => mayOperate() && dialogButton("Apply file", {
-  title: "Apply a Compose file", text: "Its containers are created, or replaced if they have changed. Containers of its project that it no longer has are removed. Volumes stay.", inputs: composeInputs,
+  title: "Apply a Compose file", text: "Its containers are created, or replaced if they have changed. Containers of its project that it no longer has are removed. Volumes stay. If this is interrupted, even by a power cut, apply the file again.", inputs: composeInputs,
   submit: applyCompose,
 });
 
