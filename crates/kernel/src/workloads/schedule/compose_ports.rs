@@ -54,7 +54,7 @@ pub(crate) struct PortTable {
 }
 
 impl PortTable {
-    fn new(
+    pub(crate) fn new(
         config: &Configuration,
         is_udp: bool,
         is_replaced: &dyn Fn(&ContainerSettings, &Labels) -> bool,
@@ -218,6 +218,10 @@ impl PortTable {
             }
         }
         range.find(|it| self.is_free(*it) && !self.avoided.contains(it))
+    }
+
+    pub(crate) fn is_used(&self, port: u16) -> bool {
+        self.used.contains(&port)
     }
 
     fn is_free(&self, port: u16) -> bool {

@@ -396,3 +396,23 @@ fn ctrl_c_at_any_step_of_an_update_leaves_a_container_running() {
         }
     }
 }
+
+#[test]
+fn a_port_or_a_name_that_is_taken_is_refused_before_any_change() {
+    let file =
+        |keys: &str| format!("services: {{web: {{image: web.wasm, mem_limit: 128K, {keys}}}}}");
+    let mut site = Site::new(1);
+    site.apply(&format!("name: blog\n{}", file("ports: ['8081:80']")));
+    site.apply(&file("ports: ['8080:80']"));
+    let id = site.inspect("shop-web-1")["Id"].take();
+
+    for (keys, error) in [
+        ("ports: ['8081:80']", "port is already allocated"),
+        ("container_name: blog-web-1", "is already in use"),
+    ] {
+        assert_contains(&site.apply(&file(keys)), error);
+        let container = site.inspect("shop-web-1");
+        assert_eq!(container["Id"], id);
+        assert_eq!(container["State"]["Running"], true);
+    }
+}

@@ -6,11 +6,18 @@ use crate::api::docker::mounts::mount_points;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::images::defaults;
 use crate::workloads::containers::volumes::anonymous::unmounted_image_paths;
+use crate::workloads::schedule::compose_ports::PortTable;
 use crate::workloads::schedule::inventory::{self, ContainerView};
+use crate::workloads::schedule::lifecycle::LifecycleError;
 use alloc::boxed::Box;
 use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::sorted::SortedSet;
+use rayos_docker::ApiError;
 use rayos_docker::compose::inherit_volumes;
 use rayos_docker::mounts::MountRequests;
+use rayos_docker::ports::PortsRequest;
 
 /// Fails if a new image would start without an anonymous volume of the container that it replaces. A database would
 /// otherwise start empty, and look healthy.
@@ -68,4 +75,62 @@ async fn check_inheritance(
         return Err(format!("{name} has the anonymous volume {volume} at {path}, but the new image declares none there; add {path} to the service's volumes to keep it, or remove the container first").into());
     }
     Ok(())
+}
+
+/// Fails if a container name or a fixed host port of the file belongs to something that the command neither replaces
+/// nor removes. The API would refuse those only after the old container is gone.
+pub(super) async fn check_conflicts(
+    cx: &mut TaskContext,
+    client: &Client,
+    services: &[PreparedService],
+    inactive: &[String],
+) -> Result<(), Failure> {
+    let mut members = client.members(cx).await;
+    members.retain(|it| !inactive.contains(&it.service));
+    let own = Vec::from_iter(members.iter().map(|it| it.view.service.as_str()));
+
+    let other_names = cx.with(|kernel, _| {
+        let others =
+            inventory::containers(kernel).filter(|it| own.iter().all(|name| *name != it.service));
+        SortedSet::from_iter(others.map(|it| it.name.clone()))
+    });
+    let tcp = port_table(cx, false, &own).await;
+    let udp = port_table(cx, true, &own).await;
+
+    for service in services.iter().filter(|it| it.has_containers()) {
+        cx.yield_now().await;
+        let explain = |error: ApiError| service.failure(&failure_of(error));
+        for number in service.numbers(&members) {
+            let name = service.request.container_name(number);
+            if other_names.contains(&name) {
+                return Err(explain(LifecycleError::NameInUse(name).into()));
+            }
+        }
+
+        let body = service.create_body(1, &members);
+        for binding in PortsRequest::parse(&body, &[]).map_err(explain)?.bindings {
+            let table = if binding.port.is_udp { &udp } else { &tcp };
+            if let Some(range) = binding.host_ports
+                && range.start() == range.end()
+                && table.is_used(*range.start())
+            {
+                let why = format!(
+                    "cannot publish {}: port is already allocated",
+                    range.start()
+                );
+                return Err(service.failure(&why.into()));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns a table in which the ports of the scheduled services in `own` are free.
+async fn port_table(cx: &mut TaskContext, is_udp: bool, own: &[&str]) -> PortTable {
+    cx.yield_now().await;
+    cx.with(|kernel, _| {
+        PortTable::new(kernel.config.current(), is_udp, &|settings, _| {
+            own.iter().any(|it| *it == settings.name.as_str())
+        })
+    })
 }

@@ -98,6 +98,7 @@ async fn deploy(
     lifecycle::check_cluster(cx).await?;
     Box::pin(get_images(cx, client, &mut services)).await?;
     Box::pin(checks::check_volumes(cx, client, &services)).await?;
+    Box::pin(checks::check_conflicts(cx, client, &services, inactive)).await?;
     Box::pin(create_networks(cx, client, &requests.networks)).await?;
     Box::pin(create_volumes(cx, client, &requests.volumes)).await?;
 
@@ -154,6 +155,20 @@ impl PreparedService {
 
     const fn has_containers(&self) -> bool {
         self.request.job.is_none() && self.request.replicas > 0
+    }
+
+    /// Returns the numbers of the service's containers. Those that exist are kept, even if there are gaps, because
+    /// their containers may have anonymous volumes.
+    fn numbers(&self, members: &[Member]) -> SortedSet<usize> {
+        let request = &self.request;
+        let own = members.iter().filter(|it| it.service == request.name);
+        let mut numbers = SortedSet::from_iter(own.map(|it| it.number));
+        for number in 1..=request.replicas {
+            if numbers.len() < request.replicas {
+                numbers.insert(number);
+            }
+        }
+        numbers
     }
 
     /// Returns the create request for a container. `members` must be ordered by their numbers.

@@ -27,7 +27,6 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::sorted::SortedSet;
 use rayos_base::time::Duration;
 use rayos_compose::model::StartCondition;
 use rayos_docker::SHORT_ID_DIGITS;
@@ -115,15 +114,7 @@ impl<'a> ServiceUpdate<'a> {
             Box::pin(self.wait_for_dependencies(cx, &members)).await?;
         }
 
-        // Keep the numbers that exist, even if there are gaps, because their containers may have anonymous volumes.
-        let own = members.iter().filter(|it| it.service == request.name);
-        let mut numbers = SortedSet::from_iter(own.map(|it| it.number));
-        for number in 1..=request.replicas {
-            if numbers.len() < request.replicas {
-                numbers.insert(number);
-            }
-        }
-
+        let numbers = service.numbers(&members);
         let count = numbers.len();
         for (index, number) in numbers.into_iter().enumerate() {
             let is_last = index + 1 == count;
