@@ -416,3 +416,33 @@ fn a_port_or_a_name_that_is_taken_is_refused_before_any_change() {
         assert_eq!(container["State"]["Running"], true);
     }
 }
+
+#[test]
+fn repeating_an_interrupted_update_still_rolls_back_to_the_old_container() {
+    let file = |image, version| {
+        web_file(image, version, "failure_action: rollback").replace("replicas: 2, ", "")
+    };
+    for repeated_version in [2, 3] {
+        let mut site = Site::new(1);
+        site.apply(&file("web", 1));
+        let id = site.inspect("shop-web-1")["Id"].take();
+
+        // The changes rename the old container, create the new one, and stop the old one.
+        site.world
+            .put_file(0, "shop.yml", file("trap", 2).as_bytes())
+            .unwrap();
+        site.world.feed(0, b"schedule apply shop.yml\n");
+        assert!(run_until_changed(&mut site.world, 3));
+        site.world.power_cycle(0);
+        site.wait(6000);
+
+        assert_contains(
+            &site.apply(&file("trap", repeated_version)),
+            "; rolled back",
+        );
+        assert_eq!(site.container_names(), ["shop-web-1"]);
+        let container = site.inspect("shop-web-1");
+        assert_eq!(container["Id"], id);
+        assert_eq!(container["State"]["Running"], true);
+    }
+}

@@ -184,15 +184,29 @@ impl<'a> ServiceUpdate<'a> {
         let is_own = |it: &&Member| it.service == service.request.name && it.number == number;
         let duplicates = members.iter().filter(is_own).map(|it| &it.view);
         let rank = |it: &&ContainerView| (is_running(it), is_current(it), it.created_unix_ns);
-        let Some(kept) = duplicates.clone().max_by_key(rank) else {
+        let Some(mut kept) = duplicates.clone().max_by_key(rank) else {
             let id = client.create(cx, &name, &body).await?;
             Box::pin(self.startup().maybe_start(cx, client, &id)).await?;
             cx.print_line(format_args!("started {name}"));
             return Ok(id);
         };
 
+        // The container that an interrupted update has set aside is the last one that is known to work. So a rollback
+        // needs it until a current container is ready.
+        let is_fallback =
+            |it: &&ContainerView| self.rolls_back() && is_set_aside(it) && !is_current(it);
+        let fallback = duplicates.clone().find(is_fallback);
+        if let Some(old) = fallback
+            && !is_current(kept)
+        {
+            kept = old;
+        }
+
         // Clean up after an update that was interrupted.
-        for other in duplicates.filter(|it| it.id != kept.id) {
+        let is_needed = |view: &ContainerView| {
+            view.id == kept.id || fallback.is_some_and(|it| it.id == view.id)
+        };
+        for other in duplicates.filter(|it| !is_needed(it)) {
             Box::pin(client.remove(cx, &other.id, Some(&kept.id))).await?;
         }
         if kept.name != name {
@@ -202,6 +216,17 @@ impl<'a> ServiceUpdate<'a> {
         if !is_current(kept) {
             return Box::pin(self.replace(cx, kept, name, body, is_last)).await;
         }
+        if let Some(old) = fallback {
+            self.pending.push(Replacement {
+                name,
+                old: old.clone(),
+                new: Some(kept.id.clone()),
+            });
+            Box::pin(self.startup().maybe_start(cx, client, &kept.id)).await?;
+            client.wait(cx, &kept.id, RunGoal::Ready).await?;
+            return Ok(kept.id.clone());
+        }
+
         let is_started = Box::pin(self.startup().maybe_start(cx, client, &kept.id)).await?;
         let verb = if is_started { "started" } else { "unchanged" };
         cx.print_line(format_args!("{verb} {name}"));
@@ -309,8 +334,7 @@ impl<'a> ServiceUpdate<'a> {
             new: None,
         });
 
-        // The name must differ from `ID_NAME`, which Compose would need for a replacement of the old container.
-        let aside = format!("{}_old_{name}", &old.id[..SHORT_ID_DIGITS]);
+        let aside = aside_prefix(old) + name;
         Box::pin(client.rename(cx, &old.id, &aside)).await?;
         let id = client.create(cx, name, body).await?;
         self.pending[index].new = Some(id.clone());
@@ -359,8 +383,9 @@ impl<'a> ServiceUpdate<'a> {
         let client = self.client;
         let Replacement { name, old, new } = replacement;
 
-        // A container that had ended stays down, so that a finished job does not run again.
-        let must_run = is_running(old);
+        // A container that had ended stays down, so that a finished job does not run again. One that was found set
+        // aside has been stopped by an interrupted update.
+        let must_run = is_running(old) || is_set_aside(old);
         if let Some(new) = new {
             if must_run {
                 Box::pin(self.switch(cx, new, &old.id, Some(name), Startup::default())).await?;
@@ -376,6 +401,16 @@ impl<'a> ServiceUpdate<'a> {
         Box::pin(Startup::default().maybe_start(cx, client, &old.id)).await?;
         client.wait(cx, &old.id, RunGoal::Ready).await
     }
+}
+
+/// Returns how the name of a container begins while its replacement starts beside it. The name must differ from
+/// `ID_NAME`, which Compose would need for a replacement of that container.
+fn aside_prefix(view: &ContainerView) -> String {
+    format!("{}_old_", &view.id[..SHORT_ID_DIGITS])
+}
+
+fn is_set_aside(view: &ContainerView) -> bool {
+    view.name.starts_with(aside_prefix(view).as_str())
 }
 
 /// Whether the container runs, or the cluster is about to restart it.
