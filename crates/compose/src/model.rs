@@ -190,7 +190,7 @@ pub struct NetworkAttachment {
     pub priority: i64,
 }
 
-#[derive(PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DependsOn {
     pub condition: StartCondition,
     pub is_optional: bool,

@@ -28,7 +28,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
-use rayos_compose::model::{Project, Service, StartCondition};
+use rayos_compose::model::{DependsOn, Project, Service};
 use rayos_compose::{ComposeErrors, check_support};
 use rayos_cron::JobSettings;
 use rayos_service::project::ProjectName;
@@ -75,7 +75,7 @@ pub struct ServiceRequest {
     pub always_pulls: bool,
     pub replicas: usize,
     /// Other services of the file, by their names in the file.
-    pub depends_on: Vec<(String, StartCondition)>,
+    pub depends_on: Vec<(String, DependsOn)>,
     /// The secrets and configs without `file`, which are copied into a container before its first start.
     pub files: Vec<ServiceFile>,
     pub update: UpdateConfig,
@@ -291,7 +291,7 @@ impl Source<'_> {
         let depends_on = service
             .depends_on
             .iter()
-            .map(|(name, it)| (name.clone(), it.value.condition));
+            .map(|(name, it)| (name.clone(), it.value));
         let request = ServiceRequest {
             name: service.name.clone(),
             line: service.line,

@@ -446,3 +446,19 @@ fn repeating_an_interrupted_update_still_rolls_back_to_the_old_container() {
         assert_eq!(container["State"]["Running"], true);
     }
 }
+
+#[test]
+fn an_optional_dependency_that_fails_holds_nothing_back() {
+    let file = "services:
+  job: {image: trap.wasm, mem_limit: 128K}
+  db:
+    image: sleep.wasm
+    mem_limit: 128K
+    depends_on: {job: {condition: service_completed_successfully, required: false}}";
+    let mut site = Site::new(1);
+    site.world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
+
+    let answer = site.answer("schedule apply shop.yml --detach");
+    assert_contains(&answer, "note: the optional dependency job has failed");
+    assert_contains(&answer, "started shop-db-1");
+}

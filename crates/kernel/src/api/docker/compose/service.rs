@@ -148,16 +148,22 @@ impl<'a> ServiceUpdate<'a> {
         cx: &mut TaskContext,
         members: &[Member],
     ) -> Result<(), Failure> {
-        for (name, condition) in &self.service.request.depends_on {
-            let goal = match condition {
+        for (name, dependency) in &self.service.request.depends_on {
+            let goal = match dependency.condition {
                 // The services before this one have been started.
                 StartCondition::Started => continue,
                 StartCondition::Healthy => RunGoal::Healthy,
                 StartCondition::Completed => RunGoal::Completed,
             };
             for member in members.iter().filter(|it| it.service == *name) {
-                let result = self.client.wait(cx, &member.view.id, goal).await;
-                result.map_err(|why| in_context(&format!("depends on {name}"), &why))?;
+                let Err(why) = self.client.wait(cx, &member.view.id, goal).await else {
+                    continue;
+                };
+                if !dependency.is_optional {
+                    return Err(in_context(&format!("depends on {name}"), &why));
+                }
+                let note = format!("the optional dependency {name} has failed: {}", why.text);
+                self.client.print_notes(cx, Vec::from([note]));
             }
         }
         Ok(())
