@@ -462,3 +462,20 @@ fn an_optional_dependency_that_fails_holds_nothing_back() {
     assert_contains(&answer, "note: the optional dependency job has failed");
     assert_contains(&answer, "started shop-db-1");
 }
+
+#[test]
+fn a_dependent_with_restart_stops_for_the_replacement_of_its_dependency() {
+    let file = |image: &str, version| {
+        let web = web_file(image, version, "failure_action: rollback");
+        format!(
+            "{web}\n  app: {{image: sleep.wasm, mem_limit: 128K, depends_on: {{web: {{condition: service_started, restart: true}}}}}}"
+        )
+    };
+    let mut site = Site::new(1);
+    site.apply(&file("web", 1));
+    assert_contains(&site.apply(&file("web", 1)), "unchanged shop-app-1");
+    assert_contains(&site.apply(&file("web", 2)), "started shop-app-1");
+
+    assert_contains(&site.apply(&file("trap", 3)), "; rolled back");
+    assert_eq!(site.inspect("shop-app-1")["State"]["Running"], true);
+}

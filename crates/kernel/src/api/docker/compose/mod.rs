@@ -27,6 +27,7 @@ use crate::workloads::containers::images::image_task;
 use crate::workloads::containers::linux::replication::wait_for_copies;
 use crate::workloads::containers::{PulledImages, image_of};
 use crate::workloads::name::{NAME_BYTES_MAX, Name};
+use crate::workloads::schedule::inventory::ContainerView;
 use crate::workloads::schedule::{inventory, lifecycle, networks};
 use alloc::boxed::Box;
 use alloc::format;
@@ -35,7 +36,7 @@ use alloc::vec::Vec;
 use client::{Client, Member, archive_of, failure_of};
 use rayos_base::digest::Digest;
 use rayos_base::sorted::SortedSet;
-use rayos_docker::compose::{ComposeRequests, NamedRequest, ServiceRequest};
+use rayos_docker::compose::{ComposeRequests, HASH_LABEL, NamedRequest, ServiceRequest};
 use rayos_docker::mounts::MountRequests;
 use rayos_docker::networks::{NetworkingRequest, network_owner};
 use rayos_service::project::ProjectName;
@@ -113,6 +114,7 @@ async fn deploy(
         };
         if let Err(why) = result {
             outcome.failures.push(service.failure(&why));
+            Box::pin(outcome.restart_stopped(cx, client)).await;
             return outcome.into_result();
         }
     }
@@ -145,6 +147,8 @@ struct PreparedService {
     bind_sources: Vec<String>,
     /// Whether another service has `network_mode: service:NAME` with this service's name.
     is_network_shared: bool,
+    /// The services that depend on this one with `restart: true`.
+    restarted_dependents: Vec<String>,
 }
 
 impl PreparedService {
@@ -179,6 +183,13 @@ impl PreparedService {
         })
     }
 
+    /// Whether a container has the service's image, and the settings in the create request `body`.
+    fn is_current(&self, view: &ContainerView, body: &Value) -> bool {
+        let hash = body["Labels"][HASH_LABEL].as_str();
+        view.labels.get(HASH_LABEL).map(String::as_str) == hash
+            && view.settings.digest == self.digest
+    }
+
     fn failure(&self, why: &Failure) -> Failure {
         in_context(&format!("service {}", self.request.name), why)
     }
@@ -189,10 +200,24 @@ impl PreparedService {
 struct Outcome<'a> {
     /// The IDs of the containers that must become ready.
     awaited: Vec<(&'a PreparedService, String)>,
+    /// The IDs of the containers that have been stopped for the replacement of a dependency.
+    stopped: Vec<String>,
     failures: Vec<Failure>,
 }
 
 impl Outcome<'_> {
+    /// Starts the stopped dependents whose turn will not come, because the command has failed.
+    async fn restart_stopped(&mut self, cx: &mut TaskContext, client: &Client) {
+        for id in &self.stopped {
+            if let Ok(view) = client.find(cx, id).await
+                && !view.is_enabled
+                && let Err(why) = Box::pin(client.start(cx, &view)).await
+            {
+                self.failures.push(in_context(&view.name, &why));
+            }
+        }
+    }
+
     fn into_result(self) -> Result<(), Failure> {
         let Some(first) = self.failures.first() else {
             return Ok(());
@@ -216,7 +241,7 @@ async fn prepare(
     project: &ProjectName,
     requests: Vec<ServiceRequest>,
 ) -> Result<Vec<PreparedService>, Failure> {
-    let mut services = Vec::new();
+    let mut services = Vec::<PreparedService>::new();
     let mut network_owners = Vec::<String>::new();
     for request in requests {
         cx.yield_now().await;
@@ -229,6 +254,13 @@ async fn prepare(
         let mode = NetworkingRequest::parse(&body).map_err(explain)?.mode;
         network_owners.extend(network_owner(&mode).map(String::from));
 
+        // A service comes after its dependencies.
+        for (name, _) in request.depends_on.iter().filter(|(_, it)| it.restarts) {
+            if let Some(dependency) = services.iter_mut().find(|it| it.request.name == *name) {
+                dependency.restarted_dependents.push(request.name.clone());
+            }
+        }
+
         services.push(PreparedService {
             full_name: project.qualify_within(&request.name, NAME_BYTES_MAX)?,
             image: request.image.clone(),
@@ -238,6 +270,7 @@ async fn prepare(
                 .filter_map(|it| bind_subpath(&it.mount))
                 .collect(),
             is_network_shared: false,
+            restarted_dependents: Vec::new(),
             request,
         });
     }

@@ -30,7 +30,7 @@ use alloc::vec::Vec;
 use rayos_base::time::Duration;
 use rayos_compose::model::StartCondition;
 use rayos_docker::SHORT_ID_DIGITS;
-use rayos_docker::compose::{FailureAction, HASH_LABEL, ServiceFile, inherit_volumes};
+use rayos_docker::compose::{FailureAction, ServiceFile, inherit_volumes};
 use rayos_workloads::progress::RunGoal;
 use rayos_workloads::run::RunState;
 use serde_json::Value;
@@ -112,6 +112,7 @@ impl<'a> ServiceUpdate<'a> {
         let members = self.client.members(cx).await;
         if request.replicas > 0 {
             Box::pin(self.wait_for_dependencies(cx, &members)).await?;
+            Box::pin(self.stop_dependents(cx, &members, &mut outcome.stopped)).await?;
         }
 
         let numbers = service.numbers(&members);
@@ -169,6 +170,35 @@ impl<'a> ServiceUpdate<'a> {
         Ok(())
     }
 
+    /// If a container will be replaced, stops the dependents with `restart: true`, and adds their IDs to `stopped`.
+    /// They start again when their own service is updated, which waits for its conditions.
+    async fn stop_dependents(
+        &self,
+        cx: &mut TaskContext,
+        members: &[Member],
+        stopped: &mut Vec<String>,
+    ) -> Result<(), Failure> {
+        let service = self.service;
+        if service.restarted_dependents.is_empty() {
+            return Ok(());
+        }
+        let body = service.create_body(1, members);
+        let mut own = members
+            .iter()
+            .filter(|it| it.service == service.request.name);
+        if own.all(|it| service.is_current(&it.view, &body)) {
+            return Ok(());
+        }
+
+        for member in members {
+            if service.restarted_dependents.contains(&member.service) && is_running(&member.view) {
+                stopped.push(member.view.id.clone());
+                Box::pin(self.client.stop(cx, &member.view.id)).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Creates, replaces or starts the container with this number, and returns its ID.
     async fn converge(
         &mut self,
@@ -181,11 +211,7 @@ impl<'a> ServiceUpdate<'a> {
         let service = self.service;
         let name = service.request.container_name(number);
         let body = service.create_body(number, members);
-        let hash = body["Labels"][HASH_LABEL].as_str();
-        let is_current = |view: &ContainerView| {
-            view.labels.get(HASH_LABEL).map(String::as_str) == hash
-                && view.settings.digest == service.digest
-        };
+        let is_current = |view: &ContainerView| service.is_current(view, &body);
 
         let is_own = |it: &&Member| it.service == service.request.name && it.number == number;
         let duplicates = members.iter().filter(is_own).map(|it| &it.view);
