@@ -72,7 +72,7 @@ pub struct ServiceRequest {
     pub line: usize,
     /// Empty for a job that runs inside another service.
     pub image: String,
-    pub always_pulls: bool,
+    pub pull_policy: PullPolicy,
     pub replicas: usize,
     /// Other services of the file, by their names in the file.
     pub depends_on: Vec<(String, DependsOn)>,
@@ -101,6 +101,13 @@ pub struct ServiceFile {
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PullPolicy {
+    Missing,
+    Always,
+    Never,
 }
 
 /// How the containers of a service are replaced.
@@ -296,10 +303,7 @@ impl Source<'_> {
             name: service.name.clone(),
             line: service.line,
             image: service.image.clone().unwrap_or_default().value,
-            always_pulls: service
-                .pull_policy
-                .as_ref()
-                .is_some_and(|it| it.value == "always"),
+            pull_policy: pull_policy(service, errors),
             replicas,
             depends_on: depends_on.collect(),
             files: mounts::copied_files(self.project, service, bytes_left)?,
@@ -404,6 +408,23 @@ impl ServiceRequest {
         }
         body["HostConfig"]["Links"] = list_or_null(links);
         body
+    }
+}
+
+/// A policy with a period counts as `always`, which keeps an image at least as fresh as the period asks.
+fn pull_policy(service: &Service, errors: &mut ComposeErrors) -> PullPolicy {
+    let Some(policy) = &service.pull_policy else {
+        return PullPolicy::Missing;
+    };
+    match policy.value.as_str() {
+        "missing" | "if_not_present" | "build" => PullPolicy::Missing,
+        "always" | "refresh" | "daily" | "weekly" => PullPolicy::Always,
+        word if word.starts_with("every_") => PullPolicy::Always,
+        "never" => PullPolicy::Never,
+        _ => {
+            errors.add(policy.line, "invalid pull_policy; expected missing, always, never, daily, weekly or every_DURATION");
+            PullPolicy::Missing
+        }
     }
 }
 

@@ -379,7 +379,13 @@ fn apply_pulls_again_only_on_request_or_from_another_host() {
     let (world, hub) = &mut boot(1);
     hub.push("1", &[b"small"]);
     hub.is_private = false;
-    for (policy, pulls) in [("missing", 1), ("missing", 1), ("always", 2)] {
+    for (policy, pulls) in [
+        ("missing", 1),
+        ("missing", 1),
+        ("always", 2),
+        ("daily", 3),
+        ("never", 3),
+    ] {
         let file = format!(
             "services: {{a: {{image: '{REGISTRY}/app:1', pull_policy: {policy}, scale: 0}}}}"
         );

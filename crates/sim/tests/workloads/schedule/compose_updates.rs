@@ -479,3 +479,15 @@ fn a_dependent_with_restart_stops_for_the_replacement_of_its_dependency() {
     assert_contains(&site.apply(&file("trap", 3)), "; rolled back");
     assert_eq!(site.inspect("shop-app-1")["State"]["Running"], true);
 }
+
+#[test]
+fn an_unknown_pull_policy_and_a_missing_image_with_never_are_refused() {
+    let mut site = Site::new(1);
+    for (policy, error) in [
+        ("never", "pull_policy is never"),
+        ("often", "invalid pull_policy"),
+    ] {
+        let file = format!("services: {{db: {{image: absent, pull_policy: {policy}}}}}");
+        assert_contains(&site.apply(&file), error);
+    }
+}

@@ -36,9 +36,12 @@ use alloc::vec::Vec;
 use client::{Client, Member, archive_of, failure_of};
 use rayos_base::digest::Digest;
 use rayos_base::sorted::SortedSet;
-use rayos_docker::compose::{ComposeRequests, HASH_LABEL, NamedRequest, ServiceRequest};
+use rayos_docker::compose::{
+    ComposeRequests, HASH_LABEL, NamedRequest, PullPolicy, ServiceRequest,
+};
 use rayos_docker::mounts::MountRequests;
 use rayos_docker::networks::{NetworkingRequest, network_owner};
+use rayos_fat::files::is_program_file;
 use rayos_service::project::ProjectName;
 use rayos_workloads::progress::RunGoal;
 use serde_json::Value;
@@ -287,9 +290,23 @@ async fn get_images(
     client: &Client,
     services: &mut [PreparedService],
 ) -> Result<(), Failure> {
+    for service in services.iter().filter(|it| it.has_image()) {
+        let image = service.image.as_str();
+        if service.request.pull_policy != PullPolicy::Never || is_program_file(image) {
+            continue;
+        }
+        cx.yield_now().await;
+        if images::visible(cx, &client.caller).named(image).is_none() {
+            let why = format!(
+                "image {image} is missing, and pull_policy is never; upload or pull it first"
+            );
+            return Err(service.failure(&why.into()));
+        }
+    }
+
     let with_image = services.iter().filter(|it| it.has_image());
     let names = Vec::from_iter(with_image.clone().map(|it| it.image.as_str()));
-    let pulling = with_image.filter(|it| it.request.always_pulls);
+    let pulling = with_image.filter(|it| it.request.pull_policy == PullPolicy::Always);
     let always = Vec::from_iter(pulling.map(|it| it.image.clone()));
     cx.set_progress("waiting for images".into());
     let pulled = PulledImages::pull(cx, client.subject, &client.change, &names, &always).await?;
