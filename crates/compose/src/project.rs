@@ -81,10 +81,11 @@ impl Reader<'_> {
 
     fn read_name(&mut self, input: &ComposeInput<'_>, root: &YamlNode) -> Option<Located<String>> {
         let variable = self.interpolator.variables.get(NAME_VARIABLE);
-        if let Some(name) = variable.filter(|it| !it.is_empty() && !input.shares_directory) {
-            return Some(self.at(1, name.clone()));
-        }
-        let own = root.get("name").and_then(|it| self.string(it));
+        let variable = variable.filter(|it| !it.is_empty() && !input.shares_directory);
+        let own = match input.name.or(variable.map(String::as_str)) {
+            Some(name) => Some(self.at(1, name.into())),
+            None => root.get("name").and_then(|it| self.string(it)),
+        };
         let default = input.default_name.clone().map(|it| self.at(1, it));
         let name = self.check(
             1,

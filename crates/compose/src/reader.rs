@@ -20,6 +20,8 @@ pub(crate) const ITEMS_MAX: usize = 1024;
 
 pub struct ComposeInput<'a> {
     pub(crate) text: &'a str,
+    /// The project's name, whatever the file and `.env` say, as with Compose's `-p`.
+    pub name: Option<&'a str>,
     pub default_name: Option<String>,
     /// The active profiles, separated by commas. The default is `COMPOSE_PROFILES` of `.env`.
     pub profiles: Option<&'a str>,
@@ -33,6 +35,7 @@ impl<'a> ComposeInput<'a> {
     pub const fn new(text: &'a str, default_name: Option<String>) -> Self {
         Self {
             text,
+            name: None,
             default_name,
             profiles: None,
             files: BTreeMap::new(),

@@ -4,10 +4,11 @@
 //! that applies a file itself makes the same requests, and gives them to the same handlers. Only `cron`,
 //! `deploy.placement` and `deploy.update_config`, which Docker's client never sends, add to that meaning.
 //!
-//! A request that fails halfway through a project leaves the project half changed. So `translate` runs every request
-//! through the API's parsers first, and reports their errors with the lines of the file.
+//! A request that fails halfway through a project leaves the project half changed. So a `Translation` runs every
+//! request through the API's parsers first, and reports their errors with the lines of the file.
 //!
 //! Limits: `CONTAINERS_MAX` containers, and `PROJECT_BYTES_MAX` for the requests and files of all services together.
+//! The networks and the volumes each have the same number of bytes.
 
 mod body;
 mod check;
@@ -21,10 +22,10 @@ pub use mounts::inherit_volumes;
 
 use self::body::{BodyBuilder, Link};
 use crate::containers::PROJECT_LABEL;
-use crate::json::list_or_null;
+use crate::json::{self, JSON_BYTES_MAX, JsonText, list_or_null};
 use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec::Vec;
+use alloc::vec::{self, Vec};
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
@@ -84,8 +85,8 @@ pub struct ServiceRequest {
     project: String,
     /// The key `container_name`.
     fixed_name: Option<String>,
-    /// The part of the body of create that names no container.
-    template: Value,
+    /// The part of the body of create that names no container. Parsed, it could take a hundred times the memory.
+    template: JsonText,
     links: Vec<Link>,
     /// The service whose network the containers share.
     network_owner: Option<String>,
@@ -130,7 +131,7 @@ pub enum FailureAction {
 /// What the requests of all services are made from.
 struct Source<'a> {
     project: &'a Project,
-    name: &'a str,
+    name: String,
     /// The project as the cluster names it, which may be abbreviated.
     cluster_name: ProjectName,
     working_directory: &'a str,
@@ -140,53 +141,106 @@ struct Source<'a> {
     replicas: Vec<usize>,
 }
 
-/// Translates the result of `rayos_compose::load`. Relative sources of bind mounts start at `working_directory`.
+/// Translates a project one service at a time, so that the caller can let other work run in between.
+pub struct Translation<'a> {
+    source: Source<'a>,
+    errors: ComposeErrors,
+    requests: ComposeRequests,
+    /// The indices of the services that remain, in the order in which the services start.
+    remaining: vec::IntoIter<usize>,
+    bytes_left: usize,
+    searches_left: usize,
+}
+
+impl<'a> Translation<'a> {
+    /// Takes the result of `rayos_compose::load`. Relative sources of bind mounts start at `working_directory`.
+    pub fn new(
+        project: &'a mut Project,
+        mut errors: ComposeErrors,
+        working_directory: &'a str,
+    ) -> Result<Self, ComposeErrors> {
+        check_support(project, &mut errors);
+        let project = &*project;
+        let Some(cluster_name) = check::names(project, &mut errors) else {
+            return Err(errors);
+        };
+
+        let name = project.name.clone().unwrap_or_default().value;
+        let names = project.services.iter().map(|it| it.name.as_str());
+        let replicas = project
+            .services
+            .iter()
+            .map(|it| deploy::replicas(it, &mut errors));
+        let source = Source {
+            project,
+            name: name.to_ascii_lowercase(),
+            cluster_name,
+            working_directory,
+            indices: names.zip(0..).collect(),
+            replicas: replicas.collect(),
+        };
+        if !source.check_containers(&mut errors) {
+            return Err(errors);
+        }
+
+        let requests = ComposeRequests {
+            name: source.name.clone(),
+            networks: declarations::networks(&source, &mut errors),
+            volumes: declarations::volumes(&source, &mut errors),
+            services: Vec::new(),
+            inactive_services: project.inactive_services.clone(),
+        };
+        Ok(Self {
+            remaining: source.start_order(&mut errors).into_iter(),
+            source,
+            errors,
+            requests,
+            bytes_left: PROJECT_BYTES_MAX,
+            searches_left: check::SEARCHES_MAX,
+        })
+    }
+
+    /// Translates and checks the next service. Returns `false` if there is nothing more to do.
+    pub fn step(&mut self) -> bool {
+        let Some(index) = self.remaining.next() else {
+            return false;
+        };
+        let Self { source, errors, .. } = self;
+        let service = &source.project.services[index];
+        let replicas = source.replicas[index];
+        let Some(request) = source.service(service, replicas, &mut self.bytes_left, errors) else {
+            errors.add(service.line, too_large("service"));
+            self.remaining = vec::IntoIter::default();
+            return false;
+        };
+
+        check::service(source, service, &request, &mut self.searches_left, errors);
+        self.requests.services.push(request);
+        true
+    }
+
+    /// Does the remaining steps, and returns the requests or all errors of the project.
+    pub fn finish(mut self) -> Result<ComposeRequests, ComposeErrors> {
+        while self.step() {}
+        if !self.errors.is_empty() {
+            return Err(self.errors);
+        }
+        Ok(self.requests)
+    }
+}
+
+/// Does a whole `Translation` without a pause.
 pub fn translate(
     mut project: Project,
-    mut errors: ComposeErrors,
+    errors: ComposeErrors,
     working_directory: &str,
 ) -> Result<ComposeRequests, ComposeErrors> {
-    check_support(&mut project, &mut errors);
-    let Some(cluster_name) = check::names(&project, &mut errors) else {
-        return Err(errors);
-    };
+    Translation::new(&mut project, errors, working_directory)?.finish()
+}
 
-    let name = project
-        .name
-        .clone()
-        .unwrap_or_default()
-        .value
-        .to_ascii_lowercase();
-    let names = project.services.iter().map(|it| it.name.as_str());
-    let replicas = project
-        .services
-        .iter()
-        .map(|it| deploy::replicas(it, &mut errors));
-    let source = Source {
-        project: &project,
-        name: &name,
-        cluster_name,
-        working_directory,
-        indices: names.zip(0..).collect(),
-        replicas: replicas.collect(),
-    };
-    if !source.check_containers(&mut errors) {
-        return Err(errors);
-    }
-
-    let networks = declarations::networks(&source, &mut errors);
-    let volumes = declarations::volumes(&source, &mut errors);
-    let services = source.services(&mut errors);
-    if !errors.is_empty() {
-        return Err(errors);
-    }
-    Ok(ComposeRequests {
-        name,
-        networks,
-        volumes,
-        services,
-        inactive_services: project.inactive_services,
-    })
+fn too_large(kind: &str) -> String {
+    let limit = PROJECT_BYTES_MAX >> 10;
+    format!("the {kind}s take more than {limit} KiB; split the project")
 }
 
 impl Source<'_> {
@@ -228,30 +282,8 @@ impl Source<'_> {
     fn container_name(&self, service: &Service, number: usize) -> String {
         match &service.container_name {
             Some(name) => name.value.clone(),
-            None => numbered_name(self.name, &service.name, number),
+            None => numbered_name(&self.name, &service.name, number),
         }
-    }
-
-    fn services(&self, errors: &mut ComposeErrors) -> Vec<ServiceRequest> {
-        let mut requests = Vec::new();
-        let mut bytes_left = PROJECT_BYTES_MAX;
-        let mut searches_left = check::SEARCHES_MAX;
-        for index in self.start_order(errors) {
-            let service = &self.project.services[index];
-            let replicas = self.replicas[index];
-            let Some(request) = self.service(service, replicas, &mut bytes_left, errors) else {
-                let limit = PROJECT_BYTES_MAX >> 10;
-                errors.add(
-                    service.line,
-                    format_args!("the services take more than {limit} KiB; split the project"),
-                );
-                break;
-            };
-
-            check::service(self, service, &request, &mut searches_left, errors);
-            requests.push(request);
-        }
-        requests
     }
 
     /// Returns the indices of the services. The order is that of the file, as far as `depends_on` allows.
@@ -291,9 +323,10 @@ impl Source<'_> {
         bytes_left: &mut usize,
         errors: &mut ComposeErrors,
     ) -> Option<ServiceRequest> {
-        let mut template = Value::Null;
-        let mut add = |_, path: &[&str], value| body::insert(&mut template, path, value);
-        BodyBuilder::new(self, service, replicas, errors, &mut add).build();
+        let template = self.template(service, replicas, errors);
+        let template = errors
+            .check(service.line, template.ok_or(check::TOO_MANY_VALUES))
+            .unwrap_or_default();
 
         let depends_on = service
             .depends_on
@@ -309,15 +342,38 @@ impl Source<'_> {
             files: mounts::copied_files(self.project, service, bytes_left)?,
             update: deploy::update_config(service, errors),
             job: deploy::job(self, service, errors),
-            project: self.name.into(),
+            project: self.name.clone(),
             fixed_name: service.container_name.clone().map(|it| it.value),
             template,
             links: body::links(self, service, errors),
             network_owner: service.network_owner().map(String::from),
             volumes_from: Vec::from_iter(service.volumes_from.iter().map(|it| it.value.clone())),
         };
-        *bytes_left = bytes_left.checked_sub(request.sample_body().to_string().len())?;
+        *bytes_left = bytes_left.checked_sub(json::text_bytes(&request.sample_body()))?;
         Some(request)
+    }
+
+    /// Returns `None` if the API would refuse a body of this size.
+    fn template(
+        &self,
+        service: &Service,
+        replicas: usize,
+        errors: &mut ComposeErrors,
+    ) -> Option<JsonText> {
+        let mut template = Value::Null;
+        let mut bytes = 0;
+        let mut add = |_, path: &[&str], value| {
+            if bytes <= JSON_BYTES_MAX {
+                bytes += json::text_bytes(&value);
+                body::insert(&mut template, path, value);
+            }
+        };
+        BodyBuilder::new(self, service, replicas, errors, &mut add).build();
+
+        if bytes > JSON_BYTES_MAX {
+            return None;
+        }
+        JsonText::within_limits(&template)
     }
 }
 
@@ -367,7 +423,7 @@ impl ServiceRequest {
         image: &str,
         container_id: &dyn Fn(&str) -> Option<String>,
     ) -> Value {
-        let mut body = self.template.clone();
+        let mut body = self.template.to_value();
         body["Image"] = image.into();
         body["Labels"][PROJECT_LABEL] = self.project.as_str().into();
         body["Labels"][SERVICE_LABEL] = self.name.as_str().into();

@@ -28,6 +28,12 @@ impl JsonText {
         Self(value.to_string())
     }
 
+    /// Returns `None` if `parse` would refuse the text. A text that is too long is never built.
+    pub(crate) fn within_limits(value: &Value) -> Option<Self> {
+        let text = (text_bytes(value) <= JSON_BYTES_MAX).then(|| Self::new(value));
+        text.filter(|it| is_within_limits(it.0.as_bytes()))
+    }
+
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
@@ -35,6 +41,34 @@ impl JsonText {
     pub(crate) fn to_value(&self) -> Value {
         parse(self.0.as_bytes()).unwrap_or_default()
     }
+}
+
+/// Returns the length of a value's JSON text without building the text, which can be six times as large as the value.
+pub(crate) fn text_bytes(value: &Value) -> usize {
+    // One opening bracket, and a comma or the closing bracket after each item.
+    let punctuation = |items: usize| 1 + items.max(1);
+    match value {
+        Value::String(text) => string_bytes(text),
+        Value::Array(items) => {
+            punctuation(items.len()) + items.iter().map(text_bytes).sum::<usize>()
+        }
+        Value::Object(fields) => {
+            let sizes = fields
+                .iter()
+                .map(|(key, it)| string_bytes(key) + 1 + text_bytes(it));
+            punctuation(fields.len()) + sizes.sum::<usize>()
+        }
+        scalar => scalar.to_string().len(),
+    }
+}
+
+fn string_bytes(text: &str) -> usize {
+    let sizes = text.bytes().map(|byte| match byte {
+        b'"' | b'\\' | 0x08 | b'\t' | b'\n' | 0x0c | b'\r' => 2,
+        ..b' ' => 6,
+        _ => 1,
+    });
+    2 + sizes.sum::<usize>()
 }
 
 /// An empty text is `null`.

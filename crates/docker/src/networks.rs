@@ -67,7 +67,7 @@ impl NetworkRequest {
         if name.trim().is_empty() || name.len() > NAME_BYTES_MAX || !is_printable {
             return Err(invalid("network name", name));
         }
-        if body.to_string().len() > DEFINITION_BYTES_MAX {
+        if json::text_bytes(body) > DEFINITION_BYTES_MAX {
             return Err(ApiError::bad_request(format!(
                 "the network's definition is longer than {DEFINITION_BYTES_MAX} bytes"
             )));

@@ -2,13 +2,13 @@
 
 use super::body::{self, BodyBuilder};
 use super::{ServiceRequest, Source};
+use crate::ApiError;
 use crate::containers::ContainerConfig;
+use crate::json::JsonText;
 use crate::mounts::MountRequests;
 use crate::networks::{NetworkingRequest, SHARED_IS_EXCLUSIVE, network_owner};
 use crate::ports::PortsRequest;
-use crate::{ApiError, json};
 use alloc::format;
-use alloc::string::ToString;
 use alloc::vec::Vec;
 use rayos_compose::ComposeErrors;
 use rayos_compose::model::{Located, MountSource, Project, Service};
@@ -19,6 +19,7 @@ use serde_json::Value;
 
 /// The most parts of all bodies that are parsed alone, in search of the lines of errors.
 pub(super) const SEARCHES_MAX: usize = 512;
+pub(super) const TOO_MANY_VALUES: &str = "the service has too many or too long values";
 const NAME_BYTES_MAX: usize = 128;
 const PATH_BYTES_MAX: usize = 255;
 
@@ -76,8 +77,8 @@ pub(super) fn service(
     errors: &mut ComposeErrors,
 ) {
     let body = request.sample_body();
-    if json::parse(body.to_string().as_bytes()).is_err() {
-        return errors.add(service.line, "the service has too many or too long values");
+    if JsonText::within_limits(&body).is_none() {
+        return errors.add(service.line, TOO_MANY_VALUES);
     }
     check_replicas(service, request.replicas, errors);
     let Err(whole) = parse(&body) else {

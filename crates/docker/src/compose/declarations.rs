@@ -3,13 +3,13 @@
 //! Unlike those of Docker's client, they have no label with a hash. The client keeps an object that has none, but
 //! offers to delete a volume whose hash is not its own.
 
-use super::{NamedRequest, Source};
+use super::{NamedRequest, PROJECT_BYTES_MAX, Source, too_large};
 use crate::containers::PROJECT_LABEL;
-use crate::json;
+use crate::json::{self, JsonText};
 use crate::networks::NetworkRequest;
 use crate::volumes::check_driver;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
 use rayos_compose::model::{ByName, Declaration, Located, MountSource, OtherKeys};
@@ -65,6 +65,7 @@ fn requests(
 ) -> Vec<NamedRequest> {
     let implicit = Declaration::default();
     let mut requests = Vec::new();
+    let mut bytes = 0;
     for (&key, &line_of_use) in used {
         let line = declared.get(key).map_or(line_of_use, |it| it.line);
         if requests.len() == USED_MAX {
@@ -87,9 +88,15 @@ fn requests(
         for (label, Located { value, .. }) in &declaration.labels {
             body["Labels"][label] = value.as_deref().unwrap_or_default().into();
         }
-        body["Labels"][PROJECT_LABEL] = source.name.into();
+        body["Labels"][PROJECT_LABEL] = source.name.as_str().into();
         body["Labels"][format!("com.docker.compose.{kind}")] = key.into();
         errors.check(line, complete(declaration, &mut body));
+
+        bytes += json::text_bytes(&body);
+        if bytes > PROJECT_BYTES_MAX {
+            errors.add(line, too_large(kind));
+            break;
+        }
         requests.push(NamedRequest {
             name,
             line,
@@ -107,7 +114,7 @@ fn complete_volume(volume: &Declaration, body: &mut Value) -> Result<(), String>
         .unwrap_or_default();
     check_driver(&driver, &[]).map_err(|it| it.message)?;
     body["Driver"] = driver.into();
-    json::parse(body.to_string().as_bytes()).map_err(|it| it.message)?;
+    JsonText::within_limits(body).ok_or("the volume has too many or too long labels")?;
     Ok(())
 }
 

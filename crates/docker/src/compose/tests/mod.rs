@@ -248,6 +248,67 @@ fn a_small_file_cannot_make_large_requests() {
 }
 
 #[test]
+fn each_step_translates_one_service_and_keeps_it_as_text() {
+    let file = |count: usize| {
+        let services =
+            (0..count).map(|it| format!("  s{it}: {{image: x, ports: ['1000-1127']}}\n"));
+        format!("services:\n{}", String::from_iter(services))
+    };
+    let (mut project, errors) = load_with(&file(60), "shop", &|_| None);
+    let mut translation = Translation::new(&mut project, errors, "/projects/shop").unwrap();
+    for count in 1..=60 {
+        assert!(translation.step());
+        assert_eq!(translation.requests.services.len(), count);
+    }
+    assert!(!translation.step());
+
+    let services = translation.finish().unwrap().services;
+    let bytes: usize = services.iter().map(|it| it.template.as_str().len()).sum();
+    assert!(bytes <= PROJECT_BYTES_MAX);
+    let error = requests(&file(80)).unwrap_err();
+    assert!(error.contains("split the project"), "{error}");
+}
+
+#[test]
+fn control_characters_count_as_their_escapes() {
+    let all = String::from_iter((0..=255).map(char::from));
+    let value = json!({ &all: [&all, 1, null, [], {}], "b": true });
+    assert_eq!(json::text_bytes(&value), value.to_string().len());
+
+    let variables = format!("A={}", "\x01".repeat(100_000));
+    let labels = format!("labels: {{a: {}}}", "$A".repeat(18));
+    let volume = "services: {a: {image: a, volumes: ['v:/v']}}\nvolumes";
+    for (text, expected) in [
+        (with_keys(&labels), "too long values"),
+        (format!("{volume}: {{v: {{{labels}}}}}"), "too long labels"),
+        (
+            format!("{}\nnetworks: {{default: {{{labels}}}}}", with_keys("")),
+            "definition is longer",
+        ),
+    ] {
+        let file = |_: &str| Some(variables.clone().into());
+        let (project, errors) = load_with(&text, "shop", &file);
+        let errors = translate(project, errors, "/projects/shop").unwrap_err();
+        let messages = errors.messages().join("\n");
+        assert!(messages.contains(expected), "{messages}");
+    }
+}
+
+#[test]
+fn an_explicit_name_overrides_the_file_and_its_variables() {
+    let text = "name: immich\nservices: {a: {image: $COMPOSE_PROJECT_NAME}}";
+    for variables in ["", "COMPOSE_PROJECT_NAME=photos"] {
+        let mut input = ComposeInput::new(text, Some("shop".into()));
+        input.name = Some("drill");
+        input.files.insert(".env".into(), Some(variables.into()));
+        let (project, errors) = load(&input).unwrap();
+        let requests = translate(project, errors, "/projects/drill").unwrap();
+        assert_eq!(requests.services[0].container_name(1), "drill-a-1");
+        assert_eq!(requests.services[0].image, "drill");
+    }
+}
+
+#[test]
 fn a_new_container_inherits_anonymous_volumes() {
     let mut body = body_of("volumes: [/own, v:/named], tmpfs: /covered");
     let old = ["own", "named", "image", "covered", "dropped"].map(

@@ -269,12 +269,14 @@ impl MountPlan {
 
     /// Replaces the new anonymous volumes by directories of `volume`. A job has no container whose anonymous volumes
     /// its next version could inherit, so they need a name that stays the same.
-    pub(super) fn keep_anonymous_in(&mut self, volume: &Name) {
+    pub(super) fn keep_anonymous_in(&mut self, volume: &Name, settings: &mut ContainerSettings) {
         let anonymous = self
             .new_volumes
             .extract_if(.., |it| it.resource.is_anonymous());
         let keys = Vec::from_iter(anonymous.map(|it| it.key));
-        for mount in &mut self.mounts.volumes {
+
+        // Only the mounts in `settings` have the restrictions of their author.
+        for mount in &mut settings.spec.mounts.volumes {
             if keys.contains(&mount.volume) {
                 mount.volume = volume.clone();
                 mount.subpath = subpath_for(&mount.path);

@@ -285,3 +285,16 @@ fn a_project_with_too_many_named_volumes_gets_no_partial_snapshot_but_can_be_del
     let answer = site.run("project delete shop --volumes").unwrap();
     assert_eq!(answer.matches("deleted volume").count(), 33, "{answer}");
 }
+
+#[test]
+fn the_bind_mount_of_a_limited_users_job_imports_nothing() {
+    let mut site = Site::new();
+    let file = "services: {dump: {image: 'app:1', command: x, mem_limit: 64M, cap_drop: [ALL], cron: '@yearly', volumes: ['./site:/bind']}}";
+    let line = "schedule apply - --detach --name shop";
+    run_as(&mut site.world, &site.user_token, line, file).unwrap();
+
+    let config = site.world.kernel(0).cx().config.current();
+    let mut strings = config.iter().flat_map(|(_, json)| json.split('"'));
+    let mount = strings.find(|it| it.contains(":/bind")).unwrap();
+    assert_contains(mount, "noimport");
+}

@@ -391,11 +391,16 @@ volumes: {data: {}}";
     let answer = run_as(&mut site.world, &token, APPLY, OWN);
     assert_contains(&answer.unwrap(), "updated shop-a-1");
 
+    // The file's name counts only without `--name`.
+    let named = format!("name: blog\n{OWN}");
+    assert!(run_as(&mut site.world, &token, "schedule apply -", &named).is_err());
+    let answer = run_as(&mut site.world, &token, APPLY, &named);
+    assert_contains(&answer.unwrap(), "unchanged shop-a-1");
+
     let with = |keys: &str, rest: &str| {
         format!("{OWN}\n  b: {{image: sleep, mem_limit: 128K, {keys}}}\n{rest}")
     };
     for file in [
-        "name: blog".into(),
         with("container_name: blog-db-2", ""),
         with("labels: {rayos.secret: blog-key}", ""),
         with("labels: {rayos.priority: '1'}", ""),

@@ -110,8 +110,7 @@ async fn store_with_image(
     let hostname = &mut new.settings.spec.network.hostname;
     hostname.take_if(|it| it.as_str() == short_id);
     if let Some(volume) = new.settings.anonymous_volume() {
-        mounts.keep_anonymous_in(&volume);
-        new.settings.spec.mounts.clone_from(&mounts.mounts);
+        mounts.keep_anonymous_in(&volume, &mut new.settings);
     }
 
     let image = defaults::read(cx, new.settings.digest).await?;

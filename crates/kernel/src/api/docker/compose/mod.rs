@@ -65,7 +65,7 @@ fn apply(call: &Call, cx: &KernelContext) -> CommandResult {
     let source = ComposeSource {
         path: call.text(FILE).unwrap_or_default().into(),
         profiles: call.text(PROFILES).map(String::from),
-        default_name: call.text(NAME).map(String::from),
+        name: call.text(NAME).map(String::from),
     };
     let is_detached = call.has(DETACH);
     let subject = call.subject;

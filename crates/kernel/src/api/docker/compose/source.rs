@@ -8,12 +8,13 @@ use crate::storage::commands::files;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::schedule::directory::client::{PROJECTS_PATH, ProjectFile};
 use crate::workloads::schedule::directory::server::is_local;
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::sorted::SortedSet;
 use rayos_compose::{ComposeInput, NeededFiles, load};
-use rayos_docker::compose::{ComposeRequests, translate};
+use rayos_docker::compose::{ComposeRequests, Translation};
 use rayos_fat::files::FileAction;
 use rayos_oci::files::PathError;
 use rayos_service::project::ProjectName;
@@ -27,8 +28,8 @@ const ERRORS_BYTES_MAX: usize = 6 << 10;
 pub(super) struct ComposeSource {
     pub path: String,
     pub profiles: Option<String>,
-    /// The project's name, if the file has no `name`.
-    pub default_name: Option<String>,
+    /// The project's name, which overrides the one in the file.
+    pub name: Option<String>,
 }
 
 impl ComposeSource {
@@ -45,17 +46,15 @@ impl ComposeSource {
         let text = String::from_utf8(bytes).map_err(|_| format!("{path}: not a text file"))?;
 
         let mut input = input_of(path, &text);
+        input.name = self.name.as_deref();
         input.profiles = self.profiles.as_deref();
         if let Some(file) = &in_project {
             input.default_name = Some(file.project.to_string());
             input.shares_directory = false;
         }
-        if self.default_name.is_some() {
-            input.default_name.clone_from(&self.default_name);
-        }
 
         let mut bytes_left = FILES_BYTES_MAX - text.len();
-        let (project, errors) = loop {
+        let (mut project, errors) = loop {
             let names = match load(&input) {
                 Ok(loaded) => break loaded,
                 Err(NeededFiles(names)) => names,
@@ -77,7 +76,16 @@ impl ComposeSource {
         cx.yield_now().await;
         let name = project.name.as_ref().map_or("", |it| it.value.as_str());
         let working_directory = format!("{PROJECTS_PATH}{name}");
-        let requests = translate(project, errors, &working_directory);
+        let mut translation = match Translation::new(&mut project, errors, &working_directory) {
+            Ok(translation) => Box::new(translation),
+            Err(errors) => return Err(report(cx, path, &errors.messages())),
+        };
+
+        cx.yield_now().await;
+        while translation.step() {
+            cx.yield_now().await;
+        }
+        let requests = translation.finish();
         requests.map_err(|errors| report(cx, path, &errors.messages()))
     }
 

@@ -44,7 +44,10 @@ function composeInputs() {
     project.required = chosen.others.length > 0;
     text.value = await main?.text() ?? text.value;
     const folder = files[0]?.webkitRelativePath.split("/")[0].toLowerCase().replace(/[^\w-]/g, "");
-    project.value = text.value.match(/^name: *["']?([\w-]+)/m)?.[1] ?? (folder || project.value);
+    // The field overrides the name in the files, so it starts with that name.
+    const variables = await named(/^\.env$/)?.text();
+    const variable = variables?.match(/^(?:export +)?COMPOSE_PROJECT_NAME *= *["']?([\w-]+)/m)?.[1];
+    project.value = variable ?? text.value.match(/^name: *["']?([\w-]+)/m)?.[1] ?? (folder || project.value);
     progress.textContent = project.required ? `${files.length} files will replace those of the same name in the project's directory.` : "";
   }
   return [make("label", {}, "Files", make("input", { type: "file", multiple: true, onchange })),
@@ -68,7 +71,7 @@ async function applyCompose({ text, project }) {
     if (!progress.isConnected) return { ok: false, error: `cancelled after uploading ${path}` };
   }
   progress.textContent = "Pulling images and starting containers";
-  return change(`schedule apply /projects/${project}/compose.yaml --detach`, { signal: null });
+  return change(`schedule apply /projects/${project}/compose.yaml --detach --name ${project}`, { signal: null });
 }
 
 export const applyButton = () => mayOperate() && dialogButton("Apply file", {
