@@ -1,4 +1,7 @@
 //! Behaviour counters and controls for the threat monitor.
+//!
+//! A WebAssembly program runs in short time *slices*. This file counts what it does in each, and reports suspicious
+//! actions to the monitor, which can then limit, pause or stop the container.
 
 use super::ContainerTable;
 use super::container::{Container, SliceResult, State};
@@ -8,7 +11,7 @@ use rayos_base::digest::Digest;
 use rayos_base::evidence::{EvidenceQueue, Suspect, SuspectAction};
 use rayos_base::time::{Duration, Instant};
 
-/// A container's behaviour counters, summed over all its runs.
+/// A container's behaviour counters. They are not reset when the container restarts.
 #[derive(Default)]
 pub struct BehaviourCounters {
     pub(super) cpu_time: Duration,
@@ -66,7 +69,8 @@ impl Container {
                 report(SuspectAction::MemoryTrap);
                 slice.elapsed
             }
-            // Count the gap between slices too: a program whose waits expire immediately keeps a core busy.
+            // A program whose waits expire immediately keeps a core busy, so count the gap between its slices as CPU
+            // time.
             SliceOutcome::Blocked(Some(until)) if *until <= now => {
                 slice.elapsed.max(since.min(SLICE))
             }

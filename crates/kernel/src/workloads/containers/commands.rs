@@ -1,4 +1,8 @@
 //! `containers`: commands to run and inspect containers.
+//!
+//! The configuration describes each container as a *service*, and the node's *reconciler* creates the containers that
+//! the services ask for. `containers run` creates a *bound* service, which belongs to this node alone and has one
+//! replica, or none while it is stopped. A *program* is the file that an image's name refers to.
 
 use super::container::Container;
 use super::images::catalog::find_within_limits;
@@ -28,7 +32,8 @@ use rayos_fat::files::is_program_file;
 use rayos_service::options::{CommandLine, OptionSet};
 use rayos_workloads::state::Binding;
 
-/// The default memory limit of a user's small module. It suits a Rust program with its 1 MiB stack.
+/// The memory limit for a user with a quota, if the image has no default, as is the case for a small WebAssembly
+/// module. It suits a Rust program with its 1 MiB stack.
 const USER_MEMORY_BYTES: usize = 3 << 20;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
@@ -130,7 +135,8 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
             return confirm(&mut cx, &change, &format!("created {name}")).await;
         }
 
-        // Add the container here, to learn the result of its start. The reconciler adopts it in the same tick.
+        // Add the container here instead of leaving that to the reconciler, to learn whether it starts. The reconciler
+        // matches it with its new service in the same tick.
         let started = run_container(&mut cx, settings.clone())?;
         let result = match edit(&mut cx, &change, &put).await {
             Ok(()) => wait_for_start(&mut cx, name, started).await,
@@ -159,7 +165,7 @@ fn local(change: &ConfigChange) -> ConfigChange {
     change
 }
 
-/// Applies `edit` to the configuration as a local change, and prints nothing. It is for this node's bound services.
+/// Changes this node's bound services: applies `edit` to the configuration without a quorum, and prints nothing.
 async fn edit(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -172,8 +178,8 @@ async fn edit(
     Ok(local(change).commit(cx, &mut silent).await?)
 }
 
-/// Prints `answer` once the states of the containers are on the disk. The states are saved with each generation of the
-/// configuration, so this starts a new generation.
+/// Prints `answer` once the states of the containers are on the disk. The states are saved together with the
+/// configuration, so this increments the configuration's generation to force a save.
 pub(crate) async fn confirm(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -220,8 +226,8 @@ pub(crate) async fn resolve_image(
     limit_to_author(cx, subject, change, settings).await
 }
 
-/// Applies the limits of the command's author to `settings`, whose image must be resolved. Volumes import only
-/// directories that the author may read, and an author with a quota gets a default memory limit.
+/// Restricts `settings`, whose image must be resolved, to what the calling user may do. A new volume gets its initial
+/// files only from a directory that the user may read, and a user with a quota gets a default memory limit.
 pub(crate) async fn limit_to_author(
     cx: &mut TaskContext,
     subject: Subject,
@@ -242,7 +248,8 @@ pub(crate) async fn limit_to_author(
 /// memory is charged before the program is loaded.
 fn default_memory_of_user(cx: &KernelContext, image: &ImageResource) -> usize {
     let is_compiled = image.is_linux || bundle::has_compiler(cx);
-    // `budget_bytes` would vary with the open volumes, but the same Compose file must always give the same limit.
+    // Do not use `Containers::budget_bytes`, which varies with the open volumes: the same Compose file must always give
+    // the same limit.
     let memory = &cx.get::<Containers>().memory;
     let budget = if is_compiled {
         memory.compiled_bytes

@@ -107,8 +107,8 @@ pub struct Container {
     pub state: State,
     pub instance: InstanceSlot,
     pub(super) linux: LinuxState,
-    /// A Linux container's share of its virtual machine. It stays alive until the machine has ended the container's
-    /// processes and released its disks.
+    /// A Linux container's place in its virtual machine. The `Member` exists until the virtual machine has ended the
+    /// container's processes and released its disks.
     pub(super) member: Weak<Member>,
     pub links: ConnectionLinks,
     /// The address of a container that the cluster has scheduled. The container keeps it when moving to another node.
@@ -157,7 +157,8 @@ pub struct Container {
     pub outgoing: OutgoingState,
     pub credential: Option<Rc<WorkloadCredential>>,
     pub checked: Option<RightsSnapshot>,
-    /// The tenant that was allocated for the container's pod. It is taken at the first start.
+    /// The tenant (the identity for rights and quotas) that the container's pod gets at its first start, if it has no
+    /// `--tenant`.
     pub lease: Option<TenantLease>,
     /// Whether the ports are open.
     pub has_ports: bool,
@@ -168,7 +169,8 @@ pub struct Container {
     pub is_discarded: bool,
     pub has_run: bool,
     pub history: RunHistory,
-    /// The revision of its service that the container runs. It is `None` until the reconciler has seen the container.
+    /// The revision of its service that the container runs. It is `None` until the reconciler, which keeps this node's
+    /// containers in line with their services, has seen the container.
     pub revision: Option<u32>,
     /// Whether the container's service asks for it to run.
     pub is_enabled: bool,
@@ -315,7 +317,8 @@ impl Container {
         let should_restart = match self.settings.spec.lifecycle.restart {
             _ if self.state == State::Stopping => false,
             RestartPolicy::Never => false,
-            // The program has not exited by itself, and no client waits to be told that the start has failed.
+            // Retry only if the cluster failed to start the container again, for example after a node failure. If the
+            // client's own start fails, the client gets the error.
             RestartPolicy::OnNodeFailure => {
                 state == State::Failed
                     && self.history.has_failed_to_start
@@ -328,7 +331,7 @@ impl Container {
             RestartPolicy::Always => state != State::Stopped,
         };
 
-        // After a failed start, `started` still refers to an earlier run.
+        // If the start has failed, `started` still refers to an earlier run, and must not reset the backoff.
         let was_running = self.state != State::Starting;
         self.state = state;
         if should_restart {
@@ -350,8 +353,8 @@ impl Container {
         }
     }
 
-    /// Whether this is a Linux container of a project that has crashed, but should not be reported as failed yet. Many
-    /// Compose files rely on restarts until their database accepts connections.
+    /// Whether this is a Linux container of a Compose project that has crashed, but should not be reported as failed
+    /// yet. Many Compose files rely on restarts until their database accepts connections.
     pub fn is_retrying_startup(&self) -> bool {
         let has_crashed = self.has_run && self.ended_as == Some(State::Failed);
         let retries = self.restarts.saturating_sub(self.restarts_at_start);
@@ -370,7 +373,7 @@ impl Container {
             .saturating_sub(footprint.charged_bytes(self.reserved_bytes))
     }
 
-    /// Whether the container's program is loaded, and runs on the given engine.
+    /// Whether the program is loaded, and is compiled (if `is_compiled`) or interpreted (if not).
     pub fn uses_engine(&self, is_compiled: bool) -> bool {
         self.program.as_ref().map(Program::is_compiled) == Some(is_compiled)
     }

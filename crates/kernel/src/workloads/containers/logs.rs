@@ -1,4 +1,7 @@
 //! Connects containers to the logs of their services.
+//!
+//! All containers of a service write to one log, which is stored as a named *log stream*. A service is either scheduled
+//! by the cluster, or *bound*: it belongs to one node.
 
 use super::{Container, ContainerSettings, ContainerTable, Containers, Lookup};
 use crate::storage::chunks::Chunks;
@@ -91,8 +94,8 @@ impl ContainerTable {
 }
 
 impl Containers {
-    /// Opens the log of each container that has not run yet, so call it before starting containers. The output of
-    /// `exec` commands and probes is not logged.
+    /// Opens the log of each container that has not run yet. Call this before starting containers. The output of `exec`
+    /// commands and probes is not logged.
     pub(super) fn open_logs(&mut self, cx: &mut KernelContext) {
         for Container {
             settings,
@@ -123,7 +126,8 @@ impl Containers {
         let now = cx.now();
         let is_due = self.logs.next_deadline().is_some_and(|at| at <= now);
         if is_due && self.logs.step(now, &mut cx.get_mut::<Chunks>().store) {
-            // The readers that wait for the new log chunks were polled earlier in this tick, so they need another.
+            // Request another tick, because the readers that wait for the new log chunks were already polled in this
+            // one.
             cx.request_tick();
         }
     }
@@ -132,7 +136,8 @@ impl Containers {
         cx.get::<Self>().logs.last_flood()
     }
 
-    /// Sets how much of each service's log is kept, and for how long. `retentions` has the names of the log streams.
+    /// Sets how much of each service's log is kept, and for how long. Each entry of `retentions` is the name of a log
+    /// stream and the limits for that stream.
     pub(crate) fn configure_logs(cx: &mut KernelContext, retentions: Vec<(String, LogRetention)>) {
         cx.with(|own: &mut Self, cx| {
             own.logs

@@ -183,7 +183,8 @@ pub struct Containers {
     pub(super) memory: MemoryBudget,
     pub throttle: throttle::ContainerThrottle,
     counters: Counters,
-    /// The number of runs that have failed. Unlike `Counters::failed`, it includes the runs of jobs.
+    /// The number of runs that have failed. Unlike `Counters::failed`, it includes retained containers that have exited
+    /// with an error and will not restart.
     pub(crate) failed_runs: u64,
 }
 
@@ -249,8 +250,8 @@ impl Containers {
         self.memory.interpreted_bytes.saturating_sub(volumes)
     }
 
-    /// Returns the number of container slots and the bytes of memory left for the scheduler after manually started
-    /// containers.
+    /// Returns the number of containers and the bytes of memory that the scheduler may use on this node, which is what
+    /// the containers of bound services leave.
     pub fn schedulable_capacity(&self, is_compiled: bool) -> (usize, usize) {
         let manual = self
             .table
@@ -315,8 +316,8 @@ impl ContainerTable {
         Ok(container)
     }
 
-    /// Heap budget for loading another program. Leaves room for loaded programs to grow to their footprints, and for
-    /// other services to allocate.
+    /// Returns how much heap the loading of another program may use. It leaves room for the loaded programs to grow to
+    /// their estimated sizes, and for other subsystems to allocate.
     fn load_budget_bytes(&self, cx: &KernelContext) -> usize {
         let mut loaded = SortedMap::new();
         for container in &self.all {

@@ -115,8 +115,8 @@ impl ContainerTable {
     /// The container's own volumes, followed by those of the other containers in its pod.
     pub(super) fn volumes_of(&self, settings: &ContainerSettings) -> Vec<VolumeMount> {
         let mut volumes = settings.spec.mounts.volumes.clone();
-        // A scheduled replica inherits nothing here: the pod's other containers may not be on this node yet, and the
-        // planner knows only the volumes that a service names.
+        // A replica that the cluster has placed gets only its own volumes: the pod's other containers may not be on
+        // this node yet, and the scheduler knows only the volumes that a service names.
         if settings.replica.is_some() {
             return volumes;
         }

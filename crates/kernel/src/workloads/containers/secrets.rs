@@ -29,7 +29,8 @@ use rayos_wasi::{InodeContent, InodeId, WasiContext};
 use serde::{Deserialize, Serialize};
 
 limits! {
-    /// The maximum number of secrets. Long ones fill the configuration sooner.
+    /// The maximum number of secrets. Secrets are stored in the configuration, whose size limit may allow fewer long
+    /// ones.
     CONTAINER_SECRETS_MAX = 256;
 }
 
@@ -140,8 +141,8 @@ fn users(config: &Configuration) -> SortedMap<String, Vec<(&'static str, Name)>>
     users
 }
 
-/// Checks that a user with limits may overwrite a secret. Fails if the secret is in use, but by none of `members`, the
-/// services of the user's projects.
+/// Checks that a user who is limited to certain projects may overwrite a secret. `members` are the services of those
+/// projects. Fails if the secret is in use, but by none of them.
 fn check_replaces(config: &Configuration, name: &str, members: &[String]) -> Result<(), Failure> {
     let is_member = |(kind, user): &(&str, Name)| {
         *kind != "image" && members.iter().any(|it| it == user.as_str())
@@ -184,8 +185,8 @@ fn name_of(call: &Call, cx: &KernelContext) -> Result<Name, Failure> {
         ))
     })?;
 
-    // Refuse a name outside the user's projects now. The commit would refuse it too, but an earlier error could reveal
-    // who uses the secret.
+    // Refuse a name outside the user's projects now. Committing the change would refuse it too, but the checks before
+    // the commit could reveal in their errors who uses the secret.
     let scope = Scope::of(cx, call.subject);
     if scope.user_with_projects().is_some_and(|it| !it.owns(&name)) {
         return Err(outside_limits("secret", &name));

@@ -18,7 +18,8 @@ pub struct RunHistory {
     pub run: u32,
     /// Whether the container runs a scheduled job, whose result `cron` records.
     pub is_job: bool,
-    /// Whether the client's own start has succeeded, so that any further start is the cluster's.
+    /// Whether the Docker client's own start of this run has succeeded. Any further start is then made by the cluster,
+    /// for example after a node failure.
     pub is_resumable: bool,
     /// Since when the pending start has been waiting for other containers.
     pub waiting_since: Option<Instant>,
@@ -57,7 +58,7 @@ impl Container {
         let _ = self.stop_with(now, options);
     }
 
-    /// Kills the program, but leaves the container pending, so that the reconciler starts it again. A container that
+    /// Kills the program, but sets `is_pending`, so that the node starts the container again later. A container that
     /// was already stopping for good stays stopped.
     pub(crate) fn interrupt_run(&mut self, now: Instant) {
         if !self.state.is_alive() {

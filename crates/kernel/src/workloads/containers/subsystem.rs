@@ -602,7 +602,8 @@ impl Subsystem for Containers {
     }
 
     fn reserved_bytes(&self) -> u64 {
-        // Wasmtime copies the arguments of a component's calls without asking whether the heap has room.
+        // Reserve heap for the call arguments of WebAssembly components, because Wasmtime copies them without checking
+        // whether the heap has room.
         let mut alive = self.table.all.iter().filter(|it| it.state.is_alive());
         let has_component = alive.any(|it| it.program.as_ref().is_some_and(Program::is_component));
         let argument_bytes = if has_component {

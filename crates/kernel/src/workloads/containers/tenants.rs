@@ -27,7 +27,7 @@ use rayos_socket::packet::Endpoint;
 /// a reference to it.
 pub(super) type TenantLease = Arc<Tenant>;
 
-/// The inputs of a rights check: the policy's epoch and the tenant's capabilities.
+/// The inputs of a rights check: the policy's version (its epoch) and the tenant's capabilities.
 pub(super) type RightsSnapshot = (u64, CapabilitySet);
 
 impl Container {
@@ -85,7 +85,7 @@ impl Container {
         Ok(())
     }
 
-    /// Ends the program before its next slice if its tenant has lost a right that the program needs.
+    /// Ends the program before it runs again if its tenant has lost a right that the program needs.
     pub fn end_if_rights_lost(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         let is_between_slices =
@@ -170,7 +170,8 @@ impl Container {
 pub(super) struct TenantLeases(Vec<TenantLease>);
 
 impl TenantLeases {
-    /// Assigns the tenant at a container's first start. A restart does not restore rights that an operator has revoked.
+    /// Assigns the tenant and grants its rights at a container's first start. Later starts change nothing, so that a
+    /// restart does not restore rights that an operator has revoked.
     pub(super) fn assign_tenant(
         &mut self,
         all: &mut [Container],

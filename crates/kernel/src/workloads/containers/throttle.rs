@@ -1,4 +1,4 @@
-//! Throttling and load shedding, for forecasts and recovery.
+//! Slows, pauses or refuses containers when the node is or will be overloaded.
 //!
 //! Invariant: throttling is never persisted, and never changes a container's settings.
 
@@ -66,7 +66,8 @@ impl ContainerTable {
         self.listed().filter(has_program).map(|it| ProgramUsage {
             name: &it.settings.name,
             started: it.started,
-            // Report nothing for Linux, which fills its memory with caches that forecasts would mistake for a leak.
+            // Report 0 for a Linux container. Linux fills its memory with caches, which the forecast of memory use
+            // would mistake for a leak.
             memory_bytes: if it.is_linux() {
                 0
             } else {

@@ -44,8 +44,8 @@ pub(crate) struct FoundImage {
     pub config: Value,
 }
 
-/// An image in the catalog: a name in the table of images, or a program that has lost its name but is still used by a
-/// service.
+/// An image in the catalog: a name in the table of images, or a program whose name was removed or reassigned while a
+/// service still uses it.
 pub(crate) struct CatalogEntry {
     pub image: Image,
     pub id: Digest,
@@ -53,7 +53,8 @@ pub(crate) struct CatalogEntry {
     pub tag: Option<String>,
     /// `NAME@sha256:DIGEST`, if the image was pulled from a registry.
     pub repo_digest: Option<String>,
-    /// Whether the image's name is in the caller's namespace. A caller without limits owns the names that have none.
+    /// Whether the image's name is in the caller's namespace. For a caller who is not limited to projects, that means
+    /// the names without a namespace.
     pub is_own: bool,
     pub is_removable: bool,
 }
@@ -65,8 +66,8 @@ struct ImageUser {
 
 #[derive(Default)]
 pub(crate) struct ImageCatalog {
-    /// The images in the order in which lookups try them. Other people's names come last, because an ID does not prove
-    /// what the compressed layers contain.
+    /// The images in the order in which lookups try them. Other people's names come last, because their images may have
+    /// a forged ID: an ID does not prove what the compressed layers contain.
     pub entries: Vec<CatalogEntry>,
     users: Vec<ImageUser>,
 }
@@ -169,7 +170,7 @@ impl ImageCatalog {
             catalog.entries.push(entry);
         }
 
-        // A service keeps its program after the image's name has been removed or moved.
+        // Add the programs that services still use although no name refers to them any more.
         for (image, service) in used {
             let known = catalog.entries.iter().find(|it| {
                 it.image.digest == image.digest && (!it.is_untrusted() || it.image == image)

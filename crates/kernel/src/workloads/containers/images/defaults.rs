@@ -1,7 +1,8 @@
 //! What an image declares: its kind, its default memory limit and its volumes.
 //!
-//! A service refers to its program by digest, but the table of images has a row only for each name, and other users can
-//! move or remove names. So a row is only a cache. Without one, the values are read from the program's file.
+//! A service refers to its program, the image's file, by digest. The configuration's table of images caches these
+//! values in a row for each image name, but other users can reassign or remove names. If no row refers to the program,
+//! the values are read from the program's file.
 
 use super::catalog::{ImageContents, read_program};
 use super::{ImageResource, image_with_digest};

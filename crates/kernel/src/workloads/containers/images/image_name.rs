@@ -14,7 +14,8 @@ pub(crate) type ImageName = String;
 
 /// The parts of an image name: `[_NAMESPACE/][HOST/]PATH[:TAG][@sha256:DIGEST]`.
 pub(crate) struct NameParts<'a> {
-    /// The namespace, if this is a private name of limited users. Its underscore cannot begin a Docker reference.
+    /// Set if the name is private to users who are limited to certain projects. A Docker reference cannot begin with an
+    /// underscore, so the prefix is unambiguous.
     pub namespace: Option<&'a str>,
     /// The registry's host, or `None` for Docker Hub.
     pub host: Option<&'a str>,
@@ -46,7 +47,7 @@ impl<'a> NameParts<'a> {
             path = official.unwrap_or(path);
         }
 
-        // Without its host, `docker.io/a.example/b` would become a name of another registry.
+        // Refuse a name such as `docker.io/a.example/b`: its shortest form, `a.example/b`, would name another registry.
         let is_ambiguous = host.is_none() && split_host(path).0.is_some();
         let is_valid = !is_ambiguous
             && namespace.is_none_or(|it| consists_of(it, b"-_."))

@@ -77,7 +77,7 @@ pub(super) const RUNTIME_RESERVED: &str =
     "only an administrator can store linux-runtime, with containers pull or an upload";
 pub(crate) const DIGEST_RESERVED: &str =
     "only a pull of that digest can store a name with a digest; use a tag";
-/// Image directory on the exchange partition.
+/// The directory of the program files on the exchange partition (the node's FAT partition).
 pub(crate) const FOLDER: &str = "images";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -236,7 +236,8 @@ pub(super) fn new_name(cx: &KernelContext, by: Subject, text: &str) -> Result<Im
     }
 }
 
-/// Returns `_NAMESPACE/NAME`, under which the table of images stores a name that a limited user has chosen.
+/// Returns `_NAMESPACE/NAME`. The image names of a user who is limited to certain projects are stored in this form, so
+/// that they cannot replace the images of others.
 fn private_name(namespace: &str, name: &str) -> Result<ImageName, Failure> {
     if is_runtime(name) {
         return Err(RUNTIME_RESERVED.into());
@@ -264,7 +265,8 @@ pub(crate) fn resolve_reference(config: &Configuration, text: &str) -> Result<Im
     Ok(Image { name, digest })
 }
 
-/// Returns the digests of the programs that one node's configuration needs for its images and its bound services.
+/// Returns the digests of the programs that one node's configuration refers to: those of its images, and of the
+/// services that belong to that node alone.
 pub(crate) fn configured_digests(config: &Configuration) -> SortedSet<Digest> {
     let used = ServiceResource::all(config, Binding::Node)
         .filter_map(|(_, container)| container.image)

@@ -4,8 +4,8 @@
 //! the configuration and the list of layers. A node keeps the files that the cluster's images, containers and services
 //! refer to, and deletes the others after `RETENTION`.
 //!
-//! The environment variables in a Linux image's configuration may be passwords. The files are on the exchange
-//! partition, which is never encrypted, so a node with encrypted disks encrypts the files of Linux images itself.
+//! The environment variables in a Linux image's configuration may be passwords. The files are on the exchange partition
+//! (the node's FAT partition), which is never encrypted, so a node with encrypted disks encrypts these files itself.
 //!
 //! Invariant: a program's file is named after its SHA-256, so reassigning a name never affects a running container.
 
@@ -51,9 +51,10 @@ pub(crate) struct StoredProgram {
 #[derive(Default)]
 pub(crate) struct ProgramFiles {
     pub(crate) stored: BTreeMap<Digest, StoredProgram>,
-    /// The programs that the configuration refers to: those of all images, and of the containers bound to any one node.
+    /// The programs that the configuration refers to: those of all images, and of the containers that belong to one
+    /// node.
     configured: SortedSet<Digest>,
-    /// The programs of services, including the versions to which they can roll back.
+    /// The programs of the services that the cluster schedules, including the versions to which they can roll back.
     pub scheduled: SortedSet<Digest>,
     /// The configuration from which `configured` was computed.
     source: Option<Configuration>,

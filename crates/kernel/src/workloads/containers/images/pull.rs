@@ -270,8 +270,9 @@ impl RegistryClient {
         Some(is_public_server)
     }
 
-    /// Waits until a limited user has no other download of this `kind`, and returns the lock. A user's slow registry
-    /// thus cannot occupy all of the node's downloads. Returns `None` at once for other users.
+    /// For a limited user, waits until the user has no other download of this `kind`, and returns a lock to hold during
+    /// the download. A slow registry thus cannot occupy all of the node's downloads. Returns `None` at once for other
+    /// users.
     pub(crate) async fn wait_for_share(
         &self,
         cx: &mut TaskContext,
@@ -281,7 +282,8 @@ impl RegistryClient {
         Some(layers::lock(cx, &format!("{kind} of {namespace}")).await)
     }
 
-    /// Sets `USER:PASSWORD` for this client alone. Unlike a secret's name, it is not stored with the image.
+    /// Sets `USER:PASSWORD` for this client only. The login is not stored with the image, whereas the name of a
+    /// `RegistrySecret` is.
     pub(crate) fn set_login(&mut self, login: &str) {
         self.login = basic_auth_header(login.as_bytes());
     }

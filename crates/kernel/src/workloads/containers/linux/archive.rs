@@ -69,7 +69,7 @@ impl TarHeader {
         Self::encode(path, size, &[(100, mode), (108, uid), (116, gid)])
     }
 
-    /// `numbers` has the offsets and values of fields with seven octal digits.
+    /// Encodes a header. Each entry of `numbers` is the offset and the value of a field of seven octal digits.
     fn encode(path: &str, size: u64, numbers: &[(usize, u32)]) -> Option<Vec<u8>> {
         if path.len() > 100 || size >= 1 << 33 || numbers.iter().any(|it| it.1 >= 1 << 21) {
             return None;

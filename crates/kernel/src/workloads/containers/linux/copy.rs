@@ -1,8 +1,9 @@
 //! Copies files into or out of a Linux container, as `docker cp` does.
 //!
-//! The kernel never parses the archive: the init of a virtual machine reads or writes the files. A copy is a `Member`
-//! that needs the same disks as its container. So it runs in the container's virtual machine if the container is
-//! running, and a container that starts during the copy joins the copy's virtual machine.
+//! The kernel never parses the archive: the *init*, the first process of a virtual machine, reads or writes the files.
+//! A copy asks for a place in a virtual machine (a `Member`) with the same disks as its container. So it runs in the
+//! container's virtual machine if the container is running, and a container that starts during the copy joins the
+//! copy's virtual machine.
 
 use super::image::LinuxImage;
 use super::member::{DiskName, Member};
@@ -29,8 +30,8 @@ pub(crate) struct FileCopy {
 }
 
 impl FileCopy {
-    /// Starts a copy, for which this node takes over the volumes in `settings`. `replica` is the container's name in
-    /// this node's `ContainerTable`.
+    /// Starts a copy. Distributed volumes in `settings` are attached to this node, even if another node had them.
+    /// `replica` is the container's name in this node's `ContainerTable`.
     pub(crate) async fn start(
         cx: &mut TaskContext,
         replica: &str,

@@ -34,15 +34,15 @@ struct LayerDownload {
     registry: RegistryClient,
     url: String,
     layer: Blob,
-    /// Whether the caller may see no image with this layer. The layer is then downloaded even if it is stored, because
-    /// knowing a digest gives no right to a layer.
+    /// Whether the layer is in none of the images that the caller may see. It is then downloaded even if this node has
+    /// it, because knowing a digest gives no right to a layer.
     is_hidden: bool,
     share: UnpackShare,
     progress: Rc<ImageProgress>,
 }
 
-/// Returns the layers of `wanted` that are in no image that the caller may see. Only a caller who is limited to some
-/// projects gets any.
+/// Returns the layers of `wanted` that are in no image that the caller may see. The result is empty unless the caller
+/// is limited to some projects.
 async fn hidden_layers(cx: &mut TaskContext, wanted: &[Blob]) -> Vec<Blob> {
     let caller = cx.caller();
     let scope = cx.with(|cx, _| Scope::of(cx, caller));
@@ -62,7 +62,7 @@ async fn hidden_layers(cx: &mut TaskContext, wanted: &[Blob]) -> Vec<Blob> {
     })
 }
 
-/// Downloads the layers that this node lacks, or that are hidden from the caller.
+/// Downloads the layers that this node lacks, and those that `hidden_layers` returns.
 pub(super) async fn download_layers(
     cx: &mut TaskContext,
     registry: &RegistryClient,
@@ -136,8 +136,8 @@ impl LayerDownload {
                 break (turn, lock, permit);
             }
 
-            // Release both locks while waiting for a permit. A starting container may need them, and can get a permit
-            // when a pull cannot.
+            // No download slot (permit) is free. Release both locks while waiting, because a starting container may
+            // need them, and one slot is reserved for such containers.
             drop(lock);
             drop(turn);
             cx.sleep(POLL_INTERVAL).await;

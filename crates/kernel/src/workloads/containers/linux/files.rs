@@ -1,4 +1,6 @@
 //! Accesses the files of a Linux volume through the virtual machine's init.
+//!
+//! The *init* is the first process in the virtual machine. It mounts the volume's ext4, and answers file requests.
 
 use super::member::{VolumeLease, lease_volume};
 use super::{NO_ANSWER, PROTOCOL_ERROR, check_event};
@@ -22,8 +24,8 @@ pub(crate) struct VolumeFiles {
 }
 
 impl VolumeFiles {
-    /// Mounts the volume in a virtual machine, and opens a stream for file requests. This node may take over a
-    /// distributed volume, so the caller must know that no other node uses it.
+    /// Mounts the volume in a virtual machine, and opens a stream for file requests. This may take a distributed volume
+    /// away from another node, so the caller must know that no other node uses it.
     pub(crate) async fn open(
         cx: &mut TaskContext,
         volume: &Name,

@@ -48,7 +48,8 @@ impl ImageHealthcheck {
     }
 }
 
-/// Detects a hung virtual machine: it expires if the init sends no report about a container for `SILENCE_MAX`.
+/// Detects a hung virtual machine. The watchdog expires if the machine's init process sends no report about a container
+/// for `SILENCE_MAX`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Watchdog {
     #[default]

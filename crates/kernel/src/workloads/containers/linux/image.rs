@@ -55,8 +55,8 @@ const VOLUMES_MAX: usize = 15;
 /// The root disk is sparse. It has this size, plus `EXPANSION` times that of the compressed layers.
 const ROOT_BYTES: u64 = 16 << 30;
 const EXPANSION: u64 = 4;
-/// Sets the timeout for unpacking: the time to fill the root disk at this rate. The init limits the bytes and entries
-/// of a layer, but an attacker can make one entry slow, for example with chains of symbolic links.
+/// Unpacking times out after the time that filling the root disk would take at this rate. The init limits the bytes and
+/// entries of a layer, but an attacker can make one entry slow, for example with chains of symbolic links.
 const UNPACK_BYTES_PER_S_MIN: u64 = 4 << 20;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -132,13 +132,13 @@ impl ImageProcess {
         // The port probe is added even if the container has another probe, because `pg_isready`, for example, passes on
         // a Unix socket while the database is still being set up.
         let has_check = probes.iter().any(|it| it.kind != ProbeKind::Liveness);
-        // In a pod, a server may listen only on loopback.
+        // An optional probe only delays readiness. It is optional in a pod, where a server may listen only on loopback.
         let is_optional = has_check || ports.is_empty() || settings.spec.placement.pod.is_some();
         probes.push(ProbeSettings::port_probe(ports, is_optional));
         probes
     }
 
-    /// Returns the container's `own` health check, with what it leaves open taken from the image's health check.
+    /// Returns the container's `own` health check, with its unset fields taken from the image's health check.
     fn health_check(&self, own: Option<&Probe>) -> Option<Probe> {
         let of_image = self.healthcheck.as_ref().map(ImageHealthcheck::to_probe);
         match (own, of_image) {

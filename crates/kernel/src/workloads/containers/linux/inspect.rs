@@ -1,4 +1,6 @@
 //! Asks the init for a container's processes and usage.
+//!
+//! The *init* is the first process in the virtual machine that runs a Linux container.
 
 use super::{LinuxState, NO_ANSWER, PROTOCOL_ERROR, next_event};
 use crate::subsystem::{Failure, KernelContext, TaskContext};

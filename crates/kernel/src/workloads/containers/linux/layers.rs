@@ -214,7 +214,7 @@ impl LayerWriter {
     }
 }
 
-/// Passes a stored layer from `start` on to `consume`.
+/// Reads a stored layer from the offset `start` to its end, and passes each chunk to `consume`.
 pub(super) async fn read(
     cx: &mut TaskContext,
     layer: &Blob,
@@ -257,7 +257,8 @@ pub(super) fn volume_names(cx: &KernelContext) -> BTreeSet<String> {
     names
 }
 
-/// Returns the program files that may describe a Linux image, and have not been read.
+/// Returns the files of this node's images that are not in `LayerStore::of_program` yet, and are small enough to
+/// describe a Linux image.
 fn unread_programs(cx: &KernelContext) -> Vec<Digest> {
     let Containers {
         programs, layers, ..
@@ -309,7 +310,7 @@ pub(crate) async fn stored_bytes(cx: &mut TaskContext) -> u64 {
     })
 }
 
-/// Deletes abandoned partial layers, and the layers that no image on this node has had for `retention`.
+/// Deletes abandoned partial layers, and the layers that no image on this node has referred to for `retention`.
 pub(crate) async fn collect(cx: &mut TaskContext, retention: Duration) {
     if cx.with(|cx, _| volume_names(cx).is_empty()) {
         return;

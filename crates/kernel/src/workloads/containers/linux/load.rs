@@ -174,7 +174,7 @@ async fn commit_layer(
 }
 
 impl ArchivedImage<'_> {
-    /// Returns the layer that is a WebAssembly module, or that is a tar file with one. Returns `None` for a Linux
+    /// Returns the layer that is a WebAssembly module, or a tar file that contains one. Returns `None` for a Linux
     /// image.
     async fn module_layer(&self, cx: &mut TaskContext) -> Result<Option<&Blob>, Failure> {
         if let [layer] = &self.layers[..]

@@ -11,8 +11,9 @@
 //! - A *closing* machine takes no new members, and has told its members to leave.
 //! - A *slot* is the position at which a disk is attached to a machine.
 //!
-//! Invariants: of the machines that are not closing, at most one claims a volume or a pod. It attaches a volume only
-//! when no closing machine has that volume. A machine changes one disk at a time, in a task that no member can cancel.
+//! Invariants: of the machines that are not closing, at most one claims a given volume or pod. A machine attaches a
+//! volume only when no closing machine still has it attached. A machine changes one disk at a time, in a task that no
+//! member can cancel.
 
 use super::member::{ContainerClaim, DiskName, Member, MemberPhase};
 use super::space::SpaceNotifier;
@@ -56,8 +57,8 @@ struct SharedMachine {
     /// Whether the machine is being emptied, because another machine needs its volumes or its pod. It takes no new
     /// members.
     is_closing: bool,
-    /// Describes all containers that the machine has ever run, to decide who may join. `None` until the first one
-    /// joins.
+    /// The tenant, project and privileges of all containers that the machine has ever run, which decide whether another
+    /// container may join. `None` until the first one joins.
     trust: Option<TrustDomain>,
     space: SpaceNotifier,
     busy: Duration,
@@ -250,8 +251,8 @@ impl SharedMachine {
         has_pod || names.any(|it| self.is_used(it) || self.slot_of(it).is_some())
     }
 
-    /// Whether this machine runs a container of the same group as `member`. A service that has yet to start could then
-    /// force both into one machine.
+    /// Whether this machine runs a container that is tied to `member` by pods or volumes, possibly through a service
+    /// that has yet to start. Putting `member` here avoids a restart when that service starts.
     fn has_group_of(&self, member: &Member) -> bool {
         let group = member.container.as_ref().map(|it| &it.group);
         self.containers().any(|it| Some(&it.group) == group)
@@ -291,7 +292,7 @@ impl SharedMachine {
     }
 
     fn has_holders(&self) -> bool {
-        // Members that have ended count too, because their container's connections may still be being read.
+        // Count members that have ended too, because the node may still be reading their container's connections.
         self.members.iter().any(|it| !it.is_abandoned())
     }
 

@@ -73,7 +73,7 @@ pub(crate) struct Member {
     pub(super) disk_options: DiskOptions,
     pub(super) limits: Cell<SandboxLimits>,
     pub(super) phase: Cell<MemberPhase>,
-    /// The init of the member's virtual machine. It is set from `MemberPhase::Attached` on.
+    /// The init (the first process) of the member's virtual machine. It is set from `MemberPhase::Attached` on.
     pub(super) init: OnceCell<Weak<Init>>,
     /// The stream of the `HostRequest::Start`, which carries the container's events and commands.
     pub(super) events: OnceCell<VsockStream>,
@@ -93,7 +93,7 @@ pub(crate) struct VolumeLease {
 
 /// Mounts a volume in the virtual machine that already has it, or else in a new one. Creates the volume if necessary.
 ///
-/// This node may take a distributed volume over, so the caller must know that no other node uses it.
+/// This may take a distributed volume away from another node, so the caller must know that no other node uses it.
 pub(crate) async fn lease_volume(
     cx: &mut TaskContext,
     volume: &Name,
@@ -273,8 +273,8 @@ impl Member {
         check_event(event)
     }
 
-    /// Ends the member with an error. This kills nothing, so the member must have no processes, or its machine must be
-    /// ending.
+    /// Marks the member as ended with an error. This kills no process, so call it only if the member has no processes
+    /// or its machine is ending.
     pub(super) fn fail(&self, why: &str) {
         self.failure.get_or_init(|| why.into());
         self.phase.set(MemberPhase::Ended);

@@ -390,7 +390,7 @@ impl LinuxProcess {
 }
 
 impl LinuxState {
-    /// Sends the stop signal, if there is a process that takes one.
+    /// Sends the stop signal if the container's process is running. Returns whether it is running.
     pub(super) fn maybe_stop(
         &mut self,
         now: Instant,
@@ -583,7 +583,8 @@ impl ContainerTable {
 
             let (state, why) = match result {
                 Ok(None) => continue,
-                // The container keeps its state, so that its restart policy applies at the next boot.
+                // The node is shutting down. Leave the container's state as it is, so that its restart policy applies
+                // at the next boot.
                 _ if cx.get::<Guests>().is_shutting_down()
                     && container.state != State::Stopping =>
                 {
@@ -745,8 +746,8 @@ impl Container {
         process.watchdog.step(now, process.is_frozen);
         process.renew_broken_watch(now, &init);
 
-        // The init is not trusted, so its figures only divide among the containers what the node has measured for the
-        // machine.
+        // Charge the container with what the node has measured for the machine. The init is not trusted, so its figures
+        // serve only to divide that total among the containers of a shared machine.
         let usage = init.usage.get();
         let mut elapsed_ns = usage.unclaimed_ns;
         if usage.is_shared {

@@ -49,8 +49,8 @@ pub(crate) struct LayerReplicator {
     complete: BTreeSet<Digest>,
 }
 
-/// Starts a round of copying and deleting layers if one is due. `has_linux_service` is needed because a service keeps
-/// using its image even when the configuration no longer lists that image by name.
+/// Starts a round of copying and deleting layers if one is due. `has_linux_service` says whether any service runs a
+/// Linux image. Such a service needs the layers even if the configuration no longer lists its image by name.
 pub(crate) fn reconcile(cx: &mut KernelContext, has_linux_service: bool) {
     let now = cx.now();
     let replicator = &mut cx.get_mut::<Containers>().replicator;
@@ -66,7 +66,7 @@ pub(crate) fn reconcile(cx: &mut KernelContext, has_linux_service: bool) {
     }
     replicator.due = now + ROUND_INTERVAL;
     let has_failed = replicator.warning.is_some();
-    // Until the pool is mounted, every layer seems to be missing.
+    // Wait until the storage pool is mounted, because until then every layer seems to be missing.
     if !is_storage_ready(cx) {
         return;
     }

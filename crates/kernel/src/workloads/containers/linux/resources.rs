@@ -25,8 +25,8 @@ impl ContainerSettings {
         with_overhead(self.reservation_bytes())
     }
 
-    /// Sets `--memory-reservation` to its default if it is unset. The option marks a service as a Linux service, so its
-    /// requirements stay the same when its image loses its name and drops out of the configuration.
+    /// Sets `--memory-reservation` to its default if it is unset. Only Linux services have this option, so the service
+    /// is still recognised as one after its image's name has been removed from the configuration.
     pub(crate) fn pin_reservation(&mut self) {
         let reservation = &mut self.spec.resources.memory_reservation_bytes;
         reservation.get_or_insert(RESERVATION_BYTES_MIN as u64);
@@ -36,7 +36,8 @@ impl ContainerSettings {
         let resources = &self.spec.resources;
         let memory_reservation_bytes = self.reservation_bytes() as u64;
         let memory_limit_bytes = match resources.memory_bytes {
-            // A user with a quota gets no more than they are charged for.
+            // Without `--memory`, a user with a quota is limited to the reservation, which is what the quota is
+            // charged.
             None => volumes::user_of(cx, self).map(|_| memory_reservation_bytes),
             limit => limit,
         };

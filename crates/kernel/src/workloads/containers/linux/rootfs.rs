@@ -1,4 +1,8 @@
-//! The root disk and the mounts of a container, for a start or for a copy.
+//! Prepares a Linux container's root disk and mounts for a start or a copy.
+//!
+//! A *root disk* is a container's writable clone of its unpacked image. A container that a Docker client has created is
+//! *retained*: it keeps its root disk when it exits. Any other container gets a new root disk at each start. The *init*
+//! is the first process in the container's virtual machine, and mounts the disks.
 
 use super::image::{LinuxImage, snapshot_of};
 use super::layers;
@@ -19,7 +23,7 @@ use rayos_oci::MountSpec;
 use rayos_oci::archive::{ROOT_DAMAGED, RootSpec};
 use rayos_volumes::VolumeOwner;
 
-/// Returns Docker's ID of the container, if it is a Docker container, which keeps its root disk when it exits.
+/// Returns the Docker container ID of a retained container, or `None` for any other container.
 fn retained_id(cx: &KernelContext, settings: &ContainerSettings) -> Option<String> {
     if !settings.is_retained {
         return None;
@@ -64,8 +68,8 @@ pub(crate) fn own_bytes(cx: &KernelContext, id: &str, name: &str, image: &Digest
     bytes
 }
 
-/// Returns a warning for the container's log if files that were copied into it before its first start were too large to
-/// be kept for a failover.
+/// Returns a warning for the container's log if the files that `docker cp` put into it before its first start were too
+/// large to store in the configuration. They would then be missing after a failover.
 pub(super) fn warning(cx: &KernelContext, settings: &ContainerSettings) -> Option<&'static [u8]> {
     let archives = InitialFiles::archives(cx.config.current(), &retained_id(cx, settings)?);
     let line: &[u8] = b"rayos: files that were copied before the first start are too large to survive a failover; put them in a volume\n";

@@ -1,6 +1,6 @@
 //! Takes the program out of a WebAssembly image that is built `FROM scratch`.
 //!
-//! Only the program is stored, so an image that has more is refused.
+//! Only the program is stored, so an image with other files, arguments, `ENV` or `VOLUME` is refused.
 
 use super::tar::{TarItem, TarReader};
 use crate::subsystem::{Failure, TaskContext};
@@ -56,7 +56,7 @@ pub(crate) fn program_layer<'a>(
     }
 }
 
-/// Extracts the program from a layer, and returns it after its digest. The layer is a tar file or the program itself.
+/// Extracts the program from a layer, which is a tar file or the program itself. Returns the digest and the program.
 pub(crate) async fn extract_program(
     cx: &mut TaskContext,
     layer: Vec<u8>,

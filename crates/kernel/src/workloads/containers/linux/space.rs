@@ -1,6 +1,8 @@
 //! Tells the init how large its volumes are, and what their pools can take.
 //!
-//! Linux copes with a full file system, but not with a disk that refuses writes.
+//! The *init* is the first process of a container's virtual machine. Volumes are thinly provisioned, so their storage
+//! pools can run out of space first. Linux copes with a full file system, but not with a disk that refuses writes, so
+//! the init needs these figures to make the file system run full first.
 
 use super::{Init, next_event};
 use crate::storage::{Storage, volume_client};

@@ -18,7 +18,7 @@ use rayos_vmm::devices::vsock::VsockStream;
 /// The most `exec` commands in one container, including those whose client has detached.
 const EXECS_MAX: usize = 32;
 
-/// What the init has been told about the standard streams of a process.
+/// What the init, the first process of the virtual machine, has been told about the standard streams of a process.
 #[derive(Default)]
 pub(super) struct FlowControl {
     unconfirmed_bytes: usize,
@@ -61,7 +61,8 @@ impl FlowControl {
         clients: &mut AttachedClients,
         closes_input: bool,
     ) {
-        // The stream is full only if the virtual machine is paused, or if its init confirms input that it has not read.
+        // Send nothing while the stream is full. That happens only if the virtual machine is paused, or if its init
+        // confirms input that it has not read.
         if !stream.has_room() {
             return;
         }

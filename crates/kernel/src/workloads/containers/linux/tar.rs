@@ -87,7 +87,8 @@ impl TarReader {
         }
     }
 
-    /// Whether the archive is compressed. If it is, `read` can take too long for the kernel's control loop.
+    /// Whether the archive is compressed. If it is, run `read` in a job, because it can take too long for the kernel's
+    /// control loop.
     pub(super) fn is_compressed(&self) -> bool {
         self.gzip.is_some()
     }

@@ -6,7 +6,7 @@
 //! can read the project's secrets and files anyway. Only a user without limits can change a service that has no
 //! project.
 //!
-//! The owner of a service does not count, because that is only the last user who enlarged it.
+//! Sharing does not depend on who owns a service, because the owner is only the last user who enlarged the service.
 
 use crate::workloads::containers::ContainerSettings;
 use alloc::format;

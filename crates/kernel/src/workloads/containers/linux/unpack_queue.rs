@@ -1,8 +1,9 @@
 //! Decides which images a node unpacks at the same time.
 //!
-//! Unpacking an image can take minutes, and needs a virtual machine. To keep one user from holding up the others, each
-//! `UnpackShare` normally has one place in the queue: a user has one share for pulls, and one for the container starts
-//! of each project. The tasks in the queue run in parallel, and wait for each other only if memory is short.
+//! Unpacking an image can take minutes, and needs a virtual machine. To keep one user from holding up the others, the
+//! work is grouped into *shares* (`UnpackShare`): a user's pulls are one share, and the user's container starts are one
+//! share for each project. A share normally has one task in the queue at a time. The tasks in the queue run in
+//! parallel, and wait for each other only if memory is short.
 
 use super::INIT_MEMORY_BYTES;
 use crate::subsystem::TaskContext;

@@ -129,7 +129,8 @@ impl Drop for Attachment {
 }
 
 impl ClientQueues {
-    /// Whether the client has at least `bytes` of unread output. While the heap is short, any unread output is enough.
+    /// Whether the client has at least `bytes` of unread output. While the heap is nearly full, this is true for any
+    /// unread output.
     fn lags_by(&self, bytes: usize) -> bool {
         self.queued_bytes >= bytes || (self.queued_bytes > 0 && !is_spare(HOLD_BYTES))
     }

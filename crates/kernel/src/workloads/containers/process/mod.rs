@@ -196,7 +196,8 @@ impl Container {
         })
     }
 
-    /// Moves input and output between a WebAssembly program and its attached clients, unless the program is on a core.
+    /// Moves input and output between a WebAssembly program and its attached clients. Does nothing while a worker core
+    /// is running the program.
     pub(super) fn exchange_stdio(&mut self, now: Instant) {
         if self.state != State::Running || self.linux.has_process() {
             return;

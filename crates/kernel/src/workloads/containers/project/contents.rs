@@ -57,7 +57,7 @@ pub(crate) struct ProjectVolume {
     /// Whether a service of the project mounts the volume.
     pub is_mounted: bool,
     pub is_stored: bool,
-    /// Whether the volume's `VolumeResource` names the project.
+    /// Whether the volume has a `VolumeResource` whose `project` is this project.
     pub is_recorded: bool,
     /// Whether the volume may be deleted with the project. That excludes external volumes, and volumes that are tied to
     /// the project only by their name.
@@ -106,7 +106,7 @@ impl ProjectCatalog {
         }
     }
 
-    /// Returns the projects that a service or the resource of a volume names.
+    /// Returns the projects that any service or `VolumeResource` belongs to.
     pub(crate) fn projects(&self) -> Vec<ProjectName> {
         let mut names = SortedSet::new();
         for service in &self.services {

@@ -1,6 +1,7 @@
 //! How services and users relate to projects.
 //!
-//! `rayos_service::project` explains projects and the *full names* of what is in them.
+//! A *project* is a Compose project. The *full name* of one of its services, volumes or secrets begins with the
+//! project's name, such as `shop-db` for `db`. See `rayos_service::project`.
 
 pub(super) mod contents;
 

@@ -59,7 +59,8 @@ pub(crate) struct ServiceResource {
     pub retry: Option<u32>,
     /// If some or all replicas are stopped, the number of replicas that `project start` restores.
     pub stopped: Option<usize>,
-    /// The result of `replica_numbers`, if it differs from 1, 2, 3 and so on.
+    /// The numbers by which Docker's clients know the replicas, if they are not 1, 2, 3 and so on. See
+    /// `replica_numbers`.
     numbers: Option<Vec<usize>>,
     /// Set if the service is retained: it stands for one Docker container, which stays on its node after it exits.
     pub container: Option<ContainerRecord>,
@@ -250,7 +251,8 @@ impl ServiceResource {
 
     pub(crate) fn new(service: &Service) -> Result<Self, Failure> {
         let template = &service.template;
-        // Commands add mounts and ports to a validated definition, and an invalid value might not be read back.
+        // Validate again, because commands add mounts and ports after the first validation, and an invalid value might
+        // be unreadable once it is stored.
         template.spec.validate()?;
 
         let mut resource = Self::with_spec(ServiceSpec::clone(&template.spec), service.replicas);
@@ -326,7 +328,8 @@ impl ServiceResource {
             };
         };
         let image = match binding {
-            // Node 0 has no resources of its own, so an image that only this node has under that name is ignored.
+            // A scheduled service must not use an image that only this node has. So look the name up as node 0, which
+            // sees only the cluster's resources.
             Binding::Cluster => resolve_reference(&config.for_node(0), reference)?,
             Binding::Node => resolve_reference(config, reference)?,
         };
@@ -407,7 +410,7 @@ fn check_has_no_placement(spec: &ServiceSpec) -> Result<(), Failure> {
     )))
 }
 
-/// Fails if one of the options is for containers.
+/// Fails if a service of virtual machines is given an option other than those for placement.
 fn check_machine_options<'a>(mut options: impl Iterator<Item = &'a str>) -> Result<(), Failure> {
     match options.find(|it| !is_placement_option(it)) {
         Some(option) => Err(Failure::malformed(format_args!(
@@ -590,10 +593,10 @@ impl ServiceDefinition {
     }
 
     /// Applies the image's default memory limit, and keeps a Linux service with volumes from running beside its
-    /// replacement. For a new version of a service, get `image` from `image_defaults::read`. For a stored version it
+    /// replacement. For a new version of a service, get `image` from `images::defaults::read`. For a stored version it
     /// may be `None`, because the stored options include the defaults.
     pub(crate) fn adopt_defaults_of(&mut self, image: Option<&ImageResource>) {
-        // An image that has lost its name is no longer listed. Keep `is_linux` then, or the service's template would
+        // `image` is `None` if the image's name has been removed. Keep `is_linux` then, or the service's template would
         // change.
         self.is_linux = image.map_or(self.is_linux, |it| it.is_linux);
         if self.needs.binding == Binding::Node {
@@ -666,8 +669,8 @@ fn requirements_of(binding: Binding, settings: &ContainerSettings, is_linux: boo
         limits.memory_bytes.unwrap_or(0)
     };
     let resources = Resources {
-        // A share of a whole core or more is only a limit and reserves nothing, so that a Compose file that was written
-        // for a larger machine still runs.
+        // A `--cpu` of a whole core or more is only a limit and reserves nothing, so that a Compose file that was
+        // written for a larger machine still runs.
         cpu_percent: limits.cpu_percent().filter(|it| *it < 100).unwrap_or(0),
         memory_bytes,
         containers: 1,
@@ -676,7 +679,7 @@ fn requirements_of(binding: Binding, settings: &ContainerSettings, is_linux: boo
         disk_bytes: 0,
     };
 
-    // In a pod, a replica and its replacement would listen on the same ports.
+    // In a pod, a replica must end before its replacement starts, because both would listen on the same ports.
     let is_in_scheduled_pod = binding == Binding::Cluster && placement.pod.is_some();
     let group = placement.group.as_ref().unwrap_or(&settings.name);
     Requirements {

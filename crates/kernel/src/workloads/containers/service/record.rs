@@ -39,7 +39,7 @@ pub(crate) struct ContainerRecord {
     pub name: String,
     pub created_unix_ns: u64,
     pub labels: Labels,
-    /// What the client has asked for, as far as the container's specification does not keep it.
+    /// The settings that the client has asked for and that the `ServiceSpec` does not store.
     pub requested: RequestedSettings,
     /// Whether the cluster deletes the service when its container has ended.
     pub auto_remove: bool,
@@ -111,8 +111,8 @@ pub(crate) fn service_name(project: Option<&ProjectName>, container: &str) -> Op
     short.and_then(qualify).or_else(|| qualify(container))
 }
 
-/// Returns the service of the container that Docker calls `name`. Returns `None` if a service has that name, so that no
-/// container can hide a service.
+/// Returns the name of the service whose container Docker calls `name`. Returns `None` if `name` is itself the name of
+/// a service, so that no container can hide a service.
 pub(crate) fn service_of_container(config: &Configuration, name: &str) -> Option<String> {
     let is_service = |binding| DecodedService::get(config, binding, name).is_some();
     if is_service(Binding::Cluster) || is_service(Binding::Node) {

@@ -55,7 +55,7 @@ pub struct ContainerSettings {
     pub mesh_port: Option<u16>,
     /// The port of the node through which load balancers and peers reach a replica.
     pub proxy_port: Option<u16>,
-    /// Whether the volumes follow a service from node to node.
+    /// Whether the volumes are distributed over the cluster, so that the service can use them on any node.
     pub has_distributed_volumes: bool,
     /// Whether the container keeps its output and its root disk when it exits, as a Docker container does. No option
     /// sets this: it is true if the service has a `ContainerRecord`.
@@ -181,8 +181,9 @@ impl ContainerSettings {
         Ok(())
     }
 
-    /// Marks a mount as `noimport` if `author` may not read the directory from which its volume would be filled. A
-    /// volume that the `previous` settings imported stays allowed.
+    /// A new volume can get its initial files from the directory of the same name on the node's FAT partition. This
+    /// turns that off (`noimport`) for each directory that `author` may not read, unless the `previous` settings
+    /// already allowed it.
     pub(crate) fn restrict_imports(&mut self, author: FileOwner, previous: Option<&Self>) {
         let imported = previous
             .into_iter()
@@ -194,8 +195,8 @@ impl ContainerSettings {
         }
     }
 
-    /// Chooses the memory limit for a program that initially needs `min_bytes`. `suggested` raises the default, up to
-    /// half of what is free.
+    /// Chooses the memory limit for a program that initially needs `min_bytes`. Without `--memory`, the default limit
+    /// is raised to `suggested`, but to no more than half of `free`.
     pub fn memory_limit(
         &self,
         min_bytes: usize,

@@ -1,4 +1,4 @@
-//! The anonymous volumes of the shell's services, from an image's `VOLUME`.
+//! Anonymous volumes (`VOLUME`) for services that RayOS's own commands deploy.
 //!
 //! An anonymous volume is a path that needs storage, but names no volume. When a service is deployed, each such path
 //! becomes an ordinary mount of a directory in one volume of that service. Only the services of a project get this

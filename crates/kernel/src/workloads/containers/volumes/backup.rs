@@ -20,8 +20,8 @@ use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource, ResourceKey};
 use rayos_service::project::{ProjectName, VOLUME_BYTES_MAX};
 
-/// Maps the storage name of each container volume to the group that it belongs to: its project, or else its pod or its
-/// service.
+/// Maps each container volume's name in storage, such as `fs.data`, to the group that it belongs to: its project, or
+/// else its pod or its service.
 pub(crate) fn volume_groups(cx: &KernelContext) -> SortedMap<String, String> {
     let catalog = ProjectCatalog::current(cx);
     let mut groups = SortedMap::new();
@@ -101,7 +101,7 @@ impl ProjectParts {
         }
 
         for ConfiguredService { key, settings } in &contents.services {
-            // Skip the services that are bound to other nodes. Each node restores its own, with their local volumes.
+            // Skip the services that belong to another node. Each node restores its own, with their local volumes.
             if key.node.is_some_and(|it| it != config.node()) {
                 continue;
             }

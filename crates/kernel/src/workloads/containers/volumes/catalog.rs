@@ -84,8 +84,9 @@ impl VolumeResource {
         self.labels.contains_key(ANONYMOUS_LABEL)
     }
 
-    /// Returns the key for a new volume, such as `shop-data` for `shop_data`, or `None` if the name is
-    /// invalid. If the resource has a project, a limited user always gets a key within that project.
+    /// Returns the key for a new volume, such as `shop-data` for `shop_data`, or `None` if the name is invalid. If the
+    /// resource has a project and the user is limited to certain projects (`is_limited`), the key always has the
+    /// project's prefix.
     pub(crate) fn new_key(&self, is_limited: bool) -> Option<Name> {
         let name = self.name.as_str();
         if !is_docker_name(name) {

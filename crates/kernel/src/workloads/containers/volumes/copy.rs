@@ -1,6 +1,7 @@
 //! Copies files between a volume and the exchange partition.
 //!
-//! Programs may change the volume meanwhile, so every step resolves its path again.
+//! The *exchange partition* is the node's FAT partition, whose files `ls` shows. Programs may change the volume during
+//! a copy, so every step resolves its path again.
 
 use super::{OpenVolume, SharedVolume};
 use crate::storage::Storage;
@@ -223,7 +224,7 @@ impl TreeAccess {
         path: &str,
         target: &str,
     ) -> Result<(), Failure> {
-        // FAT ignores case, so two files of the volume can have the same name there.
+        // Refuse to overwrite a file. FAT ignores case, so two files of the volume can have the same name there.
         if access_file(cx, target, FileAction::List, Vec::new())
             .await?
             .is_some()

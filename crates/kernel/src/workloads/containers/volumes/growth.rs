@@ -21,8 +21,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The headroom of a volume that counts against a user's quota is at most 1/8 of the pool's free space, because the
 /// quota must hold several volumes.
 const CHARGED_ROOM_DIVISOR: u64 = 8;
-/// The headroom that a volume gets if it counts against a user's quota and has less data than this. It grows when half
-/// is used, so the other half must last a fast writer until the use is reported and the volume has grown.
+/// The headroom of a charged volume that has less data than this. The volume grows when half of its headroom is used,
+/// so the other half must last a fast writer until the use is reported and the volume has grown.
 const CHARGED_HEADROOM_BYTES: u64 = 4 << 30;
 /// A local volume is this many times as large as its pool. It is sparse, so that costs nothing, and it can still fill a
 /// larger pool to which it is restored.

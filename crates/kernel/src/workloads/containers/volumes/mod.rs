@@ -123,16 +123,16 @@ impl VolumeHandle {
         };
         let version = *self.last_version.get_or_insert(tree.version());
         let is_synced = tree.sync(version).is_ok();
-        // The last user also waits until freed blocks are discarded, so that the next command finds the volume
-        // unmounted.
+        // If this is the last handle, also wait until freed blocks are discarded, so that the next command finds the
+        // volume unmounted.
         let has_other_users = Rc::strong_count(&self.volume) > 2;
         is_synced && (has_other_users || volume.is_saved())
     }
 }
 
 impl super::Containers {
-    /// Returns the directories of the exchange partition from which volumes get their initial files, for this node's
-    /// containers and for all services.
+    /// Returns the directories of the exchange partition (the node's FAT partition) from which new volumes get their
+    /// initial files, for this node's containers and for all services.
     pub fn volume_directories(cx: &KernelContext) -> SortedSet<String> {
         let services = Vec::from_iter(all_services(cx.config.current()));
         let containers = cx.get::<Self>().table.all.iter().map(|it| &it.settings);

@@ -1,4 +1,8 @@
 //! Finds or creates a container's volume, and mounts it.
+//!
+//! A volume is either *local*, in this node's storage *pool*, or *distributed* over the cluster. One node at a time
+//! uses a distributed volume, and another node can *take it over*. A new volume of a WebAssembly container can be
+//! *populated* with a copy of the folder of the same name on the *exchange partition*, the node's FAT partition.
 
 use super::copy::TreeAccess;
 use super::growth::{GrowthRequest, LINUX_BYTES_MIN};
@@ -24,10 +28,10 @@ use rayos_wasi::volume::{FileVolume, VolumeMount};
 /// The prefix of the storage name of a WebAssembly container's volume. It keeps `--volume` from naming other block
 /// volumes, such as the disks of virtual machines.
 pub(super) const PREFIX: &str = "fs.";
-/// The prefix of the storage name of a Linux container's volume, which has another file system.
+/// The prefix of the storage name of a Linux container's volume. It differs from `PREFIX` because the volume is ext4.
 pub(super) const LINUX_PREFIX: &str = "ext4.";
-/// Folders of the exchange partition that never fill a new volume of the same name, even for an administrator, because
-/// operators can read any volume.
+/// A new volume can be populated from the folder of the same name on the exchange partition. These folders are never
+/// copied, even for an administrator, because any operator could then read them in the volume.
 const SYSTEM_FOLDERS: [&str; 4] = ["tls", "images", "efi", "backups"];
 /// The timeout of a mount or a copy. It is long enough to copy a full exchange partition from a slow USB stick.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
@@ -95,13 +99,14 @@ pub(super) fn start(
         let is_populated = files.is_populated();
         access.volume()?.borrow_mut().files = Some(files);
 
-        // Skip the commit below, because commands must be able to read from a pool that is read-only.
+        // A command that opens an existing local volume skips the commit below, so that it can read from a read-only
+        // pool.
         if is_populated && matches!(location, VolumeLocation::Any) && !found.id.is_distributed() {
             return Ok(());
         }
 
-        // A node that had the volume before may have left a frame of the log on a minority of the replicas. This commit
-        // overwrites that frame before the blocks that it refers to are reused.
+        // A node that used the volume before may have written a record of the file system's log to only a minority of
+        // the volume's replicas. This commit overwrites that record before the blocks that it refers to are reused.
         commit(&mut cx, &access).await?;
         if is_populated {
             return Ok(());
@@ -118,8 +123,8 @@ pub(super) fn start(
     })
 }
 
-/// Whether a new volume is filled from the directory of the same name on the exchange partition. That needs a mount
-/// without `noimport`, whose author was therefore allowed to read the directory.
+/// Whether a new volume is populated from the folder of the same name on the exchange partition. Some mount of the
+/// volume must lack the option `noimport`, which is set automatically if the user may not read the folder.
 fn starts_with_directory(cx: &KernelContext, name: &str) -> bool {
     let is_system = SYSTEM_FOLDERS
         .iter()

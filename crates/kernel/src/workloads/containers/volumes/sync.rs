@@ -52,8 +52,8 @@ async fn wait_for_sync(
 }
 
 impl OpenVolume {
-    /// Returns whether the file tree is durable up to `version`. If `version` is `None`, it is set to the tree's
-    /// current version as soon as no program has the tree.
+    /// Returns whether the volume's changes are durable up to `version`. If `version` is `None`, it is set to the
+    /// current version as soon as no program on a worker core is using the volume's file tree.
     fn poll_sync(&mut self, version: &mut Option<u64>) -> Result<bool, Failure> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone().into());
