@@ -31,7 +31,7 @@ pub(super) struct Upload<'a> {
     container: &'a ContainerView,
     spec: ExtractSpec,
     copy: RemoteCopy,
-    /// The beginning of the archive, for `InitialFiles`.
+    /// The beginning of the archive, kept so that `finish` can store a small archive in the configuration.
     start: Vec<u8>,
 }
 
@@ -157,7 +157,8 @@ impl<'a> Upload<'a> {
             .await;
     }
 
-    /// Waits until the archive is extracted. If the container has never started, the archive is also stored.
+    /// Waits until the archive is extracted. If the container has never started, a small archive is also stored in the
+    /// configuration as `InitialFiles`, because the container may yet start on another node.
     pub(super) async fn finish(
         self,
         cx: &mut TaskContext,

@@ -3,6 +3,8 @@
 //! Before a handler runs, the kernel has authorised and audited the shell command that `command_for` gives for its
 //! route. The handler must still check the projects: it shows only what `scope` sees, and changes only what `authorize`
 //! allows. `ConfigChange::commit` itself checks the final settings of the services that a user with limits changes.
+//!
+//! A caller's *scope* is the set of projects that the caller may see. A *user with limits* has only some projects.
 
 use crate::security::users::Scope;
 use crate::subsystem::{ConfigChange, TaskContext};

@@ -31,7 +31,8 @@ impl Connection {
         while let Some(parsed) = self.next_request(cx).await {
             self.wait_for_turn(cx).await;
             let scope = cx.with(|cx, _| {
-                // Check first that the user still exists, because the scope of a deleted user would have no limits.
+                // Check first that the user still exists, because `Scope::of` would let a deleted user see all
+                // projects.
                 let is_valid = Authenticator::new(cx).is_valid(&self.caller);
                 is_valid.then(|| Scope::of(cx, self.caller.subject))
             });

@@ -168,7 +168,8 @@ impl NewContainer {
         let mut settings = ContainerSettings::new(&image.name);
         settings.digest = image.digest;
         settings.spec = config.spec;
-        // The cluster looks like one Docker host, and that host has not stopped when one of its nodes fails.
+        // By default, restart a Compose service when its node fails. To the client the cluster is one Docker host,
+        // which is still up, so the service should still run.
         if lacks_restart_policy(body) && !record.auto_remove {
             settings.spec.lifecycle.restart = RestartPolicy::OnNodeFailure;
         }
@@ -205,7 +206,8 @@ impl NewContainer {
 
         let result = lifecycle::create(cx, change, &self.record, &self.settings, &mut edit).await;
 
-        // Return an error of `complete` first, because only the original has the HTTP status that the client expects.
+        // Return an error of `complete` first. `result` has only a copy of it, without the HTTP status that the client
+        // expects.
         self.warnings.extend(completed?);
         result?;
         Ok(())

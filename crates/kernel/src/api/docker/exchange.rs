@@ -264,7 +264,8 @@ impl Exchange {
 
     fn send_head(&mut self, status: StatusCode, length: Option<u64>) -> OutgoingFraming {
         let mut head = format!("{}{}", status.line(), self.headers).into_bytes();
-        // Hide the unread body from `end_head`, which would close the connection for it. `finish` reads the rest.
+        // Hide the unread request body from `end_head`, which would otherwise decide to close the connection. `finish`
+        // reads the rest of the body.
         let body = core::mem::take(&mut self.request.http.body);
         let framing = self.request.http.end_head(status.code(), length, &mut head);
         self.request.http.body = body;

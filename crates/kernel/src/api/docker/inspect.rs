@@ -130,7 +130,7 @@ fn describe(
     }
 
     mounts::inspect(cx.config.current(), view, &mut answer);
-    // Ansible expects these keys exactly as the image spells them.
+    // Add the image's ports and volumes exactly as the image spells them, because Ansible expects that.
     for name in ["ExposedPorts", "Volumes"] {
         for (key, _) in image[name].as_object().into_iter().flatten() {
             answer["Config"][name][key] = json!({});

@@ -221,7 +221,8 @@ impl Subsystem for Docker {
         needs_tick.then(|| cx.now())
     }
 
-    /// Only TLS clients keep this subsystem busy. For SSH clients it only cleans up, which can wait for the next round.
+    /// Only TLS clients keep this subsystem busy. For SSH clients it only cleans up, which can wait until the control
+    /// loop next runs.
     fn is_idle(&self, _: &KernelContext) -> bool {
         !self.port.has_clients()
     }

@@ -36,7 +36,7 @@ use rayos_service::mounts::{Mounts, VolumeMount};
 use rayos_service::project::{ProjectName, is_directory_volume};
 use serde_json::{Value, json};
 
-/// The project whose directory has the bind mounts of the containers that belong to no project.
+/// Containers that belong to no project keep the sources of their bind mounts in this project's directory.
 const DEFAULT_PROJECT: &str = "default";
 const BLANK_DIRECTORIES_MAX: usize = 64;
 
@@ -50,7 +50,8 @@ pub(super) struct MountPlan {
     new_volumes: Vec<VolumeEntry>,
 }
 
-/// Returns the project of the volumes that a create request names, which a container without a project label joins.
+/// Returns the project of the volumes that a create request names. A container without a project label joins that
+/// project.
 pub(super) async fn project_of(
     cx: &mut TaskContext,
     caller: &ApiCaller,
@@ -67,8 +68,8 @@ pub(super) async fn project_of(
     Ok(sources.find_map(|source| {
         let volume = table.find(source)?;
         let project = ProjectName::parse(volume.resource.project.as_deref()?)?;
-        // Ignore a volume whose name does not show its project. By creating one such as `pgdata`, a user with limits
-        // could otherwise draw the containers of others into that user's project.
+        // Ignore a volume whose name does not show its project. A user who is limited to one project could otherwise
+        // create a volume such as `pgdata`, and so draw the containers of others into that project.
         let is_id = source.len() == 2 * size_of::<Digest>() && volume.resource.is_anonymous();
         let names_project = project.is_prefix_of(source) || source == volume.key.as_str();
         let may_be_bait = project.owns(&volume.key) && !names_project && !is_id;
@@ -113,7 +114,7 @@ pub(super) async fn plan(
     }
 
     let mut targets = Vec::from_iter(requests.targets().cloned());
-    // Later containers override earlier ones.
+    // If several containers of `--volumes-from` mount the same path, the last one wins, so go through them in reverse.
     for from in requests.volumes_from.iter().rev() {
         let other = caller.find_container(cx, &from.container).await?;
         plan.check_project(&other.name, other.project.as_deref())?;
@@ -267,8 +268,8 @@ impl MountPlan {
         }
     }
 
-    /// Replaces the new anonymous volumes by directories of `volume`. A job has no container whose anonymous volumes
-    /// its next version could inherit, so they need a name that stays the same.
+    /// Replaces the new anonymous volumes by directories of `volume`, whose name stays the same. This is for cron jobs,
+    /// which have no lasting container from which an updated job could inherit anonymous volumes.
     pub(super) fn keep_anonymous_in(&mut self, volume: &Name, settings: &mut ContainerSettings) {
         let anonymous = self
             .new_volumes
@@ -284,7 +285,7 @@ impl MountPlan {
         }
     }
 
-    /// Adds the resources of the new volumes. Call this within the configuration change that creates the container.
+    /// Adds the new volumes to the configuration. Call this within the configuration change that creates the container.
     pub(super) fn create_volumes(&self, config: &mut Configuration) -> Result<(), Failure> {
         self.new_volumes
             .iter()
@@ -339,7 +340,7 @@ impl MountPlan {
         file.map_err(|why| PathError::Failed(why.text))
     }
 
-    /// Whether it is certain that the project's directory has nothing but directories.
+    /// Whether it is certain that the project's directory contains no files, only directories.
     async fn is_directory_blank(&self, cx: &mut TaskContext) -> bool {
         let mut pending = Vec::from([String::new()]);
         for _ in 0..BLANK_DIRECTORIES_MAX {

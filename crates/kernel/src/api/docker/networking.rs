@@ -61,8 +61,9 @@ pub(super) fn find_network<'a>(
     }
 }
 
-/// Returns the project of the first network in a create request that belongs to one. Unless the caller has limits, a
-/// network counts only if it is named after its project, because one such as `proxy` serves many projects.
+/// Returns the project of the first network in a create request that belongs to one. A network such as `proxy` serves
+/// many projects, so a network counts only if it is named after its project, or if the caller is limited to certain
+/// projects.
 pub(super) fn project_of(config: &Configuration, scope: &Scope, body: &Value) -> Option<String> {
     let all = networks::list(config);
     let request = NetworkingRequest::parse(body).ok()?;
@@ -246,7 +247,8 @@ fn publish(
     Ok(())
 }
 
-/// Before a start, chooses again the ports that the client has left open and that others have taken meanwhile.
+/// Before a start, replaces each automatically chosen host port that another container has taken while this one was
+/// stopped.
 pub(super) async fn reassign_ports(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -362,7 +364,7 @@ pub(super) fn disconnect(
     Ok(())
 }
 
-/// Whether the container has its addresses and ports.
+/// Whether the container is alive, and therefore occupies its addresses and ports.
 pub(super) const fn is_attached(view: &ContainerView) -> bool {
     view.status.state.is_alive()
 }

@@ -79,7 +79,7 @@ struct Snapshot {
     config: Configuration,
     all: SortedMap<String, NetworkView>,
     containers: Vec<ContainerView>,
-    /// The keys of the networks that containers and jobs have joined, whether they run or not.
+    /// The networks that containers and cron jobs have joined, whether they run or not, by their keys in `all`.
     used: SortedSet<String>,
 }
 
@@ -236,7 +236,8 @@ pub(super) async fn create(
 
 /// Checks that the caller may give a new network of `project` this name, and returns the project's normalised name.
 fn check_project(scope: &Scope, project: &str, network: &str) -> Result<String, ApiError> {
-    // Compose would put the containers of the project `blog` into a network `blog_default`, whoever has created it.
+    // Refuse a name that looks like another project's network. Compose would put the containers of the project `blog`
+    // into a network `blog_default`, whoever has created it.
     let may_be_foreign = network.contains('_') && !network.starts_with(&format!("{project}_"));
     if scope.is_limited() && may_be_foreign {
         return Err(ApiError::forbidden(format!(
@@ -274,8 +275,9 @@ async fn delete(
         )));
     }
 
-    // Only the networks that a job has joined explicitly count. Its project's own networks work without a resource, and
-    // `docker compose down` must be able to remove them.
+    // Refuse if a cron job has joined the network explicitly. A job that merely uses its project's own networks does
+    // not count: those work without an entry in the configuration, and `docker compose down` must be able to remove
+    // them.
     let has_job = cx.with(|kernel, _| {
         let mut joined = inventory::jobs(kernel)
             .iter()

@@ -93,7 +93,7 @@ impl Relay {
                 input = keys.filter(&input);
             }
             self.stream.push(&ContainerFrame::Data(input));
-            // Wake the server, so that it tells the client that there is room for more input.
+            // Wake the SSH or TLS server, so that it tells the client that there is room for more input.
             cx.wake_all();
         }
     }

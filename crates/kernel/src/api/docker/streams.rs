@@ -146,8 +146,9 @@ async fn send_log(
     let Some((_, failure)) = client.failures().find(|(node, _)| view.node == Some(*node)) else {
         return;
     };
-    // Send only a notice in these cases. Compose follows the container's next start by itself, but an error would end
-    // the logs of all its containers.
+    // If the client follows the log, or the container's node has failed, send a notice instead of an error. An error
+    // would make Compose end the logs of all its containers; after a notice, it resumes this log when the container
+    // starts again.
     if follows || cx.with(|cx, _| inventory::is_on_failed_node(cx, view)) {
         exchange.write_now(&encoder.encode_notice(&failure.text));
     } else {
@@ -283,11 +284,13 @@ async fn kill(cx: &mut TaskContext, exchange: &Exchange, name: &str) -> ApiResul
         return Err(wrong_state(&view));
     }
     let has_sibling = cx.with(|kernel, _| inventory::has_sibling(kernel, &view));
-    // Only a Docker container (a retained service) can be killed by the stop below. Others need the signal itself.
+    // Send the signal, unless it is `SIGKILL` for a container that the Docker API has created. `lifecycle::stop` below
+    // kills such a container, but would stop any other gracefully.
     if signal != SIGKILL || view.kind != ContainerKind::Retained {
         call(cx, &view, ProcessRequest::Signal(signal)).await?;
     }
-    // A killed replica of a service with several replicas is not stopped, but starts again as after a crash.
+    // After `SIGKILL`, stop the container so that it stays down. The exception is one of several replicas of a service,
+    // which starts again as after a crash.
     if signal != SIGKILL || has_sibling {
         return Ok(());
     }
@@ -297,7 +300,7 @@ async fn kill(cx: &mut TaskContext, exchange: &Exchange, name: &str) -> ApiResul
     }
 }
 
-/// Pauses or resumes a container, and waits until this node's inventory shows that.
+/// Pauses or resumes a container, and waits until this node's list of containers shows the new state.
 async fn change_state(
     cx: &mut TaskContext,
     exchange: &Exchange,

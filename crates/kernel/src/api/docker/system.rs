@@ -63,7 +63,8 @@ async fn disk_usage(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(),
 }
 
 fn info(cx: &KernelContext, scope: &Scope, caller: Subject) -> EngineInfo {
-    // The engine's ID is derived from this secret, because all nodes have it and it never changes.
+    // Derive the engine's ID from the seed of the cluster's host key, because all nodes have that seed and it never
+    // changes.
     let seed = cx
         .get::<Cluster>()
         .keyring()

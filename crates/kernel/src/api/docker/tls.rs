@@ -34,7 +34,8 @@ const NOT_ACCEPTED: &str =
 pub(super) struct DockerPort {
     /// The result of opening the port. `None` while the port is not wanted.
     pub opened: Option<Result<(), &'static str>>,
-    /// Whether a pipe has changed in this tick, which its task may not have seen.
+    /// Whether a client's pipe (its input and output buffers) has changed in this tick. The connection's task may not
+    /// have seen the change, so it needs another tick.
     pub has_changed: bool,
     ports: ServicePorts,
     clients: Vec<(StreamId, SharedPipe)>,

@@ -1,4 +1,7 @@
 //! The endpoints for volumes.
+//!
+//! A volume's *resource* is its entry in the configuration, with its Docker name and labels. A volume that only a
+//! service of `schedule run` mounts has none. A volume's *key* is its name in the shell.
 
 use super::caller::ApiCaller;
 use super::exchange::Exchange;
@@ -103,7 +106,8 @@ impl VolumeTable {
             .iter()
             .filter(|it| it.key == entry.key || it.resource.name == name)
         {
-            // Compose may take over a volume of a service of the shell, which has the same key but no resource.
+            // Refuse a name that is in use, with one exception: the new volume may take over a volume that has the same
+            // key but no resource, if that volume is unused or in the same project.
             let is_own = other.users.is_empty() || other.resource.project == entry.resource.project;
             if has_resource || other.key != entry.key || !is_own {
                 return Err(ApiError::conflict(format!(
@@ -163,7 +167,7 @@ fn describe(volume: &VolumeEntry) -> Value {
 pub(super) fn disk_usage(volume: &VolumeEntry) -> Value {
     let mut entry = describe(volume);
     entry["UsageData"] = json!({ "Size": volume.used_bytes, "RefCount": volume.users.len() });
-    // A local volume may be in the pool of another node, where this node cannot see its size.
+    // Report the size as unknown: a local volume may be on another node's disks, where this node cannot measure it.
     if volume.is_local && volume.used_bytes == 0 {
         entry["UsageData"]["Size"] = UNKNOWN.into();
     }

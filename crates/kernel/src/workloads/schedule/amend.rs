@@ -54,8 +54,8 @@ fn current(call: &Call, cx: &KernelContext) -> Result<(ServiceDefinition, Servic
     Ok((definition, resource.spec))
 }
 
-/// Returns a warning if the service's last update was rolled back automatically. The configuration then still has the
-/// version that failed, so a change builds on that version.
+/// Returns a warning if the service's last update was rolled back automatically. The configuration then still contains
+/// the version that failed, so `schedule set` would change that version, not the one that runs.
 fn rollback_warning(name: &str, cx: &KernelContext) -> Option<String> {
     let plan = &cx.get::<super::Scheduler>().state.plan;
     let is_rolled_back = plan.rollouts.get(name)?.rejected.is_some();

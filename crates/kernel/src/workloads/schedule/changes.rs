@@ -1,4 +1,8 @@
 //! `schedule run`, `scale` and other commands that set the desired state.
+//!
+//! The leader assigns the replicas of services to nodes in the *plan*. A *bound* service instead belongs to one node. A
+//! service's *resource* is its entry in the configuration, and a *template* is one version of its image and options. A
+//! *job* is a service that runs on a cron schedule.
 
 use super::commands::{NO_SERVICE, SERVICE, binding_of};
 use super::resource::SchedulerResource;
@@ -272,9 +276,9 @@ fn is_name_of(text: &str, image: &str) -> bool {
     image == text || image.strip_suffix(":latest") == Some(text)
 }
 
-/// Keeps the service's current digest if the image's name does not stand for the resolved digest in the image table.
-/// For a user with limits, a name that has moved or gone also resolves through any of their services, so the digest
-/// might be that of another service.
+/// Keeps the service's current digest, unless the image table maps the image's name to the newly resolved digest. For a
+/// user who is limited to certain projects, a tag that has moved or gone is also looked up in the user's other
+/// services, so the resolved digest might be another service's.
 fn keep_own_program(config: &Configuration, binding: Binding, settings: &mut ContainerSettings) {
     let named = images::find(config, &settings.image);
     if named.is_none_or(|it| it.digest != settings.digest)
@@ -316,7 +320,8 @@ fn keep_project(config: &Configuration, definition: &mut ServiceDefinition) {
     };
 
     let network = &mut settings.spec.network;
-    // With no networks named, the service would join the project's default network, and reach different peers.
+    // If the update names no networks, keep the old ones. The service would otherwise join the project's default
+    // network, and reach different peers.
     if network.names_no_network() {
         network.project_networks = old.network.project_networks;
         network.memberships = old.network.memberships;
@@ -344,7 +349,8 @@ fn dropped_options(old: Option<&ServiceTemplate>, new: &ServiceTemplate) -> Stri
     dropped.dedup();
     dropped.retain(|option| kept.iter().all(|it| it.0 != *option));
 
-    // These options also leave the list when the user sets them to their defaults, as in `--restart on-failure`.
+    // Do not report `--restart` or placement options as dropped, because they also vanish from `list_options` when the
+    // user sets them to their defaults, as in `--restart on-failure`.
     dropped.retain(|option| *option != "--restart" && !is_placement_option(option));
     let phrases = dropped.iter().map(|option| format!(", without {option}"));
     phrases.collect()
@@ -402,7 +408,8 @@ pub(crate) fn revise(
         .as_ref()
         .is_some_and(|it| it.settings.log_retention() != definition.settings.log_retention());
 
-    // Volumes of a pinned service are local, so on another node the service would start with a new, empty volume.
+    // Refuse to change `--node` of a service that keeps a volume. The volumes of a service with `--node` are local to
+    // that node, so elsewhere the service would start with a new, empty volume.
     let mounts = &definition.settings.spec.mounts;
     if let Some(old) = old_definition
         && old.needs.node != definition.needs.node

@@ -72,7 +72,8 @@ impl Scheduler {
                 bytes,
             ));
 
-            // A job with `exec` claims no more, because its command runs within the limits of the target service.
+            // A cron job with `exec` claims nothing else, because its command runs inside a container of another
+            // service.
             if definition.is_exec_job() {
                 continue;
             }
@@ -81,7 +82,8 @@ impl Scheduler {
             }
 
             let mut replica = replica_demand(cx, &template, definition.is_linux);
-            // Claim the larger of the two versions, because all replicas run the stable one again if an update fails.
+            // Claim the larger of the new version and the last stable one, because all replicas run the stable one
+            // again if the update fails.
             let rollout = self.state.plan.rollouts.get(name);
             if let Some(stable) = rollout.and_then(|it| it.stable.as_ref()) {
                 let stable = replica_demand(cx, stable, self.state.is_linux(stable.revision));
@@ -149,7 +151,8 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
         let container = cx.get::<Containers>().table.get(name);
         let is_linux = linux_digests.contains(&format!("{}", Hex(&settings.digest)));
 
-        // A running container keeps its memory when its limit is lowered.
+        // Count at least what the container has reserved, because a running container keeps its memory when its limit
+        // is lowered.
         let reserved_bytes = container.map_or(0, |it| it.reserved_bytes);
         let has_reservation = settings.spec.resources.memory_reservation_bytes.is_some();
         let needed_bytes = if is_linux || has_reservation {
@@ -168,7 +171,8 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
         let current = cx.config.current();
         let keeps_limit =
             container.is_some_and(|it| it.settings.memory_bytes() == settings.memory_bytes());
-        // An admin's stopped container needs no memory. But a user who starts or enlarges it is charged for it.
+        // A container that stays stopped claims no memory, unless it counts towards a user's quota. A change that
+        // starts it or alters its limit claims the full amount.
         let stays_off =
             config.raw(&key) == current.raw(&key) || (resource.replicas == 0 && keeps_limit);
         if is_off && stays_off && is_uncharged(current, &key) {

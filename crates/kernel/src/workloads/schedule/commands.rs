@@ -1,4 +1,7 @@
 //! `schedule`: what runs where, and why.
+//!
+//! The leader assigns replicas to nodes in the *plan*. A *bound* service instead belongs to one node. A *Docker
+//! container* is one that the Docker API has created; it is a service of its own.
 
 use super::changes::RUN_OPTIONS;
 use super::images::{FetchFailure, nodes_with_image};
@@ -61,7 +64,8 @@ pub(super) fn service<'a>(
     if let Some(found) = services.get_key_value(name) {
         return Ok(found);
     }
-    // Docker Compose numbers the containers of a service, and each is a service here.
+    // Suggest `NAME-1`: Docker Compose numbers the containers of a service, and each of them is a separate service in
+    // the cluster.
     let first = format!("{name}-1");
     if services.contains_key(first.as_str()) {
         return Err(format!("no such service; did you mean {first}?").into());

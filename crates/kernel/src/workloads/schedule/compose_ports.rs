@@ -3,9 +3,9 @@
 //! A service's port is published on every node, so it can collide with a port that the nodes need themselves. Such a
 //! TCP port is replaced by a *substitute*, the first free port from `SUBSTITUTE_OFFSET` above it.
 //!
-//! Ports 80 and 443 are never handed over: an application with the dashboard's origin could read the dashboard's
-//! tokens.
-//! A substitute may also be the source port of an outgoing connection. TCP and NAT tell them apart by the remote end.
+//! Containers never get ports 80 and 443: an application with the dashboard's origin could read the dashboard's tokens.
+//! A substitute may equal the source port of an outgoing connection. That is harmless, because TCP and NAT tell
+//! connections apart by their remote ends.
 
 use super::ports::reserved_for;
 use super::udp_ports;
@@ -25,8 +25,8 @@ use rayos_service::network::PublishedPort;
 use rayos_workloads::state::Binding;
 
 const SUBSTITUTE_OFFSET: u16 = 30_000;
-/// The host ports for Docker containers that ask for any port. The source ports of NAT and of the nodes' own
-/// connections are higher.
+/// The host ports for Docker containers that ask for any port. The range is below the source ports of NAT and of the
+/// nodes' own connections, so they cannot collide.
 const DYNAMIC_PORTS: RangeInclusive<u16> = 16_000..=16_255;
 
 fn substitution_note(name: &str, wanted: u16, port: u16) -> String {
@@ -47,7 +47,8 @@ const fn substitutes(wanted: u16) -> RangeInclusive<u16> {
 pub(crate) struct PortTable {
     is_udp: bool,
     used: SortedSet<u16>,
-    /// The ports of stopped containers and of the services in `earlier`. They are free, but are not chosen for others.
+    /// The ports of stopped containers and of the services in `earlier`. A container may ask for one of them, but the
+    /// search for an unused port skips them.
     avoided: SortedSet<u16>,
     /// The services that are being replaced.
     earlier: Vec<ContainerSettings>,

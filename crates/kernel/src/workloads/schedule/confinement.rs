@@ -90,8 +90,8 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Marks as confined each project in which the change of a user with limits chooses a name or an address. Changing only
-/// an image marks no project.
+/// Marks a project as confined if a user with limits changes its host names, addresses or networks in `draft`. Changing
+/// only an image marks no project.
 pub(super) fn mark_projects(
     current: &Configuration,
     draft: &mut Configuration,
@@ -135,8 +135,8 @@ pub(super) fn assign_addresses(
         return Ok(());
     }
 
-    // Existing blocks come first and keep their numbers. A new block may have the same number, for example if it comes
-    // from the backup of another cluster.
+    // Handle the existing blocks first, so that they keep their numbers. A new block may arrive with a number that is
+    // taken, for example from the backup of another cluster, and then gets another.
     let all = draft.all::<ConfinedProject>();
     let (kept, added): (Vec<_>, Vec<_>) = all
         .map(|(project, it)| (String::from(project), it.0))
@@ -267,8 +267,8 @@ fn check_service(
     Ok(())
 }
 
-/// Whether the plan has a version of the service with this image and project. A rollback needs the image of an earlier
-/// version, which has no name once its tag has moved.
+/// Whether the scheduler remembers a version of the service with this image and project. The user may then use the
+/// image even if its tag has moved, because a rollback needs it.
 fn has_had_image(cx: &KernelContext, settings: &ContainerSettings) -> bool {
     let rollouts = &cx.get::<Scheduler>().state.plan.rollouts;
     let Some(rollout) = rollouts.get(settings.name.as_str()) else {
@@ -364,7 +364,7 @@ fn excess_options(
         require(user.allows_bucket(bucket), "--bucket", bucket);
     }
 
-    // A service on UDP port 53 would answer in place of the mesh's name server.
+    // Refuse UDP port 53, because the service would answer DNS queries in place of the cluster's name server.
     let serves_dns = network.udp_ports().any(|it| it.node == 53);
     require(!serves_dns, "--port", &"53/udp");
     excess

@@ -93,8 +93,8 @@ impl ResourceGauge {
         };
     }
 
-    /// Returns the node's capacity, less what is reserved for predicted growth. A degraded node offers no container
-    /// slots.
+    /// Returns the node's capacity, less what is reserved for the predicted growth of its load. While the node is
+    /// degraded, its capacity for containers is 0, so that it gets no new ones.
     pub fn capacity(&self, cx: &KernelContext) -> Resources {
         let is_compiled = bundle::has_compiler(cx);
         let (containers, memory_bytes) = cx.get::<Containers>().schedulable_capacity(is_compiled);

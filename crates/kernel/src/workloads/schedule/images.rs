@@ -81,7 +81,7 @@ pub(super) fn reported_unpacked(cx: &KernelContext) -> SortedSet<u64> {
 }
 
 impl ImageReplicator {
-    /// Keeps the images of services, lets unused ones expire, and starts fetching a missing one.
+    /// Protects the images of services from deletion, lets unused images expire, and starts fetching a missing one.
     pub fn reconcile(&mut self, state: &ScheduleState, cx: &mut KernelContext) {
         let templates = container_templates(state);
         cx.with(|Containers { programs, .. }: &mut Containers, cx| {
@@ -170,7 +170,8 @@ async fn serve(cx: &mut TaskContext, upload: Upload) -> Result<(), Failure> {
 
 /// Returns the nodes to ask for an image.
 ///
-/// An image that only other nodes have configured is requested only from them.
+/// If neither a scheduled service nor this node's configuration uses the image, only the nodes whose configuration uses
+/// it are asked.
 fn sources(digest: &Digest, cx: &KernelContext) -> Vec<NodeNumber> {
     let config = cx.config.current();
     let mut nodes = cx.get::<Cluster>().joined_nodes();

@@ -36,7 +36,7 @@ pub(super) struct Inventory {
     pub jobs: Vec<ContainerSettings>,
     /// The generation of the configuration that `services` was read from.
     generation: Option<u64>,
-    /// The statuses of the containers that are bound to this node, by name.
+    /// The statuses of the containers that are bound to this node, rather than placed by the leader, by name.
     pub bound: SortedMap<String, RunStatus>,
     /// The other nodes that are up.
     pub peers: Vec<NodeNumber>,
@@ -189,8 +189,8 @@ pub(crate) fn is_on_failed_node(cx: &KernelContext, view: &ContainerView) -> boo
         .is_some_and(|it| it != cx.config.current().node() && gone.contains(&it))
 }
 
-/// Waits until the inventory has the changes that other nodes have made. Without a majority, the inventory keeps what
-/// this node already knows.
+/// Waits until the inventory includes the changes that other nodes have made. If the cluster has no quorum, the
+/// inventory keeps what this node already knows.
 pub(crate) async fn catch_up(cx: &mut TaskContext) {
     if cx.with(|kernel, _| kernel.get::<Database>().has_leader()) {
         let _ = ConfigChange::catch_up(cx).await;
@@ -233,7 +233,9 @@ pub(crate) async fn find(
     })
 }
 
-/// Tells the timeline what to call a container of Compose, and whether another container has the same lasting `name`.
+/// Returns what the cluster's timeline of events calls a Compose container, and when its twin was created, if it has
+/// one. While Compose replaces a container, the old and the new one are twins: both have the same `name` apart from a
+/// temporary prefix.
 pub(crate) fn identify_container(
     cx: &KernelContext,
     service: &str,

@@ -30,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// history omits, so `config rollback` can bring a container back with its files only during this time.
 const FILES_GRACE: Duration = Duration::from_secs(3600);
 /// Beyond this total size, the initial files of removed containers are deleted without waiting for `FILES_GRACE`,
-/// because they count towards the shares of their owners.
+/// because they count towards the quotas of their owners.
 const STALE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Default)]
@@ -113,7 +113,8 @@ async fn collect(mut cx: TaskContext, deletes_files: bool) -> Result<(), Failure
     .await?;
     let next_root = |kernel: &KernelContext| {
         let inventory = &kernel.get::<Scheduler>().inventory;
-        // The inventory lacks the services that this kernel cannot parse, whose root disks would then seem unused.
+        // Delete no root disk unless `inventory` lists every Docker container. It lacks those that this kernel cannot
+        // parse, whose root disks would then seem unused.
         let is_complete = ids
             .iter()
             .all(|id| inventory.containers().any(|it| it.id == *id));

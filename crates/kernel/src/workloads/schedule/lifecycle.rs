@@ -1,7 +1,9 @@
 //! Creates, starts, stops and removes single containers.
 //!
-//! Docker's operations act on one container and return when they are done, whereas the cluster only follows a desired
-//! state. So each function changes the configuration, and returns when this node's inventory shows the result.
+//! Docker's operations act on one container and return when they are done, whereas the cluster only works towards a
+//! desired state. So each function changes the configuration, and returns when this node's *inventory*, its list of the
+//! cluster's containers, shows the result. The inventory is current only while the node holds its *lease*, which it
+//! renews by reporting to the cluster.
 //!
 //! A container that the Docker API creates is *retained*: it has a service of its own with 0 or 1 replicas, and keeps
 //! its ID and files while it is stopped. Each requested start is a *run*, whose number is in the `ContainerRecord`. The
@@ -175,8 +177,8 @@ pub(crate) async fn start(
     view: &ContainerView,
 ) -> LifecycleResult {
     let result = Box::pin(run(cx, change, view, None)).await;
-    // The client of a container with `--rm` waits for its removal. The leader would not remove it, because the leader
-    // never hears of a start that the configuration has refused.
+    // If the start has failed, remove a container with `--rm` here, because its client waits for the removal. The
+    // leader would not remove it, because the leader never hears of a start that was refused before it was stored.
     if result.is_err() && view.auto_remove {
         let _ = Box::pin(remove(cx, change, view, true)).await;
     }
@@ -202,7 +204,7 @@ async fn run(
     if view.kind != ContainerKind::Retained {
         return run_service(cx, change, view, restart).await;
     }
-    // The leader also releases the ports of ended containers, but this start may need them right now.
+    // Release the ports of ended containers now. The leader does that too, but this start may need them sooner.
     release_ended(cx).await?;
 
     let mut number = 0;
@@ -319,15 +321,16 @@ async fn run_service(
     }
 }
 
-/// Stops a container, and waits until it has stopped. No restart policy undoes this. Only a Docker container (a
-/// retained service) follows `options`, where `StopOptions::KILL` kills it.
+/// Stops a container, and waits until it has stopped. No restart policy undoes this. `options` apply only to a Docker
+/// container (a retained service); `StopOptions::KILL` kills it.
 pub(crate) async fn stop(
     cx: &mut TaskContext,
     change: &ConfigChange,
     view: &ContainerView,
     options: StopOptions,
 ) -> LifecycleResult {
-    // Skip the quota: a stop makes the resource longer, which must neither change its owner nor fail on a full share.
+    // Skip the quota. A stop makes the service's entry in the configuration longer, which must neither change the
+    // entry's owner nor fail because the user's quota is used up.
     let mut change = change.clone();
     change.has_quota = false;
     edit_resource(cx, &change, view, &|mut resource| {
@@ -461,7 +464,7 @@ fn ended_containers(cx: &KernelContext) -> Vec<ContainerView> {
     ended.cloned().collect()
 }
 
-/// Scales the services of ended containers to 0, which frees their ports and their owners' shares.
+/// Scales the services of ended containers to 0, which frees their ports and what they take of their owners' quotas.
 async fn release_ended(cx: &mut TaskContext) -> LifecycleResult {
     let ended = cx.with(|kernel, _| ended_containers(kernel));
     if ended.iter().all(|it| !it.is_enabled) {
@@ -521,7 +524,7 @@ async fn configure(
     result.map_err(|failure| refusal.unwrap_or(LifecycleError::Failed(failure)))
 }
 
-/// Replaces or deletes the resource of any kind of container.
+/// Replaces or deletes the configuration entry of a container's service, whether or not the container is retained.
 async fn edit_resource(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -620,7 +623,7 @@ fn name_service(
     Ok(())
 }
 
-/// Waits until the container's node follows a plan with the container's current settings, or that node is gone.
+/// Waits until the container's node reports that it has seen the container's current settings, or that node is gone.
 async fn wait_for_node(cx: &mut TaskContext, id: &str) -> LifecycleResult<ContainerView> {
     let mut planned_in = None;
     watch(cx, &mut |kernel| {

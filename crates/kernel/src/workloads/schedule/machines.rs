@@ -1,4 +1,7 @@
 //! Starts, stops and moves this node's virtual machines as the plan says.
+//!
+//! The *plan* is the leader's assignment of replicas to nodes. A node may run them only while it holds its *lease*,
+//! which it renews by reporting to the cluster.
 
 use super::Lookup;
 use super::reconciler::{DRAIN_MAX, crash, status_after_failed_start};

@@ -52,12 +52,13 @@ pub(crate) fn running_job(cx: &KernelContext) -> Option<String> {
     table.jobs.keys().find(runs_here).cloned()
 }
 
-/// Fails while a replica of one of `services` has yet to leave this node, or its successor is not ready.
+/// Fails while a replica of one of `services` has yet to leave this node, or its replacement is not ready.
 pub(crate) fn check_drained(services: &ReadyCounts, cx: &KernelContext) -> Result<(), String> {
     let state = &cx.get::<Scheduler>().state;
     let is_stopping = |it: &&Replica| it.is_leaving() || state.stops_for_reboot(it);
     let stopping = state.plan.replicas_on(node(cx)).filter(is_stopping);
-    // Do not wait for a service that already lacked replicas, because the planner keeps its old replicas in place.
+    // Do not wait for a service that already lacked ready replicas before the update, because the scheduler does not
+    // move the replicas of such a service.
     let was_whole =
         |it: &&Replica| services.get(&it.service) >= Some(&state.wanted_running(&it.service));
     let moving = movable_replicas(cx).filter(|it| was_whole(it) || it.migration.is_some());

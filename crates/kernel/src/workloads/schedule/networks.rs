@@ -1,8 +1,9 @@
 //! The networks of containers, as Docker's clients see them.
 //!
-//! A network has the name that Docker's clients use, such as `shop_default`, and a *key*, such as `shop-default`, which
-//! names its resource and by which services join it.
-//! A network exists if it is built in, has a resource, or is a project's own network that a service or a job joins.
+//! A network has the name that Docker's clients use, such as `shop_default`, and a *key*, such as `shop-default`, by
+//! which services join it. The key also names the network's *resource*, its entry in the configuration. A network
+//! exists if it is built in, has a resource, or is a project's own network that a service or a cron job joins. A *user
+//! with limits* may use only certain projects.
 //!
 //! Limits: `NETWORKS_MAX` resources.
 //! Invariant: a project owns the keys of its networks, and no project owns any other key.
@@ -218,7 +219,8 @@ pub(crate) fn list(config: &Configuration) -> SortedMap<String, NetworkView> {
         let Some(project) = settings.project() else {
             continue;
         };
-        // A job with `exec` has no image. It must not keep a network in existence after `docker compose down`.
+        // Skip a cron job with `exec`, the only kind of service without an image. It must not keep a network in
+        // existence after `docker compose down`.
         if settings.image.is_empty() {
             continue;
         }
@@ -226,7 +228,8 @@ pub(crate) fn list(config: &Configuration) -> SortedMap<String, NetworkView> {
             let view = all
                 .entry(key.to_string())
                 .or_insert_with(|| NetworkView::of_project(project, &key));
-            // A service is internal only if all its networks are.
+            // A service is internal only if all its networks are, so one internal service shows that this network is
+            // internal.
             view.resource.internal |= settings.spec.network.is_internal;
         }
     }

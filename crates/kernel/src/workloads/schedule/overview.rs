@@ -20,8 +20,8 @@ use rayos_peer::PeerState;
 use rayos_raft::MemberRole;
 use rayos_workloads::state::{NodeNumber, ReplicaStatus, Resources, ScheduleState};
 
-/// These commands need no capability, so users with limits can run them. They must therefore not show options,
-/// environments or output.
+/// These commands need no capability, so even users who are limited to certain projects can run them. The commands must
+/// therefore not show options, environments or output.
 pub(super) const COMMANDS: CommandTable = &[
     command(
         Group::Workloads,

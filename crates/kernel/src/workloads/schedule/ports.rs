@@ -78,7 +78,7 @@ pub(super) fn conflict(user: Option<String>, service: &ContainerSettings, port: 
     }
 }
 
-/// Checks that nothing else has a port that a scheduled service publishes.
+/// Checks that nothing else uses a port that a scheduled service publishes.
 pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     let mut services = Vec::from_iter(port_holders(config, Binding::Cluster));
     services.retain(|it| it.spec.network.tcp_ports().next().is_some());
@@ -250,7 +250,8 @@ pub(super) fn update_network(
         }
     }
 
-    // A new node may have the address of the one that it replaces.
+    // Do not count an address as lost if a live node has it: a new node may have the address of the one that it
+    // replaces.
     let live = &entries.cluster_addresses;
     entries.lost_addresses.retain(|it| !live.contains(it));
     let addresses = state.plan.replicas.iter().map(|it| address_of(it.id));
@@ -324,7 +325,8 @@ fn container_routes(
     }
 }
 
-/// The ready Linux replicas of a service, each with the inner port that its version has.
+/// Returns the addresses of a service's ready Linux replicas. `inner_port` gives the container port for each replica's
+/// version of the service.
 fn linux_servers(
     state: &ScheduleState,
     suspected: &SortedSet<NodeNumber>,
@@ -398,8 +400,8 @@ fn linux_replicas(
     services
 }
 
-/// Updates the routes to replicas. During a migration, a route set by the source and destination nodes overrides the
-/// plan.
+/// Updates the routes to replicas. An existing route stays if it leads to the source or the destination of the
+/// replica's migration, because those nodes switch the route before the plan shows the move.
 fn route(state: &ScheduleState, network: &mut Network) {
     network.update_floating_routes(|routes| {
         let planned = state.plan.replicas.iter().filter_map(|replica| {
@@ -430,8 +432,9 @@ fn reachable_address(
     state.reports.get(&replica.node)?.address
 }
 
-/// The ready replicas of a service, if possible without those on `suspected` nodes. The cluster's address moves before
-/// the plan changes, and its new holder would otherwise make clients wait for the node that has failed.
+/// The ready replicas of a service, if possible without those on `suspected` nodes. When a node fails, the cluster's
+/// floating IP address moves before the plan changes, and its new holder would otherwise send clients to the failed
+/// node.
 fn serving_replicas<'a>(
     state: &'a ScheduleState,
     suspected: &'a SortedSet<NodeNumber>,
@@ -469,7 +472,8 @@ fn listings(
     listings
 }
 
-/// Replicas that are not ready are included, so that Prometheus reports them as down.
+/// Returns the replicas whose metrics Prometheus may scrape. Those that are not ready are included, so that Prometheus
+/// reports them as down.
 fn scrape_targets(
     state: &ScheduleState,
     names: &NamesByService,
@@ -523,7 +527,8 @@ fn proxy_ports(
 ) -> Vec<Endpoint> {
     let mut endpoints = Vec::new();
     for replica in serving_replicas(state, suspected, service) {
-        // The plan forgets a version whose update was overtaken by another. Such a replica counts as suitable.
+        // If a later update has overtaken a replica's version, the plan no longer has that version. Such a replica
+        // counts as suitable.
         if state.plan.template(replica).is_none_or(&is_suitable)
             && !state.is_linux(replica.revision)
             && let Some(address) = reachable_address(state, network, replica)
@@ -534,8 +539,8 @@ fn proxy_ports(
     endpoints
 }
 
-/// Returns the published TCP ports with their replicas. The ports of the configured versions take precedence over those
-/// that services have again after a rollback.
+/// Returns the published TCP ports with their replicas. After an automatic rollback, a service runs an older version
+/// with that version's ports. If another service is configured with one of those ports, the configured service gets it.
 fn published_ports(
     state: &ScheduleState,
     suspected: &SortedSet<NodeNumber>,

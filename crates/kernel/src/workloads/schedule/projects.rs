@@ -1,6 +1,10 @@
 //! `project`: lists, stops, starts and deletes the services of Compose files.
 //!
-//! Invariant: a command that was interrupted can be repeated. So the services, which name the volumes, are deleted last.
+//! A project runs either in the cluster or on this node alone; its `Binding` says which. A *Docker container* is one
+//! that the Docker API has created, and is a service of its own.
+//!
+//! Invariant: a command that was interrupted can be repeated. So the services, which name the volumes, are deleted
+//! last.
 
 use super::changes::commit;
 use super::commands::{service_state, warn};
@@ -178,7 +182,8 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
                 delete_storage(&mut cx, &volume).await?;
                 cx.print_line(format_args!("deleted volume {volume}"));
             }
-            // If the services are already deleted, it is unknown where they ran, so delete the logs of both kinds.
+            // If the services are already deleted, it is unknown where they ran, so delete the logs of both the
+            // cluster's project and this node's.
             for binding in BINDINGS {
                 if binding == project.binding || project.services.is_empty() {
                     delete_logs(&mut cx, &project.name, binding).await;
@@ -362,8 +367,8 @@ impl Project {
 
     async fn stop(&self, cx: &mut TaskContext) -> Result<(), Failure> {
         let binding = self.binding;
-        // Skip the quota: the key `stopped` makes a resource longer, which must neither change its owner nor fail on a
-        // full share.
+        // Skip the quota. The key `stopped` makes a service's entry in the configuration longer, which must neither
+        // change the entry's owner nor fail because the user's quota is used up.
         let mut change = self.change.clone();
         change.has_quota = false;
         for name in self.service_names().rev() {
@@ -392,9 +397,9 @@ impl Project {
 
     /// Starts the project's stopped services.
     ///
-    /// The reconcilers order the starts of ordinary services, so those start in one change of the configuration, which
-    /// fits the caller's share as a whole or not at all. A requested start of a Docker container waits for nothing, so
-    /// a container with `depends_on` gets its own change, once its dependencies are met.
+    /// Ordinary services wait for their dependencies on their nodes, so they are all started in one change of the
+    /// configuration, which fits the caller's quota as a whole or not at all. A Docker container does not wait when it
+    /// is started, so one with `depends_on` gets its own change, once its dependencies are met.
     async fn start(&self, cx: &mut TaskContext) -> Result<(), Failure> {
         let mut at_once = Vec::new();
         let mut later = SortedMap::new();
@@ -411,7 +416,8 @@ impl Project {
         let mut started = self.enable(cx, &at_once).await?;
         for name in self.service_names() {
             if let Some(dependencies) = later.get(name) {
-                // A dependency that this command has not started is running already, or is meant to stay down.
+                // Wait only for the dependencies that this command has started. Any other is running already, or is
+                // meant to stay down.
                 for Dependency { service, condition } in dependencies {
                     if started.contains(&service.as_str())
                         && let Some(why) =
@@ -433,7 +439,7 @@ impl Project {
         Ok(())
     }
 
-    /// Gives replicas to those of the services that are to start, and returns their names.
+    /// Scales up each service in `names` that `replicas_to_start` selects, and returns the names of those services.
     async fn enable<'a>(
         &self,
         cx: &mut TaskContext,

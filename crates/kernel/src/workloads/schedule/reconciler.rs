@@ -2,7 +2,8 @@
 //!
 //! Like the kubelet, the reconciler compares the containers that exist with the replicas that the plan assigns to this
 //! node. One pass never waits, so a stop or a start takes several passes, and all state is kept in the containers. The
-//! same code follows the cluster's plan and the plan of the services that are bound to this node.
+//! same code carries out the leader's plan for the cluster, and this node's own plan for its *bound* services, which
+//! always run here.
 //!
 //! The cluster's replicas start only while this node holds its *lease*; once that has expired, the leader may start
 //! them elsewhere. A container is *retiring* while it is being stopped and removed, and a successor that needs its
@@ -115,7 +116,8 @@ impl Reconciler<'_> {
 
         for (name, service) in retained {
             let replica = &plan.retained[service];
-            // Report a failure only if no container is retiring, because this container may need the place of one.
+            // Report a failure only if no container is retiring. Otherwise a later pass may succeed, once the retiring
+            // container has made room.
             if let Err(failure) = self.follow_retained(&name, service, replica, &retiring)
                 && replica.is_wanted
                 && retiring.is_empty()
@@ -230,7 +232,7 @@ impl Reconciler<'_> {
 
         match action {
             RunAction::Run if is_new_run && is_down => container.begin_run(&retained.status),
-            // The previous run is still going, so this node has missed the plans that ended it.
+            // Kill the previous run. It is still going because this node has missed the plans that ended it.
             RunAction::Run if is_new_run => container.end_run(now, StopOptions::KILL),
             RunAction::Run | RunAction::Keep => {}
             RunAction::Fence => container.interrupt_run(now),
@@ -242,7 +244,7 @@ impl Reconciler<'_> {
         if action == RunAction::Run {
             self.start_if_due(name, &replica, retiring);
         } else {
-            // Without a lease, the dependencies may be unable to start too, so the wait begins anew.
+            // Restart the timer of the wait for dependencies, because without a lease they may be unable to start too.
             container.history.waiting_since = None;
         }
         Ok(())

@@ -50,8 +50,8 @@ pub(super) fn refer(
     ))
 }
 
-/// Returns the error for `containers start`, `restart` or `delete` on a Docker container. Only the plan starts or
-/// removes such a container, so the reconciler would undo these commands.
+/// Returns the error for `containers start`, `restart` or `delete` on a container that the Docker API has created. Only
+/// the scheduler starts or removes such a container, and it would undo these commands.
 fn refer_retained(cx: &KernelContext, request: &CommandRequest<'_>) -> Option<String> {
     let action = match (request.command.name, request.action.name) {
         ("containers", "start" | "restart") => "restart",
@@ -69,7 +69,7 @@ fn refer_retained(cx: &KernelContext, request: &CommandRequest<'_>) -> Option<St
 /// The name of the container or virtual machine that the command needs, if this node has none of that name.
 fn missing_workload<'a>(cx: &KernelContext, request: &CommandRequest<'a>) -> Option<&'a str> {
     let action = request.action;
-    // An action of two words is about a collection, such as the secrets, so its NAME is not that of a workload.
+    // An action of two words is about a collection, such as the secrets, so its `NAME` is not that of a workload.
     let needs_workload = action.name != "create" && !action.name.contains(' ');
     let index = action.arguments.iter().position(|it| it.name == "NAME")?;
     let name = *request.arguments.get(index)?;

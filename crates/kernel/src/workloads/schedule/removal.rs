@@ -64,12 +64,13 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 #[derive(Default)]
 struct Dependents {
     is_up: bool,
-    /// Whether the node's part of distributed storage answers.
+    /// Whether the node's distributed storage service sends heartbeats and has a disk.
     has_storage: bool,
     /// The containers that are on their way to other nodes.
     moving_containers: usize,
     replicas: RemainingReplicas,
-    /// What cannot leave the node, a sentence for each: workloads, local volumes, shards of the store, and the ledger.
+    /// What cannot leave the node, a sentence for each: workloads, local volumes, shards of the store, and the notary's
+    /// ledger.
     stranded: Vec<String>,
     /// Why the node's replicas of distributed storage cannot move, and what data is lost without them.
     storage_obstacles: Vec<String>,
@@ -132,7 +133,7 @@ impl Dependents {
     }
 
     /// Adds to `stranded` the workloads that can run only on the node, and its local `volumes`. If the node is down,
-    /// its services do not count, but their data does.
+    /// its services are not listed, but their volumes are.
     fn add_bound_workloads(
         &mut self,
         node: NodeNumber,
@@ -351,7 +352,8 @@ async fn await_no_obstacle(
     loop {
         let found = Dependents::find(cx, node).await?;
         let mut obstacles = found.obstacles_beyond(accepted);
-        // The admin has asked to remove a running node, which hands over its data. If it goes down, it no longer can.
+        // If the node's storage was up at the start and is now down, that is a new obstacle: the admin expected the
+        // node to hand over its data, which it no longer can.
         if accepted.has_storage && !found.has_storage {
             obstacles.push(
                 "it has gone down; start it, or repeat the command to remove it as it is".into(),
@@ -401,7 +403,8 @@ async fn await_containers(
     }
 }
 
-/// Waits for the node's replicas to move, and changes the membership. Returns the obstacles that were overridden.
+/// Waits for the node's replicas of distributed storage to move, and removes the node from the Raft group. Returns the
+/// obstacles that `--force` has overridden.
 async fn leave_when_empty(
     cx: &mut TaskContext,
     node: NodeNumber,
@@ -490,7 +493,7 @@ pub(super) fn unfinished_removal(cx: &KernelContext) -> Option<NodeNumber> {
     removed.find(|it| is_leaving(*it, cx) || is_drained(*it, cx.config.current()))
 }
 
-/// Gives up a removed node's replicas, and frees its number for a new machine.
+/// Makes distributed storage forget the copies on a removed node, and frees the node's number for a new machine.
 pub(super) async fn finish(cx: &mut TaskContext, node: NodeNumber) -> Result<(), Failure> {
     if cx.with(|kernel, _| is_leaving(node, kernel)) {
         run_on_storage(cx, async move |it| it.planner().finish_removal(node).await).await?;

@@ -5,6 +5,8 @@
 //! which derives the desired state from them. A node may meet a resource that its kernel does not understand; that
 //! service keeps running as it is.
 //!
+//! The leader places *scheduled* services on nodes in its *plan*, whereas a *bound* service belongs to one node.
+//!
 //! Invariant: the desired state depends only on replicated data, so every leader plans the same.
 
 use super::bound::BoundServices;
@@ -94,8 +96,8 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
         );
     }
 
-    // Each node's view of the configuration is checked. The cluster's services are the same in all views, so they are
-    // checked only in that of node 0, which has no bound services.
+    // This function runs once for each node's view of the configuration. The scheduled services are the same in all
+    // views, so check them only in the view of node 0, which has no bound services.
     let binding = if config.node() == 0 {
         Binding::Cluster
     } else {
@@ -256,8 +258,8 @@ fn check_sharing(
         };
         let is_distributed =
             definition.has_distributed_volumes() || other.has_distributed_volumes();
-        // Linux containers that share a volume share a virtual machine. One that compromises the kernel of that machine
-        // gets all its volumes and networks.
+        // Linux containers that share a volume share a virtual machine, so they must trust each other. One that
+        // compromises the kernel of that machine gets all its volumes and networks.
         let share_kernel = is_same_node && (definition.is_linux || other.is_linux);
         let trust_each_other =
             is_same_project && own.spec.security.tenant == theirs.spec.security.tenant;
@@ -536,8 +538,9 @@ impl Scheduler {
         }
 
         for service in &self.services {
-            // A version that already runs keeps its revision, so its replicas are not replaced. The revision can differ
-            // for the same content if it is from a retry.
+            // A version that already runs keeps its revision (the hash that identifies it), so its replicas are not
+            // replaced. Versions are compared by content too, because repeating a failed update gives the same content
+            // a new revision.
             let rollout = self.state.plan.rollouts.get(&service.name);
             let known = [
                 rollout.map(|it| &it.target),

@@ -1,4 +1,7 @@
 //! Waits until a service or a Docker container is as desired.
+//!
+//! A node holds a *lease* while it reports to the cluster, which it does only while there are services. Without a
+//! lease, its copy of the scheduler's state may be out of date.
 
 use super::commands::replica_state;
 use super::subsystem::ROUND;
@@ -27,8 +30,8 @@ pub(super) async fn wait_for(
     .await
 }
 
-/// Waits until the Docker container of a retained service has reached `goal`, or returns why it will not. The line of
-/// progress calls the container `name`.
+/// Waits until the container that the Docker API has created as `service` has reached `goal`, or returns why it will
+/// not. Progress messages call the container `name`.
 pub(crate) async fn wait_for_run(
     cx: &mut TaskContext,
     service: &str,

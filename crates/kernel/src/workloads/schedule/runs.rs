@@ -21,8 +21,8 @@ pub(super) fn bound_runs(cx: &KernelContext) -> SortedMap<String, RunStatus> {
     runs
 }
 
-/// Returns the statuses of this node's scheduled replicas. Stopped Docker containers are left out, because the plan has
-/// their statuses.
+/// Returns the statuses of the replicas that the leader has placed on this node. Stopped Docker containers are left
+/// out, because the leader's plan already records their last statuses.
 pub(super) fn replica_runs(plan: &Plan, cx: &KernelContext) -> SortedMap<ReplicaId, RunStatus> {
     let mut runs = SortedMap::new();
     for container in cx.get::<Containers>().table.replicas(Binding::Cluster) {

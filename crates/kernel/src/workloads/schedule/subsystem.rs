@@ -93,7 +93,7 @@ pub(super) const ROUND: Duration = Duration::from_millis(50);
 const IDLE_ROUND: Duration = Duration::from_millis(500);
 /// How long the leader may take to remove ended containers with their volumes.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
-/// The job options for planning, which has priority over container programs.
+/// The options of the background computation of a plan, which has priority over container programs.
 const PLANNING: JobOptions = JobOptions {
     priority: 2,
     ..JobOptions::normal(Duration::from_millis(1))
@@ -149,7 +149,7 @@ pub struct Scheduler {
     due: Option<Instant>,
     is_active: bool,
     reported: Option<(Instant, NodeReport)>,
-    /// Whether this node has been the cluster's only member since it sent its last report.
+    /// Whether this node has been the only node of the cluster since it sent its last report.
     has_been_alone: bool,
     reporting: Option<Receiver<SystemResult>>,
     planning: Planning,
@@ -608,7 +608,7 @@ impl Scheduler {
     }
 }
 
-/// Whether the store works, and has no other member, not even a learner.
+/// Whether the replicated store works, and this node is the only one in its Raft group, counting learners too.
 fn is_only_member(cx: &KernelContext) -> bool {
     let database = cx.get::<Database>();
     database.member_roles().count() == 1

@@ -15,7 +15,8 @@ use rayos_proxy::resources::BalancerResource;
 use rayos_workloads::PUBLISHED_PORTS_MAX;
 use rayos_workloads::state::Binding;
 
-/// Returns what a node needs this port for. A service may take port 53 from the mesh.
+/// Returns what a node needs this UDP port for. Port 53 is not reserved, so that a service may replace the cluster's
+/// name server.
 pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
     match port {
         68 => Some("DHCP"),

@@ -1,4 +1,4 @@
-//! Records what this node's containers and machines use, by their services.
+//! Records the usage of this node's containers and VMs, by service.
 
 use super::{Lookup, Scheduler};
 use crate::subsystem::KernelContext;
@@ -17,7 +17,8 @@ use rayos_service::project::ProjectName;
 /// server thus get none.
 const LONG_LIVED: Duration = Duration::from_secs(600);
 
-/// For the service of each Docker container, the Compose service that it belongs to.
+/// Each container of the Docker API is a service of its own. This maps that service's name to the Compose service that
+/// the container belongs to, if any.
 pub(crate) type DockerServices = SortedMap<String, Option<Name>>;
 
 pub(crate) fn record(cx: &KernelContext, docker: &DockerServices, archive: &mut MetricArchive) {

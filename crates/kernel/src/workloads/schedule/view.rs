@@ -24,7 +24,7 @@ pub(crate) enum ContainerKind {
     Retained,
     /// The replica with this index, of an ordinary service.
     Replica(usize),
-    /// The container of a service that is bound to its node.
+    /// The container of a service that always runs on one node, and is not placed by the leader.
     Bound,
 }
 
@@ -148,7 +148,7 @@ impl ContainerView {
             ("service", self.settings.short_name().into()),
             ("container-number", number.to_string()),
             ("oneoff", "False".into()),
-            // Compose lists only containers that have this label.
+            // Add the label even though it is empty, because Compose lists only containers that have it.
             ("config-hash", String::new()),
         ];
         let labels = labels.map(|(key, value)| (format!("com.docker.compose.{key}"), value));

@@ -1,6 +1,7 @@
 //! Creates and deletes the volumes of containers, from any node.
 //!
-//! Invariant: a volume's resource is deleted after its storage, so an interrupted deletion can be repeated.
+//! Invariant: a volume's *resource*, its entry in the configuration, is deleted after its storage, so an interrupted
+//! deletion can be repeated.
 
 use super::changes::{commit, store};
 use super::inventory::ContainerView;
@@ -29,7 +30,7 @@ use rayos_workloads::state::{Binding, DESIRED_STATE, NodeNumber};
 
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Adds the resource of a new volume, unless another client was first.
+/// Adds the resource of a new volume. It is no error if another client has just added the same volume.
 pub(crate) fn put(config: &mut Configuration, volume: &VolumeEntry) -> Result<(), Failure> {
     let new = &volume.resource;
     match config.get::<VolumeResource>(&volume.key) {
@@ -160,7 +161,7 @@ pub(super) async fn delete_when_unmounted(
 ) -> Result<(), Failure> {
     let deadline = cx.with(|kernel, _| kernel.now() + UNMOUNT_TIMEOUT);
     let unmounted = cx.retry(ROUND, deadline, |kernel| {
-        // A new container may have been given the volume meanwhile.
+        // Check again on each attempt, because a new container may have been given the volume meanwhile.
         check_unplanned(kernel, key)?;
         let mounted = kernel.get::<Containers>().volumes_in_use(kernel, true);
         if mounted.iter().any(|it| it.as_str() == key) {
@@ -177,7 +178,7 @@ pub(super) async fn delete_when_unmounted(
     }
 }
 
-/// Waits until this node's Linux machines have unmounted volumes whose containers have stopped.
+/// Waits until this node's Linux virtual machines have unmounted volumes whose containers have stopped.
 ///
 /// The file server keeps a project's directory mounted for a while after each request, so it is told to let go.
 pub(crate) async fn release_volumes(

@@ -93,8 +93,8 @@ struct ImageAuthor {
 
 impl ImageAuthor {
     fn authorize(cx: &mut TaskContext, exchange: &Exchange) -> Result<Self, ApiError> {
-        // A user with limits changes only private image names, which affect no project, so any of their projects will
-        // do.
+        // `authorize` needs a project from a user who is limited to certain projects. Such a user changes only private
+        // image names, which affect no project, so pass any of the user's projects.
         let project = exchange
             .caller
             .scope()

@@ -30,7 +30,8 @@ use serde_json::{Value, json};
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 fn new_client(cx: &mut TaskContext, exchange: &Exchange) -> Result<RegistryClient, Failure> {
-    // A user with limits lacks the capability NET, so the kernel connects for them. Their role has allowed the request.
+    // A user who is limited to certain projects lacks the capability `NET`, so connect as the kernel. The user's role
+    // has already allowed the request.
     let subject = if exchange.caller.scope().is_limited() {
         Subject::KERNEL
     } else {

@@ -165,7 +165,8 @@ impl AddressAgent {
     }
 
     fn is_willing(&self, drained: &SortedSet<NodeNumber>, cx: &KernelContext) -> bool {
-        // A drained node gives up the address only if some member is not drained, so that the admin is not locked out.
+        // A drained node gives up the address only if some other node is not drained, so that the admin is not locked
+        // out.
         let mut members = cx.get::<Database>().member_roles();
         let is_relieved =
             drained.contains(&node(cx)) && members.any(|(member, _)| !drained.contains(&member));

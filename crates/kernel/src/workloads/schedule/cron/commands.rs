@@ -163,7 +163,7 @@ fn run(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let user = Some(call.subject.to_string());
     command_task(async move |mut cx| {
         store(&mut cx, TableUpdate::new(JOB_TABLE)).await?;
-        // The leader may not have written the record of a job that was just created.
+        // Wait for the job's record of runs, which the leader may not have written yet if the job was just created.
         cx.wait_until(|kernel| table(kernel).records.contains_key(&name))
             .await;
 

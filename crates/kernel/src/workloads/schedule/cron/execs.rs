@@ -1,5 +1,7 @@
 //! Runs the commands of `exec` jobs inside this node's replicas.
 //!
+//! An `exec` job is a cron job that runs its command in a container of another service. A *run* is one execution of it.
+//!
 //! Limits: one run for each job. A run is remembered after it has ended, so that it cannot start again.
 
 use crate::subsystem::{Failure, KernelContext};
@@ -37,8 +39,8 @@ struct JobProcess {
 }
 
 impl JobExecs {
-    /// Starts and kills commands as the job table says. Call this only while the node holds its lease, because the
-    /// table may be out of date otherwise.
+    /// Starts and kills commands as the job table says. Call this only while the node holds its lease, which shows that
+    /// it is in contact with the cluster. Otherwise the table may be out of date.
     pub(crate) fn follow(&mut self, table: &JobTable, boot: u64, cx: &mut KernelContext) {
         self.0.retain(|it| table.records.contains_key(&it.job));
         for exec in &mut self.0 {
@@ -168,8 +170,8 @@ fn start_command(
     let container = container
         .filter(|it| it.state == ContainerState::Running)
         .ok_or("the replica has stopped")?;
-    // This is the only check of the project that covers every way of creating a job, and also the case that another
-    // project has since taken the service's name.
+    // Refuse a container outside the job's project. Only a check at this point covers every way of creating a job, and
+    // also the case that another project has since taken the service's name.
     if container.settings.project() != settings.project() {
         return Err(format!("{service} is not in the job's project").into());
     }

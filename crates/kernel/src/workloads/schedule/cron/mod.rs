@@ -1,9 +1,9 @@
 //! Jobs: services that run on a schedule. `rayos_cron` decides when.
 //!
-//! In the configuration, a job is a service's resource with a table `cron`, so projects, limits, shares and backups
-//! treat it as a service. A *run* is one execution of a job: a new container, or with `exec` a command inside a replica
-//! of another service. The leader records the runs only in the replicated store, so the configuration's history does
-//! not grow with them, and a rollback does not repeat them.
+//! In the configuration, a job is a service with an extra table `cron`, so projects, limits, quotas and backups treat
+//! it as a service. A *run* is one execution of a job: a new container, or with `exec` a command inside a replica of
+//! another service. The leader records the runs only in the replicated store, so the configuration's history does not
+//! grow with them, and a rollback does not repeat them.
 
 mod commands;
 mod execs;
@@ -41,8 +41,9 @@ fn cluster_time(cx: &KernelContext) -> Option<ClusterTime> {
 }
 
 impl CronAgent {
-    /// Reads the job table from the store, and returns whether it has changed. Failed and missed runs go to the
-    /// timeline only if `holds_lease`, because a node without a lease may be replaying old changes.
+    /// Reads the job table from the store, and returns whether it has changed. Failed and missed runs are recorded in
+    /// the cluster's timeline only if `holds_lease`, that is, if this node is up to date with the cluster. Otherwise it
+    /// may be replaying old changes.
     pub(super) fn maybe_read(&mut self, holds_lease: bool, cx: &KernelContext) -> bool {
         let stored = cx.get::<Database>().table(JOB_TABLE);
         let Some((version, table)) = stored.filter(|(version, _)| *version != self.table.version)

@@ -34,7 +34,8 @@ pub(crate) struct ProjectFile {
     pub project: ProjectName,
     /// The path within the project's directory. Empty for the directory itself.
     pub path: String,
-    /// Identifies the mount of the volume that took the first write. After a remount, the written data may be missing.
+    /// Identifies the mount of the volume at the time of the first write. Later requests fail if the mount differs,
+    /// because a remount may have lost the written data.
     written_mount: Option<u64>,
 }
 
@@ -185,7 +186,7 @@ impl ProjectFile {
     }
 }
 
-/// Sends a request to the directory's home, once.
+/// Sends a request once to `home`, the node that serves the directory.
 async fn send(
     cx: &mut TaskContext,
     home: NodeNumber,

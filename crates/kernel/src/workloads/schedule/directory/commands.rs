@@ -104,7 +104,8 @@ impl FileUpload {
                     && !self.is_directory
                     && !self.file.path.is_empty() =>
             {
-                // A container that started before its bind-mounted file was copied has left an empty directory here.
+                // Remove an empty directory that is in the file's place. A container leaves one if it starts before its
+                // bind-mounted file has been copied.
                 let removal = PathOperation::Remove { is_directory: true };
                 self.file.request(cx, removal).await.is_err()
             }

@@ -3,9 +3,9 @@
 //! A directory's *home* is the one node that may mount its volume. The task *leases* the volume: it has it mounted in a
 //! Linux virtual machine, and keeps it for a while after the last request.
 //!
-//! Limits: `OPEN_DIRECTORIES_MAX`, of which a user has a share, and `FORWARDED_REQUESTS_MAX`; further requests wait.
-//! Each client has one request in a queue.
-//! Invariant: a volume is leased only while the plan gives it to no other node.
+//! Limits: `OPEN_DIRECTORIES_MAX`, of which one user may take only a part, and `FORWARDED_REQUESTS_MAX`; further
+//! requests wait. Each client has one request in a queue.
+//! Invariant: a volume is leased only while the scheduler's plan gives it to no other node.
 
 use super::forward;
 use crate::cluster::Cluster;
@@ -54,7 +54,7 @@ const UPLOAD_LINGER_TIME: Duration = Duration::from_secs(60);
 #[derive(Clone, Serialize, Deserialize)]
 pub struct DirectoryRequest {
     pub project: String,
-    /// The user whose share is charged if this request creates the directory.
+    /// The user whose quota is charged if this request creates the directory.
     pub user: Option<String>,
     pub file: PathRequest,
 }
@@ -332,7 +332,8 @@ async fn lease(
     }
 
     let user = request.user.as_deref().and_then(UserId::named);
-    // If the volume leaves this node from now on, a service has taken it, and opening must not take it back.
+    // If the volume is attached here now but gone when it is opened, a service on another node has taken it. Opening
+    // must then fail instead of taking the volume back.
     let must_be_attached = is_distributed && cx.with(|kernel, _| is_still_here(kernel, project));
     let mut observer = cx.clone();
     let mut opening = pin!(VolumeFiles::open(

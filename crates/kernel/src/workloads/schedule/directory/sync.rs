@@ -1,5 +1,8 @@
 //! Syncs the volumes of containers before a snapshot, wherever they are.
 //!
+//! A distributed volume's *writer* is the node that has it attached. Another node is asked to sync over a *stream*, a
+//! channel between two nodes.
+//!
 //! Limits: a task for each volume. They run together, so a guest that hangs takes no time from the others. Only a
 //! distributed volume needs a stream, and `DISTSTORE_VOLUMES_MAX` is a small part of the streams that a node may open.
 

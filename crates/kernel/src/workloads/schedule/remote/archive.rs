@@ -42,7 +42,8 @@ pub(super) async fn serve(
         definition.is_some_and(|it| it.needs.can_change_node())
     });
     if settings.has_distributed_volumes && !settings.spec.mounts.volumes.is_empty() {
-        // Catch up with the store. With an outdated plan, this node would take a volume from a running service.
+        // Catch up with the replicated store. With an outdated view of where replicas run, this node would take a
+        // volume from a running service.
         store(cx, TableUpdate::new(DESIRED_STATE)).await?;
     }
 
@@ -122,8 +123,8 @@ fn take_absent_mounts(cx: &KernelContext, settings: &mut ContainerSettings) -> V
         is_volume: false,
     }));
 
-    // If `PROJECT_MOUNT` merely did not exist, the client would send its archive to `/`, so make it an error. A real
-    // mount at that path overrides this entry.
+    // Make a copy to `PROJECT_MOUNT` fail with an error. If the path merely did not exist, the client would send its
+    // archive to `/`. A real mount at that path overrides this entry.
     absent.push(AbsentMount {
         target: PROJECT_MOUNT.into(),
         error: format!("cannot reach {PROJECT_MOUNT}; use a running container with a bind mount"),

@@ -1,6 +1,7 @@
 //! Exec instances: commands that are created, started and inspected in steps.
 //!
-//! Limits: `OWNER_BYTES_MAX` for each creator. An instance that does not run expires, or makes room for a new one.
+//! Limits: `OWNER_BYTES_MAX` for each user's instances. An instance that is not running is deleted after `LIFETIME`, or
+//! earlier to make room for a new one.
 
 use super::message::{ExecConfig, ExecKey, ExecRequest, ExecState};
 use super::processes::{output, relay};
@@ -156,7 +157,7 @@ impl ExecTable {
         Ok(())
     }
 
-    /// Answers a request, and returns the attachment if it starts the command.
+    /// Answers a request. If the request starts the command, returns the handle for the command's input and output.
     fn answer(
         &mut self,
         cx: &mut KernelContext,

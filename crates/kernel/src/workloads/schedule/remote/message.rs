@@ -83,7 +83,8 @@ impl ReplicaRef {
 /// A request about a container's processes. The answer is `Done`, unless the variant names another.
 #[derive(Serialize, Deserialize)]
 pub enum ProcessRequest {
-    /// `Started`, `Output`, and `End` or `Withdrawn` follow. The client sends `Data` and `End`.
+    /// Attaches to the container's input and output. After `Done`, the node sends `Started`, `Output`, and finally
+    /// `End` or `Withdrawn`. The client sends `Data` and `End`.
     Attach {
         has_input: bool,
         replays_log: bool,
@@ -101,14 +102,15 @@ pub enum ProcessRequest {
     Usage,
     /// Answered with `HealthLog`.
     HealthLog,
-    /// Restarts the container in place. This is only for a replica of an ordinary service, not a Docker container.
+    /// Restarts the container in place. This is only for a replica of an ordinary service, not for a container that the
+    /// Docker API has created.
     Restart,
 }
 
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecKey {
     pub id: String,
-    /// The subject that has created the instance.
+    /// The user who has created the exec instance.
     pub owner: String,
 }
 

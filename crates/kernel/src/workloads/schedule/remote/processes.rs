@@ -38,7 +38,8 @@ pub(super) async fn serve(
     request: ProcessRequest,
 ) -> Result<(), Failure> {
     if matches!(request, ProcessRequest::Attach { .. }) {
-        // Wait for the container to appear, because the client's node may have seen the plan before this node.
+        // Wait for the container to appear, because the client's node may have learned of its placement before this
+        // node.
         cx.wait_until(|cx| replica.find(cx).is_ok() || stream.is_closed())
             .await;
     }
