@@ -1,4 +1,7 @@
 //! Copies files into and out of a container, as tar archives.
+//!
+//! The node sends an `ArchiveSpec` to the init process of a Linux VM, which does the copying. A *slot* is the position
+//! at which a disk is attached to that VM. A *root disk* is a container's writable clone of its image.
 
 use crate::MountSpec;
 use alloc::string::String;
@@ -35,7 +38,8 @@ pub struct RootSpec {
     pub slot: usize,
     /// Whether the root disk is kept for the container's next start, even after a crash.
     pub is_retained: bool,
-    /// Tar archives to unpack when a disk with `is_retained` is first used. They may lack the final zero blocks.
+    /// Tar archives to unpack when a root disk that is kept (`is_retained`) is first used. The archives may lack tar's
+    /// final zero blocks.
     pub initial_archives: Vec<(ExtractSpec, Vec<u8>)>,
 }
 

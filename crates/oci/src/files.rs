@@ -1,5 +1,7 @@
 //! Access to the files of a volume.
 //!
+//! A node sends `PathRequest`s over a vsock stream to the init process of the Linux VM that has mounted the volume.
+//!
 //! There are no handles: each request names its path, so any node can pass it on.
 
 use alloc::string::String;

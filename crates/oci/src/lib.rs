@@ -125,8 +125,8 @@ pub enum ContainerCommand {
     },
     Kill,
     Signal(i32),
-    /// Bytes for the process's standard input. The node limits how many bytes `InputTaken` has not yet confirmed, so
-    /// unread input never keeps the init from reading further commands.
+    /// Bytes for the process's standard input. The init confirms them with `Event::InputTaken`, and the node sends only
+    /// a limited number of unconfirmed bytes. So unread input never keeps the init from reading further commands.
     Input(Vec<u8>),
     CloseInput,
     Resize(WindowSize),

@@ -1,4 +1,6 @@
 //! The options that the init applies, with Docker's syntax and defaults.
+//!
+//! The *init* is RayOS's process 1 in the Linux VM that runs the containers.
 
 use crate::process::SIGTERM;
 use alloc::format;
@@ -13,7 +15,8 @@ pub const OPEN_FILES_MAX: u64 = 1 << 20;
 /// Docker's default capabilities, as `/proc/self/status` shows them.
 const CAPABILITIES_DEFAULT: u64 = 0xa804_25fb;
 const CAPABILITIES_ALL: u64 = u64::MAX;
-/// `IPC_LOCK`, `SYS_NICE` and `SYS_RESOURCE`, which give no access to other containers in the same VM.
+/// `IPC_LOCK`, `SYS_NICE` and `SYS_RESOURCE`. Adding them does not make a container privileged, because they give no
+/// access to other containers in the same VM.
 const CAPABILITIES_HARMLESS: u64 = (1 << 14) | (1 << 23) | (1 << 24);
 const NAMESPACED_SYSCTLS: &str = "net/ fs/mqueue/ kernel/msg kernel/sem kernel/shm";
 /// The names of Linux's capabilities, in the order of their numbers, from 0.
@@ -115,7 +118,7 @@ impl LinuxOptions {
     }
 }
 
-/// The options of mount(8) that set or clear a flag, each as the pair of both.
+/// Each entry holds a flag, the option of mount(8) that sets it, and the option that clears it.
 const MOUNT_FLAGS: [(u32, &str, &str); 5] = [
     (MS_RDONLY, "ro", "rw"),
     (MS_NOSUID, "nosuid", "suid"),

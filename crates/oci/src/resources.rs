@@ -1,4 +1,6 @@
 //! The limits that the init sets in control groups.
+//!
+//! The *init* is RayOS's process 1 in the Linux VM that runs the containers.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +19,7 @@ pub struct ContainerResources {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheAllowance {
-    /// The sum of the containers' reservations, which they may fill as they like.
+    /// The sum of the memory that is guaranteed to the containers. They may use it for anything, including caches.
     pub reserved_bytes: u64,
     /// How much cache the containers may have beyond `reserved_bytes`. Zero means that the node is short of memory.
     pub cache_bytes: u64,

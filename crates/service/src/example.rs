@@ -1,7 +1,8 @@
 //! A specification that sets every field, for the tests of all parsers.
 //!
-//! The struct literals below name every field, so a new field does not compile until it has a value here. From then
-//! on, the test of each parser fails until the parser knows the field, or says that its format has no such key.
+//! The struct literals below name every field, so a new field does not compile until it has a value here. From then on,
+//! the test of each parser fails until the parser sets the field, or the test lists the field as one that the parser's
+//! format cannot express.
 
 use crate::health::{Health, Probe, ProbeAction};
 use crate::lifecycle::{Lifecycle, RestartPolicy};

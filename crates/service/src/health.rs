@@ -19,8 +19,8 @@ pub const PROBE_SPANS: RangeInclusive<Duration> =
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Health {
-    /// Docker's health check. While it fails, clients go to healthy replicas, if there are any. What it leaves open is
-    /// taken from the image's health check.
+    /// Docker's health check. While it fails, clients go to healthy replicas, if there are any. Settings that are not
+    /// given here are taken from the image's health check.
     #[serde(rename = "health", with = "text::optional")]
     pub check: Option<Probe>,
     /// Until this probe has passed once, the program gets no clients and the other probes do not run.
@@ -34,7 +34,7 @@ pub struct Health {
     pub readiness: Option<Probe>,
 }
 
-/// Where a field is `None`, the probe gets the default of its kind.
+/// A probe's action and timing. A field that is `None` gets the default for the kind of probe, such as liveness.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Probe {
     pub action: ProbeAction,
@@ -86,7 +86,7 @@ impl Probe {
         !matches!(self.action, ProbeAction::Inherited | ProbeAction::Disabled)
     }
 
-    /// Returns this probe, with the action and the settings that it leaves open taken from `base`.
+    /// Returns this probe, with an `Inherited` action and all settings that are `None` taken from `base`.
     pub fn inherit(&self, base: &Self) -> Self {
         let action = match &self.action {
             ProbeAction::Inherited => &base.action,

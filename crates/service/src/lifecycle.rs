@@ -30,7 +30,8 @@ pub enum RestartPolicy {
 }
 
 impl Default for RestartPolicy {
-    /// A server comes back after a crash, a reboot or a failover, and a program that exits with 0 is done.
+    /// The default is `on-failure`, so that a server comes back after a crash, a reboot or a failover, but a program
+    /// that exits with 0 is not run again.
     fn default() -> Self {
         Self::OnFailure(None)
     }
@@ -45,8 +46,8 @@ impl RestartPolicy {
     pub fn parse(text: &str) -> Option<Self> {
         Some(match text {
             "no" | "never" | "false" => Self::Never,
-            // These two policies are the same here, because a stop is stored in the configuration, and no reboot undoes
-            // it.
+            // In Docker, these two differ in whether a reboot starts a container that was stopped by hand. Here it
+            // never does, because the stop is stored in the configuration.
             "always" | "unless-stopped" => Self::Always,
             "on-node-failure" => Self::OnNodeFailure,
             "on-failure" => Self::OnFailure(None),

@@ -34,9 +34,10 @@ pub struct Mounts {
 }
 
 impl Mounts {
-    /// Adds a bind mount or a tmpfs, as Compose files and the Docker API describe it. The source of a bind mount is
-    /// in the directory of `project`. Volumes are left to the caller, which knows their names, and binds of the host's
-    /// system data need no mount.
+    /// Adds a bind mount or a tmpfs, as Compose files and the Docker API describe it. A bind mount becomes a mount of a
+    /// path in the volume that holds the files of `project`. A bind of the host's time zone only sets
+    /// `has_node_time_zone`, and binds of its other system data are ignored. Volumes are left to the caller, which
+    /// knows their names.
     pub fn add_bind_or_tmpfs(
         &mut self,
         project: &ProjectName,
@@ -70,7 +71,8 @@ impl Mounts {
         names
     }
 
-    /// Returns the names of the volumes that start with a copy of a directory.
+    /// Returns the names of the volumes that, when they are created, get a copy of the directory of the same name on
+    /// the exchange partition (the node's FAT partition), if there is one.
     pub fn imported_volumes(&self) -> impl Iterator<Item = &Name> {
         let imported = self.volumes.iter().filter(|it| !it.is_noimport);
         imported.map(|it| &it.volume)

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 /// The most networks that a container can join. It is small because each connection between two services compares their
 /// networks.
 pub const NETWORKS_MAX: usize = 8;
-/// The most aliases, and the most fixed addresses, in one network. It is small because each lookup of a peer goes
-/// through them.
+/// The most aliases, and the most fixed addresses, in one network. It is small because each lookup of another
+/// container's name goes through them.
 pub const ALIASES_MAX: usize = 16;
 /// The most links of a container in one network. Docker Compose sends three for each link in a Compose file.
 const LINKS_MAX: usize = 64;
@@ -29,9 +29,10 @@ pub struct Network {
     /// The TCP ports that the container listens on, and that are not published.
     #[serde(rename = "expose")]
     pub exposed: Vec<u16>,
-    /// The port that gets the mesh's requests.
+    /// The port to which the mesh, the cluster's HTTP reverse proxy, sends requests.
     pub http_port: Option<u16>,
-    /// The virtual network of the fabric that the container is attached to; see `network list`.
+    /// The virtual network that the container is attached to. This is one of RayOS's own networks, which `network list`
+    /// shows, and not a Docker or Compose network.
     #[serde(rename = "network", with = "text::optional")]
     pub virtual_network: Option<Name>,
     /// The networks of its own project that the container has joined. They only decide which services reach each other.
@@ -49,7 +50,7 @@ pub struct Network {
     /// Whether the container has no route to the outside. A WebAssembly program never has such a route.
     #[serde(rename = "internal")]
     pub is_internal: bool,
-    /// The outside hosts that the container may connect to even without such a route.
+    /// The outside hosts that the container may connect to even if it has no route to the outside.
     #[serde(rename = "connect", with = "text::list")]
     pub destinations: Vec<Destination>,
     pub hostname: Option<String>,
@@ -81,7 +82,7 @@ impl Network {
 
     /// Returns the TCP ports that the program listens on, in the order of their file descriptors.
     pub fn listening_ports(&self) -> impl Iterator<Item = u16> {
-        // Several published ports may lead to one listener.
+        // List each container port once, although several published ports may lead to it.
         let inner = self.tcp_ports().map(|it| it.container);
         let published = inner.clone().enumerate();
         let distinct =
@@ -159,9 +160,10 @@ pub struct NetworkMembership {
     /// The network's name, which is the same in the whole cluster.
     pub network: String,
     pub aliases: Vec<String>,
-    /// Virtual addresses at which the other members reach the service.
+    /// Fixed addresses at which the other containers in the network reach the service.
     pub addresses: Vec<IpAddr>,
-    /// Names of other members, each with the alias that only this service has for it.
+    /// Docker's links. Each holds the name of another container in the network, and an alias for it that only this
+    /// service can use.
     pub links: Vec<(String, String)>,
 }
 

@@ -1,6 +1,7 @@
 //! The shell's parser: the options of `containers run` and `schedule run`.
 //!
-//! A setter only converts its word. Whether the value is allowed is left to `ServiceSpec::validate`.
+//! The setter of an option only converts the option's text. Whether the value is allowed is left to
+//! `ServiceSpec::validate`.
 
 use crate::health::{PROBE_SPANS, Probe, ProbeAction};
 use crate::lifecycle::{Dependency, RestartPolicy};
@@ -208,9 +209,9 @@ const PLACEMENT: Options = choices! { it, word;
 /// The options that a command accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OptionSet {
-    /// All options.
+    /// All options, for a service whose replicas the cluster's scheduler places on nodes.
     Scheduled,
-    /// The options of a service that is bound to its node, which has no placement.
+    /// All options except those of placement, for a service that always runs on the node where it was created.
     Bound,
     /// The options that can be changed while a container runs.
     Changeable,
@@ -307,8 +308,8 @@ impl ServiceSpec {
         Ok(())
     }
 
-    /// Like `apply`, but an option replaces what the specification has for it, instead of adding to that. `--env`,
-    /// `--sysctl` and `--ulimit` replace only the value of the same name.
+    /// Like `apply`, but an option replaces the values that the specification already has for it, instead of adding to
+    /// them. `--env`, `--sysctl` and `--ulimit` replace only the value of the same name.
     pub fn amend(&mut self, line: &CommandLine<'_>, allowed: OptionSet) -> Result<(), Failure> {
         for (option, value) in &line.options {
             self.clear(option, variable_name(value.unwrap_or_default()));
@@ -408,7 +409,7 @@ impl ServiceSpec {
             for value in values {
                 let text = match value {
                     Value::String(text) => text.clone(),
-                    // An option such as `--handler cgi` has only one value.
+                    // An option such as `--handler cgi` is stored as a boolean, so show the only value that it accepts.
                     Value::Bool(_) => option.value_name().unwrap_or_default().into(),
                     number => number.to_string(),
                 };
@@ -485,7 +486,7 @@ fn unquote_variable(word: &str) -> String {
     word.into()
 }
 
-/// Sets a probe, and keeps what the word leaves open from an earlier option.
+/// Sets a probe from `word`. Settings that `word` does not give keep the values from an earlier option.
 fn merge_probe(probe: &mut Option<Probe>, word: &str) -> Option<()> {
     let new = Probe::parse_text(word)?;
     *probe = Some(new.inherit(&probe.take().unwrap_or_default()));

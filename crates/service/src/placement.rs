@@ -4,7 +4,8 @@ use crate::name::Name;
 use crate::text::{self, text_form};
 use serde::{Deserialize, Serialize};
 
-/// A service that is bound to its node can only have a `pod`.
+/// Where a service's replicas may run. A service that always runs on the node where it was created, instead of being
+/// placed by the scheduler, can only set `pod`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Placement {

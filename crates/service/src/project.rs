@@ -41,7 +41,7 @@ impl ProjectName {
 
     /// Names a project after its file: `shop.yml` and `shop/compose.yml` give `shop`, and `-` gives none.
     ///
-    /// Unlike with Docker, the whole path counts, because many files share a directory here.
+    /// Docker uses only the directory's name. Here the whole path counts, because many Compose files share a directory.
     pub fn from_path(path: &str) -> Option<Self> {
         let path = path.to_ascii_lowercase();
         let stem = path.trim_end_matches(".yaml").trim_end_matches(".yml");
@@ -131,7 +131,7 @@ pub fn is_directory_volume(name: &str) -> bool {
 }
 
 fn checksum_suffix(text: &str) -> String {
-    // Host names ignore case.
+    // Convert to lower case first, because the result is used in host names, which ignore case.
     format!("-{:06x}", crc32(text.to_ascii_lowercase().as_bytes()) >> 8)
 }
 

@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Security {
-    /// The tenant that the container runs as. `Tenant::KERNEL` means that a temporary tenant is allocated for its pod.
+    /// The tenant (the owner of rights and quotas) that the container runs as. `Tenant::KERNEL` means that a temporary
+    /// tenant is allocated for its pod.
     #[serde(with = "text::one")]
     pub tenant: Tenant,
-    /// The prefixes of the keys in the cluster's store that the container may access.
+    /// The prefixes of the keys in the cluster's key-value store that the container may access.
     #[serde(rename = "key-prefix")]
     pub key_prefixes: Vec<String>,
     /// The S3 buckets that the container may access.

@@ -36,13 +36,13 @@ pub struct ServiceSpec {
 }
 
 impl ServiceSpec {
-    /// Removes from the JSON of a specification all that has its default value. Other keys of `json` stay.
+    /// Removes the fields that have their default value from the JSON of a specification. Other keys of `json` stay.
     pub fn remove_defaults(json: &mut Value) {
         let defaults = serde_json::to_value(Self::default()).unwrap_or_default();
         remove_equal_fields(json, &defaults);
     }
 
-    /// Returns what the init of a Linux container applies.
+    /// Returns the options for a Linux container, which the init process of its VM applies.
     pub fn linux_options(&self) -> LinuxOptions {
         let Self {
             process,
@@ -84,7 +84,8 @@ impl ServiceSpec {
         changed.lifecycle.restart = new.lifecycle.restart;
         changed.network.memberships = new.network.memberships.clone();
         changed.network.is_internal = new.network.is_internal;
-        // The scheduler follows the placement, and the container does not notice it unless its pod changes.
+        // A new placement needs no new container, because the scheduler alone acts on it. Only a change of the pod
+        // does.
         changed.placement = Placement {
             pod: self.placement.pod.clone(),
             ..new.placement.clone()

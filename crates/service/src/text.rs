@@ -21,8 +21,8 @@ pub trait TextForm: Sized + PartialEq {
 
     fn to_text(&self) -> String;
 
-    /// Whether the value is valid: its text form is accepted, and means the same value. A parser that fills in the
-    /// fields directly can build others, such as a mount point with a colon, and those could not be stored.
+    /// Whether the value is valid: parsing its text form gives the same value again. A parser that fills in the fields
+    /// directly can build invalid values, such as a mount point with a colon, and those could not be stored.
     fn is_valid(&self) -> bool {
         Self::parse_text(&self.to_text()).as_ref() == Some(self)
     }

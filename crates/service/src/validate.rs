@@ -25,8 +25,8 @@ use rayos_oci::{capability_mask, is_dotted_name, signal_number};
 const VALUES_MAX: usize = 512;
 /// The most dependencies of a service. It bounds the search for cycles.
 const DEPENDENCIES_MAX: usize = 32;
-/// The most values in one list of the options that go to the init of a Linux container, and the longest value. They
-/// keep the message to the init small.
+/// Limits for the options that are sent to the init process of a Linux container's VM: the most values in one list, and
+/// the longest value. They keep that message small.
 const LINUX_VALUES_MAX: usize = 128;
 const LINUX_VALUE_BYTES_MAX: usize = 512;
 /// Linux's `HOST_NAME_MAX`.
@@ -192,7 +192,8 @@ fn check_mounts(mounts: &Mounts) -> Checked {
 
 fn check_ports(network: &Network) -> Checked {
     check_values("port", &network.ports, VALUES_MAX)?;
-    // A node's TCP port may be given twice, because the scheduler moves a port that is taken.
+    // Two entries may name the same TCP port of the node, because the scheduler picks another port if one is taken. For
+    // UDP, that is a conflict.
     let conflict =
         |a: &PublishedPort, b: &PublishedPort| a == b || (a.is_udp && b.is_udp && a.node == b.node);
     check_distinct("port", &network.ports, conflict)?;
@@ -225,7 +226,7 @@ fn check_names(network: &Network) -> Checked {
         hostname,
         extra_hosts,
         metrics,
-        // See `check_ports`.
+        // These fields are checked in `check_ports`, or need no check.
         ports: _,
         exposed: _,
         http_port: _,

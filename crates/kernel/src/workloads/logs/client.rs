@@ -26,8 +26,8 @@ pub(crate) struct LogClient {
     sources: Vec<LogSource>,
 }
 
-/// Returns the nodes that may have logs for `source`. For a service that is bound to this node, that is only this node:
-/// a service of the same name on another node is unrelated.
+/// Returns the nodes that may have logs for `source`. For a service that is *bound* to this node, instead of being
+/// placed by the scheduler, that is only this node: a service of the same name on another node is unrelated.
 pub(super) fn nodes_of(cx: &KernelContext, source: &LogSelector) -> Vec<NodeNumber> {
     if source.is_bound == Some(true) {
         return vec![streams::local_node(cx)];
@@ -85,8 +85,8 @@ impl LogClient {
         });
     }
 
-    /// Sends the request to nodes that have joined, and asks nodes whose stream has failed for the lines that are
-    /// missing.
+    /// Sends the request to nodes that have joined the cluster since, and asks nodes whose stream has failed for the
+    /// lines that are missing.
     pub(super) fn reconnect(&mut self, cx: &mut KernelContext) {
         self.request.query.tail = None;
         self.request.query.row_bytes = None;

@@ -1,4 +1,7 @@
 //! Answers the requests for the logs that this node keeps.
+//!
+//! A request that *follows* also gets new lines as they are written, as with `docker logs --follow`. A *bound*
+//! container belongs to one node, and the scheduler does not place it.
 
 use super::Lookup;
 use crate::cluster::streams::{self, NodeStream, StreamService};
@@ -135,8 +138,8 @@ pub(crate) async fn read(
     if let Some(name) = &request.container
         && request.query.source.is_bound == Some(true)
     {
-        // The records of a container that is bound to this node carry a container number, which only this node knows.
-        // So the client cannot have put the number into the query.
+        // Add the container's number to the query. The log records of a bound container carry that number, but only
+        // this node knows it, so the client could not add it.
         let origin = cx.with(|cx, _| {
             cx.get::<Containers>()
                 .table

@@ -1,7 +1,7 @@
 //! Deletes scheduled and backup snapshots when a pool is almost full.
 //!
-//! While a volume has a snapshot, overwriting a file takes new space, and deleting a file frees none. So a service
-//! cannot make room in a full pool by itself.
+//! A *pool* is a node's disk storage. While a volume has a snapshot, overwriting a file takes new space, and deleting a
+//! file frees none. So a service cannot make room in a full pool by itself.
 
 use super::Lookup;
 use super::target::{SCHEDULE_PREFIX, object_node};
@@ -22,8 +22,8 @@ use rayos_objects::volume::{SNAPSHOT_VOLUMES_MAX, VolumeRecord, VolumeSnapshot};
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a cleanup pass. It is long enough for the replicas to begin freeing a deleted snapshot.
 const PAUSE: Duration = Duration::from_secs(8);
-/// Cleanup begins when less than 1/`FREE_DIVISOR` of a pool is free. Users who stay within their quotas leave more free
-/// than that, and file systems only run out of space later, at the margin of `room_for_files`.
+/// Cleanup begins when less than 1/`FREE_DIVISOR` of a pool is free. Users who stay within their quotas never fill a
+/// pool that far. File systems can still write at that point, because `room_for_files` stops them only later.
 const FREE_DIVISOR: u64 = 10;
 /// A snapshot is deleted only if that frees at least 1/`HELD_DIVISOR` of the pool.
 const HELD_DIVISOR: u64 = 1000;
@@ -54,8 +54,8 @@ enum CleanupOutcome {
     Blocked(String),
 }
 
-/// One search for a snapshot to delete. The cluster's leader deletes at most one set of snapshots. The other nodes only
-/// look for a reason to warn.
+/// One search for a snapshot to delete. The cluster's leader deletes at most one snapshot, together with those of other
+/// volumes that were taken at the same instant. The other nodes only look for a reason to warn.
 struct CleanupPass {
     node: ObjectNode,
     is_leader: bool,
@@ -93,7 +93,7 @@ impl CleanupPass {
             };
 
             let problem = format!("the pool of node {number} is almost full");
-            // A backup may have begun in the meantime.
+            // Call `may_delete` again, because a backup may have begun while the snapshot was being measured.
             if self.is_leader && self.may_delete(name) {
                 let volumes = self.taken_with(volume, name);
                 let line = format!(
@@ -146,7 +146,8 @@ impl CleanupPass {
 
         let mut bases = Vec::from([record.head]);
         if self.may_delete(&snapshot.name) {
-            // Blocks that the snapshot shares with the nearest older or newer snapshot that is kept would not be freed.
+            // Also compare with the nearest older and the nearest newer snapshot that cleanup may not delete. Blocks
+            // that `snapshot` shares with either would not be freed.
             let kept = record
                 .snapshots
                 .iter()

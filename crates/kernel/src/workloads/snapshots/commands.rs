@@ -1,6 +1,7 @@
 //! The `storage` commands that name snapshots, local or distributed.
 //!
-//! Each distributed volume has its own names for snapshots. As in ZFS, the full name is `VOLUME@NAME`.
+//! A *local* volume is stored in one node's *pool* (its disk storage), and a *distributed* volume is replicated across
+//! nodes. Each distributed volume has its own names for snapshots. As in ZFS, the full name is `VOLUME@NAME`.
 
 use super::Lookup;
 use super::target::{
@@ -53,8 +54,9 @@ struct SnapshotGroup {
 }
 
 impl SnapshotGroup {
-    /// Finds the snapshots of distributed volumes that `word` names: `TARGET@NAME`, or a bare name that nothing else
-    /// has. Returns `None` if the caller should look for `word` in the node's local pool instead.
+    /// Finds the snapshots of distributed volumes that `word` names: `VOLUME@NAME`, `project:PROJECT@NAME`, or a bare
+    /// name that only one snapshot has. Returns `None` if the caller should look for `word` in the node's local pool
+    /// instead.
     fn find(cx: &KernelContext, word: &str) -> Result<Option<Self>, Failure> {
         let Ok(node) = object_node(cx) else {
             return Ok(None);
@@ -234,7 +236,7 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
                 change_distributed(&mut cx, volume, DistributedAction::Attach).await?;
             }
         }
-        // A service may have been started in the meantime.
+        // Check again, because a service may have been started in the meantime.
         cx.with(|kernel, _| check_unused(kernel, &volumes))?;
         if let Some((first, others)) = volumes.split_first() {
             let action = DistributedAction::Restore {

@@ -160,7 +160,8 @@ impl SnapshotSeries {
         // Prune first as well: if the volume is at its limit of snapshots, lowering `keep` must make room.
         self.prune(node).await?;
         let name = self.name_at(unix_secs);
-        // With a quota, the schedule cannot use up the part of the limit on snapshots that is reserved for backups.
+        // Take the snapshot as a user with a quota would. The number of snapshots is limited, and this keeps the
+        // schedule from using up the part that is reserved for backups.
         let has_quota = true;
         node.volumes()
             .snapshot(self.volumes.clone(), name, has_quota)

@@ -1,4 +1,7 @@
 //! What a snapshot is taken of: a distributed volume, or `project:NAME`.
+//!
+//! A *distributed* volume is replicated across nodes. `project:NAME` stands for all volumes of a Compose project. A
+//! *target* is either of the two. A project is *down* if no service mounts any of its volumes.
 
 use super::Lookup;
 use crate::cluster::objects::ObjectStore;
@@ -78,7 +81,7 @@ impl TargetResolver {
         let catalog = self.catalog.get_or_init(|| ProjectCatalog::current(cx));
         let mut volumes = catalog.contents(&project).volumes;
 
-        // A volume that was only declared has no data.
+        // Leave out the volumes that were only declared, because they have no data.
         volumes.retain(|it| it.is_mounted || it.is_stored);
         if volumes.is_empty() {
             return Err(NO_VOLUMES.into());

@@ -1,4 +1,4 @@
-//! Reads the BIOS for a machine that boots from its disk.
+//! Reads the BIOS for a VM that boots from its disk.
 
 use super::settings::VmSettings;
 use crate::subsystem::{Failure, KernelContext};

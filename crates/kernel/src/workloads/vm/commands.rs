@@ -87,7 +87,8 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let mut table = report.table("virtual machines", columns);
     for guest in &cx.get::<Guests>().all {
         let settings = &guest.settings;
-        // A sandbox's configured size is almost the node's whole memory, so show what it uses instead.
+        // For a sandbox (a VM that runs Linux containers), show the memory in use, because its configured size is
+        // almost the node's whole memory.
         let memory_bytes = if settings.is_sandbox {
             guest.statistics.used_bytes
         } else {

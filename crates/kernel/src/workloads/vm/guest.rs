@@ -209,7 +209,8 @@ impl Guest {
             return;
         }
         if self.settings.is_sandbox {
-            // A sandbox is not rebooted. It fails, and the restart policies of its containers apply.
+            // A sandbox (a VM that runs Linux containers) is not rebooted. It fails, and the restart policies of its
+            // containers apply.
             running.stop_reason = Some(SliceOutcome::Failed(REMOUNTED));
         } else if cx.now() >= self.since + REBOOT_UPTIME_MIN {
             let name = &self.settings.name;
@@ -241,7 +242,8 @@ impl Guest {
         };
         self.record_stop(cx, level, reason);
         let machine = running.release(cx);
-        // If no job slot is free, the closure is dropped at once, which clears the memory on this core.
+        // Clear the memory in a job on another core. If no job can be started, the closure is dropped at once, which
+        // clears the memory on this core.
         let job = cx.start_job(JobOptions::long_running(CLEAR_DURATION), move || {
             drop(machine)
         });
@@ -290,8 +292,8 @@ pub(super) struct VmLaunch {
     bios: Option<BiosLoader>,
     loader: LinuxLoader,
     hasher: Hasher,
-    /// Until when the launch waits for sandboxes to give back memory. It needs no polling interval, because the time
-    /// slices of those sandboxes keep waking the control loop.
+    /// Until when the launch waits for the VMs of Linux containers to give back memory. It needs no polling interval,
+    /// because the time slices of those VMs keep waking the control loop.
     reclaim_deadline: Option<Instant>,
 }
 
@@ -577,8 +579,8 @@ impl VmClaim {
         self.mode.set(ClaimMode::Suspended);
         poll_guests(cx, SLOW_POLL, |guests, kernel| {
             let running = self.running(guests)?;
-            // After a remount of the pool, the guest's caches may not match its disk. A copy of the VM would open the
-            // disk anew, and never notice.
+            // Refuse if the storage pool has been remounted, because the guest's caches may then not match its disk. A
+            // copy of the VM would open the disk anew, and never notice.
             if running.disks.iter().any(|it| it.is_stale(kernel)) {
                 return Err("the machine lost its disks in a remount; restart it".into());
             }

@@ -103,7 +103,8 @@ pub(super) fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
     }))
 }
 
-/// Builds the manifest. The VM keeps its zone. Rules that it inherits from parent VMs are listed as its own rules.
+/// Builds the manifest, which describes the VM to the destination. The VM stays in its zone (a group of VMs with common
+/// rules). Rules that it inherits from parent VMs are listed as its own rules.
 fn manifest(cx: &KernelContext, claim: &VmClaim, disk_blocks: u64) -> VmManifest {
     let guests = cx.get::<Guests>();
     let name = &claim.settings.name;
@@ -300,8 +301,8 @@ impl OutgoingMigration {
     async fn commit(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.forward_frames(cx).await?;
         let is_paused = with_guests(cx, |guests, _| {
-            // If this node is shutting down, the guest may have seen the power button, and would switch itself off on
-            // the destination.
+            // Refuse to commit if this node is shutting down. The guest may have seen the power button, and would
+            // switch itself off on the destination.
             guests.check_node_stays_on()?;
             guests.check_childless(&self.claim.settings.name)?;
             guests.is_changed = true;
@@ -376,7 +377,8 @@ pub(super) struct IncomingMigration {
     /// The volume created for the incoming VM. It is deleted if the stream ends before the VM is complete.
     volume: Option<VolumeName>,
     transfer: Option<Receiver<VolumeTransferResult>>,
-    /// The handle that all writes and flushes use, so that they fail if a remount has lost earlier writes.
+    /// The volume's handle, which is opened once and used for all writes and flushes. If the storage pool is remounted
+    /// and loses earlier writes, the handle stops working, so the migration fails.
     written: Option<SizedVolume>,
     is_flushed: bool,
     is_ack_due: bool,
@@ -399,8 +401,9 @@ struct IncomingVm {
 
 impl Guests {
     pub(super) fn step_streams(&mut self, cx: &mut KernelContext) {
-        // Without migrations, look for new streams only in the ticks that end a round of all subsystems. Accessing
-        // `Cluster` in every tick would keep it awake, and a new stream causes such a round anyway.
+        // While no migration is running, look for new streams only in the ticks for which `is_end_of_round` holds.
+        // Accessing `Cluster` in every tick would keep that subsystem awake. No stream is missed, because a new one
+        // causes such a tick.
         if self.outgoing.is_empty() && self.incoming.is_empty() && !cx.is_end_of_round() {
             return;
         }

@@ -201,7 +201,7 @@ impl Guests {
         Some(self.get(name).ok()?.running()?.account.tenant)
     }
 
-    /// Returns a job that sweeps the memory of a running VM. The job's completion wakes the control loop.
+    /// Returns a job that compresses or moves some pages of a running VM. The job's completion wakes the control loop.
     pub(super) fn sweep_job(
         &self,
         index: usize,
@@ -341,7 +341,7 @@ impl Guests {
         on.map(|it| &it.settings.name)
     }
 
-    /// Records `digest` as the VM's launch measurement, and starts the VM under the rules of its zone.
+    /// Records `digest` in the node's measured boot log, and starts the VM under the rules of its zone.
     fn power_on(
         &mut self,
         cx: &mut KernelContext,
@@ -495,8 +495,8 @@ impl Subsystem for Guests {
             self.step_launch(cx);
             self.deliver_rule_changes(cx);
             self.step_machines(cx);
-            // Start the disk requests in this tick, unless a migration is coming in: it only polls for the results of
-            // its own requests in the next tick.
+            // Start the disk requests in this tick, to save latency. Do not while a migration is coming in, because the
+            // migration only polls for the results of its own requests in the next tick.
             if self.incoming.is_empty() {
                 self.volume_client.start_now(cx);
             }
@@ -523,8 +523,8 @@ impl Subsystem for Guests {
     }
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
-        // The saved settings are restored again when their log is reopened. They are then older than the state in
-        // memory.
+        // Restore only once. This is called again whenever the log of saved settings is reopened, and the saved list is
+        // then older than the state in memory.
         if self.is_restored {
             return;
         }

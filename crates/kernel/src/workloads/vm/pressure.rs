@@ -35,8 +35,8 @@ const KILLED: &str = "the node ran out of memory; reserve some with --memory";
 pub struct MemoryPressure {
     /// The memory that compiled WebAssembly programs have reserved, but not yet allocated.
     pub program_bytes: usize,
-    /// Free memory that cannot be lent: `program_bytes`, plus the memory that is guaranteed to sandboxes but not yet
-    /// reserved for them.
+    /// Free memory that cannot be lent: `program_bytes`, plus the part of the sandboxes' guarantees for which the node
+    /// has not yet set pages aside.
     promised_bytes: usize,
     /// The memory size of a VM that could not start, and the time until which the caches of sandboxes leave room for
     /// it.

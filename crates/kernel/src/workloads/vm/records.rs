@@ -46,7 +46,7 @@ pub enum VmRecordKind {
 pub struct VmManifest {
     pub name: String,
     pub options: Vec<String>,
-    /// The rules that do not come from a zone.
+    /// The VM's capability, quota and packet filter rules, except those that it inherits from a zone (a group of VMs).
     pub rules: Vec<String>,
     pub disk_blocks: u64,
     pub digest: Digest,

@@ -1,5 +1,8 @@
 //! Configuration resources for virtual machines and zones, with their rules.
 //!
+//! A *resource* is a named entry of the configuration. A *zone* is a named group of VMs. *Rules* set the capabilities,
+//! quotas and packet filters of a VM, or of all VMs in a zone.
+//!
 //! Whether a VM is on is the node's own state and not configuration, so applying a file or rolling back never starts or
 //! kills a VM. The VMs that the scheduler manages have no resource.
 
@@ -66,7 +69,8 @@ impl VmConfig {
     fn parse(&self, name: &str, node: u8) -> Result<VmSettings, Failure> {
         let mut settings = VmSettings::parse(name, &self.options.to_words(&[OPTIONS])?)?;
         if settings.mac.is_none() {
-            // A VM that a configuration file defines without a MAC address must get the same one after every boot.
+            // If the configuration gives no MAC address, derive one from the node's number and the VM's name, so that
+            // the VM gets the same one after every boot.
             let mut hasher = Hasher::default();
             hasher.update(&[&[node], name.as_bytes()].concat());
             let [a, b, c, d, ..] = hasher.finish();
@@ -95,7 +99,7 @@ pub(super) fn edit_rules<R>(
 
 pub(super) const CONTROLLER: Controller = Controller {
     kinds: &[Schema::of::<ZoneConfig>(), Schema::of::<VmConfig>()],
-    // The resources are valid if a node without machines accepts them.
+    // Check the resources by applying them to an empty `Guests`, which stands for a node without VMs.
     check: |config| {
         let errors = Box::<Guests>::default().apply(Instant::ZERO, config);
         match errors.into_iter().next() {
@@ -172,7 +176,8 @@ impl Guests {
     }
 
     fn apply(&mut self, now: Instant, config: &Configuration) -> Vec<ResourceError> {
-        // Make room first. Parents whose children move elsewhere can only be removed afterwards.
+        // Remove unwanted zones and VMs first, to make room for the new ones. Remove again at the end, because a parent
+        // can only be removed after its children have moved elsewhere.
         self.remove_unwanted(config);
         let mut errors = Vec::new();
         for definition in definitions(config, &mut errors) {

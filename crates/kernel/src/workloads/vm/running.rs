@@ -6,6 +6,8 @@
 //!
 //! A *suspended* VM starts no slices, because it is paused, stopping, migrated, or held by a command. It is *quiescent*
 //! once its last slice and disk transfer have ended. Only then can it be saved or released.
+//!
+//! A *sandbox* is a VM that runs Linux containers.
 
 use super::Lookup;
 use super::devices::console::GuestConsole;
@@ -45,10 +47,11 @@ use rayos_vmm::{ExitCounts, SLICE, SliceOutcome, Vcpu, VirtualMachine, VmParts};
 const SLICES_MAX: u32 = 20;
 /// The minimum time that a slice counts towards the CPU limit. Even a short slice causes work for the control loop.
 const CHARGE_MIN: Duration = Duration::from_millis(2);
-/// If a guest on a shared core receives this many bytes in one tick, its next slice runs undisturbed. Otherwise, every
-/// further frame would pre-empt the guest.
+/// If a guest that shares the control loop's core receives this many bytes in one tick, the node polls its devices
+/// after the guest's next slice instead of taking interrupts. Otherwise, every further frame would pre-empt the guest.
 const STREAM_BYTES: usize = 16 << 10;
-/// A guest that waits for memory is not considered starving if its memory use has grown by this much.
+/// When the memory use of a guest that waits for memory has grown by this much, its wait is timed anew. The node kills
+/// processes to free memory only after a long wait.
 const PROGRESS_BYTES: usize = 1 << 20;
 const LOST: SliceOutcome = SliceOutcome::Failed("the virtual CPU failed; this is a bug in RayOS");
 
@@ -387,7 +390,8 @@ impl RunningVm {
             volume_client,
             is_suspended,
         );
-        // Keep the final output of a stopping VM.
+        // A suspended VM's remaining devices are not served, unless the VM is stopping: its final console output must
+        // be kept.
         if !is_suspended || self.stop_reason.is_some() {
             self.console.serve(cx, account, board, console_log);
             self.keys.serve(cx, account, board);
@@ -485,7 +489,8 @@ impl RunningVm {
         self.machine.has_waiting_vcpu.load(SeqCst) && self.has_fair_share(cx)
     }
 
-    /// Starts a job for a vCPU, or asks the VM's other vCPUs to make way. A job slot must be free.
+    /// Starts a job for a vCPU or, if `has_fair_share` forbids another job, asks the VM's running vCPUs to make way.
+    /// The node must have room for another job.
     pub(super) fn start_slice(&mut self, cx: &mut KernelContext, index: usize) {
         let must_wait = self.has_fair_share(cx);
         self.machine.has_waiting_vcpu.store(must_wait, SeqCst);

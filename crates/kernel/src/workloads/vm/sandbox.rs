@@ -186,8 +186,8 @@ impl Sandbox {
         own.extend(tenants);
     }
 
-    /// For each resource, the strictest quota among the tenants of the sandbox's containers. The node cannot tell which
-    /// container has caused a device request.
+    /// For each resource, the strictest quota among the tenants (the owners of quotas) of the sandbox's containers. The
+    /// strictest applies because the node cannot tell which container has caused a device request.
     fn quotas(&self, cx: &KernelContext) -> [VmQuota; Resource::ALL.len()] {
         let tenants = self.tenants.borrow();
         let fallback = tenants.is_empty().then_some(Tenant::KERNEL);
@@ -268,8 +268,8 @@ fn end_reason(guest: &Guest) -> Failure {
     why.into()
 }
 
-/// Applies `change` to the volumes that hold containers' root disks and images, as soon as the pool can take the
-/// request.
+/// Applies `change` to the volumes that hold containers' root disks and images, as soon as the node's storage pool can
+/// take the request.
 pub async fn change_pool(cx: &mut TaskContext, change: VolumeChange) -> Result<(), Failure> {
     cx.wait_until(|it| it.get::<Storage>().volumes.can_submit_change())
         .await;

@@ -157,8 +157,9 @@ impl VmSettings {
         }
     }
 
-    /// The logical sector size of disk number `disk`. A partition table counts in sectors, so the defaults must never
-    /// change. A BIOS boots only from 512-byte sectors.
+    /// The logical sector size of disk number `disk`. The default is 512 bytes, the only size that a BIOS boots from,
+    /// except for the first disk of a VM with `--kernel`. The defaults must never change, because the partition tables
+    /// on existing disks count in sectors.
     pub const fn sector_bytes_of(&self, disk: usize) -> usize {
         match (disk, self.sector_bytes) {
             (0, Some(bytes)) => bytes,

@@ -74,8 +74,8 @@ impl Guests {
                 let reason = if now >= shutdown.kill_at {
                     "did not shut down in time"
                 } else if running.is_paused {
-                    // A paused VM must not be resumed to shut down. It may be quarantined, or may already run on
-                    // another node after a broken migration.
+                    // Kill a paused VM instead of resuming it to shut down. It may have been paused as a security
+                    // measure, or may already run on another node after a broken migration.
                     "is paused"
                 } else {
                     let Some(mut board) = running.machine.try_lock() else {

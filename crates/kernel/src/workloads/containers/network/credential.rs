@@ -1,5 +1,8 @@
 //! A container's access to the key-value store and to S3 on its own node.
 //!
+//! A *handler* is a program that gets a new instance for each HTTP request. A *tenant* is the identity that a container
+//! runs as.
+//!
 //! Each start generates a credential, which migrates with the program and ends with it. It is never stored or
 //! replicated, so it needs no quorum and is in no export or backup.
 

@@ -3,8 +3,8 @@
 //! The *mesh* is the cluster's HTTP reverse proxy. It needs one port for each service, which Compose files and Docker's
 //! clients do not state. So `mesh serve` takes or guesses the port, and later versions of the service inherit it.
 //!
-//! Invariant: a service in a project or a network is in the mesh only with `--http-port`, because Docker keeps exposed
-//! ports private.
+//! Invariant: a service in a Compose project or a Docker network gets requests from the mesh only if it has
+//! `--http-port`. Exposing a port is not enough, because Docker keeps exposed ports private.
 
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::service::record::{Labels, compose_service};
@@ -75,7 +75,7 @@ impl ContainerSettings {
         self.spec.network.http_port = Some(port);
     }
 
-    /// Gives the new version of a scheduled service an HTTP port if a mesh route leads to it, so that the route keeps
+    /// Gives the new version of a service an HTTP port if a mesh route leads to the service, so that the route keeps
     /// working.
     pub(crate) fn follow_routes(&mut self, config: &Configuration) {
         let service = self.name.clone();
@@ -177,8 +177,8 @@ pub(crate) fn add_to_mesh(
 
         settings.set_http_port(port);
         resource.spec.network = settings.spec.network;
-        // A container of the Docker API is not replaced when its options change. Raising `run` restarts it, which opens
-        // the port.
+        // A container that was created through the Docker API is not replaced when its options change. So raise its
+        // start counter `run`, which restarts the container and thereby opens the port.
         if let Some(record) = &mut resource.container
             && resource.replicas > 0
         {

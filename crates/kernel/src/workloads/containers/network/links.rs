@@ -1,7 +1,7 @@
 //! Moves bytes between the node's connections and a program's.
 //!
 //! A WebAssembly program cannot touch the network stack, because it runs on a worker core. It reads and writes buffers
-//! in the numbered *slots* of its WASI connection table, and between its slices this module copies the data.
+//! in the numbered *slots* of its WASI connection table. This module copies the data between the program's time slices.
 //!
 //! - A *stream* is a connection of the node's network stack, and a *link* joins a stream to a slot.
 //! - A *pipe* is a connection in memory, for example between two containers of a pod.
@@ -555,7 +555,8 @@ impl TrafficMeter {
             return Ok(0);
         }
 
-        // Skip the kernel's tenant, which is already charged for the underlying frames.
+        // Charge the bytes to the container's tenant (the owner of its quotas). The kernel's own tenant is not charged
+        // here, because it is already charged for the underlying frames.
         if let Some(tenant) = self.tenant.filter(|it| *it != Tenant::KERNEL)
             && let Err(error) = handlers.admit_frame(now, tenant, operation(bytes), || Some(port))
         {

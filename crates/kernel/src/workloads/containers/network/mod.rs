@@ -132,8 +132,8 @@ pub(super) struct ContainerNetwork {
 }
 
 impl ContainerSettings {
-    /// Returns the node's ports that lead to the container without a load balancer, each after the index of its port in
-    /// `listening_ports`.
+    /// Returns the node's ports that lead to the container without a load balancer. Each item is the index of a
+    /// listener and the node's port that leads to it.
     pub(super) fn direct_ports(&self) -> impl Iterator<Item = (usize, u16)> {
         let network = &self.spec.network;
         let ports = network.tcp_ports().filter(|_| !self.is_scheduled());
@@ -225,7 +225,8 @@ impl Container {
     fn start_lookup(&mut self, host: &str, cx: &mut KernelContext) -> LookupReceiver {
         let (sender, receiver) = channel();
         let allowed = self.settings.allowed_host(host);
-        // A host in the virtual network must not shadow a name that an operator has allowed.
+        // Look in the container's virtual network only if `--connect` does not allow the name. Otherwise a host in that
+        // network could shadow a name that an operator has allowed.
         let known = match allowed {
             Some(allowed) => self.settings.resolve_service(allowed, cx),
             None => self.find_neighbour(host, cx.get()),
@@ -296,7 +297,7 @@ impl Container {
         if let Some(name) = &settings.spec.network.virtual_network
             && self.attachment.is_none()
         {
-            // The container router passes every port to a Linux container.
+            // A Linux container needs no list of ports, because the node routes the packets for all ports to it.
             let own = if self.is_linux() {
                 Vec::new()
             } else {
@@ -330,7 +331,8 @@ impl Container {
         }
 
         for (index, port) in settings.node_ports().enumerate() {
-            // In protocols such as MySQL's and SMTP, the server speaks first.
+            // A client of a Linux container is accepted before it has sent a byte, because in protocols such as MySQL's
+            // and SMTP the server speaks first.
             let opened = if self.is_linux() && Some(port) != settings.proxy_port {
                 network.open_port(ports, port, LINUX_BACKLOG)
             } else {

@@ -10,8 +10,9 @@
 //! - a name or address that the client also knows as that of a host, or of a peer that is not confined;
 //! - a name that two confined projects have.
 //!
-//! Invariant: a peer's virtual address belongs to the name that was looked up, so it outlasts the container. A name
-//! that a limited user has chosen has its address in the project's `AddressBlock`.
+//! Invariant: a peer's virtual address belongs to the name that was looked up, so it outlasts the container. The
+//! address of a name that a limited user has chosen comes from the project's own range of addresses, its
+//! `AddressBlock`.
 
 use crate::net::directory::{DirectoryEntries, KnownProjects, PeerService};
 use crate::net::network::Network;
@@ -60,8 +61,8 @@ enum Precedence {
 pub(super) enum PeerRoute<'a> {
     /// An in-memory pipe to the container at this index of the node's table.
     Local(usize),
-    /// A TCP connection to one of these proxy ports of WebAssembly replicas. Unlike a pipe, it survives the migration
-    /// of either end.
+    /// A TCP connection to one of these WebAssembly replicas, each given as the node and port at which it accepts
+    /// peers. Unlike a pipe, the connection survives the migration of either end.
     Scheduled(&'a [Endpoint]),
     /// Packets to one of these Linux replicas.
     Routed(&'a [Ipv4Addr]),
@@ -92,14 +93,15 @@ pub(crate) fn qualify_alias(alias: &str) -> String {
     format!("{alias}.")
 }
 
-/// The peers that one client container can reach. A probe or an `exec` command has the peers of its parent.
+/// The peers that one client container can reach. A probe or an `exec` command reaches the same peers as the container
+/// that it belongs to.
 struct Peers<'a, 'd> {
     owner: &'a ContainerSettings,
     scope: PeerScope,
     containers: &'a [Container],
     projects: &'a KnownProjects,
-    /// Whether the peers of confined projects are visible. They are not if the client already knows the requested name
-    /// or address as that of a host.
+    /// Whether the peers of confined projects are visible. False if the requested name or address already leads the
+    /// client to a host that is not a peer, such as one that `--connect` allows.
     shows_confined: bool,
     list: Vec<Peer<'a, 'd>>,
 }
@@ -286,7 +288,7 @@ impl ContainerSettings {
     }
 
     /// Returns the networks, aliases and addresses that decide who the container's peers are. A probe or an `exec`
-    /// command gets `None`: it is nobody's peer, and connects as its parent.
+    /// command gets `None`: it is nobody's peer, and connects as the container that it belongs to.
     pub(crate) fn peer_scope(&self) -> Option<PeerScope> {
         let network = &self.spec.network;
         if self.parent.is_some() || (self.project().is_none() && network.memberships.is_empty()) {
@@ -350,7 +352,8 @@ impl ContainerSettings {
             }
             let route = match directory.linux_replicas.get(service) {
                 Some(addresses) => PeerRoute::Routed(addresses),
-                // A health check may use the service's own name before any replica is ready.
+                // If the client's own service has no ready replica, lead the client to itself, because its health check
+                // may connect to the service's name.
                 None if replicas.is_empty() && self.service().as_str() == service => {
                     PeerRoute::Local(owner)
                 }

@@ -9,8 +9,8 @@
 //! - A *neighbour* is a host in the virtual network that `--network` names.
 //! - The *gateway* is the address at which containers reach their own node.
 //!
-//! Invariant: without a grant, a flow reaches only a peer, a published port, a virtual host, or a host that is not a
-//! node.
+//! Invariant: without a grant, a flow reaches only a peer, a published port, a virtual host (a site that the nodes' web
+//! server serves by name), or a host that is not a node.
 
 use super::ContainerNetwork;
 use super::peers::PeerRoute;
@@ -448,7 +448,8 @@ impl ContainerNetwork {
         }
     }
 
-    /// Applies the tenant's capabilities and policy, and records a denial.
+    /// Returns `decision`, or `Refuse` if there is none or if the capabilities and policy of the container's tenant
+    /// forbid the destination. Records each denial.
     fn enforce(
         &mut self,
         from: &mut Container,

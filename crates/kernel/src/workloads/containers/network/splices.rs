@@ -30,7 +30,7 @@ const CLIENT_SPLICES_MAX: usize = SPLICES_MAX - 32;
 const DNS_SESSIONS_MAX: usize = 16;
 
 impl Container {
-    /// Opens a connection to the container's `address` for each client and pipe that waits, and moves their bytes.
+    /// Connects each waiting client and pipe to the container at `address`, and moves the bytes of all splices.
     pub(crate) fn serve_splices(&mut self, address: Ipv4Addr, streams: &mut dyn Streams) {
         let is_accepting = self.is_accepting();
         let links = &mut self.links;

@@ -14,7 +14,7 @@ use rayos_boot::CodeSignature;
 const UNSIGNED: &str = "the code has no valid signature";
 
 /// Sends a module to the compile service, and verifies the signature of the returned code. The digest of the service's
-/// compiler is added to this node's measurements, for attestation.
+/// compiler is added to this node's measured boot log, for attestation.
 pub(super) async fn compile(
     cx: &mut TaskContext,
     service: CompileService,

@@ -1,7 +1,8 @@
 //! The compiler: a sandboxed program that turns modules into machine code.
 //!
 //! The compiler reads a module from one file and writes machine code to another. That code becomes part of the kernel,
-//! so the compiler must match the digest in the `compiler` setting, or in the running update.
+//! so the compiler is installed only if it has a trusted digest: the one in the boot setting `compiler`, or the one in
+//! the RayOS update that the node runs.
 
 use super::native::Program;
 use super::program::{EngineModule, ProgramError, SliceOutcome};

@@ -97,8 +97,8 @@ impl DiskKeyLookup {
 
     fn locate(cx: &mut KernelContext) -> Self {
         if let Some(secret) = &cx.boot_view().config.disk_key {
-            // Derive the key from both the fingerprint and the secret. The fingerprint makes brute force slow, but is
-            // public if the secret is also used as the token.
+            // Derive the key from both the secret and its fingerprint, a slow hash. The fingerprint makes brute force
+            // slow, but is not enough alone: it is public if the same secret is also used as the node's token.
             return Self::Done(Some(DiskKey(secret.fingerprint()).derive(secret.expose())));
         }
         let measured = &cx.get::<Security>().measured;

@@ -42,7 +42,8 @@ const FREE: Footprint = Footprint {
     module_bytes: 1 << 20,
     scratch_bytes: 512 << 10,
 };
-/// A module may take this many times the container's limit before the rest counts against that limit.
+/// A module's `module_bytes` may reach this many times the container's memory limit. Only the excess counts against
+/// that limit.
 ///
 /// The allowance exists because containers share modules, and because lazy translation keeps a large program at about a
 /// fifth of its worst case.
@@ -236,7 +237,7 @@ fn section_bytes(module: &[u8], payload: &Payload<'_>) -> Result<usize, ScanErro
                 bytes += GROWTH * segment.data.len();
                 bytes += match segment.kind {
                     DataKind::Passive => 32,
-                    // A single instruction and its `end` are stored inline.
+                    // An offset of a single instruction and its `end` costs nothing, because wasmi stores it inline.
                     DataKind::Active { offset_expr, .. } => {
                         let operators = offset_expr.get_operators_reader().into_iter();
                         EXPRESSION_BYTES * operators.skip(2).count()

@@ -1,4 +1,7 @@
 //! Interprets programs, with wasmi. A slice ends when its fuel is spent.
+//!
+//! A *slice* is a program's turn of a few milliseconds on a core. *Fuel* is wasmi's count of the instructions that the
+//! program may still run. A *host call* is a call of a WASI function.
 
 use super::footprint::Footprint;
 use super::migration::interpreted::WasmiState;
@@ -102,7 +105,8 @@ impl Program {
         let footprint = Footprint::estimate(bytes, budget_bytes)?;
         let parse = |engine| Module::new(&engine, bytes).map_err(|error| error.to_string());
         let mut module = parse(engine())?;
-        // Translate eagerly, because lazy translation could lengthen a migration's downtime.
+        // A module that exports `ASYNCIFY_STATE` can migrate. Translate such a module eagerly, because lazy translation
+        // could lengthen the migration's downtime.
         if module.get_export(transit::ASYNCIFY_STATE).is_some() {
             drop(module);
             module = parse(Engine::new(
@@ -257,7 +261,8 @@ fn call(
     };
     let (bytes, host) = memory.data_and_store_mut(&mut caller);
 
-    // A migration needs the whole instance, so defer the call to `advance`.
+    // If a migration intercepts this call, pause the program and let `advance` make the call. The migration needs the
+    // whole instance, which is not available here.
     if let Some(transit) = &host.wasi.transit
         && transit.intercepts_host_call()
         && !outputs.is_empty()

@@ -138,7 +138,7 @@ impl ProgramLoader {
     }
 
     /// Returns the digest of a program whose load can start now. No load starts until the devices, the disk key and the
-    /// bundled files are ready.
+    /// files that come with the kernel, such as the compiler, are ready.
     fn next(
         &self,
         table: &ContainerTable,
@@ -328,8 +328,9 @@ impl Load {
     }
 
     async fn load_from_peers(&self, cx: &mut TaskContext, compiler: Digest) -> Option<Program> {
-        // Machine code runs in the kernel, so a node that supplies it could read this node's key for the notary, the
-        // ledger that must withstand dishonest nodes. By default, code is taken only if the nodes are trusted anyway.
+        // Machine code runs in the kernel, so a node that supplies it could read this node's key for the notary, a
+        // ledger that must withstand dishonest nodes. So unless a boot setting says otherwise, take code from other
+        // nodes only if this node trusts them anyway.
         let is_accepted = cx.with(|kernel, _| {
             let setting = kernel.boot_view().config.accepts_peer_code;
             setting.unwrap_or(kernel.get::<Cluster>().trusts_members)
@@ -443,8 +444,8 @@ impl Load {
     }
 }
 
-/// Installs the compiler, unless it is installed already. Its digest is added to the node's measurements, because the
-/// boot settings do not name the compiler that comes with an update.
+/// Installs the compiler, unless it is installed already. Its digest is added to the node's measured boot log, because
+/// the boot settings do not name the compiler that comes with an update.
 async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), ProgramError> {
     if cx.with(|kernel, _| kernel.get::<Containers>().loader.is_compiler_installed) {
         return Ok(());

@@ -104,8 +104,8 @@ pub(crate) async fn fetch(
     let request = FetchRequest::Code { compiler, module };
     let all_nodes = cx.with(|kernel, _| kernel.get::<Cluster>().joined_nodes());
     let own = cx.with(|kernel, _| kernel.config.current().node());
-    // Ask the lower nodes a second time: one of them may have begun to compile meanwhile, without waiting for this
-    // node.
+    // Ask the nodes with lower numbers a second time: one of them may have begun to compile meanwhile, without waiting
+    // for this node.
     let lower_nodes = Vec::from_iter(all_nodes.iter().copied().filter(|node| *node < own));
     for nodes in [all_nodes, lower_nodes] {
         let mut fetch = Fetch::new(request, nodes, PEER_TIMEOUT);

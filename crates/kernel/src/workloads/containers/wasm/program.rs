@@ -156,7 +156,8 @@ impl Program {
         }
     }
 
-    /// Whether the program is compiled. Compiled programs use dedicated pages; interpreted ones use the heap.
+    /// Whether the program is compiled or is a Linux image. The memory of such a program is in dedicated pages; that of
+    /// an interpreted program is on the heap.
     pub fn is_compiled(&self) -> bool {
         self.linux_image().is_some() || self.code_digest().is_some()
     }

@@ -9,8 +9,8 @@ const COMPONENT_HEADER: &[u8] = b"\0asm\x0d\0\x01\0";
 const TRUNCATED: &str = "the WebAssembly module is truncated or damaged; copy it again";
 const FUNCTIONS: u8 = 3;
 const DATA: u8 = 11;
-/// A module may exceed the limits on functions and data segments if its file has at least this many bytes for each. Go
-/// programs can have 100,000 segments.
+/// A module may have more functions or data segments than `COUNT_LIMITS` allows if its file has at least this many
+/// bytes for each of them. Go programs can have 100,000 segments.
 const BYTES_PER_ITEM: usize = 32;
 /// Section ID, maximum declaration count and name. Ordinary programs stay far below these limits.
 const COUNT_LIMITS: [(u8, u32, &str); 8] = [

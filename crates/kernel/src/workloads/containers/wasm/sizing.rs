@@ -3,7 +3,8 @@
 use core::num::NonZeroU32;
 use wasmparser::{BinaryReader, MemorySectionReader};
 
-/// A module of this size probably has a language runtime, such as QuickJS.
+/// A module of at least this size gets a default memory limit of its own, because it probably contains a language
+/// runtime, such as QuickJS.
 const LARGE_MODULE_BYTES: usize = 512 << 10;
 const GROWTH_BYTES_MIN: usize = 16 << 20;
 const GROWTH_BYTES_MAX: usize = 128 << 20;

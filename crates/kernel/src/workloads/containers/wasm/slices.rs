@@ -1,6 +1,7 @@
 //! The timer that preempts compiled programs.
 //!
-//! The timer ticks only while a program is running.
+//! A *slice* is a program's turn of a few milliseconds on a worker core. The timer ticks only while a program is
+//! running.
 
 use super::native;
 use super::program::SLICE;

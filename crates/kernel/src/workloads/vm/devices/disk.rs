@@ -1,5 +1,8 @@
 //! The guest's disks (virtio 1.2, 5.2), each on a volume.
 //!
+//! A guest's request is split into *parts*, and a *transfer* is the read, write, flush or discard on the volume that
+//! carries out a part. The VM's *tenant* is the identity whose quotas the transfers count against.
+//!
 //! Invariants: changes to one block run one after the other; a write completes only after the volume has completed it,
 //! so a later flush covers it.
 
@@ -46,7 +49,8 @@ pub(crate) struct GuestDisk {
     /// The volume's name. For a container's root disk, this reference also keeps the volume from being deleted.
     pub name: Rc<VolumeName>,
     pub volume: SizedVolume,
-    /// Chunks changed during a migration.
+    /// The numbers of the volume's chunks that the guest has changed and that a migration must send again. `None`
+    /// unless the VM is migrating.
     pub dirty_chunks: Option<BTreeSet<u64>>,
     /// The blocks of the volume that the guest sees as this disk.
     blocks: Range<u64>,
@@ -56,14 +60,14 @@ pub(crate) struct GuestDisk {
     pub address: DiskAddress,
     /// Whether the guest can see the disk.
     is_described: bool,
-    /// Whether the disk has been detached. It only waits for its transfers in flight, and then frees its slot.
+    /// Whether the disk has been detached. It only waits for its transfers in flight, and then frees its hot-plug slot.
     pub is_detached: bool,
     /// The unfinished parts of the guest's requests, oldest first, each with its transfer if that is in flight.
     parts: Vec<(RequestPart, Option<SubmittedTransfer>)>,
     retry_at: Instant,
 }
 
-/// Serves the disks of a machine. A suspended machine only finishes the requests that it has begun.
+/// Serves the disks of a VM. If `is_suspended` is set, only finishes the requests that have already begun.
 pub(crate) fn serve(
     disks: &mut Vec<GuestDisk>,
     cx: &mut KernelContext,
@@ -91,8 +95,8 @@ pub(crate) fn serve(
     }
     disks.retain(|it| !it.can_leave());
 
-    // The guest is waiting for memory, and completing its reads would take the node's last free pages. The waiting
-    // vCPUs retry, which causes this function to be called again.
+    // Submit no transfers while the guest is waiting for memory, because completing its reads would take the node's
+    // last free pages. The waiting vCPUs retry, which causes this function to be called again.
     if board.memory.must_wait() {
         return;
     }
@@ -180,8 +184,8 @@ impl GuestDisk {
         true
     }
 
-    /// Whether the pool has been remounted since the disk was opened. All requests of this disk then fail, although the
-    /// volume can be opened again.
+    /// Whether the node's storage pool has been remounted since the disk was opened. All requests of this disk then
+    /// fail, although the volume can be opened again.
     pub(crate) fn is_stale(&self, cx: &KernelContext) -> bool {
         let volumes = &cx.get::<Storage>().volumes;
         !self.is_detached && volumes.is_remounted_since(self.volume.id)
@@ -238,7 +242,8 @@ impl GuestDisk {
                     part.on_transferred(None, transport, memory);
                 } else if part.operation == VolumeOperation::Discard && self.dirty_chunks.is_some()
                 {
-                    // A discard is a hint, and a migration would have to send the whole range again.
+                    // During a migration, report success without discarding. A discard is only a hint, and the
+                    // migration would have to send the whole range again.
                     part.on_transferred(Some(&[]), transport, memory);
                 } else {
                     self.parts.push((part, None));
@@ -293,7 +298,8 @@ impl GuestDisk {
                     });
                     budget.in_flight += 1;
                 }
-                // Quota may become available when another transfer completes.
+                // Keep the part and try again later if the VM is only throttled, or if another transfer is in flight,
+                // whose completion may free some quota.
                 Err(denial) if denial == VmDenial::Throttled || budget.in_flight > 0 => return,
                 Err(_) => {
                     self.fail_part(at, board);

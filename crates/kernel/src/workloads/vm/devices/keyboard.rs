@@ -8,7 +8,7 @@ use rayos_base::input::InputEvent;
 use rayos_vmm::VmBoard;
 use rayos_vmm::devices::{VmDeviceKind, keyboard};
 
-/// The maximum number of queued key events. It applies even if the tenant has no quota.
+/// The maximum number of queued key events. It applies even if no quota limits the VM's input.
 const QUEUED_MAX: usize = 1024;
 
 /// Key events waiting for a guest buffer.

@@ -21,7 +21,7 @@ pub(crate) struct GuestLink {
     mac: [u8; 6],
     /// Frames waiting for quota, or forwarded from another node during a migration.
     pub rx_queue: VecDeque<VmFrame>,
-    /// Admitted frames waiting for the NIC.
+    /// Frames from the guest that have passed the quota check and wait for the NIC.
     tx_queue: VecDeque<VmFrame>,
     /// Whether reception is blocked, because the card is full or the quota is used up.
     is_blocked: bool,
@@ -158,7 +158,7 @@ impl GuestLink {
         }
     }
 
-    /// Sends the frames that `serve` admitted; does not need the VM's lock.
+    /// Sends the frames that `serve` has queued in `tx_queue`. It does not need the VM's lock.
     pub(crate) fn transmit(&mut self, cx: &mut KernelContext, account: &mut VmAccount) {
         while let Some(VmFrame { bytes, offload }) = self.tx_queue.front() {
             let is_sent = cx.with(|network: &mut Network, cx| {

@@ -21,7 +21,8 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 
 const BATCH_DELAY: Duration = Duration::from_millis(1);
-/// The minimum time that a VM waits after exceeding its quota. It is shorter than the time that a quota's burst covers.
+/// The minimum time that a VM waits after exceeding its quota. It is shorter than a quota's token bucket takes to fill
+/// up, so the wait costs the VM no throughput.
 const THROTTLE_DELAY: Duration = Duration::from_millis(16);
 
 pub(crate) struct VmAccount {
@@ -30,7 +31,8 @@ pub(crate) struct VmAccount {
     pub retry_at: Option<Instant>,
 }
 
-/// An admitted operation. Long-lived operations must be released.
+/// An admitted operation. One that holds quota while it lasts, such as a disk transfer, must be passed to
+/// `VmAccount::release` when it ends.
 pub(crate) struct AdmittedOperation(Operation, Option<ConcurrencyTicket>);
 
 #[derive(PartialEq, Eq)]

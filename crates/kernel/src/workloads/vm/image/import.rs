@@ -80,7 +80,7 @@ pub(crate) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) ->
             image.unpack(cx, part).await?;
             cx.wait_until(|kernel| kernel.get::<Storage>().volumes.can_submit_change())
                 .await;
-            // A machine may have started in the meantime.
+            // Check again, because a VM that uses the volume may have started in the meantime.
             check_unused(cx, target)?;
             staged.replace(cx, name).await?;
         } else {
@@ -270,7 +270,8 @@ impl StagedImage {
     }
 }
 
-/// Accesses a volume by bytes. Writes must ascend, and be flushed before the first read.
+/// Accesses a volume by bytes, through a buffer of one chunk. Writes must have ascending offsets, and be flushed before
+/// the first read.
 pub(crate) struct ChunkCursor {
     volume: SizedVolume,
     /// The number of the chunk that `bytes` holds. It has no meaning while `bytes` is empty.

@@ -96,7 +96,7 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
     let source = DiskImageSource::parse(&options.image, call, kernel)?;
     let name = settings.name.clone();
 
-    // Fail before the download, where possible.
+    // Check the volume's name and try to assemble the VM first, so that these errors show before the slow download.
     if volume_client::find(kernel, VolumeOwner::Users, &name).is_ok() {
         return Err(
             format_args!("volume {name} already exists; delete it or use another name").into(),

@@ -1,7 +1,7 @@
 //! Removes what a command has created, if it fails or is interrupted.
 //!
-//! Ctrl-C drops the command's task, so a background task does the removal. After a power cut the pool does it:
-//! the volumes belong to `VolumeOwner::Import` until they are complete.
+//! Ctrl-C drops the command's task, so a background task does the removal. The new volumes are *staged* until they are
+//! complete: they belong to `VolumeOwner::Import`, and the storage pool deletes such volumes after a power cut.
 
 use crate::storage::Storage;
 use crate::storage::volume_client::{self, SizedVolume};

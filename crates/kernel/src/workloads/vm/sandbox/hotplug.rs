@@ -1,5 +1,9 @@
 //! The disks of a sandbox, which come and go while it runs.
 //!
+//! A *sandbox* is a VM that runs Linux containers. A *slot* is a position at which a disk can be attached to it. A
+//! *root disk* is a container's writable clone of its image. A *retained* root disk keeps the container's files between
+//! starts.
+//!
 //! Invariant: a detached disk keeps its slot and its volume until its last transfer has ended.
 
 use super::{Sandbox, change_pool};
@@ -23,8 +27,8 @@ const RETAINED_PREFIX: &str = "root.";
 const DAMAGED_ROOTS_MAX: usize = 128;
 
 /// A handle to a container's root disk. The holder creates the volume, which is deleted once all handles are dropped
-/// and the disk is detached. Volumes left over from a power cut are deleted when the next root disk is made. The
-/// exception is a *retained* disk, which keeps a container's files between starts: only the scheduler deletes it.
+/// and the disk is detached. Volumes left over from a power cut are deleted when the next root disk is made. A retained
+/// disk is not deleted in either case: only the scheduler deletes it.
 pub struct RootDisk(Rc<VolumeName>);
 
 #[derive(Default)]
@@ -167,7 +171,7 @@ async fn delete_unused_roots(mut cx: TaskContext) -> Result<(), Failure> {
 impl Sandbox {
     /// Puts a `RootDisk` or a user's volume into a free slot of the booted machine. The first disk gets slot 0.
     pub async fn attach_disk(&self, cx: &mut TaskContext, name: &str) -> Result<usize, Failure> {
-        // A sandbox that is still stopping may hold the volume.
+        // Wait until the volume is free, because a sandbox that is still stopping may hold it.
         cx.wait_until(|it| it.get::<Guests>().check_volume_unused(name).is_ok())
             .await;
         with_guests(cx, |guests, cx| {

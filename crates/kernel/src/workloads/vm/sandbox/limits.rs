@@ -1,4 +1,7 @@
 //! The size of a sandbox, and how much of it its containers may use.
+//!
+//! A *sandbox* is a VM that runs Linux containers, and its *init* is RayOS's process 1 in it. The *cache allowance* is
+//! the memory that the node lets the sandbox use for caches, beyond what its containers have reserved.
 
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::settings::PROCESSORS_MAX;
@@ -81,9 +84,9 @@ impl SandboxLimits {
     }
 
     /// Sets the memory that the node guarantees to the VM, and the limit that it enforces. That limit only guards
-    /// against a hostile guest kernel, and an honest kernel must never reach it. It is generous, because Linux may hold
-    /// as many freed pages as used ones until it next reports them, and in time writes to the `struct page` of every
-    /// page of the VM.
+    /// against a hostile guest kernel, and an honest kernel must never reach it. It is generous for two reasons: Linux
+    /// may hold as many freed pages as used ones before it reports them to the node, and Linux eventually writes to the
+    /// `struct page` of every page of the VM.
     pub(super) fn update_quota(&self, quota: &mut MemoryQuota, machine_bytes: usize) {
         quota.guaranteed_bytes = with_overhead(self.memory_reservation_bytes);
         let limit_bytes = match self.memory_limit_bytes {

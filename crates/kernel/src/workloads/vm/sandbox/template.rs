@@ -3,6 +3,9 @@
 //! Booting Linux for each container would be slow. So the node boots it once, freezes the VM when its init process is
 //! ready and idle, and starts each sandbox from that state. The clones share the template's pages copy-on-write.
 //!
+//! A *sandbox* is a VM that runs Linux containers. The *runtime* is the file with its Linux kernel and its init
+//! process.
+//!
 //! Invariant: a template has had no disk and no request, and never runs again. It is only memory and a saved state, so
 //! a node that shuts down does not wait for it.
 
@@ -37,7 +40,7 @@ use rayos_vmm::{LinuxLoader, SliceOutcome, VmParts};
 const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=off cryptomgr.notests tsc=reliable \
     transparent_hugepage=never init_on_alloc=0 lsm=landlock audit=0 8250.nr_uarts=1 rcupdate.rcu_expedited=1 \
     movablecore=12% swiotlb=noforce dhash_entries=65536 ihash_entries=32768 thash_entries=8192";
-/// How much of the bundled runtime one tick copies.
+/// How many bytes one tick copies of the runtime that came with the node's kernel.
 const COPY_BYTES: usize = 256 << 10;
 /// How long the template outlives the last sandbox, so that a restart is fast.
 const LINGER: Duration = Duration::from_secs(300);
@@ -57,7 +60,8 @@ pub(super) struct SandboxTemplate {
 #[derive(Default)]
 pub(crate) struct TemplateCache {
     current: Option<Rc<SandboxTemplate>>,
-    /// Has a strong reference while a task boots a template. If that task is cancelled, the next task boots anew.
+    /// Can be upgraded while a task boots a template, which makes other tasks wait. If that task is cancelled, the next
+    /// task boots a template itself.
     booting: Weak<()>,
     unused_since: Option<Instant>,
     pub check_at: Option<Instant>,

@@ -193,8 +193,8 @@ fn change_rules(
     let answer = format!("{verb} {name}");
     let mut rules = guests.zones.own_rules(&name).to_vec();
     change(&mut rules)?;
-    // The configuration's controller checks the limits too, but only this check counts the refusal in the output of the
-    // `limits` command.
+    // Check the limits on rules here, although applying the configuration checks them too. Only this check counts the
+    // refusal in the output of the `limits` command.
     guests.zones.check_room(&name, &rules)?;
 
     if guests.check_unscheduled(&name).is_err() {

@@ -189,7 +189,7 @@ impl Guests {
         if parent.is_empty() {
             return Ok(());
         }
-        // A parent VM that is stopping or has migrated may be about to be removed from this node.
+        // Refuse a parent VM that is stopping or has migrated, because it may be about to be removed from this node.
         if let Ok(guest) = self.get(parent)
             && (guest.is_stopping() || guest.has_migrated())
         {

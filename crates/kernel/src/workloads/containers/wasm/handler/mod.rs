@@ -193,7 +193,8 @@ impl HttpHandler {
         wasi.exchange.input = VecDeque::new();
         let output = wasi.exchange.output.replace(Vec::new());
 
-        // Disable keep-alive if no connection slot is free, because other clients may be waiting.
+        // Disable keep-alive if the table of connections is full, because other clients may be waiting for a place in
+        // it.
         if !wasi.connections.has_free_slot() {
             client.http.disable_keep_alive();
         }

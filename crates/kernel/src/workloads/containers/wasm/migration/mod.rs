@@ -6,8 +6,9 @@
 //!
 //! While the program runs, the source copies its memory in *passes*, each of which sends the pages that have changed
 //! since the last. The source then stops the program at a system call, and sends the last pages and all other state.
-//! Once the destination has everything, the source sends `Commit`. The container's *floating address* moves with it, so
-//! its connections survive. An HTTP *handler* has no memory to copy, and is stopped between two requests.
+//! Once the destination has everything, the source sends `Commit`. The container has an IP address of its own, its
+//! *floating address*, which moves with it, so its connections survive. An HTTP *handler* (a program that is run anew
+//! for each request) has no memory to copy, and is stopped between two requests.
 //!
 //! Limits: a node takes part in one migration at a time.
 //!
@@ -50,7 +51,8 @@ const CONVERGED_PAGES: usize = 8;
 /// The maximum number of copy passes. It is reached if a program changes its memory faster than the pages can be
 /// copied.
 const PASSES_MAX: u32 = 6;
-/// How long a migration may go without progress. This is longer than a handler's request may take.
+/// How long a migration may go without progress. It is longer than a handler may take for one request, because the
+/// source must wait for the end of the current request.
 const TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum time without progress while the program is stopped and clients wait.
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(2);
@@ -141,7 +143,8 @@ impl MigrationSlot {
 
         let name = &migration.transfer.ticket.container;
         if migration.transfer.must_remove {
-            // The program goes on running on the other node, so the end of this copy must not be logged as an exit.
+            // Detach the log before removing the container. The program goes on running on the other node, so the end
+            // of this copy must not be logged as an exit.
             if let Ok(container) = table.find(name) {
                 container.stdout.log = None;
             }
@@ -161,7 +164,8 @@ impl Container {
             .program
             .as_ref()
             .is_some_and(|it| it.exports(rayos_wasi::transit::ASYNCIFY_STATE));
-        // An address in a virtual network belongs to one node.
+        // A container cannot migrate if it has volumes or is in a virtual network, where its address belongs to one
+        // node.
         let needs_its_node =
             !self.volumes.is_empty() || self.settings.spec.network.virtual_network.is_some();
         !needs_its_node && (self.settings.spec.process.is_handler || is_prepared)
@@ -308,7 +312,8 @@ impl MigrationSource {
                     connections: self.links.used.len(),
                 })));
             }
-            // Defer removing the container until the downtime is over, unless it could be restarted in the meantime.
+            // While the container is in state `Running`, remove it only after the downtime is over. In any other state,
+            // remove it now, because it could be restarted here.
             (Stage::HandedOver, None, frozen) => transfer.must_remove = frozen.is_none(),
             (_, _, None) => return Err(ENDED.into()),
             (
@@ -585,7 +590,8 @@ impl MigrationDestination {
                     container.adopt_credential(&secret, cx);
                 }
                 *self = Self::Complete(saved);
-                // Start holding segments now, because packets forwarded by the source may arrive before `Commit`.
+                // Start buffering the TCP segments for the container now, because packets forwarded by the source may
+                // arrive before `Commit`.
                 cx.get_mut::<Network>()
                     .hold_segments(container.address.ok_or(ENDED)?);
                 transfer.wire.send(&MigrationMessage::Complete, &[]);

@@ -32,7 +32,7 @@ pub struct SavedMetadata {
     call: Option<SavedCall>,
     resolved: SortedMap<String, IpAddr>,
     peers: Vec<Ipv4Addr>,
-    /// Slots of the connections that cannot migrate.
+    /// The indexes, in the program's WASI connection table, of the connections that cannot migrate.
     broken: Vec<usize>,
     uptime_ns: u64,
     restarts: u32,
@@ -41,7 +41,7 @@ pub struct SavedMetadata {
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct SavedLinks {
-    /// Each saved TCP connection, after the slot and the port of its `Link`.
+    /// The saved TCP connections. Each entry holds the `slot` and the `port` of the connection's `Link`, and its state.
     pub used: Vec<(usize, u16, SavedConnection)>,
     ports: Vec<SavedPort>,
 }
@@ -110,7 +110,7 @@ impl Container {
         }
     }
 
-    /// Schedules a slice at once, so that the CPU limit does not extend the downtime.
+    /// Lets the program run at once, even if it is over its CPU limit, so that the limit does not extend the downtime.
     pub(super) const fn run_now(&mut self, now: Instant) {
         self.due = Some(now);
         self.throttled_until = now;
@@ -130,8 +130,8 @@ impl Container {
         self.run_now(now);
     }
 
-    /// Saves the container. From now on, packets for its address are held, and its connections exist only in the
-    /// returned state.
+    /// Saves the container. From now on, the node buffers the TCP segments for the container's address, and its
+    /// connections exist only in the returned state.
     pub(super) fn save(
         &mut self,
         is_ready: bool,
