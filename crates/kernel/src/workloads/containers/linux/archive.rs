@@ -77,7 +77,8 @@ impl TarHeader {
 
         let mut header = alloc::vec![0; HEADER_BYTES];
         let size = format!("{size:011o}");
-        // The name, size, blank checksum, type, magic and version.
+        // The offsets and values of the header's fields: name, size, checksum, type, magic and version. The checksum is
+        // computed below, with spaces in its own field.
         let fields = [
             (0, path),
             (124, size.as_str()),
@@ -99,7 +100,8 @@ impl TarHeader {
     }
 }
 
-/// The files of an archive, by their paths.
+/// The entries of an archive by their paths: the contents of its JSON files, the digests and sizes of its layers, and
+/// the targets of its links.
 #[derive(Default)]
 pub struct ArchiveIndex {
     pub documents: BTreeMap<String, Vec<u8>>,

@@ -1,9 +1,11 @@
 //! Copies files into or out of a Linux container, as `docker cp` does.
 //!
-//! The kernel never parses the archive: the *init*, the first process of a virtual machine, reads or writes the files.
-//! A copy asks for a place in a virtual machine (a `Member`) with the same disks as its container. So it runs in the
-//! container's virtual machine if the container is running, and a container that starts during the copy joins the
-//! copy's virtual machine.
+//! The files travel as a tar archive, which the RayOS kernel never parses. The *init*, the first process of a virtual
+//! machine, reads or writes the files.
+//!
+//! A copy operation asks for a place in a virtual machine (a `Member`) with the same disks as its container. So the
+//! copy runs in the container's virtual machine if the container is running. A container that starts during the copy
+//! joins the copy's virtual machine.
 
 use super::image::LinuxImage;
 use super::member::{DiskName, Member};
@@ -30,8 +32,8 @@ pub(crate) struct FileCopy {
 }
 
 impl FileCopy {
-    /// Starts a copy. Distributed volumes in `settings` are attached to this node, even if another node had them.
-    /// `replica` is the container's name in this node's `ContainerTable`.
+    /// Starts a copy operation. `replica` is the container's name in this node's `ContainerTable`. The container's
+    /// distributed (replicated) volumes get attached to this node, even if that takes them away from another node.
     pub(crate) async fn start(
         cx: &mut TaskContext,
         replica: &str,
@@ -47,8 +49,8 @@ impl FileCopy {
         let member = Rc::new(member);
         let (root, mut mounts) = Box::pin(member.attach(cx, &image, settings)).await?;
 
-        // A copy may write to read-only bind mounts. With Docker, users would edit the source on the host, but here
-        // there is no such host.
+        // Let `docker cp` write to bind mounts even if they are read-only. With Docker, a user would edit a bind
+        // mount's source on the host. Here the source is in a volume, and there is no host directory to edit.
         for (mount, source) in mounts.iter_mut().zip(&settings.spec.mounts.volumes) {
             mount.is_read_only &= !is_directory_volume(&source.volume);
         }

@@ -1,6 +1,11 @@
-//! Downloads layers from a registry, side by side, and resumes broken ones.
+//! Downloads image layers from a registry in parallel, with resumption.
 //!
-//! Limits: `IMAGE_DOWNLOADS_MAX` at a time for an image, `PULL_DOWNLOADS_MAX` for pulls, and `NODE_DOWNLOADS_MAX` for all.
+//! A layer is downloaded either for an explicit *pull*, such as `docker pull`, or for the start of a container. A task
+//! needs a *permit* for each download. The *caller* is the user who has asked for the image. A *limited* user may see
+//! only some Compose projects and their images.
+//!
+//! Limits: `IMAGE_DOWNLOADS_MAX` downloads at a time for one image, `PULL_DOWNLOADS_MAX` for all pulls together, and
+//! `NODE_DOWNLOADS_MAX` for the whole node.
 
 use super::image::LinuxImage;
 use super::layers::{self, LayerWriter, POLL_INTERVAL};
@@ -20,22 +25,24 @@ use alloc::vec::Vec;
 use rayos_base::time::Duration;
 
 const IMAGE_DOWNLOADS_MAX: usize = 2;
-/// The most layers that a node downloads at once. The HTTP client's remaining slots are left for other requests.
+/// The most layers that a node downloads at once. This is below the number of requests that the node's HTTP client can
+/// run at once, so that other requests still get through.
 const NODE_DOWNLOADS_MAX: usize = 5;
 /// The most layers that explicit pulls download at once. One download is left for starting containers, so that a
 /// failover does not wait for pulls.
 const PULL_DOWNLOADS_MAX: usize = NODE_DOWNLOADS_MAX - 1;
 /// A download is given up after this many retries in a row that receive no new bytes.
 const RETRIES_MAX: u64 = 5;
-/// A download that is slower on average is given up, because other downloads may be waiting for it.
+/// The lowest average speed of a download. A slower download fails, because other downloads may be waiting for its
+/// permit or for the same layer.
 const BYTES_PER_S_MIN: u64 = 32 << 10;
 
 struct LayerDownload {
     registry: RegistryClient,
     url: String,
     layer: Blob,
-    /// Whether the layer is in none of the images that the caller may see. It is then downloaded even if this node has
-    /// it, because knowing a digest gives no right to a layer.
+    /// Whether the layer belongs to no image that the caller may see. Such a layer is downloaded even if this node
+    /// already has it. Otherwise a user could read another user's private layer by naming its digest in a manifest.
     is_hidden: bool,
     share: UnpackShare,
     progress: Rc<ImageProgress>,
@@ -62,7 +69,8 @@ async fn hidden_layers(cx: &mut TaskContext, wanted: &[Blob]) -> Vec<Blob> {
     })
 }
 
-/// Downloads the layers that this node lacks, and those that `hidden_layers` returns.
+/// Downloads the layers of `image` that this node lacks. A stored layer is downloaded again if it belongs to no image
+/// that the caller may see, to prove that the caller has access to it.
 pub(super) async fn download_layers(
     cx: &mut TaskContext,
     registry: &RegistryClient,
@@ -93,7 +101,8 @@ pub(super) async fn download_layers(
         while (is_last || tasks.len() == IMAGE_DOWNLOADS_MAX)
             && let Some(task) = tasks.pop_front()
         {
-            // Polling restarts the command's timeout, which a large layer can outlast.
+            // Sleep in a loop instead of just awaiting the download. Each sleep restarts the timeout of the current
+            // task, which would otherwise expire during the download of a large layer.
             while !task.is_ready() {
                 cx.sleep(POLL_INTERVAL).await;
             }
@@ -108,7 +117,7 @@ fn try_acquire_permit(permits: &Rc<()>, share: &UnpackShare) -> Option<Rc<()>> {
         UnpackShare::Pull(_) => PULL_DOWNLOADS_MAX,
         UnpackShare::Start(..) => NODE_DOWNLOADS_MAX,
     };
-    // The subsystem holds one reference itself.
+    // Each permit is a clone of the `Rc`. The original in `Containers::downloading` is not a permit.
     let taken_count = Rc::strong_count(permits) - 1;
     (taken_count < limit).then(|| permits.clone())
 }
@@ -119,8 +128,9 @@ impl LayerDownload {
         let (turn, lock, permit) = loop {
             let turn = self.registry.wait_for_share(cx, "layer").await;
 
-            // A layer that is hidden from the caller is downloaded without its lock, so that this user's slow registry
-            // cannot hold up others who need the layer.
+            // Lock the layer, so that only one task downloads it. Skip the lock if the caller may not see the layer yet
+            // (`is_hidden`): that caller's registry may be slow, and must not hold up other users who need the same
+            // layer.
             let mut lock = None;
             if !self.is_hidden {
                 lock = Some(layers::lock(cx, &name).await);
@@ -136,8 +146,9 @@ impl LayerDownload {
                 break (turn, lock, permit);
             }
 
-            // No download slot (permit) is free. Release both locks while waiting, because a starting container may
-            // need them, and one slot is reserved for such containers.
+            // No permit is free. Release the layer's lock and `turn`, which lets a limited user run one download at a
+            // time, before waiting. The start of a container may need them, and it may still get the one permit that
+            // pulls cannot take.
             drop(lock);
             drop(turn);
             cx.sleep(POLL_INTERVAL).await;
@@ -146,8 +157,8 @@ impl LayerDownload {
         let mut writer = LayerWriter::create(cx, self.layer.size, self.share.user()).await?;
         self.receive(cx, &mut writer).await?;
 
-        // Release the permit and the user's turn before waiting for the layer's lock, which another task may hold for a
-        // whole download.
+        // The download is done, so let other downloads have the permit and this user's turn. Do so before waiting for
+        // the layer's lock, which another task may hold for a whole download.
         drop(permit);
         drop(turn);
         let _lock = match lock {
@@ -170,7 +181,8 @@ impl LayerDownload {
 
         loop {
             let offset = writer.written;
-            // Only a failure of the connection or the server is worth another attempt.
+            // Retry only if part of the layer has arrived, and the error came from the connection or the registry.
+            // `store` leaves the flag cleared if it fails itself, for example because the disk is full.
             let mut can_resume = offset > 0;
             let store = async |cx: &mut TaskContext, chunk: &[u8]| {
                 can_resume = false;

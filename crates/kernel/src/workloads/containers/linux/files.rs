@@ -24,8 +24,9 @@ pub(crate) struct VolumeFiles {
 }
 
 impl VolumeFiles {
-    /// Mounts the volume in a virtual machine, and opens a stream for file requests. This may take a distributed volume
-    /// away from another node, so the caller must know that no other node uses it.
+    /// Mounts the volume in a virtual machine, and opens a stream for file requests. A distributed (replicated) volume
+    /// is attached to one node at a time, and this call may take it away from another node. So the caller must make
+    /// sure that no other node is using the volume.
     pub(crate) async fn open(
         cx: &mut TaskContext,
         volume: &Name,
@@ -65,10 +66,10 @@ impl VolumeFiles {
     }
 
     async fn receive<T: DeserializeOwned>(&self, cx: &mut TaskContext) -> Result<T, Failure> {
-        // Wake the subsystems, so that the request is delivered to the virtual machine.
+        // Make the kernel's control loop run, because it delivers the queued request to the virtual machine.
         cx.with(|cx, _| cx.wake_all());
         let deadline = cx.with(|cx, _| cx.now() + RESPONSE_TIMEOUT);
-        // A response may be longer than the stream's buffer.
+        // Collect the bytes outside the stream, because a response may not fit into the stream's receive buffer.
         let mut received = Vec::new();
         let poll = |cx: &mut KernelContext| {
             self.stream.read(|bytes| {

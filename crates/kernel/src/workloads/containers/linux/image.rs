@@ -2,10 +2,10 @@
 //!
 //! An image exists in three forms. Its *program file* is an encoded `LinuxImage`: the configuration and the list of
 //! layers. The *layers* are stored as they were downloaded. The *snapshot* is the unpacked file system in the node's
-//! storage pool, of which each container gets a clone as its *root disk*.
+//! storage *pool*. Each container gets a clone of the snapshot as its *root disk*.
 //!
-//! Layers are untrusted archives, so the kernel never parses one. It streams them to the init of a temporary virtual
-//! machine, which unpacks them onto an empty disk, within limits on time and space.
+//! Layers are untrusted archives, so the RayOS kernel never parses one. It streams them to the *init*, the first
+//! process of a temporary virtual machine. The init unpacks them onto an empty disk, within limits on time and space.
 //!
 //! Invariant: an image's snapshot exists only if all layers have matched their digests.
 
@@ -52,11 +52,13 @@ use serde::{Deserialize, Serialize};
 pub const RUNTIME_IMAGE: &str = "linux-runtime:latest";
 pub(crate) const SIGNATURE: &[u8; 8] = b"RAYOCI02";
 const VOLUMES_MAX: usize = 15;
-/// The root disk is sparse. It has this size, plus `EXPANSION` times that of the compressed layers.
+/// The base size of a root disk. The full size is this plus `EXPANSION` times the size of the image's compressed
+/// layers. The disk is sparse, so unused space costs nothing.
 const ROOT_BYTES: u64 = 16 << 30;
 const EXPANSION: u64 = 4;
-/// Unpacking times out after the time that filling the root disk would take at this rate. The init limits the bytes and
-/// entries of a layer, but an attacker can make one entry slow, for example with chains of symbolic links.
+/// Sets the timeout for unpacking, which is the root disk's size divided by this rate. The init's limits on a layer's
+/// bytes and entries do not bound the time, because an attacker can make a single entry slow to unpack, for example
+/// with chains of symbolic links.
 const UNPACK_BYTES_PER_S_MIN: u64 = 4 << 20;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -110,7 +112,8 @@ impl ImageProcess {
         }
     }
 
-    /// Returns the container's probes, with the image's health check and a port probe.
+    /// Returns the container's health probes. Besides those in `settings`, they include the image's `HEALTHCHECK` and,
+    /// for a server, a *port probe*, which passes once the container listens on a TCP port.
     pub(crate) fn probes(&self, settings: &ContainerSettings) -> Vec<ProbeSettings> {
         if settings.parent.is_some() {
             return Vec::new();
@@ -129,10 +132,13 @@ impl ImageProcess {
             return probes;
         }
 
-        // The port probe is added even if the container has another probe, because `pg_isready`, for example, passes on
-        // a Unix socket while the database is still being set up.
+        // Add the port probe even if the container has its own health check, because that check may pass too early. For
+        // example, `pg_isready` passes over a Unix socket while the database is still being set up, and accepts no TCP
+        // connections yet.
         let has_check = probes.iter().any(|it| it.kind != ProbeKind::Liveness);
-        // An optional probe only delays readiness. It is optional in a pod, where a server may listen only on loopback.
+        // An optional port probe passes after a timeout even if no port is open. The probe is optional if the container
+        // has its own check or declares no ports. It is also optional in a pod, where a server may listen only on
+        // loopback, which the probe does not see.
         let is_optional = has_check || ports.is_empty() || settings.spec.placement.pod.is_some();
         probes.push(ProbeSettings::port_probe(ports, is_optional));
         probes
@@ -147,9 +153,9 @@ impl ImageProcess {
         }
     }
 
-    /// Whether the container probably listens on a TCP port that its image exposes. Workers and jobs often use a
-    /// server's image, so `EXPOSE` counts only if the container runs the image's own command, at most with added
-    /// options.
+    /// Whether the container probably listens on a TCP port that its image declares with `EXPOSE`. Workers and jobs
+    /// often run another command in a server's image, such as `psql` in `postgres`. So this is true only if the
+    /// container runs the image's default command, possibly with extra options.
     fn is_likely_server(&self, settings: &ContainerSettings) -> bool {
         let own = &settings.spec.process;
         let command = self.cmd.as_deref().unwrap_or_default();
@@ -173,8 +179,9 @@ impl ImageProcess {
             arguments.extend_from_slice(&own.arguments);
         }
 
-        // A replica with volumes has its service's name as host name, because a failover changes the replica's name,
-        // and programs such as RabbitMQ find their data by the host name.
+        // If a service has volumes, its containers (replicas) get the service's name as host name: `queue`, not
+        // `queue-7`. A failover changes the replica's name, and programs such as RabbitMQ would then not find their
+        // data, which they store under the host name.
         let name = match &settings.replica {
             Some(replica) if !settings.spec.mounts.volumes.is_empty() => replica.service.as_str(),
             _ => settings.name.as_str(),
@@ -265,8 +272,9 @@ pub fn unpacked_bytes(cx: &KernelContext, digest: &Digest) -> Option<u64> {
     bytes
 }
 
-/// Returns the Linux kernel and init that were bundled with the RayOS kernel. Without them, it uses the cluster's
-/// `RUNTIME_IMAGE`, and first stores that image if it is missing.
+/// Returns the Linux kernel and the init with which virtual machines boot. They normally come bundled with the RayOS
+/// kernel. If this node has no such bundled file, the cluster's image `RUNTIME_IMAGE` is used, and is first created if
+/// it does not exist.
 pub(super) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failure> {
     cx.poll_each_tick(|cx| (!bundle::is_pending(cx)).then_some(()))
         .await;
@@ -314,7 +322,8 @@ impl LinuxImage {
 
     /// Describes an image, without a repository to download its layers from.
     pub(crate) fn new(config: &[u8], layers: Vec<Blob>) -> Result<Self, Failure> {
-        // Listings of images parse the configuration again, so it must be within the limits of their JSON parser.
+        // Reject a configuration that exceeds the limits of the Docker API's JSON parser, because listing images later
+        // parses the configuration with that parser.
         rayos_docker::json::parse(config)
             .map_err(|_| "the image's configuration is invalid or too large")?;
         Ok(Self {
@@ -426,8 +435,8 @@ impl LinuxImage {
         }
 
         let progress = ImageProgress::start(cx, format!("unpacking {name}"), &self.layers);
-        // Wait for a turn in the queue before locking the image, or others who need the image would wait for this
-        // user's turn.
+        // Wait in the node's queue for unpacking first, and lock the image only afterwards. In the opposite order,
+        // other users who need this image would be blocked for as long as this user waits in the queue.
         let _turn = share.wait_for_turn(cx).await;
         let Some(_lock) = lock_if_missing(cx, &digest).await else {
             return Ok(());
@@ -501,7 +510,8 @@ impl EngineModule for LinuxImage {
     }
 }
 
-/// The instance of a Linux container, which only holds its connections. The processes run in a virtual machine.
+/// Stands in for the WebAssembly instance that the container code expects of every container. It runs no code, and only
+/// holds the `WasiContext` with the container's connections. The Linux processes run in a virtual machine.
 struct LinuxInstance(WasiContext);
 
 impl EngineInstance for LinuxInstance {

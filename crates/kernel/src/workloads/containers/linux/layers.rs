@@ -1,11 +1,15 @@
 //! The layers of Linux images on this node: one volume of the pool for each.
 //!
 //! Images share layers, and several tasks may download, copy or delete a layer at the same time. A layer is therefore
-//! written to a *partial* volume with a random name, and *committed* by renaming that volume. A *lock* gives one task
-//! the right to create or delete a name. A *pin* keeps a layer that no stored image refers to yet from being
-//! *collected*, that is, deleted as unused. The *pool* is the node's storage pool.
+//! written to a *partial* volume with a random name, and *committed* by renaming that volume. Terms:
 //!
-//! Limits: layers are charged like any volume, and leave an eighth of the pool free.
+//! - The *pool* is the node's storage pool.
+//! - A *lock* on a volume's name gives one task the right to create or delete that volume.
+//! - A layer is *collected* (deleted) when no image refers to it. A *pin* prevents that, for example during a pull.
+//! - A *program* is the one file that a node stores for each image, named by its digest. For a Linux image, this file
+//!   holds the configuration and the list of layers. For a WebAssembly image, it is the module.
+//!
+//! Limits: layers count towards a user's disk quota like any volume, and must leave an eighth of the pool free.
 //! Invariant: a volume gets a layer's name only once it is durable, and that name is computed from what was written.
 
 use super::image::LinuxImage;
@@ -35,7 +39,8 @@ const MISMATCH: &str = "it does not match the size and the SHA-256 digest in the
 
 #[derive(Default)]
 pub(crate) struct LayerStore {
-    /// The layers of each image whose file has been read, by the file's digest. A WebAssembly program has none.
+    /// A cache of each image's list of layers, by the digest of the image's program file. `read_programs` fills it. The
+    /// list of a WebAssembly image is empty.
     pub(super) of_program: BTreeMap<Digest, Vec<Blob>>,
     /// Docker's image ID for each Linux image in `of_program`, by the digest of the image's file.
     pub(crate) ids: BTreeMap<Digest, Digest>,
@@ -47,14 +52,15 @@ pub(crate) struct LayerStore {
 }
 
 impl LayerStore {
-    /// Forgets the layers of an image whose file was just written, because the file may have been damaged when it was
-    /// last read.
+    /// Drops the cached list of an image's layers. Call this after writing the image's program file: the file may
+    /// replace a damaged copy, for which an empty list was cached.
     pub(crate) fn forget_program(&mut self, digest: &Digest) {
         self.of_program.remove(digest);
     }
 }
 
-/// Holds a name until it is dropped, which also happens if its task is cancelled.
+/// Keeps a volume's name locked or pinned until the guard is dropped. A cancelled task thus releases its locks and pins
+/// too.
 pub(crate) type NameGuard = Rc<()>;
 
 #[derive(Default)]
@@ -78,8 +84,8 @@ fn with_store<R>(cx: &mut TaskContext, work: impl FnOnce(&mut LayerStore) -> R) 
     cx.with(|cx, _| work(&mut cx.get_mut::<Containers>().layers))
 }
 
-/// Returns the name of a layer's volume. The name depends on the size too, so a manifest with a false size finds no
-/// layer.
+/// Returns the name of a layer's volume, which is a hash of the layer's digest and size. If an image's manifest gives
+/// the right digest but a wrong size, the name therefore matches no stored layer.
 pub(super) fn volume_of(layer: &Blob) -> String {
     let id = sha256(&[&layer.digest[..], &layer.size.to_le_bytes()[..]]);
     format!("{LAYER_PREFIX}{}", Hex(&id[..13]))
@@ -136,8 +142,9 @@ impl LayerWriter {
         user: Option<UserId>,
     ) -> Result<Self, Failure> {
         cx.with(|cx, _| check_room(cx, size))?;
-        // Check the user's disk quota first. Otherwise every retry of a layer that is too large would fill the quota,
-        // which the user's containers need too.
+        // Check that the whole layer fits into the user's disk quota before writing any of it. Otherwise each attempt
+        // to store an oversized layer would fill the quota before it fails, and leave no space for the user's running
+        // containers.
         if let Some(user) = user {
             let blocks = size.div_ceil(BLOCK_BYTES as u64);
             cx.with(|cx, _| cx.get::<Storage>().volumes.check_share(user, blocks))?;
@@ -257,8 +264,8 @@ pub(super) fn volume_names(cx: &KernelContext) -> BTreeSet<String> {
     names
 }
 
-/// Returns the files of this node's images that are not in `LayerStore::of_program` yet, and are small enough to
-/// describe a Linux image.
+/// Returns the digests of the program files that `read_programs` has yet to read. Large files are left out, because the
+/// file of a Linux image is never larger than `LinuxImage::FILE_BYTES_MAX`.
 fn unread_programs(cx: &KernelContext) -> Vec<Digest> {
     let Containers {
         programs, layers, ..
@@ -270,7 +277,8 @@ fn unread_programs(cx: &KernelContext) -> Vec<Digest> {
         .collect()
 }
 
-/// Brings `LayerStore::of_program` up to date.
+/// Reads the program files that are new on this node, and caches each image's list of layers and its ID. Drops the
+/// cached entries of files that are gone.
 pub(super) async fn read_programs(cx: &mut TaskContext) {
     for digest in cx.with(|cx, _| unread_programs(cx)) {
         let Ok(file) = program_files::read(cx, &digest, LinuxImage::FILE_BYTES_MAX as usize).await
@@ -294,7 +302,8 @@ pub(super) async fn read_programs(cx: &mut TaskContext) {
     });
 }
 
-/// The size of this node's programs and their layers.
+/// Returns the total size of this node's images: their program files and their layers. A layer that several images
+/// share counts once.
 pub(crate) async fn stored_bytes(cx: &mut TaskContext) -> u64 {
     read_programs(cx).await;
     cx.with(|cx, _| {

@@ -1,6 +1,7 @@
 //! Stores an archive of `docker save` or `export` while it arrives.
 //!
-//! Limits: `LAYERS_MAX` layers. Only JSON files stay in memory, up to `DOCUMENTS_BYTES_MAX`.
+//! Limits: an archive has at most `LAYERS_MAX` layers, which go straight to disk. Only its JSON files stay in memory,
+//! and together they may have up to `DOCUMENTS_BYTES_MAX` bytes.
 
 use super::archive::{ArchiveIndex, ArchivedImage, HEADER_BYTES, TarHeader};
 use super::image::LinuxImage;
@@ -68,8 +69,8 @@ pub(crate) async fn load_archive(
     Box::pin(image.store(cx, change, name, user)).await
 }
 
-/// Whether the file is an in-toto attestation. These are skipped, because the attestations of a few images would fill
-/// `DOCUMENTS_BYTES_MAX`.
+/// Whether the file is an in-toto attestation, a JSON document about how an image was built. The loader skips these
+/// files, because those of a few images would already exceed `DOCUMENTS_BYTES_MAX`, the memory for JSON files.
 fn is_attestation(file: &[u8]) -> bool {
     let fields = file.strip_prefix(b"{").unwrap_or_default();
     fields.trim_ascii_start().starts_with(br#""_type""#)
@@ -117,8 +118,9 @@ impl ArchiveLoader {
         Ok(item?)
     }
 
-    /// Stores the next part of a file. The manifest comes last in an archive, so every file that is not JSON is stored
-    /// as a layer. Layers that the manifest does not name are deleted later.
+    /// Stores the next part of a file. Only the manifest says which files are layers, but it comes last in the archive.
+    /// So every file that is not JSON is stored as a layer. Those that the manifest does not name are later deleted as
+    /// unused.
     async fn on_chunk(&mut self, cx: &mut TaskContext, chunk: FileChunk) -> Result<(), Failure> {
         let FileChunk {
             path,

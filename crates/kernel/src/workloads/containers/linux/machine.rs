@@ -1,13 +1,15 @@
 //! Assigns Linux containers to virtual machines, and attaches their disks.
 //!
 //! Only one Linux kernel at a time can mount an ext4 volume, and the containers of a pod share a network namespace. So
-//! containers that share a volume or a pod must run in one virtual machine, although they start and stop separately.
-//! When a new container ties two running machines together, one of them is closed, and its containers restart in the
+//! containers that share a volume or a pod must run in one virtual machine, although they start and stop separately. If
+//! a new container needs volumes from two running machines, one machine is closed, and its containers restart in the
 //! other. Terms:
 //!
 //! - A *machine* is a virtual machine, and its *init* is the process in it that takes the node's requests.
-//! - A *member* is what a machine runs for: a container, a file copy, or a lease. It *claims* the disks that it needs.
+//! - A *member* is one user of a machine: a container, a `docker cp` operation, or a lease. It *claims* the disks that
+//!   it needs.
 //! - A *lease* keeps a volume mounted without a container, so that the node can access its files.
+//! - A *root disk* is a container's writable clone of its image.
 //! - A *closing* machine takes no new members, and has told its members to leave.
 //! - A *slot* is the position at which a disk is attached to a machine.
 //!
@@ -49,7 +51,7 @@ pub(crate) struct SharedMachines {
 struct SharedMachine {
     init: Rc<Init>,
     members: Vec<Rc<Member>>,
-    /// The attached disks. The `task` of a `DiskChange` updates this list.
+    /// The attached disks. The list is shared with `task`, which updates it when it attaches or detaches a disk.
     disks: Rc<RefCell<Vec<AttachedDisk>>>,
     /// The task that boots the machine or applies a `DiskChange`. If it fails, the machine ends.
     task: Option<Receiver<Result<(), Failure>>>,
@@ -57,15 +59,18 @@ struct SharedMachine {
     /// Whether the machine is being emptied, because another machine needs its volumes or its pod. It takes no new
     /// members.
     is_closing: bool,
-    /// The tenant, project and privileges of all containers that the machine has ever run, which decide whether another
-    /// container may join. `None` until the first one joins.
+    /// Decides whether another container may share this machine's Linux kernel. It sums up the `--tenant` option, the
+    /// project and the privileges of all containers that have ever joined the machine. `None` until the first container
+    /// joins.
     trust: Option<TrustDomain>,
     space: SpaceNotifier,
     busy: Duration,
     set_clock_at: Instant,
-    /// The last `SetTime`, whose stream must stay open until it is delivered.
+    /// The stream of the last request to set the machine's clock. It is kept because dropping a stream discards a
+    /// request that is not delivered yet.
     clock_request: Option<VsockStream>,
-    /// Each `GuestSync` holds a clone. While one exists, the machine runs even if its containers are paused.
+    /// Counts the pending requests to flush a volume: each `GuestSync` holds a clone of this `Rc`. While a flush is
+    /// pending, the machine keeps running even if its containers are paused.
     syncs: Rc<()>,
 }
 
@@ -251,8 +256,9 @@ impl SharedMachine {
         has_pod || names.any(|it| self.is_used(it) || self.slot_of(it).is_some())
     }
 
-    /// Whether this machine runs a container that is tied to `member` by pods or volumes, possibly through a service
-    /// that has yet to start. Putting `member` here avoids a restart when that service starts.
+    /// Whether this machine runs a container of the same group as `member`. A group is a set of services that share
+    /// pods or volumes, directly or indirectly. For example, A and C are in one group if each shares a volume with B,
+    /// even before B starts. Putting A and C into one machine now avoids restarting one of them when B starts.
     fn has_group_of(&self, member: &Member) -> bool {
         let group = member.container.as_ref().map(|it| &it.group);
         self.containers().any(|it| Some(&it.group) == group)
@@ -265,8 +271,9 @@ impl SharedMachine {
         }
     }
 
-    /// Fails if `member` and a current member disagree on whether a volume that they share is distributed. Nothing else
-    /// would notice, because a volume is looked up only for its first user.
+    /// Fails if `member` wants a volume to be distributed (replicated across nodes) while a current member uses it as a
+    /// local volume, or the other way round. The conflict must be caught here, because the storage is consulted only
+    /// when a volume is first attached to the machine.
     fn check_locations(&self, member: &Member) -> Result<(), &'static str> {
         for other in &self.members {
             let differs = other.disk_options.is_distributed != member.disk_options.is_distributed;
@@ -292,12 +299,14 @@ impl SharedMachine {
     }
 
     fn has_holders(&self) -> bool {
-        // Count members that have ended too, because the node may still be reading their container's connections.
+        // A member counts until the container or task that created it drops it, even if its processes have ended. The
+        // node may still be reading data from the container's network connections, which needs the machine.
         self.members.iter().any(|it| !it.is_abandoned())
     }
 
-    /// Whether the machine must keep running: a member is still in use, or a disk must be unmounted cleanly. Otherwise,
-    /// ending the machine is the fastest way to kill its processes.
+    /// Whether the machine must keep running, because a member is still in use, or a disk has yet to be unmounted
+    /// cleanly. If neither is true, the caller ends the machine, which is the fastest way to kill any remaining
+    /// processes.
     fn is_needed(&self) -> bool {
         self.has_holders() || self.disks.borrow().iter().any(AttachedDisk::is_kept)
     }
@@ -359,7 +368,8 @@ impl SharedMachine {
         let is_ending = self.live_members().next().is_none();
         for disk in self.disks.borrow_mut().iter_mut() {
             if !self.is_used(&disk.name) {
-                // A root disk that is thrown away needs no unmounting if the machine is about to end.
+                // If the machine is about to end, do not bother to unmount a temporary root disk, whose contents are
+                // discarded anyway.
                 if is_ending && !disk.is_kept() {
                     continue;
                 }
@@ -398,8 +408,8 @@ impl SharedMachine {
         }));
     }
 
-    /// Runs when no disk change is pending: drops the members that are finished, and advances those that waited for a
-    /// disk.
+    /// Runs when no disk has to be attached, detached or write-protected. Drops the members that have ended, and moves
+    /// the members that waited for such a disk change to their next phase.
     fn on_settled(&mut self, cx: &mut KernelContext) {
         let count = self.members.len();
         self.members
@@ -515,8 +525,8 @@ impl DiskChange {
                     return Ok(());
                 };
 
-                // Fail the member only if it still waits for its disks, because it may have started in another machine
-                // meanwhile.
+                // Attaching the disk has failed. Pass the error to the member only if the member still waits for its
+                // disks. It may have been moved to another machine and started there meanwhile.
                 if let Some(member) = member.upgrade().filter(|it| it.init.get().is_none()) {
                     member.fail(&match &name {
                         DiskName::Volume(volume) => format!("volume {volume}: {}", why.text),
@@ -537,8 +547,9 @@ impl DiskChange {
                 cx.with(|cx, _| init.sandbox.write_protect(cx, slot, false))?;
                 init.call(cx, HostRequest::Mount { slot }).await?;
             }
-            // If Linux cannot make the file system read-only, because it still has to write, the disk stays writable.
-            // Only the containers' mounts are read-only then.
+            // No member writes to the volume, so remount it read-only and write-protect the disk. The remount can fail,
+            // for example while a deleted file is still open. The disk then stays writable, and only the containers'
+            // read-only mounts protect it.
             Self::RefuseWrites(slot) => {
                 let is_protected = init
                     .call(cx, HostRequest::MakeReadOnly { slot })

@@ -1,12 +1,13 @@
 //! The members of a virtual machine: containers, and leases of volumes.
 //!
-//! A `Member` is a request for a place in a virtual machine, with the disks that it needs, its *claims*. It stands for
-//! a container, for a copy of a container's files, or for a *lease*, which keeps one volume mounted so that the node
-//! can access its files.
+//! A `Member` is a request for a place in a virtual machine. It lists the disks that it needs, which are called its
+//! *claims*. A member stands for a container, for a `docker cp` operation, or for a *lease*. A lease keeps one volume
+//! mounted so that the node can access its files. The *init* is the first process of the virtual machine, and takes the
+//! node's requests. A *root disk* is a container's writable clone of its image.
 //!
 //! A member is shared by its machine and its *holder*, the container or task that created it. The holder may be
-//! cancelled at any time, so it never cleans up itself. Once the holder drops the member, the member is *abandoned*:
-//! the machine kills its processes, releases its disks, and drops it too.
+//! cancelled at any time, so the machine does all the cleanup. Once the holder drops the member, the member is
+//! *abandoned*: the machine kills the member's processes, releases its disks, and drops it too.
 
 use super::sharing;
 use super::trust::TrustDomain;
@@ -46,10 +47,11 @@ pub(super) struct DiskClaim {
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub(super) enum MemberPhase {
     Waiting,
-    /// The member's disks are attached. All are still writable, because even a read-only volume may need mount points,
-    /// and the image's files copied into it.
+    /// The member's disks are attached. In this phase even read-only volumes are writable, because the init may have to
+    /// create mount points in a volume, or copy the image's files into a new volume.
     Attached,
-    /// The container has mounted its volumes, and waits until the node has write-protected those that nobody writes to.
+    /// The container has mounted its volumes. Before it runs, it waits for the node to write-protect the volumes that
+    /// all members use read-only.
     Mounted,
     Running,
     /// The member has no processes, and needs its disks no longer.
@@ -93,7 +95,8 @@ pub(crate) struct VolumeLease {
 
 /// Mounts a volume in the virtual machine that already has it, or else in a new one. Creates the volume if necessary.
 ///
-/// This may take a distributed volume away from another node, so the caller must know that no other node uses it.
+/// A distributed (replicated) volume is attached to one node at a time, and this call may take it away from another
+/// node. So the caller must make sure that no other node is using the volume.
 pub(crate) async fn lease_volume(
     cx: &mut TaskContext,
     volume: &Name,
@@ -117,8 +120,8 @@ impl VolumeLease {
         self.member.is_evicted.get() || self.member.has_ended()
     }
 
-    /// Sends a request to the init. It fails once the virtual machine has ended, or has given the volume to another
-    /// machine.
+    /// Sends a request to the init, and returns the stream for the answer. The request fails if the virtual machine has
+    /// ended, or has given up the volume to another machine.
     pub(crate) fn request(&self, request: &HostRequest) -> VsockStream {
         let stream = self.vsock.connect(PORT);
         stream.write_all(&encode(request));
@@ -214,8 +217,8 @@ impl Member {
         self.wait_for_phase(cx, MemberPhase::Attached).await
     }
 
-    /// Waits until the member has reached `phase`, or has failed. This needs no timeout, because each step of the
-    /// virtual machine has its own.
+    /// Waits until the member has reached `phase`, or has failed. This needs no timeout, because the steps that it
+    /// waits for, such as booting the virtual machine and attaching a disk, have their own timeouts.
     pub(super) async fn wait_for_phase(
         &self,
         cx: &mut TaskContext,
@@ -224,8 +227,8 @@ impl Member {
         cx.with(|cx, _| cx.wake_all());
         cx.poll_each_tick(|_| (self.phase.get() >= phase).then_some(()))
             .await;
-        // Fail if the node is shutting down, because the shutdown stops only the containers that were running when it
-        // began.
+        // Do not go on with the start if the node is shutting down. The shutdown stops only the containers that were
+        // running when it began, so it would miss this one.
         cx.with(|cx, _| cx.get::<Guests>().check_node_stays_on())?;
         self.check()
     }
@@ -250,8 +253,8 @@ impl Member {
         self.failure.get().map_or(Ok(()), |why| Err(why.into()))
     }
 
-    /// Returns the init of the member's virtual machine. The caller must drop it soon, because it keeps the machine
-    /// alive.
+    /// Returns the init of the member's virtual machine. The caller must drop the returned `Rc` soon, because the
+    /// virtual machine cannot be freed while the `Rc` exists.
     pub(super) fn init(&self) -> Result<Rc<Init>, Failure> {
         self.check()?;
         let init = self.init.get().and_then(Weak::upgrade);
@@ -280,7 +283,8 @@ impl Member {
         self.phase.set(MemberPhase::Ended);
     }
 
-    /// Ends the member's whole virtual machine, because the untrusted init might not kill the container in time.
+    /// Requests the end of the member's whole virtual machine, with all containers in it. This stops the container for
+    /// certain, whereas the init is not trusted and might ignore or delay a request to kill the container.
     pub(crate) fn fence(&self) {
         self.is_fenced.set(true);
     }
@@ -304,8 +308,9 @@ impl Member {
         }
         if self.kill_deadline.get().is_none() {
             self.send(&ContainerCommand::Kill);
-            // A container that has not run yet gets more time: the init reads no commands while it copies the image's
-            // files into a new volume, and no code of the image is running.
+            // A container that is still starting gets a longer timeout. The init may be copying the image's files into
+            // a new volume, and reads no commands meanwhile. Waiting is safe, because none of the container's code is
+            // running yet.
             let has_run = self.phase.get() == MemberPhase::Running;
             let timeout = if has_run { KILL_TIMEOUT } else { INIT_TIMEOUT };
             self.kill_deadline.set(Some(now + timeout));

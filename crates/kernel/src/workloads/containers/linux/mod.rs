@@ -8,8 +8,9 @@
 //! - The *init* is the first process of a machine. It takes a `HostRequest` on each vsock stream, answers with
 //!   `Event`s, and starts the containers.
 //! - A `Member` is a container's place in a machine, with the disks that it needs.
-//! - A *root disk* is a container's writable clone of its unpacked image, in the node's storage *pool*.
-//! - A *retained* container is one that a Docker client has created. It keeps its root disk when it exits.
+//! - The *pool* is the node's storage pool, which holds images, root disks and volumes.
+//! - A *root disk* is a container's writable clone of its unpacked image.
+//! - A *report* is an event in which the init tells the node a container's resource usage or listening ports.
 
 pub mod archive;
 pub(crate) mod copy;
@@ -75,7 +76,8 @@ const INIT_MEMORY_BYTES: usize = 128 << 20;
 const INIT_LIMITS: SandboxLimits = SandboxLimits::of_init(INIT_MEMORY_BYTES);
 /// How long the init may make no progress. Filling a new volume or replaying a journal can be slow.
 const INIT_TIMEOUT: Duration = Duration::from_secs(600);
-/// This long after the grace period of a stop, a container is killed, even if it has not synced its volumes.
+/// The extra time that a stopping container gets after its grace period, to flush its volumes. When this time is up,
+/// the node kills the container.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Root disks must leave 1/16 of the storage pool free for other volumes.
 const POOL_RESERVE_DIVISOR: u64 = 16;
@@ -96,7 +98,7 @@ struct Init {
 
 #[derive(Clone, Copy, Default)]
 struct MachineUsage {
-    /// Processor time that no container is charged with yet.
+    /// Processor time that the virtual machine has used, and that is not yet added to the usage of any container.
     unclaimed_ns: u64,
     memory_bytes: usize,
     is_shared: bool,
@@ -112,7 +114,8 @@ pub(super) enum LinuxState {
         task: Receiver<Result<(), Failure>>,
     },
     Running(Box<LinuxProcess>),
-    /// An exec probe, whose command runs inside the container that it checks.
+    /// This entry of the container table is an exec probe: a health check that runs a command inside another container.
+    /// The stream carries the command's output and exit code.
     Probing(VsockStream),
 }
 
@@ -138,8 +141,8 @@ pub(super) struct LinuxProcess {
     kill_at: Option<Instant>,
     flow: FlowControl,
     execs: Vec<ExecProcess>,
-    /// Each query for processes or usage holds a clone. While one exists, the virtual machine runs even if the
-    /// container is paused.
+    /// Counts the pending queries for the container's processes or usage: each query holds a clone of this `Rc`. While
+    /// a query is pending, the virtual machine keeps running to answer it, even if the container is paused.
     queries: Rc<()>,
 }
 
@@ -175,15 +178,16 @@ fn check_event(event: Option<Event>) -> Result<Option<Event>, Failure> {
     }
 }
 
-/// If the pool is nearly full, returns the root disks whose deletion would help.
+/// Returns the root disks to which much has been written, if the pool's free space has fallen below its reserve.
+/// Otherwise the result is empty.
 pub(crate) fn roots_filling_pool(cx: &KernelContext) -> Vec<VolumeName> {
     let volumes = &cx.get::<Storage>().volumes;
     let reserve_bytes = volumes.view().size_bytes / POOL_RESERVE_DIVISOR;
     let free_bytes = volumes.writable_blocks() * BLOCK_BYTES as u64;
     let mut roots = Vec::new();
     volumes.visit_volumes(VolumeOwner::Containers, &mut |it| {
-        // Judge by newly written bytes, because overwriting a file of the image takes space in the pool without making
-        // the disk any fuller.
+        // Count the newly written bytes, not the size of the disk's contents. When a container overwrites a file of its
+        // image, its disk gets no fuller, but the new copy of the file takes space in the pool.
         if free_bytes < reserve_bytes && it.new_bytes > reserve_bytes / 2 {
             roots.push(it.name.clone());
         }
@@ -230,7 +234,8 @@ impl Init {
         self.expect_event(cx, &stream, Event::Exited(0)).await
     }
 
-    /// Calls `poll` in every tick until it has a result, or the machine ends.
+    /// Calls `poll` in every tick of the control loop until `poll` returns a value. Fails if the virtual machine ends
+    /// or does not answer in time.
     async fn wait<T>(
         &self,
         cx: &mut TaskContext,
@@ -332,8 +337,9 @@ impl LinuxProcess {
         })
     }
 
-    /// Opens the stream of reports again if it has broken, which happens when the init is short of memory. Without
-    /// reports, the container would never be ready again.
+    /// Reopens the stream on which the init reports the container's usage and ports, if that stream has broken. It can
+    /// break when the init is short of memory. Without a new stream, the node would take the virtual machine for hung,
+    /// and would never mark the container as ready again.
     fn renew_broken_watch(&mut self, now: Instant, init: &Init) {
         if now >= self.watch_again_at && self.reports.is_peer_finished() {
             self.reports = init.request(&HostRequest::Watch { container: self.id });
@@ -341,8 +347,8 @@ impl LinuxProcess {
         }
     }
 
-    /// Applies the container's limits. The node enforces the sum of all limits in a virtual machine, and the init
-    /// enforces each container's own.
+    /// Applies the container's resource limits. The init enforces them with the container's cgroup. The node limits
+    /// only the whole virtual machine, to the sum of the limits of its containers.
     fn apply_limits(&mut self, mut limits: SandboxLimits, pids_limit: Option<u64>) {
         if self.is_moving {
             limits.is_paused = false;
@@ -446,7 +452,8 @@ impl LinuxState {
         matches!(self, Self::Running(_) | Self::Probing(_))
     }
 
-    /// Returns the instance once the process has started.
+    /// Polls the task that starts the container. Once the Linux process runs, changes to `Running`, and returns the
+    /// `Instance` that was passed to `start_linux`. Returns `None` until then.
     pub(super) fn poll_start(&mut self) -> Result<Option<Box<Instance>>, ProgramError> {
         match take(self) {
             Self::Starting {
@@ -483,8 +490,9 @@ impl LinuxState {
 }
 
 impl ContainerTable {
-    /// Starts the process of a Linux container. Returns `None` if the start goes on in a task, which
-    /// `LinuxState::poll_start` then polls.
+    /// Starts the process of a Linux container in a background task, and returns `None`. `LinuxState::poll_start` hands
+    /// `instance` back when the process runs. An exec probe (a health check command) needs no task, so for a probe
+    /// `instance` is returned at once.
     pub(super) fn start_linux(
         &mut self,
         index: usize,
@@ -569,7 +577,8 @@ impl ContainerTable {
         Err(NOT_RUNNING)
     }
 
-    /// Serves the Linux containers that run. The CPU shares are halved `halvings` times.
+    /// Advances the virtual machines and the running Linux containers, and handles the containers' exits. `halvings`
+    /// throttles an overloaded node: each container's CPU limit is halved that many times.
     pub(super) fn step_linux(&mut self, halvings: u32, cx: &mut KernelContext) {
         self.machines.step(cx);
         for container in self.all.iter_mut().filter(|it| it.linux.has_process()) {
@@ -624,7 +633,8 @@ impl Container {
             .is_some_and(|it| it.linux_image().is_some())
     }
 
-    /// Whether the init of the container's virtual machine has stopped sending reports.
+    /// Whether the container's virtual machine seems to hang, because its init has stopped sending the periodic reports
+    /// about the container.
     pub(crate) fn is_silent(&self) -> bool {
         matches!(&self.linux, LinuxState::Running(process) if process.watchdog == Watchdog::Expired)
     }
@@ -724,7 +734,8 @@ impl Container {
 
         let init = process.member.init()?;
         let mut reported_us: u64 = 0;
-        // Errors are ignored here: a broken stream brings no reports, so the watchdog notices it.
+        // Ignore errors of the stream. A broken stream is reopened below, and if reports still do not arrive, the
+        // watchdog expires.
         while let Ok(Some(event)) = next_event(&process.reports) {
             process.watchdog = Watchdog::Reset;
             match event {
@@ -746,8 +757,9 @@ impl Container {
         process.watchdog.step(now, process.is_frozen);
         process.renew_broken_watch(now, &init);
 
-        // Charge the container with what the node has measured for the machine. The init is not trusted, so its figures
-        // serve only to divide that total among the containers of a shared machine.
+        // Take the container's CPU and memory usage from the node's own measurement of the whole virtual machine,
+        // because the init is not trusted. The init's figures are used only to divide the measured totals among several
+        // containers in one machine.
         let usage = init.usage.get();
         let mut elapsed_ns = usage.unclaimed_ns;
         if usage.is_shared {

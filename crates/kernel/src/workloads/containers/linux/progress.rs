@@ -1,4 +1,4 @@
-//! How far the transfers and the unpacking of images have come.
+//! Progress reports for downloading, copying and unpacking images.
 
 use crate::subsystem::{ProgressLine, TaskContext};
 use crate::workloads::containers::images::pull::Blob;
@@ -16,7 +16,8 @@ pub(crate) struct ImageProgress {
 }
 
 impl ImageProgress {
-    /// Begins to report progress. The task's session and the `containers` command show it until the result is dropped.
+    /// Starts a progress report such as `pulling nginx: 3 of 70 MiB`. The user whose command runs this task sees the
+    /// report. The `containers` command shows it too, until the returned value is dropped.
     pub(super) fn start(cx: &mut TaskContext, activity: String, layers: &[Blob]) -> Rc<Self> {
         let progress = Rc::new(Self {
             activity,

@@ -31,11 +31,13 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// How long to wait for nodes that are busy with other uploads.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a broken copy waits for a node that sends the rest.
+/// After the transfer of a layer has broken off, how long to keep looking for a node that can send the rest.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a layer without an image is kept, so that a pull that is repeated finds it.
+/// How long a layer is kept when no image refers to it. If a failed pull is repeated within this time, the layer need
+/// not be downloaded again.
 const RETENTION: Duration = Duration::from_secs(600);
-/// How long to wait until a second node has an image. The other nodes may have no room for it.
+/// How long `wait_for_copies` waits for a second node to copy an image. The wait needs a limit, because the other nodes
+/// may have no room for the image.
 const COPY_TIMEOUT: Duration = Duration::from_secs(120);
 const COPY_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -43,14 +45,15 @@ const COPY_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct LayerReplicator {
     round: Option<Receiver<Result<(), Failure>>>,
     due: Instant,
-    /// Why the last round has left an image incomplete.
+    /// The error of the last round, if that round failed to fetch a layer.
     pub warning: Option<String>,
     /// The Linux images of which this node had all layers when it last looked.
     complete: BTreeSet<Digest>,
 }
 
 /// Starts a round of copying and deleting layers if one is due. `has_linux_service` says whether any service runs a
-/// Linux image. Such a service needs the layers even if the configuration no longer lists its image by name.
+/// Linux image. The list of images in the configuration cannot tell that, because a service keeps running its image
+/// after the image's name has been removed from the list.
 pub(crate) fn reconcile(cx: &mut KernelContext, has_linux_service: bool) {
     let now = cx.now();
     let replicator = &mut cx.get_mut::<Containers>().replicator;
@@ -87,7 +90,8 @@ fn has_linux_image(cx: &KernelContext) -> bool {
 
 async fn run_round(cx: &mut TaskContext) -> Result<(), Failure> {
     if !cx.with(|cx, _| cx.get::<Containers>().programs.is_listed) {
-        // Ignore the error: no layer is deleted until the program files are listed, and the next round tries again.
+        // Ignore a failure to list this node's images. No layer is deleted as unused until the listing has succeeded,
+        // and the next round tries again.
         let _ = program_files::list(cx).await;
     }
     layers::read_programs(cx).await;
@@ -123,7 +127,8 @@ pub(crate) fn has_layers(cx: &KernelContext, image: &Digest) -> bool {
     cx.get::<Containers>().replicator.complete.contains(image)
 }
 
-/// Waits until two nodes have the layers of each Linux image, so that it outlives either of them.
+/// Waits until two nodes have all layers of each Linux image in `wanted`, so that the image survives the loss of one
+/// node.
 ///
 /// Returns `false` if `COPY_TIMEOUT` has passed first.
 pub(crate) async fn wait_for_copies(cx: &mut TaskContext, wanted: &[(&str, Digest)]) -> bool {
@@ -145,8 +150,8 @@ pub(crate) async fn wait_for_copies(cx: &mut TaskContext, wanted: &[(&str, Diges
     are_copied
 }
 
-/// Whether fewer than two nodes have all layers of a Linux image. It asks the other nodes, because their regular
-/// reports name only the images that services use.
+/// Whether fewer than two nodes have all layers of a Linux image. This sends a query to the other nodes, because their
+/// periodic status reports list only the images that services use.
 async fn needs_copy(cx: &mut TaskContext, digest: Digest) -> bool {
     let image = cx.with(|cx, _| images::image_with_digest(cx.config.current(), digest));
     let nodes = cx.with(|cx, _| cx.get::<Cluster>().joined_nodes());
@@ -229,7 +234,8 @@ async fn copy_layer(
         };
         result = receive(cx, &mut download, &mut writer, progress).await;
 
-        // A node is asked again only if its transfer broke after some progress, so that the loop terminates.
+        // Ask the same node again only if its transfer broke off after delivering new bytes. Each pass of the loop thus
+        // either makes progress or rules out a node, so the loop ends.
         if download.has_failed && writer.written > offset {
             deadline = cx.with(|cx, _| cx.now() + RESUME_TIMEOUT);
         } else {

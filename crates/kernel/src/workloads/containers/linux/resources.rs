@@ -8,7 +8,7 @@ use rayos_oci::ContainerResources;
 /// The smallest memory limit, as in Docker.
 pub(super) const MEMORY_BYTES_MIN: usize = 6 << 20;
 const RESERVATION_BYTES_MIN: usize = 8 << 20;
-/// The default memory limit for users with a quota.
+/// The memory limit of a Linux container that has no `--memory`, if a user with a quota defines its service.
 pub(super) const MEMORY_BYTES_DEFAULT: usize = 256 << 20;
 
 impl ContainerSettings {
@@ -25,8 +25,9 @@ impl ContainerSettings {
         with_overhead(self.reservation_bytes())
     }
 
-    /// Sets `--memory-reservation` to its default if it is unset. Only Linux services have this option, so the service
-    /// is still recognised as one after its image's name has been removed from the configuration.
+    /// Sets `--memory-reservation` to its default if it is unset. Only Linux services have this option, so it also
+    /// marks the service as a Linux service. The mark is needed because the image's entry in the configuration, which
+    /// says whether the image is for Linux, can be removed while the service exists.
     pub(crate) fn pin_reservation(&mut self) {
         let reservation = &mut self.spec.resources.memory_reservation_bytes;
         reservation.get_or_insert(RESERVATION_BYTES_MIN as u64);
@@ -36,8 +37,8 @@ impl ContainerSettings {
         let resources = &self.spec.resources;
         let memory_reservation_bytes = self.reservation_bytes() as u64;
         let memory_limit_bytes = match resources.memory_bytes {
-            // Without `--memory`, a user with a quota is limited to the reservation, which is what the quota is
-            // charged.
+            // The container has no `--memory`. If it counts towards a user's quota, limit it to its reservation,
+            // because the quota is charged only for the reserved memory. Otherwise it has no limit.
             None => volumes::user_of(cx, self).map(|_| memory_reservation_bytes),
             limit => limit,
         };

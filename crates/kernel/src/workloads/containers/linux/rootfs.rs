@@ -1,4 +1,4 @@
-//! Prepares a Linux container's root disk and mounts for a start or a copy.
+//! Prepares the disks of a Linux container for a start or for `docker cp`.
 //!
 //! A *root disk* is a container's writable clone of its unpacked image. A container that a Docker client has created is
 //! *retained*: it keeps its root disk when it exits. Any other container gets a new root disk at each start. The *init*
@@ -42,7 +42,8 @@ pub(super) fn root_disk(cx: &mut KernelContext, settings: &ContainerSettings) ->
     }
 }
 
-/// Returns the disk space that a container of this node takes beyond its image. `name` is its name in `ContainerTable`.
+/// Returns the disk space that a container on this node uses in addition to its image. `id` is the container's Docker
+/// ID, and `name` is its name in `ContainerTable`.
 pub(crate) fn own_bytes(cx: &KernelContext, id: &str, name: &str, image: &Digest) -> u64 {
     let container = cx.get::<Containers>().table.get(name);
     let member = container.and_then(|it| it.member.upgrade());
@@ -59,8 +60,9 @@ pub(crate) fn own_bytes(cx: &KernelContext, id: &str, name: &str, image: &Digest
     let mut bytes = 0;
     volumes.visit_volumes(VolumeOwner::Containers, &mut |it| {
         if *it.name == root {
-            // Take the larger of two underestimates: a reboot can reset `new_bytes`, and `growth` omits overwritten
-            // data.
+            // Both figures can be too low, so take the larger one. `new_bytes` counts what was written to the disk, but
+            // a reboot resets it. `growth` is how much larger the disk is than the image, so it misses files of the
+            // image that were overwritten.
             let growth = it.referenced_bytes.saturating_sub(image_bytes);
             bytes = it.new_bytes.max(growth);
         }
@@ -68,8 +70,9 @@ pub(crate) fn own_bytes(cx: &KernelContext, id: &str, name: &str, image: &Digest
     bytes
 }
 
-/// Returns a warning for the container's log if the files that `docker cp` put into it before its first start were too
-/// large to store in the configuration. They would then be missing after a failover.
+/// Returns a warning for the container's log if a failover would lose files. The files that `docker cp` puts into a
+/// container before its first start are saved in the cluster's configuration, so that another node can restore them.
+/// The warning applies if they were too large to be saved.
 pub(super) fn warning(cx: &KernelContext, settings: &ContainerSettings) -> Option<&'static [u8]> {
     let archives = InitialFiles::archives(cx.config.current(), &retained_id(cx, settings)?);
     let line: &[u8] = b"rayos: files that were copied before the first start are too large to survive a failover; put them in a volume\n";
@@ -77,8 +80,9 @@ pub(super) fn warning(cx: &KernelContext, settings: &ContainerSettings) -> Optio
 }
 
 impl Member {
-    /// Unpacks the image and creates the root disks if necessary, and joins a virtual machine. Returns where the init
-    /// finds the root disk and the volumes.
+    /// Prepares the container's disks, and waits until they are attached to a virtual machine. This unpacks the image
+    /// and creates the root disk if necessary. Returns the descriptions of the root disk and of the volumes that the
+    /// init needs to mount them.
     pub(super) async fn attach(
         self: &Rc<Self>,
         cx: &mut TaskContext,

@@ -1,6 +1,7 @@
-//! Takes the program out of a WebAssembly image that is built `FROM scratch`.
+//! Extracts the program from a WebAssembly image that is built `FROM scratch`.
 //!
-//! Only the program is stored, so an image with other files, arguments, `ENV` or `VOLUME` is refused.
+//! The *program* is the image's `.wasm` file. The node stores only that file. So an image is refused if it has other
+//! files, arguments, `ENV` or `VOLUME`, because these would be lost.
 
 use super::tar::{TarItem, TarReader};
 use crate::subsystem::{Failure, TaskContext};
@@ -56,7 +57,8 @@ pub(crate) fn program_layer<'a>(
     }
 }
 
-/// Extracts the program from a layer, which is a tar file or the program itself. Returns the digest and the program.
+/// Extracts the program from a layer, which is either a tar file or the program itself. Fails unless the layer has the
+/// digest `expected`. Returns the program's digest and its bytes.
 pub(crate) async fn extract_program(
     cx: &mut TaskContext,
     layer: Vec<u8>,

@@ -7,10 +7,11 @@ use alloc::vec::Vec;
 use rayos_config::Configuration;
 use rayos_workloads::state::Binding;
 
-/// Returns the name of the container's group: the services that are tied to it by shared pods and volumes, directly or
-/// through others. A group is named after its alphabetically first service.
+/// Returns the name of the container's group. Two services are in one group if they share a pod or a volume, directly
+/// or through other services. A group is named after its alphabetically first service, so the name can change when a
+/// service joins or leaves the group.
 ///
-/// The name can change when a service joins or leaves. A container without a pod or a volume gets its own name.
+/// A container without a pod or a volume is a group by itself, which has the container's name.
 pub(super) fn machine_group(config: &Configuration, settings: &ContainerSettings) -> Name {
     if settings.spec.placement.pod.is_none() && settings.spec.mounts.volumes.is_empty() {
         return settings.name.clone();

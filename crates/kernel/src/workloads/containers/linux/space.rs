@@ -1,8 +1,9 @@
-//! Tells the init how large its volumes are, and what their pools can take.
+//! Tells a virtual machine the size and the available space of its volumes.
 //!
-//! The *init* is the first process of a container's virtual machine. Volumes are thinly provisioned, so their storage
-//! pools can run out of space first. Linux copes with a full file system, but not with a disk that refuses writes, so
-//! the init needs these figures to make the file system run full first.
+//! Volumes are thinly provisioned, so a storage pool can run out of space while the file system on one of its volumes
+//! still shows free space. Linux copes with a full file system, but not with a disk that refuses writes. So the node
+//! sends the available space to the *init*, the first process of the virtual machine. The init makes the file system
+//! report that it is full before the pool is.
 
 use super::{Init, next_event};
 use crate::storage::{Storage, volume_client};

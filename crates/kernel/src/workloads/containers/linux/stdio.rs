@@ -1,8 +1,10 @@
 //! Connects Linux processes to their attached clients.
 //!
-//! One vsock stream carries a process's input and output, but also its commands and its exit, so neither side may stop
-//! reading the stream to slow the other down. Instead, the node sends at most `INPUT_BYTES_MAX` of input that the init
-//! has not confirmed, and tells the init to hold back output while a client is behind.
+//! The node talks to the *init*, the first process of the virtual machine, over one vsock stream for each process. That
+//! stream carries the process's input and output, but also commands such as signals, and the exit code. If either side
+//! stopped reading to slow the other down, those messages would be stuck too. Instead, the node sends at most
+//! `INPUT_BYTES_MAX` of input that the init has not confirmed, and tells the init to hold back output while a client is
+//! behind.
 
 use super::{LinuxState, next_event};
 use crate::subsystem::Failure;
@@ -18,7 +20,8 @@ use rayos_vmm::devices::vsock::VsockStream;
 /// The most `exec` commands in one container, including those whose client has detached.
 const EXECS_MAX: usize = 32;
 
-/// What the init, the first process of the virtual machine, has been told about the standard streams of a process.
+/// The flow control state of a process's standard streams: how much of the sent input the init has yet to confirm, and
+/// whether the node has told the init to close the input or to hold back the output.
 #[derive(Default)]
 pub(super) struct FlowControl {
     unconfirmed_bytes: usize,
@@ -61,8 +64,8 @@ impl FlowControl {
         clients: &mut AttachedClients,
         closes_input: bool,
     ) {
-        // Send nothing while the stream is full. That happens only if the virtual machine is paused, or if its init
-        // confirms input that it has not read.
+        // Send nothing while the stream's send buffer is full, so that the buffer cannot grow without bound. It fills
+        // only if the virtual machine is paused, or if a misbehaving init confirms input that it has not read.
         if !stream.has_room() {
             return;
         }
@@ -89,7 +92,9 @@ impl FlowControl {
 impl ExecProcess {
     /// Exchanges input and output with the process. Returns whether the process is still running.
     pub(super) fn step(&mut self) -> bool {
-        // The client has left, so kill the process at once. It must not take its truncated input for a complete one.
+        // The client has disconnected, and the command must not outlive it. Returning `false` drops this value, which
+        // kills the process. The input is not closed first, because the process would then treat truncated input as
+        // complete.
         if self.clients.is_abandoned() {
             return false;
         }
@@ -134,8 +139,8 @@ impl ContainerTable {
         spec: ExecSpec,
     ) -> Result<&mut AttachedClients, &'static str> {
         let is_interactive = spec.io.has_input && spec.io.terminal.is_some();
-        // It is safe to send the request before the checks: if the stream is dropped in this tick, the init never sees
-        // it.
+        // `exec_linux` only queues the request on a new stream. If a check below fails, the stream is dropped before
+        // the request is delivered, so the command never starts.
         let stream = self.exec_linux(name, spec)?;
         let LinuxState::Running(process) = &mut self.find(name)?.linux else {
             return Err(NOT_RUNNING);

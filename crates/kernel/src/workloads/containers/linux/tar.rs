@@ -1,6 +1,7 @@
 //! Reads a tar file, which may be compressed with gzip, while it arrives.
 //!
-//! Limits: `ENTRIES_MAX` entries, and one gzip member. Its CRC is not checked, because images have digests.
+//! Limits: an archive has at most `ENTRIES_MAX` entries. Concatenated gzip streams are not supported. The CRC of gzip
+//! is not checked, because the files of an image are verified by their SHA-256 digests.
 
 use super::archive::{HEADER_BYTES, INVALID, TarEntryKind, TarHeader};
 use crate::workloads::containers::images::pull::{LAYERS_MAX, MANIFEST_BYTES_MAX};
@@ -87,8 +88,8 @@ impl TarReader {
         }
     }
 
-    /// Whether the archive is compressed. If it is, run `read` in a job, because it can take too long for the kernel's
-    /// control loop.
+    /// Whether the archive is compressed. If it is, the caller must run `read` as a background job, because
+    /// decompressing can take too long for the kernel's control loop.
     pub(super) fn is_compressed(&self) -> bool {
         self.gzip.is_some()
     }

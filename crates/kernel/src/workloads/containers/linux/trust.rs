@@ -1,23 +1,31 @@
 //! Which Linux containers may share a virtual machine, and thus a kernel.
 //!
-//! A privileged container can take over its machine, and with it the secrets, files and addresses of the other
-//! containers there. So it shares a machine only within its project, or without a project, within its pod or service.
-//! That gives an attacker nothing new: a user who may change one service of a project may change all of them, and so
-//! can read the project's secrets and files anyway. Only a user without limits can change a service that has no
-//! project.
+//! A *tenant* is the identity that capabilities and quotas apply to. Containers with different `--tenant` options never
+//! share a machine.
 //!
-//! Sharing does not depend on who owns a service, because the owner is only the last user who enlarged the service.
+//! A privileged container can take over its machine, and with it the secrets, files and addresses of the other
+//! containers there. So it shares a machine only with containers of the same *application*. A container's application
+//! is its Compose project. Without a project, it is the container's pod, and without a pod, its service.
+//!
+//! Sharing within an application gives an attacker nothing new. A user who may change one service of a project may
+//! change all of them, and so can read the project's secrets and files anyway. A service without a project can be
+//! changed only by users who are not restricted to certain projects.
+//!
+//! The user who owns a service plays no part here. Ownership only says whose quota the service counts towards, and it
+//! passes to the last user who enlarged the service.
 
 use crate::workloads::containers::ContainerSettings;
 use alloc::format;
 use alloc::string::String;
 use rayos_base::tenant::Tenant;
 
-/// The tenant, application and privileges of one container, or of all containers that a virtual machine has ever run.
+/// The properties that decide whether containers may share a virtual machine. A value describes either one container,
+/// or all containers that a virtual machine has ever run.
 #[derive(Clone)]
 pub(super) struct TrustDomain {
     tenant: Tenant,
-    /// The container's project, or else its pod or its service. `None` if the containers belong to different ones.
+    /// The container's project. Without a project, this is its pod, and without a pod, its service. `None` if the value
+    /// describes containers of several applications.
     application: Option<String>,
     is_privileged: bool,
 }
@@ -36,7 +44,8 @@ impl TrustDomain {
         }
     }
 
-    /// Returns the domain of a virtual machine that runs the containers of both. Fails if they must not share a kernel.
+    /// Combines two domains into that of a virtual machine that runs the containers of both. Fails if those containers
+    /// must not share a kernel.
     pub(super) fn join(&self, other: &Self) -> Result<Self, &'static str> {
         if self.tenant != other.tenant {
             return Err(

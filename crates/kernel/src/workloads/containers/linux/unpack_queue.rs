@@ -13,15 +13,18 @@ use alloc::vec::Vec;
 use rayos_base::subject::UserId;
 use rayos_service::project::ProjectName;
 
-/// An `UnpackShare` may unpack a second image at once only if it is alone in the queue, and this much memory is free.
+/// The free memory that is needed for a share to have a second task in the queue. The second task is admitted only if
+/// the share's first task is the only one in the queue.
 const SECOND_PLACE_FREE_BYTES: u64 = 4 * INIT_MEMORY_BYTES as u64;
 
-/// For whom an image is downloaded and unpacked.
+/// Identifies for whom an image is downloaded and unpacked: the pulls of one user, or the container starts of one user
+/// in one Compose project.
 #[derive(Clone, PartialEq)]
 pub(super) enum UnpackShare {
     Pull(Option<UserId>),
-    /// For the start of a container. Each project is queued separately, because a project's user can change the image
-    /// of a service that an administrator owns, and must not hold up that administrator's other services.
+    /// The start of a container, with the owner of its service and its Compose project. The owner alone would not do:
+    /// an administrator may own services in many projects. A user of one project could give such a service a huge
+    /// image, and so delay the administrator's services in all other projects.
     Start(Option<UserId>, Option<ProjectName>),
 }
 
@@ -46,8 +49,9 @@ impl UnpackQueue {
         Some(ticket)
     }
 
-    /// Whether the ticket's task may unpack now. Virtual machines allocate their memory gradually, so the free memory
-    /// must also cover the tasks that are ahead in the queue.
+    /// Whether the ticket's task may unpack now. The first task always may. Any other task needs enough free memory for
+    /// its own virtual machine and for those of all tasks ahead of it, because those machines may not have allocated
+    /// their memory yet.
     fn may_run(&self, ticket: &Ticket, free_bytes: u64) -> bool {
         let ahead = self.tickets().take_while(|it| !Rc::ptr_eq(it, ticket));
         let ahead_count = ahead.count() as u64;
@@ -60,7 +64,7 @@ impl UnpackQueue {
 }
 
 impl UnpackShare {
-    /// The user who is charged for the image.
+    /// The user whose disk quota the image counts towards.
     pub(super) const fn user(&self) -> Option<UserId> {
         let (Self::Pull(user) | Self::Start(user, _)) = self;
         *user

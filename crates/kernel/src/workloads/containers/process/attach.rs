@@ -3,8 +3,9 @@
 //! A client, such as `docker attach` or `exec`, holds an `Attachment`, and the container holds `AttachedClients`. The
 //! two ends share only the client's queues, so a client can go on reading after the container was removed.
 //!
-//! Invariants: a client gets all output from the moment it attaches, and then one exit. To lose no output, the
-//! process's writes block while a client lags. The one exception is `detach_full`, which cuts a client off.
+//! Invariants: a client gets all output from the moment it attaches, followed by the exit code. So that no output is
+//! lost, the process's writes block while a client is slow to read. The one exception is a Linux container that is
+//! being stopped: `detach_full` then disconnects the clients whose queues are full.
 
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::wasm::terminal::LineDiscipline;
@@ -20,8 +21,9 @@ const CLIENTS_MAX: usize = 8;
 pub(crate) const INPUT_BYTES_MAX: usize = 64 << 10;
 /// When a client has this much unread output, the node stops taking output from the process.
 const HOLD_BYTES: usize = 64 << 10;
-/// The most unread output of a client. The margin above `HOLD_BYTES` is for output that is already under way, and for
-/// what is left in the process's pipes when it ends.
+/// The limit on a client's unread output. It is higher than `HOLD_BYTES`, at which the process is told to pause its
+/// output, because more can still arrive: output that is already in transit, and what is left in the process's pipes
+/// when it ends.
 const QUEUED_BYTES_MAX: usize = 512 << 10;
 const CUT_NOTICE: &[u8] =
     b"\n[the container was stopped before all output was read; see its logs]\n";
@@ -29,7 +31,8 @@ const CUT_NOTICE: &[u8] =
 pub enum ProcessEvent {
     /// A piece of output, of at most 16 KiB.
     Output(OutputStream, Vec<u8>),
-    /// The process has ended. This event follows all output, and every later call returns it again.
+    /// The process has ended. This event follows all output, and every later call of `Attachment::next_event` returns
+    /// it again.
     Exited(ProcessExit),
 }
 
@@ -67,7 +70,8 @@ struct ClientQueues {
     new_size: Option<WindowSize>,
 }
 
-/// The clients that are attached to a process. Each run of a container has a new set.
+/// The clients that are attached to a process. They are detached when the process exits, so a container that restarts
+/// begins without them.
 #[derive(Default)]
 pub(crate) struct AttachedClients {
     all: Vec<Rc<RefCell<ClientQueues>>>,
@@ -103,8 +107,8 @@ impl Attachment {
         count
     }
 
-    /// Ends this client's input. An `exec` command, or a container with `--stdin-once`, then reads end of file, unless
-    /// it has a terminal.
+    /// Ends this client's input. The process then reads end of file if it is an `exec` command, or if its container has
+    /// `--stdin-once`. A process with a terminal does not read end of file in either case.
     pub fn close_input(&self, cx: &mut KernelContext) {
         let mut queues = self.queues.borrow_mut();
         if !queues.has_input_ended {
@@ -129,8 +133,8 @@ impl Drop for Attachment {
 }
 
 impl ClientQueues {
-    /// Whether the client has at least `bytes` of unread output. While the heap is nearly full, this is true for any
-    /// unread output.
+    /// Whether the client has at least `bytes` of unread output. While the kernel's heap is nearly full, any unread
+    /// output counts as too much, so that the queue stops growing.
     fn lags_by(&self, bytes: usize) -> bool {
         self.queued_bytes >= bytes || (self.queued_bytes > 0 && !is_spare(HOLD_BYTES))
     }
@@ -215,8 +219,9 @@ impl AttachedClients {
             .any(|it| it.borrow().lags_by(QUEUED_BYTES_MAX))
     }
 
-    /// Cuts off the clients whose queues are full, with a notice and the exit code of SIGKILL. A full queue would keep
-    /// the node from seeing the exit of a Linux process, and a stop must not wait for a client.
+    /// Disconnects the clients whose queues are full. Each gets a notice and the exit code of SIGKILL. This is for
+    /// stopping a Linux container: while a queue is full, the node reads no events from the process, not even its exit,
+    /// so a stalled client would block the stop.
     pub(crate) fn detach_full(&mut self) {
         self.all.retain(|client| {
             let mut client = client.borrow_mut();

@@ -1,4 +1,4 @@
-//! `containers health` and `exec`.
+//! The shell commands `containers health` and `containers exec`.
 
 use super::OnDetach;
 use super::attach::{Attachment, ProcessEvent, ProcessExit};

@@ -41,14 +41,16 @@ pub enum OnDetach {
     Continue,
 }
 
-/// Attaches to the container's standard streams. If the container is not running, this applies to its next start.
+/// Attaches a client to the container's standard streams. If the container is not running, the client gets the streams
+/// of the container's next start.
 pub fn attach(cx: &mut KernelContext, name: &str, has_input: bool) -> Result<Attachment, Failure> {
     let container = cx.get_mut::<Containers>().table.find(name)?;
     let has_input = has_input && container.settings.spec.process.is_interactive;
     Ok(container.clients.attach(has_input)?)
 }
 
-/// Runs a command in a Linux container, or a WebAssembly program again with these arguments.
+/// Runs a command in a Linux container. For a WebAssembly container, runs a second instance of its program with the
+/// arguments in `spec`.
 pub fn exec(
     cx: &mut KernelContext,
     name: &str,
@@ -69,7 +71,8 @@ pub fn exec(
     Ok(attachment)
 }
 
-/// Resizes the terminal of the first process, or sets the size with which it will start.
+/// Resizes the terminal of the container's main process. If the container is not running, the size applies when it
+/// starts.
 pub fn resize(cx: &mut KernelContext, name: &str, size: WindowSize) -> Result<(), Failure> {
     cx.get_mut::<Containers>()
         .table
@@ -79,7 +82,8 @@ pub fn resize(cx: &mut KernelContext, name: &str, size: WindowSize) -> Result<()
     Ok(())
 }
 
-/// Sends a signal to the container's first process. SIGKILL counts as a stop, so the restart policy does not apply.
+/// Sends a signal to the container's main process. SIGKILL is treated like a stop command, so the container is not
+/// restarted, whatever its restart policy.
 pub fn signal(cx: &mut KernelContext, name: &str, signal: i32) -> Result<(), Failure> {
     let now = cx.now();
     cx.request_tick();
@@ -123,8 +127,9 @@ fn serving<'a>(cx: &'a KernelContext, name: &str) -> Result<&'a Container, &'sta
 }
 
 impl ContainerTable {
-    /// Stops the detached `exec` commands whose container has ended. They would otherwise keep the container's volumes
-    /// and secrets, without counting towards any user's quota.
+    /// Stops the WebAssembly `exec` commands whose parent container has ended. Each such command is a container of its
+    /// own, and may run on without a client. It would keep access to the parent's volumes and secrets, and would count
+    /// towards no user's quota.
     pub(super) fn stop_orphaned_execs(&mut self, now: Instant) {
         for index in 0..self.all.len() {
             let exec = &self.all[index];
@@ -139,7 +144,8 @@ impl ContainerTable {
         }
     }
 
-    /// Starts a WebAssembly `exec` command as a container with a name such as `web-2`, which is removed when it ends.
+    /// Starts a WebAssembly `exec` command as a temporary container, which is removed when the command ends. The
+    /// container is named after its parent, such as `web-2` for `web`.
     fn add_exec_container(
         &mut self,
         now: Instant,

@@ -1,9 +1,9 @@
-//! What belongs to a project: its services, their images, and its volumes.
+//! What belongs to a Compose project: its services, images and volumes.
 //!
-//! Volumes outlast the services that mount them, as after `docker compose down` or `project delete`. A volume is then
-//! tied to its project only by the `VolumeResource` that a Docker client has created, or by its name. Snapshots,
-//! backups, restores and deletion must agree on what a project contains, so all of them call
-//! `ProjectCatalog::contents`.
+//! A volume can outlast the services that mount it, for example after `docker compose down`. Two things can then still
+//! tie it to its project: its `VolumeResource`, the configuration entry for a volume that a Docker client has created,
+//! and its name, such as `shop-data` in the project `shop`. Snapshots, backups, restores and deletion must agree on
+//! what a project contains, so all of them call `ProjectCatalog::contents`.
 //!
 //! A volume's *key* is the name that `--volume` takes. A project's *directory* is the volume that holds the sources of
 //! its bind mounts.
@@ -32,7 +32,8 @@ pub(crate) struct ProjectCatalog {
     resources: SortedMap<String, VolumeResource>,
     /// The keys of the volumes that any service mounts.
     mounted: SortedSet<String>,
-    /// The keys of the volumes that have storage.
+    /// The keys of the volumes that exist in storage. A volume that the configuration names may not have been created
+    /// yet.
     stored: SortedSet<String>,
 }
 
@@ -44,7 +45,8 @@ pub(crate) struct ConfiguredService {
 pub(crate) struct ProjectContents<'a> {
     /// The project's services, whether the cluster schedules them or they are bound to one node.
     pub services: Vec<&'a ConfiguredService>,
-    /// The images that the services run, by digest. An image's name may refer to another digest by now.
+    /// The images that the services run. Each has the digest that its service uses, even if the image's name has since
+    /// been given to a newer image.
     pub images: Vec<Image>,
     /// Ordered by key.
     pub volumes: Vec<ProjectVolume>,
@@ -59,15 +61,17 @@ pub(crate) struct ProjectVolume {
     pub is_stored: bool,
     /// Whether the volume has a `VolumeResource` whose `project` is this project.
     pub is_recorded: bool,
-    /// Whether the volume may be deleted with the project. That excludes external volumes, and volumes that are tied to
-    /// the project only by their name.
+    /// Whether the volume may be deleted with the project. This is false for a volume that a service mounts as
+    /// `external`, and for a volume whose only tie to the project is the project's prefix in its name.
     pub is_own: bool,
-    /// Whether this is an anonymous volume of a Docker container that was removed. A new container gets a new volume.
+    /// Whether this is an anonymous volume whose Docker container was removed. No service mounts the volume, and a
+    /// recreated container would get a new one.
     pub is_dangling: bool,
 }
 
 impl ProjectCatalog {
-    /// Builds the catalog. `storage_names` are the existing volumes, named as the `storage` command shows them.
+    /// Builds the catalog. `storage_names` lists the existing volumes by their names in storage, such as
+    /// `ext4.shop-data` for the key `shop-data`.
     pub(crate) fn new(config: &Configuration, storage_names: &[String]) -> Self {
         let mut catalog = Self::default();
         catalog.add_services(config, Binding::Cluster);
@@ -126,7 +130,7 @@ impl ProjectCatalog {
         let mut mounted = SortedSet::new();
         let mut external = SortedSet::new();
         for ConfiguredService { settings, .. } in &services {
-            // A job with `exec` runs in another service's container, and has no image.
+            // Skip a service without an image. That is a job that runs its command in another service's container.
             if !settings.image.is_empty() {
                 images.push(Image {
                     name: settings.image.clone(),
@@ -178,16 +182,17 @@ impl ProjectCatalog {
         }
     }
 
-    /// Whether a volume belongs to the project by its name alone: the name is one that the project generates, or it has
-    /// the project's prefix and no `VolumeResource` or service refers to it.
+    /// Whether a volume's name is enough to assign the volume to the project. That is so for the names that RayOS
+    /// generates for the project (`is_implicit`). Any other name with the project's prefix counts only if no service
+    /// mounts the volume and it has no `VolumeResource`.
     fn has_only_name_of(&self, project: &ProjectName, key: &str) -> bool {
         let is_claimed = self.resources.contains_key(key) || self.mounted.contains(key);
         is_implicit(project, key) || (project.owns(key) && !is_claimed)
     }
 }
 
-/// Whether `key` is a name that the project generates: that of the volume for bind mounts, or of the volume that holds
-/// a service's anonymous volumes.
+/// Whether `key` is a volume name that RayOS generates for the project. In the project `shop`, `shop-_dir` holds the
+/// sources of bind mounts, and `shop-__db` holds the anonymous volumes of the service `db`.
 fn is_implicit(project: &ProjectName, key: &str) -> bool {
     project.is_anonymous_volume(key) || directory_volume(project).is_ok_and(|it| it == *key)
 }

@@ -13,7 +13,8 @@ use alloc::string::String;
 use rayos_service::project::ProjectName;
 
 impl User {
-    /// Whether this is a full name in one of the user's projects, such as `shop-db`.
+    /// Whether `name` is a full name in one of the user's projects. For example, a user of the project `shop` owns
+    /// `shop-db`.
     pub(crate) fn owns(&self, name: &str) -> bool {
         let mut projects = self.projects.iter().filter_map(|it| ProjectName::parse(it));
         projects.any(|it| it.owns(name))
@@ -27,7 +28,8 @@ impl ContainerSettings {
         project.qualify_within(short, NAME_BYTES_MAX).ok()
     }
 
-    /// The volume whose directories are the anonymous volumes of a project's service.
+    /// Returns the name of the volume that stores this service's anonymous volumes (such as an image's `VOLUME` paths),
+    /// each in a directory of its own. Returns `None` if the service has no project.
     pub(crate) fn anonymous_volume(&self) -> Option<Name> {
         let project = self.project()?;
         project.anonymous_volume(project.short_name(&self.name))
