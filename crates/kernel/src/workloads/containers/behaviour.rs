@@ -31,8 +31,8 @@ pub struct ContainerBehaviour<'a> {
 }
 
 impl Container {
-    /// Whether anybody can connect to the container. A Linux container always counts, because its peers in a network
-    /// reach all of its ports, declared or not.
+    /// Whether the container may accept connections. This is always true for a Linux container, because other
+    /// containers in its network can reach all of its ports, even those that it has not declared.
     pub(super) fn may_have_clients(&self) -> bool {
         self.is_linux() || self.settings.listening_ports().next().is_some()
     }
@@ -69,8 +69,9 @@ impl Container {
                 report(SuspectAction::MemoryTrap);
                 slice.elapsed
             }
-            // A program whose waits expire immediately keeps a core busy, so count the gap between its slices as CPU
-            // time.
+            // The program has blocked with a timeout that has already expired, so it runs again at once. A program that
+            // does this in a loop keeps a core busy, although each slice is very short. So count the whole time since
+            // its previous slice ended as CPU time, up to the length of one slice.
             SliceOutcome::Blocked(Some(until)) if *until <= now => {
                 slice.elapsed.max(since.min(SLICE))
             }
@@ -104,7 +105,7 @@ impl ContainerTable {
         })
     }
 
-    /// Whether clients can reach the container, directly or through its pod.
+    /// Whether the container, or another container in its pod, may accept connections from clients.
     pub fn is_reachable(&self, name: &str) -> bool {
         self.get(name).is_some_and(|own| {
             let is_in_pod = |it: &&Container| own.settings.shares_with(&it.settings);

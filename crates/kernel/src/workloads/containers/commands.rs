@@ -32,8 +32,9 @@ use rayos_fat::files::is_program_file;
 use rayos_service::options::{CommandLine, OptionSet};
 use rayos_workloads::state::Binding;
 
-/// The memory limit for a user with a quota, if the image has no default, as is the case for a small WebAssembly
-/// module. It suits a Rust program with its 1 MiB stack.
+/// The default memory limit of a container that is created by a user with a quota. It applies if the image has no
+/// default of its own, as is the case for a small WebAssembly module. 3 MiB is enough for a small Rust program, whose
+/// stack alone takes 1 MiB.
 const USER_MEMORY_BYTES: usize = 3 << 20;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
@@ -135,8 +136,9 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
             return confirm(&mut cx, &change, &format!("created {name}")).await;
         }
 
-        // Add the container here instead of leaving that to the reconciler, to learn whether it starts. The reconciler
-        // matches it with its new service in the same tick.
+        // Normally the reconciler adds the container once its service exists. This command must report whether the
+        // start succeeds, so it adds and starts the container itself. The service is added in the same pass of the
+        // control loop, so the reconciler finds a container that matches the service, and keeps it.
         let started = run_container(&mut cx, settings.clone())?;
         let result = match edit(&mut cx, &change, &put).await {
             Ok(()) => wait_for_start(&mut cx, name, started).await,
@@ -157,8 +159,8 @@ pub(crate) async fn wait_for_program(cx: &mut TaskContext, settings: &ContainerS
         .await;
 }
 
-/// Returns a copy of `change` that is marked as local to this node. It needs no quorum, even if its edit turns out to
-/// change nothing.
+/// Returns a copy of `change` that is marked as affecting only this node. Committing such a change does not wait for
+/// the cluster, so it works without a quorum.
 fn local(change: &ConfigChange) -> ConfigChange {
     let mut change = change.clone();
     change.is_local = true;
@@ -178,8 +180,8 @@ async fn edit(
     Ok(local(change).commit(cx, &mut silent).await?)
 }
 
-/// Prints `answer` once the states of the containers are on the disk. The states are saved together with the
-/// configuration, so this increments the configuration's generation to force a save.
+/// Saves the states of the containers to disk, and then prints `answer`. The states are saved together with the
+/// configuration. So this function increments the configuration's generation (its change counter) to force a save.
 pub(crate) async fn confirm(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -226,8 +228,11 @@ pub(crate) async fn resolve_image(
     limit_to_author(cx, subject, change, settings).await
 }
 
-/// Restricts `settings`, whose image must be resolved, to what the calling user may do. A new volume gets its initial
-/// files only from a directory that the user may read, and a user with a quota gets a default memory limit.
+/// Adjusts `settings` to the rights of `subject`, the user who creates the container. The image in `settings` must
+/// already be resolved to a digest.
+///
+/// A new volume can be filled from the node's directory of the same name. That is turned off if the user may not read
+/// the directory. Also, if the user has a quota and has set no memory limit, the container gets a default limit.
 pub(crate) async fn limit_to_author(
     cx: &mut TaskContext,
     subject: Subject,
@@ -244,12 +249,12 @@ pub(crate) async fn limit_to_author(
     Ok(())
 }
 
-/// Returns the default memory limit for a user with a quota. The limit cannot depend on the loaded program, because the
-/// memory is charged before the program is loaded.
+/// Returns the default memory limit of a container that is created by a user with a quota. The limit is charged to the
+/// user's quota before the program is loaded, so it cannot be derived from the loaded program.
 fn default_memory_of_user(cx: &KernelContext, image: &ImageResource) -> usize {
     let is_compiled = image.is_linux || bundle::has_compiler(cx);
-    // Do not use `Containers::budget_bytes`, which varies with the open volumes: the same Compose file must always give
-    // the same limit.
+    // Read the node's fixed memory budget. `Containers::budget_bytes` would not do, because its result changes as
+    // volumes are opened, and the same Compose file must always give the same limit.
     let memory = &cx.get::<Containers>().memory;
     let budget = if is_compiled {
         memory.compiled_bytes
@@ -269,8 +274,9 @@ pub(crate) async fn image_of(
     container: &Name,
     pulled: &PulledImages,
 ) -> Result<Image, Failure> {
-    // Importing an image under the name of the Linux runtime would replace the runtime, which a Compose file must not
-    // do as a side effect.
+    // The image name `linux-runtime` is reserved for the Linux kernel and init process that run all Linux containers. A
+    // new image is stored under a name that comes from `argument` or `container`. Refuse the reserved name in both, so
+    // that a Compose file cannot replace the runtime as a side effect.
     if images::is_runtime(argument) || images::is_runtime(container) {
         return Err(images::RUNTIME_RESERVED.into());
     }
@@ -443,7 +449,8 @@ pub(super) async fn start_container(
     wait_for_start(cx, name, started).await
 }
 
-/// Waits for the result of a start. Compiling and booting do not count towards the command's timeout.
+/// Waits until the container has started, or has failed to start. The time spent on compiling its program, mounting its
+/// volumes and booting its virtual machine does not count towards the command's timeout.
 pub(super) async fn wait_for_start(
     cx: &mut TaskContext,
     name: &str,

@@ -39,15 +39,17 @@ use rayos_workloads::run::StopOptions;
 /// The initial delay before a restart. It doubles each time that the program ends soon after starting.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// A program that runs this long without blocking yields priority to the others.
+/// A program that runs this long without blocking counts as CPU-bound. Its slices then get a lower priority than those
+/// of other programs.
 const BURST: Duration = Duration::from_millis(2);
-/// CPU time after which a program counts as started.
+/// A program that has used this much CPU time without ever blocking is assumed to have finished starting up.
 const STARTUP_CPU_TIME: Duration = Duration::from_millis(100);
 /// Uptime after which the restart backoff is reset.
 const BACKOFF_RESET: Duration = Duration::from_secs(60);
-/// How many restarts `is_retrying_startup` tolerates. With the backoff, they take about a minute.
+/// How often a Linux container of a Compose project may crash and restart before it is reported as failed; see
+/// `is_retrying_startup`. With the growing delay between them, these restarts take about a minute.
 const STARTUP_RESTARTS_MAX: u32 = 6;
-/// The exit code of a program that traps. As in Wasmtime, it is the code for SIGABRT.
+/// The exit code of a WebAssembly program that traps. Like Wasmtime, this uses 128 + SIGABRT.
 const TRAP_EXIT_CODE: u8 = 134;
 
 named_enum! {
@@ -107,35 +109,40 @@ pub struct Container {
     pub state: State,
     pub instance: InstanceSlot,
     pub(super) linux: LinuxState,
-    /// A Linux container's place in its virtual machine. The `Member` exists until the virtual machine has ended the
-    /// container's processes and released its disks.
+    /// The record through which a virtual machine tracks this Linux container. The record exists until the virtual
+    /// machine has ended the container's processes and released its disks, which may be after the container has ended.
     pub(super) member: Weak<Member>,
     pub links: ConnectionLinks,
-    /// The address of a container that the cluster has scheduled. The container keeps it when moving to another node.
+    /// The container's IP address, if the cluster has scheduled the container. The address stays the same when the
+    /// container moves to another node.
     pub address: Option<core::net::IpAddr>,
     pub stdout: StdoutBuffer,
     pub(super) clients: AttachedClients,
     /// The exit code of the last run that has ended. It is 128 plus the signal's number if a signal ended the run, and
     /// 126 to 128 if the program could not start.
     pub exit_code: Option<u8>,
-    /// The exit code with which the current run is ending. A run that ends without one counts as killed by SIGKILL.
+    /// The exit code of the current run, as soon as it is known. `on_program_ended` moves it to `exit_code`. If it is
+    /// still `None` then, the run counts as killed by SIGKILL.
     pub(super) pending_exit_code: Option<u8>,
-    /// Deadline of the next slice; `None` if only an event can wake the program.
+    /// When the next slice, or the next restart, is due. `None` if only an event, such as input, can wake the program.
     pub due: Option<Instant>,
-    /// The time until which the container is paused for using up its CPU share. Events do not wake it earlier.
+    /// To enforce its CPU limit, the container gets no slice before this time, even if an event wakes its program.
     pub(super) throttled_until: Instant,
     pub started: Instant,
     pub restarts: u32,
     /// Number of restarts in quick succession.
     tries: u32,
-    /// The value of `restarts` when the container was last started by `start`, rather than by its restart policy.
+    /// The value of `restarts` at the last call of `start`. The difference between the two is how often the restart
+    /// policy has restarted the container since then.
     restarts_at_start: u32,
     /// Whether Linux has killed one of the container's processes for lack of memory since the last call of `start`.
     pub(super) is_oom_killed: bool,
     pub exit_reason: Text<160>,
-    /// How the last run ended, even if a restart follows.
+    /// How the last run ended: `Exited`, `Failed` or `Stopped`. `state` does not tell, because it changes to
+    /// `Restarting` if a restart follows.
     pub ended_as: Option<State>,
-    /// Whether the program has ended and the subsystem has yet to report that.
+    /// Whether the program has ended, and `report_exits` has not yet logged the exit and released the container's
+    /// ports.
     pub has_unreported_exit: bool,
     pub busy: Duration,
     pub behaviour: BehaviourCounters,
@@ -149,7 +156,8 @@ pub struct Container {
     pub mounts: Vec<VolumeHandle>,
     /// Whether the container is waiting for a volume that another program is using.
     pub lacks_volume: bool,
-    /// The volumes of the container and of its pod, as they were when the container started.
+    /// The volumes that the container mounts: its own, and those that it inherits from the other containers in its pod.
+    /// The list is computed at each start.
     pub volumes: Vec<VolumeMount>,
     pub probes: Probes,
     /// Where to send the result, if this container is an exec probe.
@@ -157,28 +165,30 @@ pub struct Container {
     pub outgoing: OutgoingState,
     pub credential: Option<Rc<WorkloadCredential>>,
     pub checked: Option<RightsSnapshot>,
-    /// The tenant (the identity for rights and quotas) that the container's pod gets at its first start, if it has no
-    /// `--tenant`.
+    /// Keeps a temporary tenant allocated for the container. A tenant is the identity that rights and quotas apply to.
+    /// A container without `--tenant` gets a temporary one at its first start, and shares it with the rest of its pod.
     pub lease: Option<TenantLease>,
     /// Whether the ports are open.
     pub has_ports: bool,
     pub attachment: Option<Box<NetworkAttachment>>,
     /// The channel to the caller that is waiting for the container to start.
     pub starter: Option<StartSender>,
-    /// Whether a failed first start has just been reported to the caller.
+    /// Set when the first start of a container has failed and `containers run` gets the error. That command then
+    /// removes the container, so the exit is not logged.
     pub is_discarded: bool,
     pub has_run: bool,
     pub history: RunHistory,
-    /// The revision of its service that the container runs. It is `None` until the reconciler, which keeps this node's
-    /// containers in line with their services, has seen the container.
+    /// The revision (version) of the service definition that this container runs. The reconciler, which keeps the
+    /// node's containers in line with their services, sets it. Until then it is `None`.
     pub revision: Option<u32>,
     /// Whether the container's service asks for it to run.
     pub is_enabled: bool,
-    /// Whether the reconciler has yet to start the container, for example because it waits for its dependencies.
+    /// Whether the container should start, but has not been started yet, for example because it waits for the services
+    /// that it depends on.
     pub is_pending: bool,
     /// Whether the memory limit has changed since the container was started.
     pub has_outdated_limit: bool,
-    /// Whether the reconciler will remove the container as soon as it has ended.
+    /// Whether the container is no longer wanted, and will be removed as soon as it has ended.
     pub is_retiring: bool,
     pub draining_since: Option<Instant>,
     /// Whether the start is waiting for an image or a secret. `exit_reason` names what is missing.
@@ -186,7 +196,7 @@ pub struct Container {
     /// Whether `containers run` is starting the container for the first time. If that start fails, the container is
     /// discarded.
     pub is_provisional: bool,
-    /// Whether the recovery subsystem has paused the container to shed load.
+    /// Whether the node has paused the container automatically, to relieve an overload.
     pub is_shed: bool,
     /// A Linux container's endpoint in the container network, while it starts or runs.
     pub(super) endpoint: Option<EndpointHandle>,
@@ -228,7 +238,8 @@ impl Container {
         Ok(())
     }
 
-    /// Takes the instance back after a slice and schedules the next one. The CPU share is halved `halvings` times.
+    /// Takes the instance back after a slice, and schedules the next slice. `halvings` says how often an overloaded
+    /// node halves each container's share of the CPU: with 2, the container gets a quarter of its usual share.
     pub fn on_slice_finished(&mut self, now: Instant, slice: SliceResult, halvings: u32) {
         let SliceResult {
             instance,
@@ -290,7 +301,8 @@ impl Container {
         self.exit_code = Some(code);
         self.maybe_take_output();
 
-        // An `exec` command reports its exit later, once its changes to volumes are durable.
+        // Tell the attached clients about the exit. The temporary container of an `exec` command (it has a `parent`)
+        // does that later, once its changes to volumes are durable.
         if self.settings.parent.is_none() {
             let error = (self.state == State::Starting).then_some(self.exit_reason.as_str());
             core::mem::take(&mut self.clients).on_exit(code, error);
@@ -317,8 +329,9 @@ impl Container {
         let should_restart = match self.settings.spec.lifecycle.restart {
             _ if self.state == State::Stopping => false,
             RestartPolicy::Never => false,
-            // Retry only if the cluster failed to start the container again, for example after a node failure. If the
-            // client's own start fails, the client gets the error.
+            // This policy does not restart a program that ends. It only retries a failed start, and only if the cluster
+            // was bringing back a container that had already run, for example after a node failure. If the start that a
+            // client has requested fails, there is no retry: the client gets the error.
             RestartPolicy::OnNodeFailure => {
                 state == State::Failed
                     && self.history.has_failed_to_start
@@ -331,7 +344,8 @@ impl Container {
             RestartPolicy::Always => state != State::Stopped,
         };
 
-        // If the start has failed, `started` still refers to an earlier run, and must not reset the backoff.
+        // The restart delay is reset if the program has run for long enough. Skip that after a failed start, because
+        // `self.started` is then the start time of an earlier run.
         let was_running = self.state != State::Starting;
         self.state = state;
         if should_restart {
@@ -353,8 +367,9 @@ impl Container {
         }
     }
 
-    /// Whether this is a Linux container of a Compose project that has crashed, but should not be reported as failed
-    /// yet. Many Compose files rely on restarts until their database accepts connections.
+    /// Whether this is a Linux container of a Compose project that has crashed, is about to restart, and has had only a
+    /// few restarts. Such a container is not reported as failed yet, because many Compose applications crash and
+    /// restart until their database accepts connections.
     pub fn is_retrying_startup(&self) -> bool {
         let has_crashed = self.has_run && self.ended_as == Some(State::Failed);
         let retries = self.restarts.saturating_sub(self.restarts_at_start);
@@ -362,7 +377,8 @@ impl Container {
         self.is_linux() && self.settings.spec.project.is_some() && has_crashed && has_retry
     }
 
-    /// Returns the limit for linear memory: the container's limit minus what the interpreter itself needs.
+    /// Returns how large the WebAssembly program's own (linear) memory may grow. That is the container's memory limit,
+    /// minus the part of the interpreter's memory that is charged to the container.
     pub fn memory_bytes_max(&self) -> usize {
         let footprint = self
             .program
@@ -373,7 +389,8 @@ impl Container {
             .saturating_sub(footprint.charged_bytes(self.reserved_bytes))
     }
 
-    /// Whether the program is loaded, and is compiled (if `is_compiled`) or interpreted (if not).
+    /// Whether the program runs as compiled code (for `is_compiled == true`) or in the interpreter (for `false`).
+    /// Returns `false` in both cases if the program is not loaded.
     pub fn uses_engine(&self, is_compiled: bool) -> bool {
         self.program.as_ref().map(Program::is_compiled) == Some(is_compiled)
     }
@@ -421,8 +438,9 @@ impl Container {
             }
             Err(error) => {
                 self.pending_exit_code = Some(start_failure_code(&error));
-                // Discard the container only if `containers run` is still waiting, because that command must remove the
-                // container's service.
+                // If the first start fails, `containers run` removes the container and its service. So mark the
+                // container as discarded only if that command is still waiting; otherwise nobody would remove the
+                // service.
                 if self.is_provisional && starter.as_ref().is_some_and(|it| !it.is_closed()) {
                     self.is_discarded = true;
                     self.settings.spec.lifecycle.restart = RestartPolicy::Never;
@@ -479,8 +497,8 @@ impl Container {
         Ok(())
     }
 
-    /// Ends a Linux container and its virtual machine without a grace period. It does nothing to a WebAssembly program,
-    /// whose ordinary stop has no grace period.
+    /// Ends a Linux container and its whole virtual machine at once, without giving its processes time to shut down. It
+    /// does nothing to a WebAssembly container, because `stop` already ends such a container at once.
     pub fn kill(&mut self, now: Instant) {
         if let Some(member) = self.member.upgrade() {
             member.fence();
@@ -548,7 +566,8 @@ impl Container {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        // Pipes, and clean-up after an exit, are handled in the next tick.
+        // Ask to be run again at once if work is waiting: activity on an in-memory connection (a pipe), a network
+        // request, or the clean-up after an exit.
         if self.links.has_pipe_activity
             || self.has_due_request()
             || self.has_mounts_to_close()

@@ -78,7 +78,8 @@ impl Container {
 }
 
 impl ContainerTable {
-    /// The name of each container of a bound service, and the number that identifies the container in the log.
+    /// Returns the name and the log number of each container of a bound service, to be saved across reboots. The log
+    /// number is a random ID that marks the container's lines in its service's log.
     pub(super) fn saved_log_numbers(&self) -> impl Iterator<Item = (&str, u64)> {
         self.replicas(Binding::Node)
             .map(|it| (it.settings.name.as_str(), it.stdout.origin.container))
@@ -126,8 +127,8 @@ impl Containers {
         let now = cx.now();
         let is_due = self.logs.next_deadline().is_some_and(|at| at <= now);
         if is_due && self.logs.step(now, &mut cx.get_mut::<Chunks>().store) {
-            // Request another tick, because the readers that wait for the new log chunks were already polled in this
-            // one.
+            // New log data has been stored. The tasks that wait to read it have already been polled in this pass of the
+            // control loop, so request another pass.
             cx.request_tick();
         }
     }

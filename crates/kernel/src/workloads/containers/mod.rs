@@ -123,17 +123,20 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::with_constructor(|cx| Box::new(Containers::new(cx)))
 };
 
-/// Programs may use at most 1/4 of the heap.
+/// Interpreted WebAssembly programs may together reserve at most 1/4 of the kernel's heap.
 const PROGRAM_HEAP_DIVISOR: u64 = 4;
-/// Output that waits for the disk may take 1/16 of the heap.
+/// Container output that has not been written to the disk yet may take at most 1/16 of the heap.
 const LOG_HEAP_DIVISOR: usize = 16;
-/// A quarter of the memory that is free at boot is left for devices and other users, up to `RESERVE_BYTES_MAX`.
+/// Compiled programs may use the memory that is free at boot, except for a reserve that is left for devices and other
+/// subsystems. The reserve is a quarter of that free memory, but at most `RESERVE_BYTES_MAX`.
 const RESERVE_DIVISOR: u64 = 4;
 const RESERVE_BYTES_MAX: u64 = 128 << 20;
-/// `RESERVE_BYTES_MAX` is raised by 1/64 of the free memory. That pays for the page descriptors of the template, the
-/// booted virtual machine from which the machines of Linux containers are cloned.
+/// The upper bound of the reserve is raised by 1/64 of the free memory, to leave room for the *template*. That is a
+/// booted Linux virtual machine, from which the machines of Linux containers are cloned. Its Linux kernel needs a
+/// descriptor (`struct page`) for each page of its memory.
 const TEMPLATE_DIVISOR: u64 = 64;
-/// A program's file may take 1/8 of the memory, because loading it also needs room for its machine code.
+/// A program's file may be at most 1/8 of the node's memory, because loading the program also needs memory for its
+/// compiled machine code.
 const PROGRAM_FILE_DIVISOR: u64 = 8;
 
 counters! {
@@ -165,17 +168,20 @@ pub struct Containers {
     pub(super) programs: images::program_files::ProgramFiles,
     disk_key: wasm::disk_key::DiskKeyLookup,
     leases: tenants::TenantLeases,
-    /// The paths and responses that `containers serve` has produced. The web server takes them in the same tick.
+    /// Responses to requests for the node's image registry API: the URL path after `/v2/`, and the response body. The
+    /// command `containers serve` adds them, and the web server takes them out to send them.
     pub served: Vec<(String, Vec<u8>)>,
     volumes: ContainerVolumes,
     loader: ProgramLoader,
     layers: linux::layers::LayerStore,
     replicator: linux::replication::LayerReplicator,
     image_progress: Vec<Weak<linux::progress::ImageProgress>>,
-    /// Each task that downloads a layer from a registry holds a clone, so the reference count tells how many there are.
+    /// Counts the image layers that are being downloaded from registries. Each download holds a clone of this `Rc`, so
+    /// the reference count gives their number.
     downloading: Rc<()>,
     unpacking: linux::unpack_queue::UnpackQueue,
-    /// The queue of tasks that read a program's file for a client, oldest first. Only the first live task may read.
+    /// The tasks that want to read a program's file, oldest first. They take turns: each task owns the `Rc` of its
+    /// entry, and may read once all earlier tasks have dropped theirs.
     program_readers: Vec<Weak<()>>,
     pub(super) migration: wasm::migration::MigrationSlot,
     slices: subsystem::SliceScheduler,
@@ -183,8 +189,8 @@ pub struct Containers {
     pub(super) memory: MemoryBudget,
     pub throttle: throttle::ContainerThrottle,
     counters: Counters,
-    /// The number of runs that have failed. Unlike `Counters::failed`, it includes retained containers that have exited
-    /// with an error and will not restart.
+    /// How often a container has ended with a failure. `Counters::failed` leaves out the Docker containers that have
+    /// failed and will not restart; this number includes them.
     pub(crate) failed_runs: u64,
 }
 
@@ -205,8 +211,8 @@ pub struct ContainerTable {
 pub struct MemoryBudget {
     interpreted_bytes: usize,
     compiled_bytes: usize,
-    /// The percentage by which the budget for compiled programs is multiplied. It exceeds 100 while cold pages are
-    /// being compressed.
+    /// Scales `compiled_bytes`: at 150, compiled programs may reserve 1.5 times that much. It can exceed 100 only while
+    /// the compression of rarely used memory pages is turned on.
     pub overcommit_percent: usize,
 }
 
@@ -250,8 +256,9 @@ impl Containers {
         self.memory.interpreted_bytes.saturating_sub(volumes)
     }
 
-    /// Returns the number of containers and the bytes of memory that the scheduler may use on this node, which is what
-    /// the containers of bound services leave.
+    /// Returns how many containers, and how many bytes of memory, the cluster's scheduler may use on this node. That is
+    /// the node's capacity minus what the containers of bound services take. `is_compiled` selects the memory budget of
+    /// compiled or of interpreted programs.
     pub fn schedulable_capacity(&self, is_compiled: bool) -> (usize, usize) {
         let manual = self
             .table
@@ -272,7 +279,8 @@ impl Containers {
         )
     }
 
-    /// The memory that compiled programs have reserved but not yet allocated. Linux containers must not borrow it.
+    /// Returns the memory that compiled WebAssembly programs have reserved but not yet allocated. This memory looks
+    /// free, but must not be given to the virtual machines of Linux containers.
     fn unallocated_bytes(&self) -> usize {
         let all = self.table.all.iter();
         let compiled = all.filter(|it| it.uses_engine(true) && !it.is_linux());
@@ -316,8 +324,8 @@ impl ContainerTable {
         Ok(container)
     }
 
-    /// Returns how much heap the loading of another program may use. It leaves room for the loaded programs to grow to
-    /// their estimated sizes, and for other subsystems to allocate.
+    /// Returns how much heap may be used to load one more program. First, the worst-case sizes of the programs that are
+    /// already loaded are subtracted from the spare heap. A quarter of the rest is left for other subsystems.
     fn load_budget_bytes(&self, cx: &KernelContext) -> usize {
         let mut loaded = SortedMap::new();
         for container in &self.all {
@@ -335,8 +343,8 @@ impl ContainerTable {
         self.all.iter().filter(|it| it.prober.is_none())
     }
 
-    /// The containers of the bound services or of the scheduled ones, as `binding` selects. The temporary containers of
-    /// `exec` commands and probes are left out.
+    /// Returns the containers of bound services for `Binding::Node`, and those of scheduled services for
+    /// `Binding::Cluster`. The temporary containers of `exec` commands and probes are left out.
     pub(super) fn replicas(&self, binding: Binding) -> impl Iterator<Item = &Container> {
         let own = self.all.iter().filter(|it| it.settings.parent.is_none());
         own.filter(move |it| it.settings.binding() == binding)

@@ -1,6 +1,7 @@
 //! Pods: containers that share their loopback network, volumes and tenant.
 //!
-//! A pod exists as long as a container names it.
+//! A *tenant* is the identity that rights and quotas apply to. A pod is not stored anywhere: it exists as long as some
+//! container has the pod's name in its `--pod` option.
 //!
 //! Limits: `POD_CONTAINERS_MAX`.
 
@@ -36,7 +37,8 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 )];
 
 impl ContainerSettings {
-    /// Whether this container shares ports and volumes with `other`.
+    /// Whether this container shares ports and volumes with `other`. That is so if both are in the same pod. A
+    /// container also shares them with the temporary containers of its `exec` commands and probes.
     pub fn shares_with(&self, other: &Self) -> bool {
         let pod = &self.spec.placement.pod;
         self.owner() == other.owner() || (pod.is_some() && *pod == other.spec.placement.pod)
@@ -66,7 +68,8 @@ impl ContainerSettings {
             return Some(format!("already listens on port {port}"));
         }
 
-        // The containers of a pod inherit each other's mounts, so volumes and mount points must match one to one.
+        // The containers of a pod inherit each other's mounts, except private ones. So two containers must not mount
+        // the same volume at different paths, or different volumes at the same path.
         for theirs in &other.spec.mounts.volumes {
             for own in &self.spec.mounts.volumes {
                 let is_same_path = own.path == theirs.path;
@@ -115,8 +118,9 @@ impl ContainerTable {
     /// The container's own volumes, followed by those of the other containers in its pod.
     pub(super) fn volumes_of(&self, settings: &ContainerSettings) -> Vec<VolumeMount> {
         let mut volumes = settings.spec.mounts.volumes.clone();
-        // A replica that the cluster has placed gets only its own volumes: the pod's other containers may not be on
-        // this node yet, and the scheduler knows only the volumes that a service names.
+        // A container that the cluster's scheduler has placed inherits no volumes from its pod. The pod's other
+        // containers may not have arrived on this node yet. Also, the scheduler accounts only for the volumes that the
+        // container's own service lists.
         if settings.replica.is_some() {
             return volumes;
         }
@@ -131,12 +135,13 @@ impl ContainerTable {
     pub(super) fn pod_usage(&self) -> Usage {
         let pods = self.pods();
         let largest = pods.iter().map(|pod| self.members(pod).count()).max();
-        // A full pod is normal, so do not report it as overload.
+        // A full pod is normal. `evicting` marks the limit as one that may be reached without a warning.
         usage!(POD_CONTAINERS_MAX, used: largest.unwrap_or(0)).evicting()
     }
 }
 
-/// Adds to a container's `own` mounts those of the other containers in its pod, except private and conflicting ones.
+/// Adds `others`, the mounts of the other containers in a pod, to a container's `own` mounts. A mount is skipped if it
+/// is private, or if `own` already has its source or its mount path.
 fn inherit_mounts<'a>(own: &mut Vec<VolumeMount>, others: impl Iterator<Item = &'a VolumeMount>) {
     for mount in others.filter(|it| !it.is_private) {
         if !own

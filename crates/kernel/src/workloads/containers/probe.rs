@@ -3,8 +3,9 @@
 //! A *probe* is a check that is repeated while a container runs. Each repetition is an *attempt*: a TCP connection, an
 //! HTTP request or a command. All kinds share one state machine, and differ in what a failure means; see `ProbeKind`.
 //!
-//! An exec probe runs its command in a temporary container, which listings hide and which is removed when it ends. The
-//! port probe makes no attempts: a Linux container's virtual machine reports the listening ports by itself.
+//! An *exec probe* runs a command in a temporary container. That container is not listed, and is removed when it ends.
+//! The *port probe* checks whether a Linux container listens on a port. It makes no attempts, because the container's
+//! virtual machine reports the listening ports by itself.
 //!
 //! Invariant: a probe makes one attempt at a time, and each attempt has a result by the time it times out.
 
@@ -23,15 +24,17 @@ use rayos_http::probe::{HealthThresholds, ProbeError, ProbeExchange, ProbeIo, Se
 use rayos_service::health::{self, Health, ProbeAction};
 use rayos_socket::stream::StreamState;
 
-/// How long a program may take to become ready before its rollout fails.
+/// How long a WebAssembly program may take to become ready. After that, the deployment (rollout) of its service fails.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
-/// How long a Linux container may take to become ready. It is long because ending a database while it initialises its
-/// volume would leave the volume broken.
+/// How long a Linux container may take to become ready. The time is generous because a database may be initialising its
+/// volume, and ending the container halfway through would leave the volume broken.
 const LINUX_GRACE_PERIOD: Duration = Duration::from_secs(15 * 60);
-/// How long an optional port probe waits for a listening port before it passes anyway. The program may not be a server.
+/// How long an optional port probe waits for the container to listen on a port. After that, the probe passes anyway,
+/// because the program may not be a server at all.
 const OPTIONAL_PORT_TIMEOUT: Duration = Duration::from_secs(120);
 const START_INTERVAL: Duration = Duration::from_secs(1);
-/// This constant and the next two are Docker's defaults for health checks.
+/// How often the health check of a Linux container runs until it first passes. This value, `HEALTH_PERIOD` and
+/// `HEALTH_TIMEOUT` are Docker's defaults.
 const LINUX_START_INTERVAL: Duration = Duration::from_secs(5);
 const HEALTH_PERIOD: Duration = Duration::from_secs(30);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -59,9 +62,10 @@ pub struct ProbeReport {
 pub struct HealthRecord {
     pub started: Instant,
     pub ended: Instant,
-    /// `None` for a failure in which no command has exited, such as a timeout.
+    /// The exit code of the check's command, or 0 if a TCP or HTTP check has passed. `None` if the attempt has failed
+    /// without an exit code, for example by a timeout.
     pub exit_code: Option<u8>,
-    /// The start of the command's output, or else the error.
+    /// The first bytes of the command's output. If there is no output, the error message.
     pub output: String,
 }
 
@@ -84,7 +88,8 @@ pub enum ProbeAttempt {
     Program(Receiver<ProbeReport>),
 }
 
-/// A callback that starts a probe attempt. It returns `None` if the program's backlog is full.
+/// A callback that starts a probe attempt. It returns `None` if it cannot connect to the program, for example because
+/// too many connections are waiting to be accepted.
 pub(super) type BeginAttempt<'a> = dyn FnMut(&ProbeSettings) -> Option<ProbeAttempt> + 'a;
 
 #[derive(Default)]
@@ -93,9 +98,10 @@ pub struct Probes(pub Vec<Probe>);
 pub struct Probe {
     pub settings: ProbeSettings,
     attempt: Option<ProbeAttempt>,
-    /// A connection whose response is being read to the end, so that the program gets no write error.
+    /// The connection of the previous attempt. It stays open while the rest of the response is read and discarded,
+    /// because closing it earlier would give the program a write error.
     draining: Option<Pipe>,
-    /// When the attempt times out, or the next one begins.
+    /// During an attempt, the time at which it times out. Between attempts, the time at which the next one begins.
     due: Instant,
     began: Instant,
     /// Until the probe has passed once, failures before this time are not counted.
@@ -147,7 +153,7 @@ impl Probes {
         checks.all(|it| it.health.is_healthy)
     }
 
-    /// Returns a probe whose failure means that the program must be ended, if there is one.
+    /// Returns a startup or liveness probe that has failed too often, if there is one. The program must then be ended.
     pub fn fatal_probe(&self) -> Option<&Probe> {
         let mut failed = self
             .0
@@ -323,8 +329,9 @@ impl Probe {
             pipe.close_write();
             self.draining = Some(pipe);
         }
-        // Rollouts wait for the first success, so until then a health check runs more often than in Docker. Only one
-        // failure in each period is counted, so that the container does not become unhealthy sooner than in Docker.
+        // Until a health check has passed once, it runs more often than it would in Docker, because a deployment waits
+        // for that first success. The extra attempts must not make the container unhealthy sooner than in Docker. So
+        // until the first success, at most one failure per `period` is counted.
         let is_counted = self.last_passed.is_some() || now >= self.counts_from;
         match result {
             ProbeResult::Passed => self.record_result(now, true),
@@ -405,7 +412,8 @@ named_enum! {
         Liveness => "liveness",
         /// While this probe fails, the program gets no new clients.
         Readiness => "readiness",
-        /// Docker's health check. While it fails, clients go to healthy replicas, if there are any.
+        /// Docker's health check. While it fails, clients are sent to the service's healthy replicas instead, if there
+        /// are any.
         Health => "health",
         /// A readiness probe that opens no connection: a Linux container's virtual machine reports the listening ports.
         Port => "port",
@@ -497,7 +505,8 @@ impl ProbeSettings {
 }
 
 impl ContainerSettings {
-    /// Returns the probes of a WebAssembly program. Those of a Linux container also depend on its image.
+    /// Returns the probes that the container's options define. For a WebAssembly program, these are all of its probes.
+    /// A Linux container can get more from its image.
     pub(super) fn probes(&self) -> Vec<ProbeSettings> {
         ProbeSettings::all(&self.spec.health)
     }
@@ -517,8 +526,8 @@ impl ContainerTable {
             }
             if container.state == State::Running {
                 failed += container.step_probes(now, &mut added);
-                // Failed probes are ignored while the node shuts down, because a Linux process stops answering before
-                // it has saved its data.
+                // Do not end a container for failed probes while the node shuts down. A Linux process that is shutting
+                // down stops answering probes, and ending it then could keep it from saving its data.
                 if !is_shutting_down {
                     container.end_if_probe_failed(now);
                 }
@@ -579,7 +588,8 @@ impl Container {
                 let pipe = self.links.connect(listener, None)?;
                 return Some(ProbeAttempt::from_pipe(pipe, now, probe));
             };
-            // This name cannot clash with that of an ordinary container, which never contains a space.
+            // Create the temporary container for the probe's command. Its name, "the probe", cannot clash with another
+            // name, because the names of ordinary containers never contain a space.
             let settings = self
                 .settings
                 .for_exec(Text::truncated("the probe"), arguments.clone());

@@ -11,15 +11,16 @@ use rayos_base::sort::IndirectSort;
 use rayos_service::lifecycle::RestartPolicy;
 use rayos_workloads::state::Binding;
 
-/// The most bytes of exit reasons that are saved in total, because they share disk space with the configuration.
+/// The maximum total size of the saved exit reasons of all containers. It is small because the reasons are saved in the
+/// same disk space as the configuration.
 const SAVED_REASONS_BYTES: usize = 1024;
 
 /// A container's name, state and exit reason.
 pub(super) type SavedRun = [String; 3];
 
 impl ContainerTable {
-    /// Returns the states to save. Containers that are waiting to start or being replaced are left out, so their
-    /// services start after a reboot.
+    /// Returns the name, state and exit reason of each container of a bound service. Containers that are waiting to
+    /// start or are being replaced are left out. Without a saved state, they start normally after a reboot.
     pub(super) fn saved_runs(&self) -> impl Iterator<Item = SavedRun> {
         let mut room = SAVED_REASONS_BYTES;
         self.replicas(Binding::Node)

@@ -88,8 +88,8 @@ pub(super) fn inject(
     let folder = create(run, "secrets", empty())?;
     for SecretMount { name, file } in mounts {
         let value = value(config, name)?;
-        // Only Linux containers have secrets at absolute paths. Their virtual machine writes the files from
-        // `wasi.secrets`.
+        // A relative `file` is created in `/run/secrets`. An absolute one is possible only in a Linux container, whose
+        // virtual machine creates the secret files itself, from `wasi.secrets`.
         if !file.starts_with('/') {
             create(folder, file, InodeContent::File(value.clone()))?;
         }
@@ -141,8 +141,9 @@ fn users(config: &Configuration) -> SortedMap<String, Vec<(&'static str, Name)>>
     users
 }
 
-/// Checks that a user who is limited to certain projects may overwrite a secret. `members` are the services of those
-/// projects. Fails if the secret is in use, but by none of them.
+/// Checks that the secret `name` may be overwritten by an account that is limited to certain projects. `members` are
+/// the names of the services in those projects. Overwriting is allowed if nothing uses the secret, or if at least one
+/// of those services does.
 fn check_replaces(config: &Configuration, name: &str, members: &[String]) -> Result<(), Failure> {
     let is_member = |(kind, user): &(&str, Name)| {
         *kind != "image" && members.iter().any(|it| it == user.as_str())
@@ -185,8 +186,9 @@ fn name_of(call: &Call, cx: &KernelContext) -> Result<Name, Failure> {
         ))
     })?;
 
-    // Refuse a name outside the user's projects now. Committing the change would refuse it too, but the checks before
-    // the commit could reveal in their errors who uses the secret.
+    // A user who is limited to certain projects may only name secrets of those projects. Committing the change would
+    // refuse any other name too. But other checks run before the commit, and their errors could tell the user which
+    // services use somebody else's secret. So refuse the name now.
     let scope = Scope::of(cx, call.subject);
     if scope.user_with_projects().is_some_and(|it| !it.owns(&name)) {
         return Err(outside_limits("secret", &name));

@@ -14,20 +14,22 @@ use rayos_workloads::run::{Health, RunState, RunStatus, StopOptions};
 
 #[derive(Default)]
 pub struct RunHistory {
-    /// For a Docker container, the number of the latest run that this node has begun. Each start request is a new run.
+    /// For a container that a Docker client has created, the number of the latest run that this node has begun. The
+    /// number increases with each request to start the container.
     pub run: u32,
-    /// Whether the container runs a scheduled job, whose result `cron` records.
+    /// Whether the container runs a cron job. Its exits get no event in the timeline, because `cron` records the
+    /// result.
     pub is_job: bool,
-    /// Whether the Docker client's own start of this run has succeeded. Any further start is then made by the cluster,
-    /// for example after a node failure.
+    /// Whether the program has started at least once in this run. If so, the Docker client that requested the run no
+    /// longer waits for a start. Any further start is an automatic one, for example after a node failure.
     pub is_resumable: bool,
-    /// Since when the pending start has been waiting for other containers.
+    /// When the container began to wait for the services that must be up before it starts.
     pub waiting_since: Option<Instant>,
     pub(super) starts: u32,
     /// When the program last ended in this run.
     pub(super) finished: Option<Instant>,
     pub(super) has_failed_to_start: bool,
-    /// The stop that is under way.
+    /// The signal and the timeout of the last stop request in this run.
     stop: Option<StopOptions>,
 }
 
@@ -58,8 +60,8 @@ impl Container {
         let _ = self.stop_with(now, options);
     }
 
-    /// Kills the program, but sets `is_pending`, so that the node starts the container again later. A container that
-    /// was already stopping for good stays stopped.
+    /// Kills the program without ending its run: `is_pending` is set, so that the node can start the container again
+    /// later. If the container was already being stopped, with no new start pending, it stays stopped.
     pub(crate) fn interrupt_run(&mut self, now: Instant) {
         if !self.state.is_alive() {
             return;
@@ -95,7 +97,8 @@ impl Container {
         status
     }
 
-    /// Returns the timeline event for a program that has failed or will be restarted. Other exits have no event.
+    /// Returns the event with which the timeline, the cluster's history of events, records the container's exit. There
+    /// is an event only if the program has failed or will be restarted.
     pub(super) fn exit_event(&self, node: u8) -> Option<TimelineEvent> {
         let settings = &self.settings;
         let name = &settings.name;
@@ -133,8 +136,8 @@ impl Container {
             State::Created => RunState::Created,
             _ if is_starting && self.history.finished.is_some() => RunState::Restarting,
             _ if is_starting => RunState::Created,
-            // The container counts as running until its disks are synced, because a client that waits for the exit
-            // relies on the files that the container has written.
+            // Report the container as running until its writes are on disk. A client that waits for the exit expects
+            // that the files which the container has written are then safely stored.
             State::Exited | State::Failed
                 if self.is_syncing() && !self.history.has_failed_to_start =>
             {

@@ -37,19 +37,21 @@ use rayos_boot::BundledFile;
 use rayos_ip::forwarding::GATEWAY;
 use rayos_wasi::{ARGUMENT_BYTES_MAX, WasiConfig, WasiContext};
 
-/// The maximum size of a program's private files. They do not count towards the program's memory limit.
+/// The maximum total size of the files that a WebAssembly program keeps in memory, outside its volumes. They do not
+/// count towards the program's memory limit.
 const FILE_BYTES: usize = 1 << 20;
-/// Slices stay short for this long after two jobs have competed for a core.
+/// Slices are long while one program has the worker cores to itself, and short while jobs compete for the cores. After
+/// the competition has ended, slices stay short for this long.
 const CONTENTION_HOLD: Duration = Duration::from_millis(100);
 /// Retry interval while the job queue is full.
 const JOB_RETRY_INTERVAL: Duration = Duration::from_millis(1);
-/// The names of this subsystem's lists in `SavedSettings`.
+/// The keys under which the containers' states and log IDs are saved across reboots.
 const RUNS_LIST: &str = "container-runs";
 const LOG_NUMBERS_LIST: &str = "container-logs";
 
 impl Containers {
-    /// Makes starting containers wait while their image or a secret is missing. If a command is starting the container,
-    /// the command gets an error instead.
+    /// Makes a starting container wait while its image or one of its secrets is missing. A container whose start a
+    /// command is waiting for is skipped, so that the start fails and the command gets the error.
     fn update_waiting(&mut self, cx: &KernelContext) {
         let starting = self
             .table
@@ -110,8 +112,8 @@ impl Containers {
             return table.all[index].linux.poll_start();
         }
 
-        // Wait until the container has left its previous virtual machine, where its processes may still write to its
-        // volumes.
+        // Wait until the virtual machine of the container's previous run has ended the container's processes and
+        // released its disks. Until then, those processes may still write to the container's volumes.
         if table.all[index].member.strong_count() > 0 {
             table.all[index].due = None;
             return Ok(None);
@@ -189,7 +191,8 @@ impl Containers {
         }
     }
 
-    /// Gives running Linux containers their new memory limits, as soon as the node can reserve that much.
+    /// Applies a changed memory limit to each running Linux container. If the node cannot reserve the memory for the
+    /// new limit, a later call tries again.
     fn update_memory_limits(&mut self, cx: &KernelContext) {
         for index in 0..self.table.all.len() {
             if !self.table.all[index].has_outdated_limit {
@@ -294,7 +297,8 @@ impl SliceScheduler {
     /// Starts a slice for each container that is due.
     fn start_slices(&mut self, all: &mut [Container], cx: &mut KernelContext) {
         let now = cx.now();
-        // Rotate the order, so that no container can monopolise a shared volume.
+        // A volume is lent to one program at a time, for one slice. Begin with a different container in each tick, so
+        // that the same container does not always get a shared volume first.
         let count = all.len();
         self.round_robin = (self.round_robin + 1) % count.max(1);
         let mut has_urgent = false;
@@ -383,8 +387,9 @@ impl Containers {
             let is_refused_exec = container.settings.parent.is_some() && !container.has_run;
             if container.is_discarded || is_refused_exec {
                 self.counters.refused += 1;
-                // The command that started the container removes it together with its service. If it were removed here,
-                // the reconciler would add it again.
+                // Leave the container in the table: `containers run`, whose start has failed, removes the container
+                // together with its service. If only the container were removed here, the reconciler, which creates a
+                // container for each service, would add it again.
                 container.is_discarded = false;
                 continue;
             }
@@ -397,8 +402,8 @@ impl Containers {
                 timeline::record(cx, event);
             }
 
-            // A Docker container's final exit code is a result for the client that ran it, and is not logged as a
-            // failure.
+            // If a container of a Docker client (a retained one) ends for good with an error code, that code is just a
+            // result for the client. So it is not counted or logged as a failure.
             let is_job = container.settings.is_retained && !container.state.is_alive();
             let has_failed = container.ended_as == Some(State::Failed) && !is_job;
             if has_failed {
@@ -602,8 +607,8 @@ impl Subsystem for Containers {
     }
 
     fn reserved_bytes(&self) -> u64 {
-        // Reserve heap for the call arguments of WebAssembly components, because Wasmtime copies them without checking
-        // whether the heap has room.
+        // When a WebAssembly component calls the host, Wasmtime copies the arguments to the heap without checking
+        // whether there is room. So keep enough heap free for those copies while any component runs.
         let mut alive = self.table.all.iter().filter(|it| it.state.is_alive());
         let has_component = alive.any(|it| it.program.as_ref().is_some_and(Program::is_component));
         let argument_bytes = if has_component {

@@ -1,8 +1,9 @@
 //! The tenants of pods, and checks of containers against their rights.
 //!
-//! A *tenant* is the identity that capabilities, policy rules and quotas apply to. A pod without `--tenant` *leases*
-//! one: it gets an unused tenant with the capabilities that the pod's options need, which is released together with the
-//! pod's last container. A container without `--pod` counts as a pod.
+//! A *tenant* is the identity that capabilities, policy rules and quotas apply to. A *pod* is a group of containers
+//! that share one tenant; a container without `--pod` counts as a pod of its own. A pod without `--tenant` *leases* a
+//! tenant: it gets an unused one, with the capabilities that the pod's options need. The tenant is released when the
+//! pod's last container is removed.
 //!
 //! Rights are checked at each start, and again when the policy or the tenant's capabilities change. Traffic is checked
 //! separately, where a container's connections are served.
@@ -27,7 +28,8 @@ use rayos_socket::packet::Endpoint;
 /// a reference to it.
 pub(super) type TenantLease = Arc<Tenant>;
 
-/// The inputs of a rights check: the policy's version (its epoch) and the tenant's capabilities.
+/// What a check of a container's rights was based on: the version of the security policy, and the capabilities of the
+/// container's tenant. When either changes, the check must be repeated.
 pub(super) type RightsSnapshot = (u64, CapabilitySet);
 
 impl Container {
@@ -68,7 +70,8 @@ impl Container {
             held.map_err(|why| format!("port {port}: {why}"))?;
         }
         for name in self.volumes.iter().map(|it| &it.volume) {
-            // FAT is case-insensitive, so normalise the name to keep a change of case from bypassing a rule.
+            // Policy rules see a volume as a directory of the FAT file system, whose names are case-insensitive.
+            // Lower-case the name, so that a volume called `DATA` cannot bypass a rule for `data`.
             let folder = name.to_ascii_lowercase();
             for (capability, verb) in [
                 (Capability::DiskRead, Verb::Read),
@@ -85,7 +88,8 @@ impl Container {
         Ok(())
     }
 
-    /// Ends the program before it runs again if its tenant has lost a right that the program needs.
+    /// Ends the program if its tenant has lost a right that the program needs. Call this before giving the program more
+    /// CPU time.
     pub fn end_if_rights_lost(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         let is_between_slices =
@@ -156,8 +160,9 @@ impl Container {
         let now = cx.now();
         let subject = Subject::Tenant(self.tenant());
         let security = cx.get_mut::<Security>();
-        // An administrator chose the pod's options, so the pod's own temporary tenant needs no allow rule for them.
-        // Deny rules still apply.
+        // A leased tenant is temporary, so the policy has no allow rules for it. It needs none, because the access
+        // comes from the pod's options, which an administrator has chosen. So check the access as the kernel, unless a
+        // deny rule matches the tenant.
         let is_given =
             self.lease.is_some() && !security.policy.is_explicitly_denied(subject, verb, &object);
         let subject = if is_given { Subject::KERNEL } else { subject };
@@ -170,8 +175,9 @@ impl Container {
 pub(super) struct TenantLeases(Vec<TenantLease>);
 
 impl TenantLeases {
-    /// Assigns the tenant and grants its rights at a container's first start. Later starts change nothing, so that a
-    /// restart does not restore rights that an operator has revoked.
+    /// At the first start of the container `all[index]`, gives it the leased tenant of its pod, and grants that tenant
+    /// the capabilities that the container needs. A container with `--tenant` is left alone. Later starts change
+    /// nothing, so that a restart does not restore rights that an operator has revoked.
     pub(super) fn assign_tenant(
         &mut self,
         all: &mut [Container],
@@ -204,8 +210,8 @@ impl TenantLeases {
 
     fn lease(&mut self, cx: &mut KernelContext) -> Result<TenantLease, ProgramError> {
         let lease = TenantLease::new(Security::lease_tenant(cx, CapabilitySet::NONE)?);
-        // The tenant starts with the kernel's quotas. Until an operator sets a quota, the container is therefore
-        // limited only by its own options.
+        // Give the tenant the kernel's quotas, which are unlimited. Until an operator sets a quota, the container is
+        // therefore limited only by its own options.
         cx.handlers.reset_quotas(*lease, Tenant::KERNEL);
         self.0.push(lease.clone());
         Ok(lease)

@@ -18,7 +18,8 @@ pub struct ContainerThrottle {
     pub reserve_cpu_percent: u64,
     /// Whether new containers are refused.
     pub is_closed: bool,
-    /// Number of times every container's CPU share is halved.
+    /// How often every container's share of the CPU is halved: 0 leaves the shares unchanged, and 2 cuts them to a
+    /// quarter.
     pub halvings: u32,
 }
 
@@ -38,7 +39,8 @@ pub struct ProgramUsage<'a> {
 }
 
 impl ContainerThrottle {
-    /// Checks whether a new container may start. Restarts, probes and scheduled containers are exempt.
+    /// Fails if the node is refusing new containers, or if this container would use memory that must stay free.
+    /// Restarts, `exec` commands, probes and containers that the cluster has scheduled are always admitted.
     pub(super) fn admit(
         &self,
         container: &Container,
@@ -66,8 +68,8 @@ impl ContainerTable {
         self.listed().filter(has_program).map(|it| ProgramUsage {
             name: &it.settings.name,
             started: it.started,
-            // Report 0 for a Linux container. Linux fills its memory with caches, which the forecast of memory use
-            // would mistake for a leak.
+            // Report 0 for a Linux container. The node forecasts memory use from these values to detect leaks. Linux
+            // fills its free memory with caches, and that growth would look like a leak.
             memory_bytes: if it.is_linux() {
                 0
             } else {

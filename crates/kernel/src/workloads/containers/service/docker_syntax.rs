@@ -1,4 +1,4 @@
-//! Docker's order of words in `containers run` and `containers exec`.
+//! Parses Docker-style arguments of `containers run` and `containers exec`.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -6,8 +6,12 @@ use rayos_base::failure::{Failure, excerpt};
 use rayos_oci::{ExecSpec, WindowSize};
 use rayos_service::options::is_flag;
 
-/// Separates the image name from the options. If the options come first, the arguments after the image name are passed
-/// to the program.
+/// Splits the arguments of `containers run` into the image name and the other words. The result always has the options
+/// first, and then `--` and the program's arguments.
+///
+/// In Docker's order, the options precede the image, and all words after the image are for the program. For example,
+/// `--name x web -v` gives `web` and `--name x -- -v`. If the image comes first, the other words are returned
+/// unchanged.
 pub(crate) fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)> {
     let mut at = 0;
     while arguments.get(at)?.starts_with('-') {

@@ -7,8 +7,9 @@
 //! - `ServiceDefinition` is validated, has its image resolved to a digest, and knows what a replica needs of its node.
 //! - `ServiceTemplate` is what the *planner*, the part of the scheduler that places replicas, works with.
 //!
-//! A definition depends only on the configuration. Its section there gives its `Binding`: the cluster schedules
-//! `[service.NAME]` on any node, while `[node.1.service.NAME]` is *bound* to node 1, like a static pod of Kubernetes.
+//! A definition is computed from the configuration alone. The section in which a service is stored gives its `Binding`.
+//! A service in `[service.NAME]` is *scheduled*: the cluster chooses its nodes. A service in `[node.1.service.NAME]` is
+//! *bound* to node 1, like a static pod of Kubernetes.
 //!
 //! A *retained* service stands for one container of a Docker client, which is kept after it exits. A *job* is a service
 //! that runs on a schedule.
@@ -46,25 +47,29 @@ pub(crate) const REPLICAS_OPTION: &[OptionSpec<Option<usize>>] = choices! { it, 
     "--replicas COUNT" "how many copies to keep running",
         "a number" => *it = Some(word.parse::<u16>().ok()?.into());
 };
-/// Default memory size, which is enough for a small Rust program with its 1 MiB stack.
+/// The memory limit of a replica of a scheduled service that sets none. It is enough for a small Rust program, whose
+/// stack alone takes 1 MiB.
 const DEFAULT_MEMORY_BYTES: u64 = 2 << 20;
 const VOLUMES_STAY: &str = "a virtual machine with a disk, even a distributed one, must be pinned to a node; add --node NUMBER";
 
-/// A service of containers, or of virtual machines if it has `vm`.
+/// A service as the configuration stores it. Its replicas are virtual machines if `vm` is set, and containers
+/// otherwise.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ServiceResource {
     #[serde(default = "one")]
     pub replicas: usize,
-    /// Changing this number retries an update that was rolled back.
+    /// Changing this number makes the service count as a new version. That retries an update which has failed and was
+    /// rolled back.
     pub retry: Option<u32>,
-    /// If some or all replicas are stopped, the number of replicas that `project start` restores.
+    /// Set while some or all replicas are stopped. It is the number of running and stopped replicas together, which
+    /// `project start` scales the service back to.
     pub stopped: Option<usize>,
-    /// The numbers by which Docker's clients know the replicas, if they are not 1, 2, 3 and so on. See
-    /// `replica_numbers`.
+    /// The number that Docker clients see for each replica, such as the 2 in `shop-web-2`. `None` stands for 1, 2, 3
+    /// and so on. See `replica_numbers`.
     numbers: Option<Vec<usize>>,
     /// Set if the service is retained: it stands for one Docker container, which stays on its node after it exits.
     pub container: Option<ContainerRecord>,
-    /// Set if the service is a job: it runs only when it is due, and not at all with 0 replicas.
+    /// The schedule, if the service is a job. A job runs only at the scheduled times, and never while `replicas` is 0.
     pub cron: Option<JobSettings>,
     /// Either `NAME:TAG`, which means whichever image currently has that name, or `NAME:TAG@sha256:DIGEST`.
     pub image: Option<String>,
@@ -74,12 +79,12 @@ pub(crate) struct ServiceResource {
     pub spec: ServiceSpec,
 }
 
-/// A decoded service, cached in its row of the configuration, because each change of the configuration reads all
-/// services several times.
+/// A service that has been decoded from its JSON. It is cached in the configuration's row (entry) for the service,
+/// because all services are read several times whenever the configuration changes.
 struct DecodedService {
     resource: ServiceResource,
-    /// The definition of a service of containers, once it has been validated. It contains nothing from the table of
-    /// images, because images can change while this cache lives.
+    /// The cached result of validating a service of containers. The image's digest and defaults are not applied to it,
+    /// because the image can change while the service's row, and so this cache, stays the same.
     validated: OnceCell<ServiceDefinition>,
 }
 
@@ -187,8 +192,8 @@ impl ServiceResource {
         true
     }
 
-    /// Returns the numbers by which Docker's clients know the replicas. The first `self.replicas` entries are running,
-    /// and the others are stopped.
+    /// Returns the number that Docker clients see for each replica, such as the 2 in `shop-web-2`. The first
+    /// `self.replicas` numbers belong to running replicas, and the others to stopped ones.
     pub(crate) fn replica_numbers(&self) -> Vec<usize> {
         let count = self.replicas.max(self.stopped.unwrap_or(0));
         let count = count.clamp(1, REPLICAS_MAX);
@@ -251,8 +256,8 @@ impl ServiceResource {
 
     pub(crate) fn new(service: &Service) -> Result<Self, Failure> {
         let template = &service.template;
-        // Validate again, because commands add mounts and ports after the first validation, and an invalid value might
-        // be unreadable once it is stored.
+        // The specification was validated when it was parsed, but commands may have added mounts and ports since.
+        // Validate it again, because an invalid value might be impossible to read back from the configuration.
         template.spec.validate()?;
 
         let mut resource = Self::with_spec(ServiceSpec::clone(&template.spec), service.replicas);
@@ -266,7 +271,8 @@ impl ServiceResource {
         Ok(resource)
     }
 
-    /// Makes the service a scheduled job. If it replaces `old`, a paused job, it stays paused.
+    /// Makes the service a job with the schedule `job`. `old` is the service that this one replaces. If `old` is a
+    /// paused job, the new job is paused too.
     pub(crate) fn set_job(&mut self, mut job: JobSettings, old: Option<&Self>) {
         job.paused = old
             .and_then(|it| it.cron.as_ref())
@@ -328,8 +334,8 @@ impl ServiceResource {
             };
         };
         let image = match binding {
-            // A scheduled service must not use an image that only this node has. So look the name up as node 0, which
-            // sees only the cluster's resources.
+            // A service that can run on any node must not use an image that only this node has. So look the name up in
+            // the configuration's view for node number 0, which has only the cluster-wide resources.
             Binding::Cluster => resolve_reference(&config.for_node(0), reference)?,
             Binding::Node => resolve_reference(config, reference)?,
         };
@@ -350,7 +356,8 @@ impl ServiceResource {
         ServiceDefinition::of_machine(machine, self.spec.clone())
     }
 
-    /// Validates the specification, or returns the cached result. `image` is the name part of `self.image`.
+    /// Validates a service of containers and returns its definition, from the cache if possible. `image` is the image's
+    /// name, without the digest that `self.image` may have.
     fn container_definition(
         &self,
         config: &Configuration,
@@ -358,7 +365,8 @@ impl ServiceResource {
         name: &str,
         image: &str,
     ) -> Result<ServiceDefinition, Failure> {
-        // The cache applies only if `self` has the stored values, because the caller may have edited its copy.
+        // The cached definition belongs to the service as it is stored in `config`. `self` may be an edited copy, so
+        // use the cache only if `self` has the same image and specification.
         let stored = DecodedService::get(config, binding, name);
         let stored =
             stored.filter(|it| it.resource.image == self.image && it.resource.spec == self.spec);
@@ -381,12 +389,12 @@ impl ServiceResource {
     }
 }
 
-/// Whether the option, such as `--node`, is one with which the cluster places replicas.
+/// Whether `option` is a placement option: one, such as `--node`, that tells the cluster how to place replicas.
 pub(crate) fn is_placement_option(option: &str) -> bool {
     OptionSet::Placement.options().any(|it| it.name == option)
 }
 
-/// Returns a specification that has only the options of `spec` with which the cluster places replicas.
+/// Returns a specification with the placement options of `spec`, such as `--node`, and defaults for everything else.
 fn placement_only(spec: &ServiceSpec) -> ServiceSpec {
     ServiceSpec {
         placement: Placement {
@@ -397,7 +405,8 @@ fn placement_only(spec: &ServiceSpec) -> ServiceSpec {
     }
 }
 
-/// Fails if a service that is bound to its node has an option with which the cluster places replicas.
+/// Fails if `spec` has a placement option, such as `--node`. This is for bound services, which the cluster never
+/// places.
 fn check_has_no_placement(spec: &ServiceSpec) -> Result<(), Failure> {
     let placement = placement_only(spec);
     if placement == ServiceSpec::default() {
@@ -421,18 +430,20 @@ fn check_machine_options<'a>(mut options: impl Iterator<Item = &'a str>) -> Resu
     }
 }
 
-/// A valid service, with what its replicas need of their nodes.
+/// A validated service, together with the resources and the placement that each of its replicas needs.
 #[derive(Clone)]
 pub(crate) struct ServiceDefinition {
     pub settings: ContainerSettings,
     /// The desired number of replicas. `None` keeps the current number.
     pub replicas: Option<usize>,
     pub needs: Requirements,
-    /// The options of `vm create`. A virtual machine uses only the name, the image and the placement from `settings`.
+    /// For a service of virtual machines, the options of `vm create`. Of `settings`, such a service uses only the name,
+    /// the image and the placement.
     vm_options: Vec<String>,
     has_default_memory: bool,
     pub is_linux: bool,
-    /// Whether the user who defines the service has a quota. If so, even a Linux image needs a memory limit.
+    /// Whether the user who defines the service has a quota. By default a Linux container has no memory limit, but the
+    /// containers of such a user get one.
     pub has_quota: bool,
     pub job: Option<JobSettings>,
 }
@@ -443,7 +454,8 @@ impl ServiceDefinition {
         Self::from_line(binding, image, CommandLine::split(words))
     }
 
-    /// Like `parse`, for a command that has taken options of its own out of `line`.
+    /// Like `parse`, but takes the options as a `CommandLine`, so that the caller can first remove those that it
+    /// handles itself.
     pub(crate) fn from_line(
         binding: Binding,
         image: &str,
@@ -494,7 +506,7 @@ impl ServiceDefinition {
         };
         let mut definition = Self::new(Binding::Cluster, settings)?;
 
-        // Replace what `new` has assumed for a container.
+        // `Self::new` has computed the needs of a container. Replace them with those of a virtual machine.
         definition.settings.spec.resources.memory_bytes = None;
         definition.needs.resources.containers = 0;
         definition.needs.resources.memory_bytes = machine.memory_bytes as u64;
@@ -511,8 +523,8 @@ impl ServiceDefinition {
             check_has_no_placement(&settings.spec)?;
         }
 
-        // A scheduled service gets a default memory size now, because it is placed before any node has loaded its
-        // program.
+        // A service that the cluster schedules needs a memory size now, because the scheduler chooses its nodes before
+        // any node has loaded its program. So a fixed default is used if the options give none.
         let resources = &mut settings.spec.resources;
         let has_default_memory = binding == Binding::Cluster && resources.memory_bytes.is_none();
         let is_linux = resources.memory_reservation_bytes.is_some();
@@ -537,7 +549,8 @@ impl ServiceDefinition {
         Ok(definition)
     }
 
-    /// Whether this is a virtual machine with a disk or a MAC address, which a second replica could not have too.
+    /// Whether this is a service of virtual machines with a disk or a fixed MAC address. Two replicas cannot use the
+    /// same disk or address at the same time.
     pub(crate) fn has_disk_or_mac(&self) -> bool {
         let mut options = self.vm_options.iter();
         options.any(|it| it.starts_with("disk=") || it.starts_with("mac="))
@@ -592,18 +605,20 @@ impl ServiceDefinition {
         self.adopt_defaults_of(image.as_ref());
     }
 
-    /// Applies the image's default memory limit, and keeps a Linux service with volumes from running beside its
-    /// replacement. For a new version of a service, get `image` from `images::defaults::read`. For a stored version it
-    /// may be `None`, because the stored options include the defaults.
+    /// Applies what follows from the service's image: its default memory limit, and whether it is a Linux image. A
+    /// Linux service with volumes also becomes exclusive: an old replica must end before its replacement starts.
+    ///
+    /// For a service that is being created or updated, get `image` from `images::defaults::read`. For a service that is
+    /// read from the configuration, `image` may be `None`, because the defaults were applied before it was stored.
     pub(crate) fn adopt_defaults_of(&mut self, image: Option<&ImageResource>) {
-        // `image` is `None` if the image's name has been removed. Keep `is_linux` then, or the service's template would
-        // change.
+        // `image` is `None` if the image is no longer listed in the configuration. Keep the current `is_linux` then.
+        // Otherwise the service's template would change, and its replicas would be replaced.
         self.is_linux = image.map_or(self.is_linux, |it| it.is_linux);
         if self.needs.binding == Binding::Node {
             return;
         }
-        // Only one virtual machine at a time can mount an ext4 file system, so a replica must end before its
-        // replacement starts.
+        // The volumes of a Linux container are ext4 file systems, which only one virtual machine can mount at a time.
+        // So an old replica must end before its replacement starts.
         self.needs.is_exclusive |= self.is_linux && !self.settings.spec.mounts.volumes.is_empty();
         let Some(image) = image else {
             return;
@@ -669,8 +684,8 @@ fn requirements_of(binding: Binding, settings: &ContainerSettings, is_linux: boo
         limits.memory_bytes.unwrap_or(0)
     };
     let resources = Resources {
-        // A `--cpu` of a whole core or more is only a limit and reserves nothing, so that a Compose file that was
-        // written for a larger machine still runs.
+        // A `--cpu` below one core is reserved on the node. A larger value is only an upper limit and reserves nothing,
+        // so that a Compose file that was written for a larger machine still runs.
         cpu_percent: limits.cpu_percent().filter(|it| *it < 100).unwrap_or(0),
         memory_bytes,
         containers: 1,
@@ -695,8 +710,8 @@ fn requirements_of(binding: Binding, settings: &ContainerSettings, is_linux: boo
     }
 }
 
-/// Fails if a service that `--depends-on` names does not exist. A dependency that is deleted later is no longer waited
-/// for.
+/// Fails if `--depends-on` names a service that does not exist. If such a service is deleted after this check, the
+/// services that depend on it just stop waiting for it.
 pub(crate) fn check_dependencies(
     config: &Configuration,
     binding: Binding,
@@ -759,7 +774,8 @@ pub(crate) fn running_services(config: &Configuration) -> impl Iterator<Item = C
     settings_where(config, Binding::Cluster, |it| it.replicas > 0)
 }
 
-/// Returns the port at which the replicas of a service, or the containers of a Compose service, take connections.
+/// Returns the container port on which the scheduled service `name` takes requests (its `served_port`). `name` may also
+/// be a Compose service whose containers a Docker client has created; the port of the first such container is returned.
 pub(super) fn exposed_port(config: &Configuration, name: &str) -> Option<u16> {
     let is_member = |resource: &ServiceResource| {
         let container = resource.container.as_ref();

@@ -6,7 +6,8 @@
 //! A container has three names: Docker's name, which is in the record; the name of its service, which is derived from
 //! Docker's name; and the name of its replica, which `containers list` shows.
 //!
-//! The record is not part of the service's `ServiceTemplate`, so changing it never replaces the container.
+//! The scheduler replaces a container when its service's `ServiceTemplate` changes. The record is not part of that
+//! template, so changing the record never replaces the container.
 
 use super::settings::ContainerSettings;
 use super::{DecodedService, ServiceResource};
@@ -39,11 +40,12 @@ pub(crate) struct ContainerRecord {
     pub name: String,
     pub created_unix_ns: u64,
     pub labels: Labels,
-    /// The settings that the client has asked for and that the `ServiceSpec` does not store.
+    /// The settings from the client's request that the service's specification (`ServiceSpec`) has no field for.
     pub requested: RequestedSettings,
     /// Whether the cluster deletes the service when its container has ended.
     pub auto_remove: bool,
-    /// Counts the requests to start the container. Each increase starts it once.
+    /// The number of requests to start the container. Each time that this number increases, the container is started
+    /// once.
     pub run: u32,
     /// The signal and the timeout that the last stop request gave.
     pub stop: Option<StopOptions>,
@@ -69,8 +71,9 @@ impl ContainerRecord {
         Ok(())
     }
 
-    /// Returns the candidates for the name of the container's service: one derived from Docker's name, and a fallback
-    /// that also has the start of the ID.
+    /// Returns the possible names for the container's service, in order of preference. The first is derived from
+    /// Docker's name for the container. The second, for when the first is taken, also has the first six digits of the
+    /// container ID.
     pub(crate) fn service_names(
         &self,
         project: Option<&ProjectName>,
@@ -92,7 +95,8 @@ pub(crate) fn is_one_off(labels: &Labels) -> bool {
     label.is_some_and(|it| it == "True")
 }
 
-/// The full name of the Compose service to which a container with this project and these labels belongs.
+/// Returns the name of the Compose service that a container's labels refer to, with the project's prefix, such as
+/// `shop-db`. Returns `None` if the labels name no service, or if `docker compose run` has created the container.
 pub(crate) fn compose_service(project: Option<&ProjectName>, labels: &Labels) -> Option<Name> {
     if is_one_off(labels) {
         return None;
@@ -111,8 +115,8 @@ pub(crate) fn service_name(project: Option<&ProjectName>, container: &str) -> Op
     short.and_then(qualify).or_else(|| qualify(container))
 }
 
-/// Returns the name of the service whose container Docker calls `name`. Returns `None` if `name` is itself the name of
-/// a service, so that no container can hide a service.
+/// Looks up a container by its Docker name, and returns the name of its service. If a service is itself called `name`,
+/// this returns `None`: the name then means that service, even if a container has the same Docker name.
 pub(crate) fn service_of_container(config: &Configuration, name: &str) -> Option<String> {
     let is_service = |binding| DecodedService::get(config, binding, name).is_some();
     if is_service(Binding::Cluster) || is_service(Binding::Node) {
@@ -125,7 +129,8 @@ pub(crate) fn service_of_container(config: &Configuration, name: &str) -> Option
     })
 }
 
-/// Translates Docker's name for a container of this node into that of `containers list`. Other names stay as they are.
+/// If `name` is Docker's name for a container on this node, returns the name under which `containers list` shows that
+/// container. Otherwise returns `name` unchanged.
 pub(crate) fn listed_name(cx: &KernelContext, name: &str) -> String {
     let table = &cx.get::<Containers>().table;
     let has_name = |settings: &ContainerSettings| {

@@ -1,4 +1,7 @@
-//! The resources of images, volumes, secrets and the default registry.
+//! Registers and checks the configuration resources that containers use.
+//!
+//! A *resource* is a named entry in the configuration, which is either cluster-wide or belongs to one node. The kinds
+//! here are images, secrets, volumes and their initial files, and the default registry.
 
 use crate::subsystem::Controller;
 use crate::workloads::containers::images::pull::DefaultRegistry;
@@ -27,13 +30,16 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     DefaultRegistry::check(config)
 }
 
-/// Returns the configuration as each node sees it. Node 0 stands for the nodes that have no resources of their own.
+/// Returns one view of the configuration for each node that has resources of its own. A view has the cluster-wide
+/// resources and that node's own. The view for node number 0 has only the cluster-wide resources, which is what all
+/// other nodes see.
 pub(crate) fn node_views(config: &Configuration) -> impl Iterator<Item = Configuration> {
     let nodes = SortedSet::from_iter(config.iter().map(|(key, _)| key.node.unwrap_or(0)));
     nodes.into_iter().map(|node| config.for_node(node))
 }
 
-/// Removes a resource together with its per-node versions, which an upgrade can leave behind.
+/// Removes the cluster-wide resource with this kind and name, and also each node's own resource with that kind and
+/// name. Such per-node copies can be left over from an upgrade.
 pub(crate) fn remove_everywhere(config: &mut Configuration, kind: Kind, name: &str) {
     config.retain(|key| key.kind != kind.name || key.name != name);
 }

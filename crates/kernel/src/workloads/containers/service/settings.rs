@@ -43,22 +43,25 @@ pub struct ContainerSettings {
     pub name: Name,
     /// The image name as the user gave it.
     pub image: String,
-    /// The digest of the image. It identifies the program even if the image's name is given to another image.
+    /// The digest of the image. An image name can later be reassigned to another image, but the digest always
+    /// identifies the same program.
     pub digest: Digest,
     pub spec: ServiceSpec,
     /// The container that this `exec` or probe container belongs to. Such containers are not persisted.
     pub parent: Option<Name>,
-    /// Set if the cluster has placed this container or its parent. Such containers are not persisted, because after
-    /// a reboot they may already run elsewhere.
+    /// The service and the replica ID, if the cluster has placed this container or its parent. The node does not save
+    /// such a container across a reboot, because the cluster may meanwhile have started the replica on another node.
     pub replica: Option<ScheduledReplica>,
-    /// The node's port through which the service mesh reaches a replica's `served_port`.
+    /// The port on the node at which this replica takes requests from the service mesh. The requests are passed to the
+    /// container's port `served_port()`.
     pub mesh_port: Option<u16>,
-    /// The port of the node through which load balancers and peers reach a replica.
+    /// The port on the node at which this replica takes connections from load balancers and from other containers. Each
+    /// connection begins with a PROXY header, which names the container port that it is for.
     pub proxy_port: Option<u16>,
     /// Whether the volumes are distributed over the cluster, so that the service can use them on any node.
     pub has_distributed_volumes: bool,
-    /// Whether the container keeps its output and its root disk when it exits, as a Docker container does. No option
-    /// sets this: it is true if the service has a `ContainerRecord`.
+    /// Whether the container keeps its output and its root disk when it exits. This is true for the containers that
+    /// Docker clients create, whose services have a `ContainerRecord`. No command-line option sets it.
     pub is_retained: bool,
 }
 
@@ -104,7 +107,8 @@ impl ContainerSettings {
         self.spec.resources.memory_bytes.map(|it| it as usize)
     }
 
-    /// Returns the ports that the program listens on, in the order of their file descriptors.
+    /// Returns the ports that the program listens on. A WebAssembly program gets a listening socket for each port, and
+    /// their file descriptors are in this order.
     pub fn listening_ports(&self) -> impl Iterator<Item = u16> {
         self.spec.network.listening_ports()
     }
@@ -132,7 +136,8 @@ impl ContainerSettings {
         self.replica.is_some() && self.parent.is_none()
     }
 
-    /// Returns the settings for an `exec` command or an exec probe of this container, which has no ports or probes.
+    /// Returns the settings of the temporary container that runs an `exec` command or an exec probe for this container.
+    /// They are a copy of `self` with the given name and arguments, but without ports, probes or restarts.
     pub fn for_exec(&self, name: Name, arguments: Vec<String>) -> Self {
         let mut exec = Self {
             name,
@@ -181,9 +186,11 @@ impl ContainerSettings {
         Ok(())
     }
 
-    /// A new volume can get its initial files from the directory of the same name on the node's FAT partition. This
-    /// turns that off (`noimport`) for each directory that `author` may not read, unless the `previous` settings
-    /// already allowed it.
+    /// Keeps `author`, the user who defines the container, from reading forbidden files through a volume.
+    ///
+    /// A new volume is filled from the directory of the same name on the node's FAT partition. This function turns that
+    /// import off for each volume whose directory `author` may not read. An import stays on if `previous`, the settings
+    /// that are being replaced, already had it.
     pub(crate) fn restrict_imports(&mut self, author: FileOwner, previous: Option<&Self>) {
         let imported = previous
             .into_iter()
@@ -195,8 +202,11 @@ impl ContainerSettings {
         }
     }
 
-    /// Chooses the memory limit for a program that initially needs `min_bytes`. Without `--memory`, the default limit
-    /// is raised to `suggested`, but to no more than half of `free`.
+    /// Returns the memory limit for a program that needs `min_bytes` to start. Fails if the limit is below `min_bytes`,
+    /// or above `free`, the memory that is available.
+    ///
+    /// Without `--memory`, the limit is `min_bytes` plus `DEFAULT_GROWTH_BYTES`, as far as `free` allows. A larger
+    /// `suggested` size raises that limit, but to at most half of `free`.
     pub fn memory_limit(
         &self,
         min_bytes: usize,
@@ -233,8 +243,8 @@ impl ContainerSettings {
     }
 }
 
-/// Removes from `line` the options in `table`, which are a command's own, and parses them into `settings`. Each of
-/// them must take a value.
+/// Removes from `line` the options that `table` lists, and parses them into `settings`. This is for the options, such
+/// as `--name`, that are not part of the `ServiceSpec`. Each option in `table` must take a value.
 pub(crate) fn take_options<T>(
     line: &mut CommandLine<'_>,
     table: &[OptionSpec<T>],
@@ -248,7 +258,7 @@ pub(crate) fn take_options<T>(
     Ok(())
 }
 
-/// Returns the options of a set, for a command's help and completion.
+/// Returns the descriptions of the options in `set`, for a command's help text and tab completion.
 pub(crate) fn option_table(set: OptionSet) -> Vec<OptionSpec<()>> {
     set.options().map(OptionSpec::erased).collect()
 }
