@@ -113,7 +113,8 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
         if let Some(warning) = warning {
             cx.print_line(format_args!("{warning}"));
         }
-        // A new `--volume` replaces all mounts, so the image's anonymous volumes must be added again.
+        // A `--volume` option replaces all of the service's mounts. So add the anonymous volumes that the image
+        // declares again.
         if definition.settings.project().is_some() {
             let image = defaults::read(&mut cx, definition.settings.digest).await?;
             mount_or_warn(&mut cx, &mut definition, &image)?;
@@ -131,8 +132,8 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     })
 }
 
-/// Restarts a Docker container in place. For any other service, it starts a rolling update that changes only a marker
-/// variable, like `kubectl rollout restart`.
+/// Runs `schedule restart`. A container that the Docker API has created is restarted in place. Any other service gets a
+/// rolling update that changes only the environment variable `RAYOS_RESTART`, much like `kubectl rollout restart`.
 fn restart(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let is_named =
         |it: &&ContainerView| it.kind == ContainerKind::Retained && it.service == call.arguments[0];
@@ -162,7 +163,7 @@ fn restart(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
 fn options(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (definition, spec) = current(call, cx)?;
     let mut options = spec.list_options();
-    // The program's arguments stay last, as on a command line.
+    // Insert `--name` before the `--`, so that the program's arguments stay last, as on a command line.
     let end = options.iter().take_while(|it| it.0 != "--").count();
     options.insert(end, ("--name", definition.settings.name.as_str().into()));
 

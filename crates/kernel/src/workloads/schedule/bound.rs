@@ -14,9 +14,11 @@ use rayos_workloads::state::{Binding, NodeNumber, ScheduleState, Service};
 #[derive(Clone, Default)]
 pub(super) struct BoundServices {
     pub node: NodeNumber,
-    /// The services and their plan. The replicas' statuses are as of the last `refresh` or `on_reconciled`.
+    /// The bound services, and the plan that assigns their replicas to this node. The replicas' statuses are as of the
+    /// last call of `refresh` or `on_reconciled`.
     pub state: ScheduleState,
-    /// When the reconciler must make its next pass.
+    /// When the `Reconciler`, which starts and stops the containers, must run again. `None` if it has nothing left to
+    /// do.
     pub due: Option<Instant>,
 }
 

@@ -71,7 +71,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// Runs a round of the scheduler, and returns this node's refreshed copy of the state.
+/// Runs the scheduler once, so that it reads the latest changes, and returns this node's copy of the scheduler's state.
 pub(super) fn refreshed_state(cx: &mut KernelContext) -> &ScheduleState {
     cx.with(Scheduler::round);
     &cx.get::<Scheduler>().state
@@ -91,7 +91,7 @@ pub(super) fn store_and_report(request: TableUpdate, done: String) -> CommandRes
     })
 }
 
-/// An edit of the configuration, which returns the command's answer.
+/// A callback that edits the configuration, and returns the text that the command prints.
 type ScheduleEdit<'a> =
     dyn FnMut(&mut Configuration, &ScheduleState) -> Result<String, Failure> + 'a;
 
@@ -103,8 +103,8 @@ pub(crate) async fn commit(
 ) -> Result<(), Failure> {
     let mut change = change.clone();
     match binding {
-        // An empty write waits until the store's tables have caught up. They are behind the configuration while the
-        // Raft log is replayed.
+        // Send an empty update, which returns once this node has caught up with the replicated store. While the Raft
+        // log is being replayed, the plan that `edit` sees would otherwise be older than the configuration.
         Binding::Cluster => store(cx, TableUpdate::new(DESIRED_STATE)).await?,
         Binding::Node => change.is_local = true,
     }
@@ -163,8 +163,9 @@ pub(super) fn deploy(
     })
 }
 
-/// Fetches a service's image and prepares its storage, so that no replica is stopped for a replacement that cannot
-/// start. If it returns a `Preload`, the compiled program stays loaded until that is dropped.
+/// Fetches a service's image and prepares its storage before the service is changed, so that no replica is stopped for
+/// a replacement that cannot start. The returned `Preload`, if any, keeps the compiled program loaded until it is
+/// dropped.
 async fn prepare(
     cx: &mut TaskContext,
     subject: Subject,
@@ -227,8 +228,8 @@ async fn prepare(
     maybe_preload(cx, settings.digest).await
 }
 
-/// Compiles the program of a replacement before the container that it replaces is stopped. Otherwise the service would
-/// be down during the compilation. The program stays loaded until the `Preload` is dropped.
+/// Compiles a new container's WebAssembly program before the old container is stopped. Otherwise the service would be
+/// down during the compilation. The program stays loaded until the `Preload` is dropped.
 pub(crate) async fn maybe_preload(
     cx: &mut TaskContext,
     digest: Digest,
@@ -276,9 +277,11 @@ fn is_name_of(text: &str, image: &str) -> bool {
     image == text || image.strip_suffix(":latest") == Some(text)
 }
 
-/// Keeps the service's current digest, unless the image table maps the image's name to the newly resolved digest. For a
-/// user who is limited to certain projects, a tag that has moved or gone is also looked up in the user's other
-/// services, so the resolved digest might be another service's.
+/// Resets `settings.digest` to the digest that the service has now, if the configuration does not map the image's name
+/// to `settings.digest`.
+///
+/// This matters for a user who is limited to certain projects. If a tag has moved or was removed, the name is also
+/// looked up among the images of that user's services, so it may have resolved to the digest of another service.
 fn keep_own_program(config: &Configuration, binding: Binding, settings: &mut ContainerSettings) {
     let named = images::find(config, &settings.image);
     if named.is_none_or(|it| it.digest != settings.digest)
@@ -306,7 +309,8 @@ pub(crate) async fn ensure_diststore(cx: &mut TaskContext) -> Result<(), Failure
     Ok(())
 }
 
-/// Keeps an updated service in its project and its networks, because an update by `schedule run` names no project.
+/// Copies the project and the networks of the existing service to its new `definition`. An update by `schedule run`
+/// names no project, and would otherwise take the service out of its project.
 fn keep_project(config: &Configuration, definition: &mut ServiceDefinition) {
     let binding = definition.needs.binding;
     let settings = &mut definition.settings;
@@ -339,7 +343,8 @@ fn keep_project(config: &Configuration, definition: &mut ServiceDefinition) {
     settings.spec.project = old.project;
 }
 
-/// Lists the options that an update drops. Users easily forget that an update replaces all options.
+/// Lists the options that `old` has and `new` lacks, as in ", without --env". Users easily forget that an update
+/// replaces all options.
 fn dropped_options(old: Option<&ServiceTemplate>, new: &ServiceTemplate) -> String {
     let Some(old) = old else {
         return String::new();
@@ -349,8 +354,8 @@ fn dropped_options(old: Option<&ServiceTemplate>, new: &ServiceTemplate) -> Stri
     dropped.dedup();
     dropped.retain(|option| kept.iter().all(|it| it.0 != *option));
 
-    // Do not report `--restart` or placement options as dropped, because they also vanish from `list_options` when the
-    // user sets them to their defaults, as in `--restart on-failure`.
+    // Do not report `--restart` or placement options as dropped. `list_options` omits them when they have their default
+    // values, so they would seem dropped even if the user has written `--restart on-failure`.
     dropped.retain(|option| *option != "--restart" && !is_placement_option(option));
     let phrases = dropped.iter().map(|option| format!(", without {option}"));
     phrases.collect()
@@ -366,7 +371,7 @@ named_enum! {
     }
 }
 
-/// Like `revise`, and returns the command's answer.
+/// Creates or updates the resource of a service, and returns the text that the command prints, such as "created web".
 pub(super) fn revise_and_describe(
     config: &mut Configuration,
     state: &ScheduleState,
@@ -408,8 +413,8 @@ pub(crate) fn revise(
         .as_ref()
         .is_some_and(|it| it.settings.log_retention() != definition.settings.log_retention());
 
-    // Refuse to change `--node` of a service that keeps a volume. The volumes of a service with `--node` are local to
-    // that node, so elsewhere the service would start with a new, empty volume.
+    // Refuse to change `--node` if the old and the new version mount the same volume. The volumes of a service with
+    // `--node` are local to that node, so on another node the service would start with a new, empty volume.
     let mounts = &definition.settings.spec.mounts;
     if let Some(old) = old_definition
         && old.needs.node != definition.needs.node
@@ -452,7 +457,8 @@ pub(crate) fn revise(
     }
     if let Some(job) = &definition.job {
         resource.set_job(job.clone(), old.as_ref());
-        // Compare the resources, because a template includes neither a job's schedule nor its `exec` command.
+        // Compare the resources rather than the templates, because a template includes neither a job's schedule nor its
+        // `exec` setting.
         change = match &old {
             None => ServiceChange::Created,
             Some(old) if *old == resource => ServiceChange::Unchanged,
@@ -484,7 +490,8 @@ fn check_job(old: &ServiceDefinition, new: &ServiceDefinition) -> Result<(), Str
     }
 }
 
-/// Refuses an update that would have to replace a Docker container (a retained service), which keeps its identity.
+/// Refuses an update of a container that the Docker API has created, if the update cannot be applied in place or sets
+/// the number of replicas. Such a container must keep its ID and its files, so it cannot be replaced.
 fn check_retained(old: &ServiceDefinition, new: &ServiceDefinition) -> Result<(), Failure> {
     let mut settings = new.settings.clone();
     settings.is_retained = true;

@@ -1,9 +1,12 @@
-//! The claims of all workloads on each node and on the cluster.
+//! Computes how much of each node and of the cluster the workloads need.
 //!
-//! A *claim* is the amount that one resource of the configuration takes of something limited, such as memory or ports.
-//! The node that receives a command checks the claims before it proposes the change, so the other nodes apply the
-//! change without checking. That node counts its own containers and virtual machines. Those that are bound to other
-//! nodes are already subtracted from the capacities that these nodes report.
+//! A *claim* says how much of something limited, such as memory or ports, one entry of the configuration needs. The
+//! node that receives a command checks that all claims fit before it proposes the change, so the other nodes apply the
+//! change without checking.
+//!
+//! A *bound* workload is a container or virtual machine that belongs to one node, and is not placed by the leader. The
+//! checking node counts only its own bound workloads. Each other node has already subtracted its bound workloads from
+//! the capacity that it reports.
 
 use super::resource::options_bytes_max;
 use super::{Lookup, Scheduler, gauge};
@@ -82,23 +85,24 @@ impl Scheduler {
             }
 
             let mut replica = replica_demand(cx, &template, definition.is_linux);
-            // Claim the larger of the new version and the last stable one, because all replicas run the stable one
-            // again if the update fails.
+            // Claim the larger of what the new version and the last working (`stable`) version need, because a failed
+            // update is rolled back to the stable version.
             let rollout = self.state.plan.rollouts.get(name);
             if let Some(stable) = rollout.and_then(|it| it.stable.as_ref()) {
                 let stable = replica_demand(cx, stable, self.state.is_linux(stable.revision));
                 replica = replica.combine(stable, usize::max);
             }
             own.extend(replica.times(service.replicas).claims(cluster));
-            // The planner may put a replica on any node, so only a pinned service is checked against a single node.
+            // Only a service that is pinned with `--node` must fit on one particular node. The replicas of other
+            // services may be placed anywhere.
             if let Some(node) = template.needs.node.filter(|it| nodes.contains_key(it)) {
                 own.extend(on_node(node, replica.times(service.replicas)));
             }
         }
     }
 
-    /// Returns the capacity of each node. Nodes report only while there are services, so a node without a report is
-    /// assumed to be as large as this one.
+    /// Returns the capacity of each node. Nodes report their capacities only while the cluster has services, so a node
+    /// without a report is assumed to be as large as this one.
     fn capacities(
         &self,
         cx: &KernelContext,
@@ -171,8 +175,9 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
         let current = cx.config.current();
         let keeps_limit =
             container.is_some_and(|it| it.settings.memory_bytes() == settings.memory_bytes());
-        // A container that stays stopped claims no memory, unless it counts towards a user's quota. A change that
-        // starts it or alters its limit claims the full amount.
+        // A container that stays stopped claims no memory. The exception is a container that counts towards a user's
+        // quota: it keeps its claim, so that it can start at any time. A change that starts the container or alters its
+        // memory limit claims the full amount.
         let stays_off =
             config.raw(&key) == current.raw(&key) || (resource.replicas == 0 && keeps_limit);
         if is_off && stays_off && is_uncharged(current, &key) {

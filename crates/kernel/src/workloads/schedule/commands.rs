@@ -73,8 +73,8 @@ pub(super) fn service<'a>(
     Err(NO_SERVICE.into())
 }
 
-/// Returns the non-zero exit code of a replica that is being restarted. Unlike `crash_of`, this also covers exits that
-/// do not make a rollout fail.
+/// Returns the non-zero exit code of a replica that is being restarted. `ScheduleState::crash_of` finds only replicas
+/// that count as failed; this also finds those that do not count as failed yet.
 fn retried_exit(state: &ScheduleState, replica: &Replica) -> Option<i32> {
     let run = state.reports.get(&replica.node)?.runs.get(&replica.id)?;
     retried_exit_of_run(state.status(replica)?, run)
@@ -125,7 +125,8 @@ pub(super) fn service_state(state: &ScheduleState, name: &str, service: &Service
     }
 }
 
-/// Like `service_state`, but tells how a Docker container has ended.
+/// Returns the state of a service as text. A Docker container has states of its own, such as "exited (1)", and a cron
+/// job shows as "job".
 fn state_text(state: &ScheduleState, name: &str, service: &Service) -> String {
     let status = state.plan.retained.get(name).map(|it| &it.status);
     let is_dormant = state.plan.is_dormant(name);
@@ -168,7 +169,7 @@ pub(super) fn idle_containers(state: &ScheduleState) -> Vec<IdleContainer<'_>> {
     all
 }
 
-/// Warns of problems on this node that may affect the output.
+/// Adds a warning to a command's output for each of this node's problems, such as lost contact with the cluster.
 pub(super) fn warn(cx: &KernelContext, report: &mut Report) {
     let Scheduler {
         state,
@@ -390,7 +391,8 @@ fn place(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     let ServiceDefinition {
         settings, needs, ..
     } = &ServiceDefinition::parse(Binding::Cluster, "container", call.arguments)?;
-    // `place` takes no image, so only an existing service of that name can tell whether the container is for Linux.
+    // Placement depends on whether the image is a Linux image, but `schedule place` takes no image. So use the version
+    // of the existing service with that name, if there is one.
     let service = state.desired.services.get(settings.name.as_str());
     let request = PlacementRequest {
         service: &settings.name,

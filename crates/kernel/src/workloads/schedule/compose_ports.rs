@@ -1,9 +1,12 @@
 //! Chooses the published ports of Docker containers.
 //!
 //! A service's port is published on every node, so it can collide with a port that the nodes need themselves. Such a
-//! TCP port is replaced by a *substitute*, the first free port from `SUBSTITUTE_OFFSET` above it.
+//! TCP port is replaced by a *substitute*, a free port above `SUBSTITUTE_OFFSET`. For example, port 80 becomes 30080,
+//! or the next free port after that.
 //!
-//! Containers never get ports 80 and 443: an application with the dashboard's origin could read the dashboard's tokens.
+//! Containers never get ports 80 and 443, where the nodes serve their dashboard. A web application there would have the
+//! same origin as the dashboard, and could read the dashboard's tokens in the browser.
+//!
 //! A substitute may equal the source port of an outgoing connection. That is harmless, because TCP and NAT tell
 //! connections apart by their remote ends.
 
@@ -50,7 +53,7 @@ pub(crate) struct PortTable {
     /// The ports of stopped containers and of the services in `earlier`. A container may ask for one of them, but the
     /// search for an unused port skips them.
     avoided: SortedSet<u16>,
-    /// The services that are being replaced.
+    /// The services that the new container replaces. If possible, the new container gets the same host ports.
     earlier: Vec<ContainerSettings>,
 }
 
@@ -102,8 +105,8 @@ impl PortTable {
         table
     }
 
-    /// Returns the table for a new Docker container. Compose creates a container while the one that it replaces still
-    /// exists, so the ports of that predecessor count as free.
+    /// Returns the table from which a new Docker container gets its ports. When Compose recreates a container, it
+    /// creates the new one while the old one still exists, so the old container's ports count as free.
     pub(crate) fn for_container(
         config: &Configuration,
         is_udp: bool,
@@ -120,8 +123,8 @@ impl PortTable {
         })
     }
 
-    /// Publishes the port `inner` of a Docker container at a host port in `wanted`, or at a dynamic one. Whether a
-    /// fixed host port is free is checked only when the container starts.
+    /// Publishes the container port `inner` at a host port in the range `wanted`, or in `DYNAMIC_PORTS` if `wanted` is
+    /// `None`. If `wanted` is a single port, a conflict with another container is found only when the container starts.
     pub(crate) fn publish(
         &mut self,
         settings: &mut ContainerSettings,
@@ -174,8 +177,8 @@ impl PortTable {
         Ok(())
     }
 
-    /// Chooses new host ports for a stopped container whose dynamic ports others have taken. Returns whether any port
-    /// has changed.
+    /// Gives a stopped container new host ports, if other containers have taken its ports in `DYNAMIC_PORTS` meanwhile.
+    /// A port for which `is_fixed` is true was chosen by the user, and stays. Returns whether any port has changed.
     pub(crate) fn maybe_reassign(
         config: &Configuration,
         settings: &mut ContainerSettings,

@@ -1,11 +1,12 @@
 //! Keeps the services of a user with limits inside that user's projects.
 //!
 //! A *user with limits* may use only certain projects, but a service can reach beyond its project in many ways: by its
-//! volumes, networks, secrets, image or names. So `ConfigChange::commit` applies `check` to the final settings of every
-//! service that such a user changes, and neither a command nor an endpoint has to call it.
+//! volumes, networks, secrets, image or names. So every change of the configuration by such a user passes through
+//! `check`, which looks at the final settings of each changed service. `ConfigChange::commit` does this, so commands
+//! and API endpoints need not call `check` themselves.
 //!
-//! A project is *confined* once such a user has chosen a name or an address in it. It then gets an `AddressBlock`, a
-//! range of virtual addresses for its host names alone.
+//! A project is *confined* once such a user has chosen a host name or an address in it. The project then gets an
+//! `AddressBlock`: a range of virtual IP addresses to which only this project's host names resolve.
 
 use super::ports::container_names;
 use super::{Lookup, Scheduler};
@@ -135,8 +136,9 @@ pub(super) fn assign_addresses(
         return Ok(());
     }
 
-    // Handle the existing blocks first, so that they keep their numbers. A new block may arrive with a number that is
-    // taken, for example from the backup of another cluster, and then gets another.
+    // Each block has a number, which must be unique. Handle the existing blocks first, so that they keep their numbers.
+    // A new block may arrive with a number that is taken, for example from the backup of another cluster, and then gets
+    // another number.
     let all = draft.all::<ConfinedProject>();
     let (kept, added): (Vec<_>, Vec<_>) = all
         .map(|(project, it)| (String::from(project), it.0))
@@ -206,7 +208,7 @@ fn container_name(config: &Configuration, key: &ResourceKey) -> Option<String> {
 }
 
 /// Refuses a new container name that belongs to somebody else's project. Container names are unique in the cluster, so
-/// with `blog-web-1` a user would keep the project `blog` from starting.
+/// a user who took the name `blog-web-1` would keep the project `blog` from starting.
 fn check_container_name(
     cx: &KernelContext,
     user: &User,
@@ -220,7 +222,8 @@ fn check_container_name(
 
     let mut projects = KnownProjects::default();
     projects.all.clone_from(&cx.get::<Scheduler>().projects.all);
-    // Add the projects that are assigned to users, because those may have no resources yet.
+    // Add the projects that are assigned to users. Such a project may have no services, volumes or networks yet, and
+    // would then be missing from the list.
     let of_users = draft.all::<User>().flat_map(|(_, it)| it.projects);
     projects.all.extend(of_users);
 
@@ -267,8 +270,8 @@ fn check_service(
     Ok(())
 }
 
-/// Whether the scheduler remembers a version of the service with this image and project. The user may then use the
-/// image even if its tag has moved, because a rollback needs it.
+/// Whether the current or an earlier version of the service has this image and is in this project. The user may then
+/// use the image even if its tag now points to another image, because a rollback needs the old image.
 fn has_had_image(cx: &KernelContext, settings: &ContainerSettings) -> bool {
     let rollouts = &cx.get::<Scheduler>().state.plan.rollouts;
     let Some(rollout) = rollouts.get(settings.name.as_str()) else {
@@ -331,7 +334,8 @@ fn excess_options(
             name,
         );
     }
-    // Refuse a fixed address in a network that the user does not own, because it would be denied to all others there.
+    // Refuse a fixed IP address in a network that the user does not own, because the user would take that address away
+    // from the network's other users.
     for joined in network.memberships.iter().filter(|it| !owns(&it.network)) {
         require(joined.addresses.is_empty(), "--join", joined);
     }

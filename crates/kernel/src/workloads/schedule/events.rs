@@ -1,7 +1,10 @@
 //! What has happened to containers, images, volumes and networks.
 //!
-//! Each node derives the events from changes of the replicated state, and stamps each with the time at which it saw the
-//! change. Limits: 1/`HEAP_DIVISOR` of the heap, and `BYTES_MAX`.
+//! These are the events of `docker events`. Each node derives them from changes of the replicated state, and stamps
+//! each event with the time at which it saw the change. A container's status changes when the container's node writes a
+//! new *report*.
+//!
+//! Limits: the kept events take at most 1/`HEAP_DIVISOR` of the heap, and at most `BYTES_MAX`.
 
 use super::networks::NetworkView;
 use super::view::{ContainerKind, ContainerView};

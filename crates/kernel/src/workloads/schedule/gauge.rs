@@ -15,7 +15,8 @@ use rayos_platform::memory::guest::METADATA_DIVISOR;
 use rayos_workloads::state::{LinuxMemory, Resources};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Values are rounded to these steps, so that noise neither decides a placement nor causes a new plan.
+/// The reported load and capacity are rounded to these steps, so that noise neither decides where a replica is placed
+/// nor makes the leader compute its plan again.
 const CPU_STEP_PERCENT: u64 = 5;
 const MEMORY_STEP_BYTES: u64 = 4 << 20;
 const NETWORK_STEP_BYTES: u64 = 64 << 10;
@@ -93,8 +94,8 @@ impl ResourceGauge {
         };
     }
 
-    /// Returns the node's capacity, less what is reserved for the predicted growth of its load. While the node is
-    /// degraded, its capacity for containers is 0, so that it gets no new ones.
+    /// Returns the node's capacity, less a reserve for the predicted growth of its load. While this node refuses new
+    /// containers (`ContainerThrottle::is_closed`), the number of containers is 0, so that the leader places none here.
     pub fn capacity(&self, cx: &KernelContext) -> Resources {
         let is_compiled = bundle::has_compiler(cx);
         let (containers, memory_bytes) = cx.get::<Containers>().schedulable_capacity(is_compiled);

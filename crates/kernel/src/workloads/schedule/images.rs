@@ -25,7 +25,7 @@ use rayos_workloads::state::{NodeNumber, ScheduleState, ServiceTemplate, short_i
 /// How long a new image is searched for before that counts as a failure. The node that has it may still be starting.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 const SEARCH_INTERVAL: Duration = Duration::from_millis(250);
-/// How long to wait for nodes that are busy with other uploads.
+/// How long a fetch waits for nodes that are busy sending images to others.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
@@ -62,7 +62,8 @@ fn container_templates(state: &ScheduleState) -> impl Iterator<Item = &ServiceTe
     desired.chain(planned).filter(|it| !it.needs.is_machine())
 }
 
-/// Returns the images of services that this node has, with all their layers.
+/// Returns the short IDs of the services' images that this node has completely. A Linux image counts only if the node
+/// has all its layers.
 pub(super) fn reported_images(state: &ScheduleState, cx: &KernelContext) -> SortedSet<u64> {
     let linux = container_templates(state).filter(|it| state.is_linux(it.revision));
     let linux: SortedSet<Digest> = linux.map(|it| it.digest).collect();
@@ -170,8 +171,8 @@ async fn serve(cx: &mut TaskContext, upload: Upload) -> Result<(), Failure> {
 
 /// Returns the nodes to ask for an image.
 ///
-/// If neither a scheduled service nor this node's configuration uses the image, only the nodes whose configuration uses
-/// it are asked.
+/// Usually these are all other nodes that are up. But if neither a service of the cluster nor this node's own
+/// configuration uses the image, only the nodes whose own configuration uses it are asked.
 fn sources(digest: &Digest, cx: &KernelContext) -> Vec<NodeNumber> {
     let config = cx.config.current();
     let mut nodes = cx.get::<Cluster>().joined_nodes();
@@ -182,7 +183,8 @@ fn sources(digest: &Digest, cx: &KernelContext) -> Vec<NodeNumber> {
     nodes
 }
 
-/// Stores the first intact copy of an image. While no node has one, it asks again until `deadline`.
+/// Downloads an image from the other nodes, and stores the first intact copy. If no node has the image, this keeps
+/// asking until `deadline`.
 async fn fetch_image(
     cx: &mut TaskContext,
     digest: Digest,

@@ -1,8 +1,9 @@
 //! All containers of the cluster, on any node.
 //!
-//! Docker's clients expect a list of containers, whereas the cluster stores services, a plan and reports. The
-//! *inventory* is this node's cache of one `ContainerView` for each container, derived from those. The scheduler
-//! refreshes it in each round, and records the differences as events.
+//! Docker's clients expect a list of containers. The cluster instead stores services, the leader's assignment of their
+//! replicas to nodes, and each node's report of its replicas' statuses. From these, each node derives its *inventory*:
+//! a cache with one `ContainerView` for each container. The scheduler refreshes the inventory each time it runs, and
+//! records the differences as events.
 //!
 //! The inventory can lag behind changes that other nodes have made. `list` and `find` first catch up with the cluster.
 
@@ -29,8 +30,8 @@ use rayos_workloads::state::{Binding, NodeNumber, ScheduleState};
 
 #[derive(Default)]
 pub(super) struct Inventory {
-    /// The containers of each service. The key is a hash of the service's resource, so that a resource is parsed only
-    /// when it changes.
+    /// The containers of each service. The key is a hash of the service's entry in the configuration, so that an entry
+    /// is parsed only when it changes.
     services: SortedMap<Digest, Vec<ContainerView>>,
     /// The settings of the cron jobs. They are not in `services`, because Docker's clients do not see their containers.
     pub jobs: Vec<ContainerSettings>,
@@ -95,7 +96,8 @@ impl Inventory {
         }
 
         self.version += 1;
-        // Tasks that wait for a new `version` may already have been polled in this tick, so they need another one.
+        // Run the control loop once more. Tasks that wait for a new `version` may already have been polled in this
+        // tick.
         cx.request_tick();
     }
 
@@ -163,8 +165,8 @@ pub(crate) fn get<'a>(cx: &'a KernelContext, id: &str) -> Option<&'a ContainerVi
     containers(cx).find(|it| it.id == id)
 }
 
-/// Whether the container's service has another replica that should be running. Scaling the service down to stop this
-/// container might then stop the other replica instead.
+/// Whether the container's service has another replica that should be running. A replica is stopped by scaling its
+/// service down, which in that case might stop the other replica instead.
 pub(crate) fn has_sibling(cx: &KernelContext, view: &ContainerView) -> bool {
     let is_replica = |it: &ContainerView| matches!(it.kind, ContainerKind::Replica(_));
     let mut replicas = containers(cx).filter(|it| is_replica(it) && it.service == view.service);
@@ -208,7 +210,8 @@ pub(crate) async fn list(cx: &mut TaskContext) -> Vec<ContainerView> {
     cx.with(|kernel, _| containers(kernel).cloned().collect())
 }
 
-/// Finds a container by its ID, its name, or an unambiguous prefix of its ID, among those that are visible.
+/// Finds a container by its ID, its name, or an unambiguous prefix of its ID. Only the containers for which
+/// `is_visible` is true are considered.
 pub(crate) async fn find(
     cx: &mut TaskContext,
     reference: &str,
@@ -233,9 +236,12 @@ pub(crate) async fn find(
     })
 }
 
-/// Returns what the cluster's timeline of events calls a Compose container, and when its twin was created, if it has
-/// one. While Compose replaces a container, the old and the new one are twins: both have the same `name` apart from a
-/// temporary prefix.
+/// Identifies a container of Docker Compose for the cluster's timeline of events. `name` is the container's name
+/// without any temporary prefix.
+///
+/// While Compose replaces a container, the old and the new one both exist, and their names differ only by such a
+/// prefix. Each is then the other's *twin*. The result has the name under which the events appear, and the time at
+/// which the twin was created, if there is a twin.
 pub(crate) fn identify_container(
     cx: &KernelContext,
     service: &str,

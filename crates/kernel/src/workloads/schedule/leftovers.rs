@@ -1,11 +1,11 @@
-//! Deletes the root disks and initial files of containers that have left.
+//! Deletes the root disks and initial files that containers have left behind.
 //!
 //! A Docker container keeps its *root disk*, the writable layer, while it is stopped. Its *initial files* are those
 //! that `docker cp` has put there before the first start; the configuration has a copy of them. Both are left over when
 //! the container is removed, and the root disk also when the container moves to another node.
 //!
-//! Invariant: nothing is deleted before this node has caught up with the cluster, because after a boot its state is
-//! old.
+//! Invariant: nothing is deleted before this node has caught up with the cluster. After a boot, the node may not know
+//! of the newest containers yet.
 
 use super::changes::commit;
 use super::inventory::Inventory;
@@ -26,8 +26,9 @@ use rayos_workloads::state::Binding;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// How long the initial files of a removed container are kept. They are stored as secrets, which the configuration's
-/// history omits, so `config rollback` can bring a container back with its files only during this time.
+/// How long the initial files of a removed container are kept. The configuration's history does not record these files,
+/// because they are stored as secrets. So `config rollback` can bring a container back with its files only during this
+/// time.
 const FILES_GRACE: Duration = Duration::from_secs(3600);
 /// Beyond this total size, the initial files of removed containers are deleted without waiting for `FILES_GRACE`,
 /// because they count towards the quotas of their owners.
@@ -113,8 +114,8 @@ async fn collect(mut cx: TaskContext, deletes_files: bool) -> Result<(), Failure
     .await?;
     let next_root = |kernel: &KernelContext| {
         let inventory = &kernel.get::<Scheduler>().inventory;
-        // Delete no root disk unless `inventory` lists every Docker container. It lacks those that this kernel cannot
-        // parse, whose root disks would then seem unused.
+        // Delete no root disk unless `inventory` lists every Docker container. The inventory omits a container whose
+        // configuration this kernel cannot parse, so that container's root disk would seem unused.
         let is_complete = ids
             .iter()
             .all(|id| inventory.containers().any(|it| it.id == *id));

@@ -5,9 +5,10 @@
 //! cluster's containers, shows the result. The inventory is current only while the node holds its *lease*, which it
 //! renews by reporting to the cluster.
 //!
-//! A container that the Docker API creates is *retained*: it has a service of its own with 0 or 1 replicas, and keeps
-//! its ID and files while it is stopped. Each requested start is a *run*, whose number is in the `ContainerRecord`. The
-//! replicas of an ordinary service are interchangeable, so starting or stopping one of them changes their count.
+//! A container that the Docker API creates is called a *Docker container*, or *retained*. It has a service of its own
+//! with 0 or 1 replicas, and keeps its ID and files while it is stopped. Each start that a client requests is a *run*,
+//! and the `ContainerRecord` has the number of the last run. The replicas of an ordinary service are interchangeable,
+//! so starting or stopping one of them changes the service's number of replicas.
 
 use super::changes::{commit, ensure_diststore};
 use super::inventory::{self, ContainerKind, ContainerView};
@@ -36,7 +37,8 @@ use rayos_workloads::state::{Binding, ReplicaPhase, ScheduleState, Service};
 /// How long an operation keeps waiting while this node has no lease from the cluster. This is long enough for a leader
 /// election.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a start waits while no node can take the container. This is long enough for the nodes' first reports.
+/// How long a start waits while no node can take the container. This is long enough for the nodes to report their
+/// capacities, which they begin to do only once the cluster has a service.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) enum LifecycleError {
@@ -71,7 +73,7 @@ pub(crate) fn new_record(cx: &mut KernelContext, name: &str) -> ContainerRecord 
     }
 }
 
-/// Waits for the disk, and fails unless the node is in a cluster, which Docker containers need.
+/// Waits until this node's storage is ready. Fails if the node is not in a cluster, because Docker containers need one.
 pub(crate) async fn check_cluster(cx: &mut TaskContext) -> Result<(), Failure> {
     cx.wait_until(is_storage_ready).await;
     cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
@@ -178,7 +180,8 @@ pub(crate) async fn start(
 ) -> LifecycleResult {
     let result = Box::pin(run(cx, change, view, None)).await;
     // If the start has failed, remove a container with `--rm` here, because its client waits for the removal. The
-    // leader would not remove it, because the leader never hears of a start that was refused before it was stored.
+    // leader normally removes such a container, but it never learns of a start that was refused before it reached the
+    // configuration.
     if result.is_err() && view.auto_remove {
         let _ = Box::pin(remove(cx, change, view, true)).await;
     }
@@ -204,7 +207,8 @@ async fn run(
     if view.kind != ContainerKind::Retained {
         return run_service(cx, change, view, restart).await;
     }
-    // Release the ports of ended containers now. The leader does that too, but this start may need them sooner.
+    // Release the ports of all containers that have exited. The leader does that too, but this start may need one of
+    // the ports before the leader gets to it.
     release_ended(cx).await?;
 
     let mut number = 0;
@@ -261,7 +265,8 @@ async fn wait_for_start(
             let is_placed = state.plan.replicas_of(&view.service).next().is_some();
             let mut replicas = state.plan.replicas.iter();
             let is_preempting = replicas.any(|it| it.phase == ReplicaPhase::Yielding);
-            // Wait longer if the container's node may still be fetching the image, or making room.
+            // Wait longer if the container's node may still be fetching the image, or if other replicas are being
+            // stopped to make room.
             let timeout = if is_placed || is_preempting {
                 LEASE_TIMEOUT
             } else {
@@ -329,8 +334,8 @@ pub(crate) async fn stop(
     view: &ContainerView,
     options: StopOptions,
 ) -> LifecycleResult {
-    // Skip the quota. A stop makes the service's entry in the configuration longer, which must neither change the
-    // entry's owner nor fail because the user's quota is used up.
+    // Make this change without the user's quota. A stop adds data to the service's entry in the configuration. That
+    // must not fail because the quota is used up, and must not make this user the entry's owner.
     let mut change = change.clone();
     change.has_quota = false;
     edit_resource(cx, &change, view, &|mut resource| {
@@ -351,7 +356,7 @@ pub(crate) async fn stop(
             ContainerKind::Replica(_) => now.node.is_some(),
             ContainerKind::Bound => false,
         };
-        // If the container is enabled, somebody has started it again, and the wait is over.
+        // If `is_enabled` is true again, somebody has started the container since the stop, so do not wait any longer.
         now.is_enabled || (!is_planned && !now.status.state.is_alive())
     };
     Ok(watch(cx, &mut is_over).await?)
@@ -370,7 +375,7 @@ pub(crate) async fn remove(
         ContainerKind::Retained | ContainerKind::Bound => None,
     };
     match edit_resource(cx, change, view, &edit).await {
-        // The leader removes a container with `auto_remove` as soon as it has stopped.
+        // This is no error: the leader removes a container with `auto_remove` as soon as it has stopped.
         Err(LifecycleError::Removed) => return Ok(()),
         result => result?,
     }
@@ -382,8 +387,9 @@ pub(crate) async fn remove(
 
 /// Removes a stopped Docker container, but only if the container with the ID `survivor` still exists.
 ///
-/// While a container is being replaced, only it and its replacement know its anonymous volumes. The check is part of
-/// the change, so that two clients cannot remove one of the two containers each.
+/// While a container is being replaced, the old and the new container are the only record of which anonymous volumes
+/// they use, so one of the two must remain. The check and the removal are one atomic change. Otherwise two clients
+/// could each remove one of the two containers.
 pub(crate) async fn remove_duplicate(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -413,7 +419,8 @@ named_enum! {
     }
 }
 
-/// Waits until `condition` holds, and returns the container's status. Exits count from when `view` was taken.
+/// Waits until `condition` holds, and returns the container's status. Every exit that `view` does not show yet counts
+/// as the next exit, even if it has happened before this call.
 pub(crate) async fn wait(
     cx: &mut TaskContext,
     view: &ContainerView,
@@ -464,7 +471,8 @@ fn ended_containers(cx: &KernelContext) -> Vec<ContainerView> {
     ended.cloned().collect()
 }
 
-/// Scales the services of ended containers to 0, which frees their ports and what they take of their owners' quotas.
+/// Scales the services of Docker containers that have exited to 0 replicas. This frees the containers' ports, and the
+/// amounts that they count towards their owners' quotas.
 async fn release_ended(cx: &mut TaskContext) -> LifecycleResult {
     let ended = cx.with(|kernel, _| ended_containers(kernel));
     if ended.iter().all(|it| !it.is_enabled) {
@@ -533,7 +541,8 @@ async fn edit_resource(
 ) -> LifecycleResult {
     let own_node = cx.with(|kernel, _| kernel.config.current().node());
     let node = view.node.unwrap_or(own_node);
-    // A resource of another node can be changed only through the cluster's replicated configuration.
+    // If the container belongs to another node, the change must go through the cluster's replicated configuration, even
+    // if the service is bound to that node.
     let route = if node == own_node {
         view.binding()
     } else {
@@ -551,8 +560,8 @@ async fn edit_resource(
     .await
 }
 
-/// Returns the resource of a container's service. Fails if the container is gone, even if another container has since
-/// got the service's name.
+/// Returns the configuration entry of a container's service. Fails if the container is gone, even if another container
+/// has since got the service's name.
 fn resource_of(config: &Configuration, view: &ContainerView) -> LifecycleResult<ServiceResource> {
     let resource = ServiceResource::get(config, view.binding(), &view.service);
     let is_same = |resource: &ServiceResource| match &resource.container {

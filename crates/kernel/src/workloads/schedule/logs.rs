@@ -56,8 +56,8 @@ fn service_logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
     show(cx, source, options, None)
 }
 
-/// Returns the log selector for the only container of the Compose service `name`. The lookup is needed because each
-/// container that Docker Compose creates is a service of its own here.
+/// Returns the log selector for the container of the Compose service `name`, and fails if there are several. `name` is
+/// not a service of the cluster: each container that Docker Compose creates is a separate service, such as `NAME-1`.
 fn compose_container(
     call: &Call,
     cx: &KernelContext,

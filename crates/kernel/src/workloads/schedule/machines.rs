@@ -29,11 +29,12 @@ const RESTART_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct MachineAgent {
-    /// The machines that may be on this node. Each entry holds the machine's name and, if the machine is stopping, the
-    /// time at which it will be killed.
+    /// The virtual machines that this node has started or is receiving, and has not yet removed. Each entry has the
+    /// machine's name and, if the machine is stopping, the time at which it will be killed.
     pub started: SortedMap<ReplicaId, StartedMachine>,
-    /// The VMs that migrated to this node. They count as ready at once, so that draining the node migrates them instead
-    /// of replacing them.
+    /// The virtual machines that have migrated to this node. They count as ready at once, without waiting for
+    /// `READY_AFTER`. If this node were drained during that wait, they would otherwise be replaced rather than
+    /// migrated.
     migrated: SortedSet<ReplicaId>,
     active: Option<ActiveMigration>,
 }
@@ -267,7 +268,7 @@ impl WorkloadMigration for MachineMover<'_> {
         migration: PlannedMigration,
     ) -> Result<bool, String> {
         if migration.to == self.node {
-            // First remove any remains of an earlier attempt.
+            // First remove the machine if an earlier attempt to migrate has left it on this node.
             let name = replica.name();
             let guests = self.cx.get_mut::<Guests>();
             if !guests.maybe_unschedule(&name, false) {

@@ -1,4 +1,7 @@
 //! The scheduler's checks for a rolling update of the cluster's kernels.
+//!
+//! The update drains and reboots one node at a time. `ready_counts` counts each service's ready replicas beforehand,
+//! and the checks later get these counts as `services`.
 
 use super::moves::movable_replicas;
 use super::subsystem::node;
@@ -18,13 +21,15 @@ pub(crate) fn ready_counts(cx: &KernelContext) -> ReadyCounts {
     for binding in BINDINGS {
         let state = Scheduler::view(cx, binding);
         for name in state.desired.services.keys() {
-            // Skip jobs, because the update cannot wait for a job's run to become ready again.
+            // Skip cron jobs. A job's container ends by itself, so the update must not wait for it to be ready again
+            // after the reboot.
             if state.desired.jobs.contains(name) {
                 continue;
             }
             for replica in state.ready_replicas(name) {
                 let count = counts.entry(name.clone()).or_default();
-                // Skip replicas on a node that the admin has drained, because that node gets no replica back.
+                // Do not count replicas on a node that the admin has drained. No replica returns to such a node after
+                // its reboot.
                 if !state.desired.drained.contains(&replica.node) {
                     *count += 1;
                 }
@@ -82,7 +87,8 @@ pub(crate) fn check_drained(services: &ReadyCounts, cx: &KernelContext) -> Resul
     }
 }
 
-/// Fails while a service has fewer ready replicas than it had according to `services`, unless it now wants fewer.
+/// Fails while a service has fewer ready replicas than it had before the update, as recorded in `services`. A service
+/// that has been scaled down since then needs only its new number.
 pub(crate) fn check_ready(services: &ReadyCounts, cx: &KernelContext) -> Result<(), String> {
     for binding in BINDINGS {
         let state = Scheduler::view(cx, binding);

@@ -35,7 +35,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// Calls `check` after each state change, until it returns a value.
+/// Calls `check` now and after each change of the scheduler's state, until it returns a value.
 async fn watch<T>(
     cx: &mut TaskContext,
     check: impl Fn(&KernelContext) -> Option<T>,
@@ -167,8 +167,8 @@ fn node(call: &Call, index: usize, state: &ScheduleState) -> Result<NodeNumber, 
     }
 }
 
-/// Like `node`, but also accepts a member of the cluster that has sent no report. Nodes report only once a service
-/// exists.
+/// Returns the node that the command's first argument names. Unlike the function `node`, this also accepts a node of
+/// the cluster that has never reported its capacity. Nodes report only once the cluster has a service.
 fn member(call: &Call, cx: &mut KernelContext) -> Result<NodeNumber, Failure> {
     let is_named = |it: &NodeNumber| call.number(0) == Some((*it).into());
     let member = cx

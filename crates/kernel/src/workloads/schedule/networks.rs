@@ -2,11 +2,11 @@
 //!
 //! A network has the name that Docker's clients use, such as `shop_default`, and a *key*, such as `shop-default`, by
 //! which services join it. The key also names the network's *resource*, its entry in the configuration. A network
-//! exists if it is built in, has a resource, or is a project's own network that a service or a cron job joins. A *user
-//! with limits* may use only certain projects.
+//! exists if it is built in or has a resource. A project's network also exists without a resource, as long as a service
+//! or a cron job of that project joins it. A *user with limits* may use only certain projects.
 //!
 //! Limits: `NETWORKS_MAX` resources.
-//! Invariant: a project owns the keys of its networks, and no project owns any other key.
+//! Invariant: a key has a project's prefix, such as `shop-`, if and only if the network belongs to that project.
 
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::network::peers::{BRIDGE_NETWORK, NO_NETWORK};
@@ -40,12 +40,12 @@ pub(crate) struct ContainerNetworkResource {
     pub name: String,
     pub project: Option<String>,
     pub internal: bool,
-    /// Whether a user with limits has chosen its name.
+    /// Whether a user with limits has chosen the network's name. See `NetworkView::admits` for the effect.
     pub confined: bool,
     /// When the network was created, in seconds since 1970.
     pub created: Option<u64>,
     pub labels: SortedMap<String, String>,
-    /// IPAM and options, in Docker's JSON.
+    /// The network's address ranges (IPAM) and driver options, as JSON in the format of the Docker API.
     pub details: String,
 }
 
@@ -58,7 +58,8 @@ impl Resource for ContainerNetworkResource {
 }
 
 impl ContainerNetworkResource {
-    /// Returns the name for `--join`: the network `shop_default` of the project `shop` is `shop-default`.
+    /// Returns the network's key, which services give to `--join`. For example, the network `shop_default` of the
+    /// project `shop` has the key `shop-default`.
     pub(crate) fn key(&self) -> Result<String, Failure> {
         let digest = Hex(&sha256(&[self.name.as_bytes()])[..8]).to_string();
         let Some(text) = &self.project else {
@@ -125,8 +126,8 @@ impl NetworkView {
         }
     }
 
-    /// Returns the network's ID, a hash of its key. Containers know only the key, so a network that is deleted and
-    /// created again has the same containers and the same ID.
+    /// Returns the network's ID, a hash of its key. Containers refer to a network only by its key. So a network that is
+    /// deleted and created again still has its containers, and has the same ID as before.
     pub(crate) fn id(&self) -> String {
         Hex(&sha256(&[b"network ", self.key.as_bytes()])).to_string()
     }
@@ -144,16 +145,19 @@ impl NetworkView {
         project.is_some_and(|it| it.is_prefix_of(&self.resource.name))
     }
 
-    /// Whether a container of `project` may join this network. A user with limits must not be able to catch the
-    /// containers of others by creating a network with a name that they will use, such as `proxy`.
+    /// Whether a container of `project` may join this network.
+    ///
+    /// A user with limits could create a network with a name that other projects will use, such as `proxy`, and so gain
+    /// access to their containers. Other projects may therefore join such a user's network only if its name begins with
+    /// the name of the network's project, as in `shop_proxy`, and not with their own.
     pub(crate) fn admits(&self, project: Option<&ProjectName>) -> bool {
         let is_own = self.resource.project.as_deref() == project.map(ProjectName::as_str);
         let seems_own = project.is_some_and(|it| it.is_prefix_of(&self.resource.name));
         is_own || !self.resource.confined || (self.is_named_after_project() && !seems_own)
     }
 
-    /// Checks that a container's fixed addresses are in the network's subnets. With an address outside them, the
-    /// container would receive what its peers send to the real host at that address.
+    /// Checks that a container's fixed addresses are in the network's subnets. Otherwise a container could take the
+    /// address of a real host, and receive the traffic that the other containers in the network send to that host.
     pub(crate) fn check_addresses(&self, addresses: &[IpAddr]) -> Result<(), Failure> {
         let subnets = subnets(&self.resource.details);
         for &address in addresses {
@@ -219,8 +223,8 @@ pub(crate) fn list(config: &Configuration) -> SortedMap<String, NetworkView> {
         let Some(project) = settings.project() else {
             continue;
         };
-        // Skip a cron job with `exec`, the only kind of service without an image. It must not keep a network in
-        // existence after `docker compose down`.
+        // Skip a service without an image. That is a cron job with `exec`, which runs its command in another service's
+        // container. Such a job must not keep a network in existence after `docker compose down`.
         if settings.image.is_empty() {
             continue;
         }
@@ -228,8 +232,8 @@ pub(crate) fn list(config: &Configuration) -> SortedMap<String, NetworkView> {
             let view = all
                 .entry(key.to_string())
                 .or_insert_with(|| NetworkView::of_project(project, &key));
-            // A service is internal only if all its networks are, so one internal service shows that this network is
-            // internal.
+            // *Internal* means without access to the outside. A service is internal only if all its networks are, so
+            // one internal service shows that this network is internal.
             view.resource.internal |= settings.spec.network.is_internal;
         }
     }

@@ -1,6 +1,7 @@
 //! `ps` and `cluster nodes`: the nodes and their workloads, seen from here.
 //!
-//! Nodes report only their replicas, so what was started by hand on another node is not included.
+//! The other nodes report only the replicas of services. A container or virtual machine that was started by hand on
+//! another node is therefore not listed.
 
 use super::commands::{idle_containers, is_failing, replica_state, service_state, warn};
 use super::{Lookup, Scheduler, gauge};
@@ -20,8 +21,8 @@ use rayos_peer::PeerState;
 use rayos_raft::MemberRole;
 use rayos_workloads::state::{NodeNumber, ReplicaStatus, Resources, ScheduleState};
 
-/// These commands need no capability, so even users who are limited to certain projects can run them. The commands must
-/// therefore not show options, environments or output.
+/// These commands need no special rights, so even users who are limited to certain projects can run them. The commands
+/// must therefore not show a workload's options, environment variables or output.
 pub(super) const COMMANDS: CommandTable = &[
     command(
         Group::Workloads,
@@ -213,7 +214,8 @@ fn replicas(state: &ScheduleState, nodes: &[NodeSummary]) -> Vec<Workload> {
     let mut replicas = Vec::from_iter(&state.plan.replicas);
     replicas.sort_indirect_by_key(|it| (&it.service, it.id));
     let all = replicas.into_iter().map(|it| {
-        // Do not trust the report alone: without a quorum, a dead node's last report stays in the store.
+        // Check that the replica's node is up, whatever status that node has last reported. Without a quorum, the last
+        // report of a dead node stays in the store.
         let is_up = nodes
             .iter()
             .any(|node| node.number == it.node && node.is_up);

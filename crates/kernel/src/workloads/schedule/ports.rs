@@ -1,9 +1,13 @@
 //! The ports and addresses of scheduled services.
 //!
 //! Replicas move between nodes, but clients must reach a service through any node. So every node derives its routes and
-//! its *service directory*, the table of where each service can be reached, from the plan and the reports. The node's
-//! load balancers then open the published ports, and its containers find their *peers*, the services with which they
-//! share a network. A node is *suspected* if this node doubts that it is up, even before the plan has reacted.
+//! its *service directory*, the table of where each service can be reached. The inputs are the *plan*, in which the
+//! leader assigns replicas to nodes, and the nodes' *reports* of their replicas' statuses. The node's load balancers
+//! then open the published ports, and its containers find their *peers*, the services with which they share a network.
+//!
+//! A node is *suspected* if this node doubts that it is up, even before the plan has reacted. The *mesh* is the proxy
+//! on every node that passes HTTP requests to replicas. A *Docker container* is one that the Docker API has created; it
+//! is a service of its own.
 //!
 //! Limits: `PUBLISHED_PORTS_MAX`.
 //! Invariant: the directory never publishes a port of the node's own servers, whether they run or not.
@@ -65,8 +69,8 @@ pub(super) fn port_holders(
     settings_where(config, binding, |it| !it.is_dormant())
 }
 
-/// Returns how the error for a port conflict names this service. A Docker container is not named, because the user who
-/// gets the error may see only one project.
+/// Returns the words for this service in an error about a port conflict. Returns `None` for a Docker container, whose
+/// name must not be revealed, because the user who gets the error may be limited to another project.
 pub(super) fn user_name(service: &ContainerSettings) -> Option<String> {
     (!service.is_retained).then(|| format!("service {}", service.name))
 }
@@ -121,7 +125,8 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     Ok(())
 }
 
-/// Returns what a service's published ports take of the cluster's limits. Each port takes a listener on every node.
+/// Returns how much a service's published ports count towards the cluster's limits. Each port takes a TCP listener on
+/// every node.
 pub(super) fn claims(template: &ServiceTemplate, node_count: usize, cluster: Demand) -> Vec<Claim> {
     let count = template.ports.len();
     if count == 0 {
@@ -145,7 +150,7 @@ pub(super) fn listener_count(template: &ServiceTemplate) -> usize {
     count
 }
 
-/// Gives a replica its ports on the node.
+/// Sets the ports of the node at which the mesh, and the load balancers and peers, reach this replica.
 pub(super) fn assign(settings: &mut ContainerSettings, template: &ServiceTemplate, id: ReplicaId) {
     settings.mesh_port = template.is_served.then_some(port_of(id));
     settings.proxy_port = template.has_proxy_port().then_some(proxy_port_of(id));
@@ -172,14 +177,15 @@ pub(super) fn report(state: &ScheduleState, report: &mut Report) {
 pub(super) struct ContainerNames {
     pub name: String,
     pub short_id: String,
-    /// The container's service in the mesh. All containers of one Compose service have the same one.
+    /// The name under which the mesh knows the container. All containers of one Compose service have the same name
+    /// here.
     pub mesh_service: String,
 }
 
 pub(super) type NamesByService = SortedMap<String, ContainerNames>;
 
-/// Returns the services here that stand for the containers of one Compose service. Their names change when `docker
-/// compose` recreates the containers.
+/// Returns the cluster's services for the containers of the Compose service `service`, one for each container. The
+/// names of these services change when `docker compose` recreates the containers.
 pub(super) fn compose_containers<'a>(
     names: &'a NamesByService,
     service: &'a str,
@@ -264,7 +270,7 @@ pub(super) fn update_network(
     network.directory.replace(entries);
 }
 
-/// Ends the flows between Linux replicas that no longer have a network in common.
+/// Ends the connections between Linux replicas that no longer have a network in common.
 fn disconnect_former_peers(network: &Network, entries: &DirectoryEntries) {
     let previous = network.directory.entries().peers.iter();
     let services = Vec::from_iter(
@@ -348,8 +354,8 @@ fn linux_servers(
     servers.collect()
 }
 
-/// Whether a replica is a network peer of its service's `target` version. A replica of an older version may be in other
-/// networks.
+/// Whether a replica shares a network with `target`, the version that its service is to run. During an update, a
+/// replica of an older version may be in other networks.
 fn has_scope(state: &ScheduleState, replica: &Replica, target: &ServiceTemplate) -> bool {
     let own = state
         .plan
@@ -375,7 +381,8 @@ fn linux_replicas(
         let is_suitable =
             |it: &&Replica| is_routed(state, it) && has_scope(state, it, &rollout.target);
 
-        // The name of a Compose service stands for all its containers, unless a service has that name.
+        // Also list a Compose container under the name of its Compose service, so that this name resolves to all
+        // containers of that service. If a service of the cluster has the same name, that service keeps the name.
         let mesh_service = names.get(name).map(|it| &it.mesh_service);
         let alias = mesh_service.filter(|it| !state.plan.rollouts.contains_key(it.as_str()));
         for listed in core::iter::once(name).chain(alias) {
@@ -400,8 +407,9 @@ fn linux_replicas(
     services
 }
 
-/// Updates the routes to replicas. An existing route stays if it leads to the source or the destination of the
-/// replica's migration, because those nodes switch the route before the plan shows the move.
+/// Updates the routes to the replicas' own IP addresses. While a replica migrates, an existing route is kept if it
+/// leads to the source or the destination node. Those two nodes switch the route before the plan shows the move, so the
+/// plan may be behind.
 fn route(state: &ScheduleState, network: &mut Network) {
     network.update_floating_routes(|routes| {
         let planned = state.plan.replicas.iter().filter_map(|replica| {
@@ -419,7 +427,8 @@ fn route(state: &ScheduleState, network: &mut Network) {
     });
 }
 
-/// Returns the address at which other nodes reach a replica. Without the cluster network, that is its node's address.
+/// Returns the address at which other nodes reach a replica. That is the replica's own address if this node has a route
+/// to it, and otherwise the address of the replica's node.
 fn reachable_address(
     state: &ScheduleState,
     network: &Network,
@@ -432,9 +441,9 @@ fn reachable_address(
     state.reports.get(&replica.node)?.address
 }
 
-/// The ready replicas of a service, if possible without those on `suspected` nodes. When a node fails, the cluster's
-/// floating IP address moves before the plan changes, and its new holder would otherwise send clients to the failed
-/// node.
+/// Returns the ready replicas of a service. Replicas on `suspected` nodes are left out, unless there are no others.
+/// When a node fails, the cluster's floating IP address moves to another node before the plan changes, and that node
+/// would otherwise send clients to the failed node.
 fn serving_replicas<'a>(
     state: &'a ScheduleState,
     suspected: &'a SortedSet<NodeNumber>,
@@ -491,7 +500,8 @@ fn scrape_targets(
         let endpoint = if state.is_linux(replica.revision) {
             Endpoint::new(routed_address(replica).into(), metrics.port)
         } else {
-            // Only a WebAssembly replica's mesh port can be scraped, because its other ports need a PROXY header.
+            // A WebAssembly replica can be scraped only at the port that it serves to the mesh. Its other ports expect
+            // a header of the PROXY protocol, which Prometheus does not send.
             let served = own.http_port.or(own.exposed.first().copied())?;
             if !template.is_served || served != metrics.port {
                 return None;
@@ -517,7 +527,8 @@ fn scrape_targets(
     targets.collect()
 }
 
-/// Returns the proxy endpoints of a service's ready WebAssembly replicas whose version passes `is_suitable`.
+/// Returns the endpoints at which load balancers and peers reach a service's ready WebAssembly replicas. Only replicas
+/// whose version passes `is_suitable` are included.
 fn proxy_ports(
     state: &ScheduleState,
     suspected: &SortedSet<NodeNumber>,
@@ -527,8 +538,8 @@ fn proxy_ports(
 ) -> Vec<Endpoint> {
     let mut endpoints = Vec::new();
     for replica in serving_replicas(state, suspected, service) {
-        // If a later update has overtaken a replica's version, the plan no longer has that version. Such a replica
-        // counts as suitable.
+        // If the service was updated again before this replica was replaced, the plan no longer has the replica's
+        // version. Such a replica counts as suitable.
         if state.plan.template(replica).is_none_or(&is_suitable)
             && !state.is_linux(replica.revision)
             && let Some(address) = reachable_address(state, network, replica)
@@ -539,8 +550,11 @@ fn proxy_ports(
     endpoints
 }
 
-/// Returns the published TCP ports with their replicas. After an automatic rollback, a service runs an older version
-/// with that version's ports. If another service is configured with one of those ports, the configured service gets it.
+/// Returns the published TCP ports with their replicas.
+///
+/// After an automatic rollback, a service runs an older version, whose ports may differ from those in the
+/// configuration. If the configuration gives one of the older version's ports to another service, that other service
+/// gets the port.
 fn published_ports(
     state: &ScheduleState,
     suspected: &SortedSet<NodeNumber>,
@@ -560,7 +574,8 @@ fn published_ports(
         let rollout = state.plan.rollouts.get(name);
         let is_linux = state.is_linux(rollout.map_or(template, |it| &it.target).revision);
         for &port in template.ports.keys() {
-            // Check the port again, because the resources of a node that joins the cluster have not passed `check`.
+            // Check the port although `check` does so too. A node that joins the cluster brings its own configuration
+            // entries, which have not passed `check`.
             let is_free = reserved_for(port).is_none() && !published.contains_key(&port);
             if is_free && published.len() < PUBLISHED_PORTS_MAX {
                 let service = name.clone();

@@ -3,8 +3,8 @@
 //! A project runs either in the cluster or on this node alone; its `Binding` says which. A *Docker container* is one
 //! that the Docker API has created, and is a service of its own.
 //!
-//! Invariant: a command that was interrupted can be repeated. So the services, which name the volumes, are deleted
-//! last.
+//! Invariant: a command that was interrupted can be repeated. So `project delete` deletes the services last, because
+//! their settings tell which volumes the project has.
 
 use super::changes::commit;
 use super::commands::{service_state, warn};
@@ -162,7 +162,7 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     };
     let is_forced = call.has(FORCE);
     if deletes_volumes {
-        // Refuse before anything is stopped.
+        // If a volume cannot be deleted, fail now, before any service is stopped.
         let mut volumes = project.volumes(cx);
         volumes.retain(|it| project.owns(cx, it));
         project.storage_to_delete(cx, &volumes, is_forced)?;
@@ -182,8 +182,8 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
                 delete_storage(&mut cx, &volume).await?;
                 cx.print_line(format_args!("deleted volume {volume}"));
             }
-            // If the services are already deleted, it is unknown where they ran, so delete the logs of both the
-            // cluster's project and this node's.
+            // If the services are already deleted, it is unknown whether the project ran in the cluster or on this node
+            // alone, so delete the logs for both cases.
             for binding in BINDINGS {
                 if binding == project.binding || project.services.is_empty() {
                     delete_logs(&mut cx, &project.name, binding).await;
@@ -242,8 +242,8 @@ fn check_location(
     Ok(())
 }
 
-/// Returns whether a volume that no service mounts was left by the cluster's project or by this node's. The two
-/// projects can have the same name.
+/// For a volume that no service mounts, returns whether it was left by a project in the cluster or by a project on this
+/// node alone. Two such projects can have the same name.
 fn binding_of_unmounted(cx: &KernelContext, volume: &ProjectVolume) -> Binding {
     let names = storage_names(&volume.key);
     if volume.is_recorded || names.iter().any(|it| is_distributed(cx, it)) {
@@ -253,8 +253,9 @@ fn binding_of_unmounted(cx: &KernelContext, volume: &ProjectVolume) -> Binding {
     }
 }
 
-/// Returns how many replicas `project start` gives a service, or `None` to leave it alone. A Docker container also
-/// starts if it is new or has failed, unless `docker compose run` has created it.
+/// Returns how many replicas `project start` gives a service, or `None` to leave it alone. An ordinary service starts
+/// only if it was stopped. A Docker container also starts if it has never run or has failed. A one-off container of
+/// `docker compose run` never starts.
 fn replicas_to_start(
     state: &ScheduleState,
     name: &str,
@@ -332,7 +333,8 @@ impl Project {
                     with_labels.push((service, dependencies));
                 }
             }
-            // Nobody has validated the labels of Docker containers, so a cycle in them must not fail the command.
+            // The dependencies of Docker containers come from labels that nobody has validated. If they form a cycle,
+            // ignore them rather than fail the command.
             let order = start_order(&with_labels).or_else(|_| start_order(&own));
             let order = order.map_err(|_| "depends_on leads to a cycle; see config export")?;
 
@@ -354,7 +356,7 @@ impl Project {
         ProjectCatalog::current(cx).contents(&self.name).volumes
     }
 
-    /// Whether `--volumes` deletes the volume.
+    /// Whether the volume belongs to this project, so that `project delete --volumes` deletes it.
     fn owns(&self, cx: &KernelContext, volume: &ProjectVolume) -> bool {
         let has_binding = if volume.is_mounted {
             let mut mounts = self.services.iter().flat_map(|it| &it.spec.mounts.volumes);
@@ -367,8 +369,9 @@ impl Project {
 
     async fn stop(&self, cx: &mut TaskContext) -> Result<(), Failure> {
         let binding = self.binding;
-        // Skip the quota. The key `stopped` makes a service's entry in the configuration longer, which must neither
-        // change the entry's owner nor fail because the user's quota is used up.
+        // Make these changes without the user's quota. A stop adds the key `stopped` to a service's entry in the
+        // configuration. That must not fail because the quota is used up, and must not make this user the entry's
+        // owner.
         let mut change = self.change.clone();
         change.has_quota = false;
         for name in self.service_names().rev() {
@@ -397,9 +400,10 @@ impl Project {
 
     /// Starts the project's stopped services.
     ///
-    /// Ordinary services wait for their dependencies on their nodes, so they are all started in one change of the
-    /// configuration, which fits the caller's quota as a whole or not at all. A Docker container does not wait when it
-    /// is started, so one with `depends_on` gets its own change, once its dependencies are met.
+    /// An ordinary service waits for its dependencies by itself, so all ordinary services are started in one change of
+    /// the configuration. If they exceed the caller's quota, none of them starts. A Docker container does not wait by
+    /// itself. So if it has `depends_on`, this function waits for the dependencies, and then starts the container in a
+    /// separate change.
     async fn start(&self, cx: &mut TaskContext) -> Result<(), Failure> {
         let mut at_once = Vec::new();
         let mut later = SortedMap::new();
@@ -480,7 +484,8 @@ impl Project {
         .await
     }
 
-    /// Waits until a service is as desired, and the change is durable.
+    /// Waits until a service has started or stopped as its configuration says, and that configuration is safely on
+    /// disk.
     async fn settle(&self, cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
         if let Some(why) = wait_for(cx, self.binding, name).await? {
             return Err(format!("service {name}: {why}").into());
@@ -491,8 +496,7 @@ impl Project {
         Ok(())
     }
 
-    /// Returns the storage names of the volumes. If one of the volumes cannot be deleted, this fails rather than omit
-    /// it.
+    /// Returns the names that the volumes have in the storage subsystem. Fails if any of the volumes cannot be deleted.
     fn storage_to_delete(
         &self,
         cx: &KernelContext,

@@ -5,10 +5,11 @@
 //! same code carries out the leader's plan for the cluster, and this node's own plan for its *bound* services, which
 //! always run here.
 //!
-//! The cluster's replicas start only while this node holds its *lease*; once that has expired, the leader may start
-//! them elsewhere. A container is *retiring* while it is being stopped and removed, and a successor that needs its
-//! ports, volumes or memory waits for it. A *retained* replica is a Docker container, which stays in the table while it
-//! is stopped; each requested start is a numbered *run*.
+//! The cluster's replicas start only while this node holds its *lease*, which it renews by reporting to the cluster.
+//! Once the lease has expired, the leader may start the replicas elsewhere. A container is *retiring* while it is being
+//! stopped and removed, and a successor that needs its ports, volumes or memory waits for it. A *retained* replica is a
+//! container that the Docker API has created. It stays in this node's container table while it is stopped, and each
+//! start that a client requests is a numbered *run*.
 
 use crate::net::network::Network;
 use crate::workloads::containers::wasm::migration::MigrationTicket;
@@ -41,15 +42,17 @@ use rayos_workloads::state::{
 /// How long a program must run before it counts as ready. This keeps a program that fails at once from counting as
 /// ready.
 const READY_AFTER: Duration = Duration::from_millis(300);
-/// Minimum time to drain a replica. Other nodes may still send it requests until they have seen the plan.
+/// The minimum time for which a replica keeps serving after the plan has removed it. Other nodes may still send it
+/// requests until they have seen that plan.
 const DRAIN_MIN: Duration = Duration::from_secs(1);
-/// Maximum time to drain a replica. It equals the mesh's default response timeout.
+/// The maximum time that a replica gets to finish its requests after the plan has removed it. It equals the default
+/// response timeout of the service mesh.
 pub(super) const DRAIN_MAX: Duration = Duration::from_secs(15);
 /// The maximum number of lines of a failed program's output that a report includes.
 const OUTPUT_LINES: usize = 4;
 const OUTPUT_BYTES: usize = 256;
 
-/// One pass over the containers of one plan.
+/// One pass that brings this node's containers in line with a plan: the cluster's, or that of the bound services.
 pub(super) struct Reconciler<'a> {
     pub now: Instant,
     pub node: NodeNumber,
@@ -64,9 +67,10 @@ pub(super) struct Reconciler<'a> {
 pub(super) struct ReconcileOutcome {
     /// The status of each replica that is on this node or assigned to it.
     pub statuses: SortedMap<ReplicaId, ReplicaStatus>,
-    /// The services whose containers could not be added.
+    /// The services for which no container could be added to the container table, each with the error.
     pub refused: Vec<(String, Failure)>,
-    /// The statuses of the Docker containers whose start has failed because they could not be added or updated.
+    /// The statuses to report for Docker containers that could not be added to the container table or updated. Each
+    /// status shows a failed start.
     pub refused_runs: Vec<(ReplicaId, RunStatus)>,
     /// Whether another pass has nothing to do until the plan changes.
     pub is_settled: bool,
@@ -142,7 +146,7 @@ impl Reconciler<'_> {
         outcome
     }
 
-    /// Brings a container in line with its replica. Returns `false` if the container must go.
+    /// Brings a container in line with its replica in the plan. Returns `false` if the container must be removed.
     fn follow(&mut self, name: &str, replica: Option<&Replica>) -> bool {
         let now = self.now;
         let (Some(replica), Ok(container)) = (replica, self.containers.table.find(name)) else {
@@ -176,14 +180,17 @@ impl Reconciler<'_> {
                 let since = *container.draining_since.get_or_insert(now);
                 return now.since(since) < drain_timeout(container, self.network);
             }
-            // Keep a container that has ended: it needs no lease, and would run again if it were removed.
+            // Keep the container if its program has already ended and the plan still has the replica. Nothing runs, so
+            // the missing lease does no harm. If the container were removed, it would later be added again and run a
+            // second time.
             ReplicaAction::Stop => return !replica.is_leaving() && !container.state.is_alive(),
         }
         true
     }
 
-    /// Brings a Docker container (a retained replica) in line with the plan. The container is added even without a
-    /// lease or an image, and remembers the number of the run that it has begun.
+    /// Brings a Docker container (a retained replica) in line with the plan. The container is added to the container
+    /// table even if this node has no lease or lacks the image. The container remembers the number of the last run that
+    /// it has begun, so each run begins only once.
     fn follow_retained(
         &mut self,
         name: &str,
@@ -215,7 +222,8 @@ impl Reconciler<'_> {
 
         let action = retained.action(plan, self.leases.is_held(now), self.boot);
         let is_new_run = action == RunAction::Run && container.history.run != retained.status.run;
-        // The container is not down until its exit has been reported, because its ports are closed only then.
+        // An ended container counts as down only once this node has processed its exit, because its ports stay open
+        // until then.
         let is_down = !container.state.is_alive() && !container.has_unreported_exit;
 
         if is_new_run || container.revision != Some(template.revision) {
@@ -244,7 +252,8 @@ impl Reconciler<'_> {
         if action == RunAction::Run {
             self.start_if_due(name, &replica, retiring);
         } else {
-            // Restart the timer of the wait for dependencies, because without a lease they may be unable to start too.
+            // Reset the timeout of the container's wait for its dependencies. While this node has no lease, the
+            // dependencies may be unable to start as well, so this time must not count.
             container.history.waiting_since = None;
         }
         Ok(())
@@ -286,8 +295,8 @@ impl Reconciler<'_> {
         let Some(template) = self.state.plan.template(replica) else {
             return;
         };
-        // A scheduled replica waits for its image. A bound service gets its container at once, so that commands find
-        // it.
+        // A replica that the leader has placed gets its container only once its image is on this node. A bound service
+        // gets its container at once, so that commands find the container.
         if self.binding == Binding::Cluster && !self.containers.programs.contains(&template.digest)
         {
             outcome.statuses.insert(replica.id, ReplicaStatus::Pulling);
@@ -296,7 +305,8 @@ impl Reconciler<'_> {
 
         let status = match add(self.now, replica, template, &mut self.containers.table) {
             Ok(container) => return set_enabled(self.now, container, action == ReplicaAction::Run),
-            // The new container may need the place of a retiring one, in the table or in its pod, so try again later.
+            // A retiring container may still fill the container table, or conflict with the new container in their pod.
+            // So try again in a later pass.
             Err(_) if !retiring.is_empty() => ReplicaStatus::Starting,
             Err(failure) => {
                 let status = status_after_failed_start(failure.text.clone());

@@ -1,4 +1,7 @@
-//! Says where a workload runs when `containers` or `vm` cannot find it here.
+//! Redirects `containers` and `vm` commands that cannot work on this node.
+//!
+//! These commands act only on this node's containers and virtual machines. If a user names a service, or a replica on
+//! another node, the error says which `schedule` command to use instead.
 
 use super::Lookup;
 use super::subsystem::node;
@@ -51,7 +54,7 @@ pub(super) fn refer(
 }
 
 /// Returns the error for `containers start`, `restart` or `delete` on a container that the Docker API has created. Only
-/// the scheduler starts or removes such a container, and it would undo these commands.
+/// the scheduler may start or remove such a container; it would undo the effect of these commands.
 fn refer_retained(cx: &KernelContext, request: &CommandRequest<'_>) -> Option<String> {
     let action = match (request.command.name, request.action.name) {
         ("containers", "start" | "restart") => "restart",
@@ -69,7 +72,7 @@ fn refer_retained(cx: &KernelContext, request: &CommandRequest<'_>) -> Option<St
 /// The name of the container or virtual machine that the command needs, if this node has none of that name.
 fn missing_workload<'a>(cx: &KernelContext, request: &CommandRequest<'a>) -> Option<&'a str> {
     let action = request.action;
-    // An action of two words is about a collection, such as the secrets, so its `NAME` is not that of a workload.
+    // A subcommand of two words acts on something else, such as a secret, so its `NAME` does not name a workload.
     let needs_workload = action.name != "create" && !action.name.contains(' ');
     let index = action.arguments.iter().position(|it| it.name == "NAME")?;
     let name = *request.arguments.get(index)?;

@@ -4,11 +4,11 @@
 //! command waits. An *obstacle* is such a reason not to remove the node. The command looks for obstacles again at every
 //! step; `--force` accepts only those that were there at the start.
 //!
-//! The command keeps no state. The drain is in the configuration, and the catalog of distributed storage marks the node
-//! as leaving, so an interrupted command can be repeated on any node. Once the node's key is revoked, the leader clears
-//! both.
+//! The command keeps no state of its own, so an interrupted command can be repeated on any node. Its progress is in two
+//! marks: the configuration marks the node as drained, and distributed storage marks the node as leaving. Once the node
+//! has been removed and its key is revoked, the leader clears both marks.
 //!
-//! Invariant: without `--force`, the membership changes only while nothing depends on the node.
+//! Invariant: without `--force`, the node is removed from the Raft group only while nothing depends on it.
 
 use super::Lookup;
 use super::moves::{NODE, begin_drain, movable_replicas_on};
@@ -44,12 +44,13 @@ const FORCE: Argument = flag("--force");
 /// The timeout of each step that waits for the store.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long an obstacle to the removal must last before it counts. A node that has just booted has not heard from the
-/// others yet.
+/// How long an obstacle must last at the start of the command before it counts. A node that has just booted has not
+/// heard from the others yet, and may see obstacles that do not exist.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// How long a removal that has begun waits for a new obstacle to pass, such as an election or a full node.
 const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long `--force` waits for containers whose successors do not get ready.
+/// How long a removal with `--force` waits for the node's containers to move away. They may never do so if their
+/// replacements do not become ready.
 const FORCED_DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
@@ -69,10 +70,11 @@ struct Dependents {
     /// The containers that are on their way to other nodes.
     moving_containers: usize,
     replicas: RemainingReplicas,
-    /// What cannot leave the node, a sentence for each: workloads, local volumes, shards of the store, and the notary's
-    /// ledger.
+    /// One message for each thing that cannot move off the node: workloads, local volumes, shards of the store, and the
+    /// notary's ledger.
     stranded: Vec<String>,
-    /// Why the node's replicas of distributed storage cannot move, and what data is lost without them.
+    /// Messages that say why the node's copies of distributed storage cannot move, and which data would be lost without
+    /// them.
     storage_obstacles: Vec<String>,
 }
 
@@ -132,8 +134,8 @@ impl Dependents {
         Ok(dependents)
     }
 
-    /// Adds to `stranded` the workloads that can run only on the node, and its local `volumes`. If the node is down,
-    /// its services are not listed, but their volumes are.
+    /// Adds messages to `stranded` for the workloads that can run only on the node, and for its local `volumes`. If the
+    /// node is down, its services get no message, but their volumes do.
     fn add_bound_workloads(
         &mut self,
         node: NodeNumber,
@@ -211,7 +213,8 @@ impl Dependents {
         [&self.stranded[..], &self.storage_obstacles].concat()
     }
 
-    /// The obstacles that `--force` has not accepted, because they were not there at the start.
+    /// Returns the obstacles that are new since the start of the command. `accepted` has those that were there at the
+    /// start, which `--force` has accepted.
     fn obstacles_beyond(&self, accepted: &Self) -> Vec<String> {
         let mut obstacles = self.stranded.clone();
         obstacles.retain(|it| !accepted.stranded.contains(it));
@@ -222,7 +225,8 @@ impl Dependents {
     }
 }
 
-/// This node's answer to the node that is about to remove it.
+/// Returns what only this node knows about the data that its removal would lose. The node that runs `cluster remove`
+/// asks for this.
 pub(super) fn local_state(cx: &KernelContext) -> LocalState {
     LocalState {
         volumes: local_volumes(cx.get::<Storage>()),
@@ -230,7 +234,8 @@ pub(super) fn local_state(cx: &KernelContext) -> LocalState {
     }
 }
 
-/// Returns `None` if the node may have a pool that it cannot read, such as one that is mounting, failed or locked.
+/// Returns the names of the users' volumes in this node's storage pool. Returns `None` if the node may have a pool that
+/// it cannot read, such as one that is still mounting, has failed or is locked.
 fn local_volumes(storage: &Storage) -> Option<Vec<String>> {
     let may_have_pool = storage.has_system_disk()
         || storage.has_lost_system_disk()
@@ -377,8 +382,8 @@ fn cancelled(node: NodeNumber) -> Failure {
     format!("node {node} was undrained, which has cancelled its removal").into()
 }
 
-/// Waits until the node's containers have moved away. They move before the data does, so that the data keeps all its
-/// replicas if the containers find no room.
+/// Waits until the node's containers have moved away. The containers move before the data does. If they find no room,
+/// the removal thus fails before distributed storage has given up any copy of the data.
 async fn await_containers(
     cx: &mut TaskContext,
     node: NodeNumber,
@@ -412,8 +417,8 @@ async fn leave_when_empty(
 ) -> Result<Vec<String>, Failure> {
     let mut first_attempt_at = None;
     let mut overridden = Vec::new();
-    // Check the membership each time: an attempt without an answer may have taken effect, and so may another admin's
-    // command.
+    // Check in each iteration whether the node is still in the Raft group. An earlier attempt that got no answer may
+    // have removed it, or another admin's command may have.
     while cx.with(|kernel, _| is_member(node, kernel)) {
         let found = await_no_obstacle(cx, node, accepted).await?;
         let RemainingReplicas { shards, volumes } = found.replicas;
@@ -472,7 +477,8 @@ fn is_leaving(node: NodeNumber, cx: &KernelContext) -> bool {
     objects.is_some_and(|it| it.map().drain_state(node) == DrainState::Leaving)
 }
 
-/// Lets a node keep its replicas of distributed storage, if it was being removed.
+/// Cancels the removal of a node in distributed storage, so that the node keeps its copies of the data. Does nothing if
+/// the node is not being removed.
 pub(super) async fn cancel(cx: &mut TaskContext, node: NodeNumber) -> Result<(), Failure> {
     if cx.with(|kernel, _| is_leaving(node, kernel) && is_member(node, kernel)) {
         run_on_storage(cx, async move |it| {

@@ -58,7 +58,7 @@ pub(super) const CONTROLLER: Controller = Controller {
 };
 
 /// The encoded services may use at most 1/1024 of the heap. The share is small because a node keeps several plans, and
-/// each plan holds three versions of every service.
+/// each plan holds up to three versions of every service, for updates and rollbacks.
 const SERVICES_HEAP_DIVISOR: usize = 1024;
 /// The most bytes that the encoded services may take on any node, because a plan must fit into one value of the store.
 const SERVICES_BYTES_MAX: usize = rayos_redis::STORE_STRING_BYTES_MAX / 4;
@@ -96,8 +96,9 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
         );
     }
 
-    // This function runs once for each node's view of the configuration. The scheduled services are the same in all
-    // views, so check them only in the view of node 0, which has no bound services.
+    // This function runs once for each node, on the part of the configuration that the node sees, and once for the
+    // placeholder node 0, which has no bound services. Every node sees the same scheduled services, so check those only
+    // for node 0.
     let binding = if config.node() == 0 {
         Binding::Cluster
     } else {
@@ -220,7 +221,8 @@ fn service_error(
     ResourceError::new(ServiceResource::key(config, binding, name), why)
 }
 
-/// Narrows an error of the validator down to its key, so that an error in a file names the key's line.
+/// If `error` comes from `ServiceSpec::validate`, adds the key of the invalid setting to it. An error in a
+/// configuration file can then name the line of that setting.
 fn at_invalid_key(error: ResourceError, spec: &ServiceSpec) -> ResourceError {
     match spec.validate() {
         Err(invalid) if invalid.message == error.failure.text => error.at(invalid.key),
@@ -231,7 +233,7 @@ fn at_invalid_key(error: ResourceError, spec: &ServiceSpec) -> ResourceError {
 /// For each volume, the indices of the services that mount it.
 type VolumeUsers = SortedMap<String, Vec<usize>>;
 
-/// Checks what a service has in common with others: a pod or a volume.
+/// Checks that a service may share its pod or its volumes with each of the `others` that uses them too.
 fn check_sharing(
     definition: &ServiceDefinition,
     others: &[ServiceDefinition],
@@ -258,8 +260,8 @@ fn check_sharing(
         };
         let is_distributed =
             definition.has_distributed_volumes() || other.has_distributed_volumes();
-        // Linux containers that share a volume share a virtual machine, so they must trust each other. One that
-        // compromises the kernel of that machine gets all its volumes and networks.
+        // Linux containers that share a volume run in the same virtual machine, so they must trust each other. A
+        // container that compromises the kernel of that machine gets access to all volumes and networks of the machine.
         let share_kernel = is_same_node && (definition.is_linux || other.is_linux);
         let trust_each_other =
             is_same_project && own.spec.security.tenant == theirs.spec.security.tenant;
@@ -360,8 +362,9 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     errors
 }
 
-/// Returns the projects that have services, volumes or networks. Volumes count because they outlast `docker compose
-/// down`, so the project keeps its names until the next `up`.
+/// Returns the projects that have services, volumes or networks. Volumes count because they outlast
+/// `docker compose down`, and no other project may take the project's container names before the next
+/// `docker compose up`.
 fn known_projects(config: &Configuration, services: &[ConfiguredService]) -> KnownProjects {
     let confined = config.all::<ConfinedProject>();
     let confined = SortedMap::from_iter(confined.map(|(name, it)| (String::from(name), it.0)));
@@ -387,7 +390,7 @@ fn read_jobs(
         let Some(settings) = &resource.cron else {
             continue;
         };
-        // `read_services` reports this error.
+        // Skip a job with an invalid definition. `read_services` reports the error.
         let Ok(definition) = resource.definition(config, Binding::Cluster, name) else {
             continue;
         };
@@ -470,7 +473,8 @@ fn read_services(
     services
 }
 
-/// Returns `None` unless the Docker container belongs to a service of a Compose file.
+/// Reads a Docker container's Compose service and dependencies from its labels. Returns `None` if the container does
+/// not belong to a service of a Compose file.
 fn compose_container(
     name: &str,
     settings: &ContainerSettings,
@@ -493,12 +497,14 @@ pub(super) struct ConfiguredService {
     name: String,
     replicas: usize,
     is_linux: bool,
-    /// The requested start and how to stop, if the service is a Docker container (a retained service).
+    /// For a container that the Docker API has created: the last start that a client has requested, and how to stop the
+    /// container. `None` for other services.
     request: Option<RunRequest>,
     /// `None` if this kernel does not understand the resource.
     template: Option<ServiceTemplate>,
-    /// The services that Compose's `depends_on` label names. They are not in `template`, because their names change
-    /// whenever Compose replaces or scales them.
+    /// The services that a Docker container waits for when the cluster starts it again, for example after a reboot.
+    /// They come from Compose's `depends_on` label. They are not in `template`, because their names change whenever
+    /// Compose replaces or scales them.
     resume_after: ResumeWait,
 }
 
@@ -521,8 +527,8 @@ impl Scheduler {
         self.bound = BoundServices::new(node, services);
     }
 
-    /// Returns the desired state: the configured services, combined with the store's requests, such as to move a
-    /// replica.
+    /// Returns the desired state. It combines the services in the configuration with the requests that are kept in the
+    /// replicated store, such as a request to move a replica.
     pub(super) fn desired_state(&self, config: &Configuration) -> DesiredState {
         let settings = config.singleton::<SchedulerResource>();
         let mut desired = self.reader.table.clone();
@@ -538,9 +544,9 @@ impl Scheduler {
         }
 
         for service in &self.services {
-            // A version that already runs keeps its revision (the hash that identifies it), so its replicas are not
-            // replaced. Versions are compared by content too, because repeating a failed update gives the same content
-            // a new revision.
+            // If the plan already has the configured version, use the plan's copy with its revision (the hash that
+            // identifies a version), so that no replica is replaced. Compare the contents and not only the revisions,
+            // because retrying a failed update gives the same content a new revision.
             let rollout = self.state.plan.rollouts.get(&service.name);
             let known = [
                 rollout.map(|it| &it.target),

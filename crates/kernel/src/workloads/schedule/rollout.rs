@@ -1,7 +1,7 @@
-//! Waits until a service or a Docker container is as desired.
+//! Waits until a change to a service or a Docker container has taken effect.
 //!
-//! A node holds a *lease* while it reports to the cluster, which it does only while there are services. Without a
-//! lease, its copy of the scheduler's state may be out of date.
+//! A node holds a *lease* as long as it regularly reports to the cluster. Nodes report only while the cluster has
+//! services. Without a lease, a node's copy of the scheduler's state may be out of date.
 
 use super::commands::replica_state;
 use super::subsystem::ROUND;
@@ -18,7 +18,8 @@ use rayos_workloads::state::{Binding, ScheduleState};
 /// the first reports of the nodes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits until a service is as desired, or returns why it will not be.
+/// Waits until a service's replicas match its configuration. Returns `None` on success, and otherwise the reason why
+/// the rollout has failed or stalled.
 pub(super) async fn wait_for(
     cx: &mut TaskContext,
     binding: Binding,
@@ -30,8 +31,9 @@ pub(super) async fn wait_for(
     .await
 }
 
-/// Waits until the container that the Docker API has created as `service` has reached `goal`, or returns why it will
-/// not. Progress messages call the container `name`.
+/// Waits until a container that the Docker API has created has reached `goal`. Returns `None` on success, and otherwise
+/// the reason for the failure. `service` is the container's service, and `name` is what progress messages call the
+/// container.
 pub(crate) async fn wait_for_run(
     cx: &mut TaskContext,
     service: &str,
@@ -41,8 +43,8 @@ pub(crate) async fn wait_for_run(
     watch(cx, Binding::Cluster, service, name, &|kernel| {
         let scheduler = kernel.get::<Scheduler>();
         let progress = run_progress(&scheduler.state, service, goal);
-        // Without a lease, this node's state may be old. A final result counts anyway, because no node
-        // needs a lease once all containers have ended.
+        // Without a lease, this node's state may be old, so ignore the progress. Accept `Done` and `Failed` anyway,
+        // because no node needs a lease once all containers have ended.
         let is_final = matches!(progress, RolloutProgress::Done | RolloutProgress::Failed(_));
         (is_final || scheduler.leases.is_held(kernel.now())).then_some(progress)
     })
@@ -109,8 +111,8 @@ fn progress(cx: &mut KernelContext, binding: Binding, name: &str) -> Option<Roll
                 Some(_) => RolloutProgress::Done,
                 None => rollout_progress(&scheduler.state, name),
             };
-            // Without a lease, this node's state may be old. `Done` counts anyway, because no node holds a lease once
-            // the last service has been removed.
+            // Without a lease, this node's state may be old, so ignore the progress. Accept `Done` anyway: once the
+            // last service has been removed, no node holds a lease, and the wait could never succeed.
             let is_known = progress == RolloutProgress::Done || scheduler.leases.is_held(cx.now());
             return is_known.then_some(progress);
         }

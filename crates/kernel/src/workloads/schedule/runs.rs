@@ -1,4 +1,7 @@
-//! The statuses of this node's containers, for its report.
+//! Collects the statuses of this node's containers for the other nodes.
+//!
+//! Each node publishes the statuses in its *report* in the replicated store. The leader's *plan* assigns replicas to
+//! nodes.
 
 use super::Lookup;
 use crate::subsystem::KernelContext;
@@ -9,7 +12,8 @@ use rayos_workloads::run::RunStatus;
 use rayos_workloads::state::{Binding, Plan, ReplicaId};
 
 pub(super) fn bound_runs(cx: &KernelContext) -> SortedMap<String, RunStatus> {
-    // Round the times to seconds, because each adjustment of the clock would otherwise cause a new report.
+    // Round the times to seconds. A node writes a new report whenever a status changes, and the exact times change with
+    // each adjustment of the clock.
     let whole_seconds = |ns: u64| ns - ns % 1_000_000_000;
     let mut runs = SortedMap::new();
     for container in cx.get::<Containers>().table.replicas(Binding::Node) {

@@ -1,7 +1,8 @@
 //! The scheduler's subsystem.
 //!
-//! `Scheduler` runs on every node, inside the kernel's control loop, so it must never wait. It works in *rounds*, and
-//! keeps each write to the store and each computation of a plan as a pending result that a later round picks up.
+//! `Scheduler` runs on every node, inside the kernel's control loop, so it must never wait. It works in *rounds*. A
+//! round only starts a write to the store or the computation of a *plan*, the assignment of replicas to nodes. A later
+//! round picks up the result.
 //!
 //! A round has these steps:
 //!
@@ -11,8 +12,9 @@
 //!   renews the node's *lease*, without which the node starts none of the cluster's replicas.
 //! - On the leader only, compute the next plan and write it.
 //!
-//! While the cluster has no services, rounds are rare, and a node holds no lease. It then writes a report only when the
-//! status of a container that is *bound* to it, and thus not placed by the leader, has changed.
+//! While the cluster has no services, rounds are rare, and a node holds no lease. The node then writes a report only
+//! when the status of one of its *bound* containers has changed. A bound container belongs to one node, and is not
+//! placed by the leader.
 
 use super::address::{self, AddressAgent};
 use super::bound::BoundServices;
@@ -93,7 +95,7 @@ pub(super) const ROUND: Duration = Duration::from_millis(50);
 const IDLE_ROUND: Duration = Duration::from_millis(500);
 /// How long the leader may take to remove ended containers with their volumes.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
-/// The options of the background computation of a plan, which has priority over container programs.
+/// The options of the background job that computes a plan. The job has priority over the programs of containers.
 const PLANNING: JobOptions = JobOptions {
     priority: 2,
     ..JobOptions::normal(Duration::from_millis(1))
@@ -329,8 +331,9 @@ impl Scheduler {
         }
     }
 
-    /// Records the changes of the plan in the timeline. Every node observes them, because it may be the next leader.
-    /// Only a leader with a lease records them, because such a node is not replaying old plans.
+    /// Records the changes of the plan in the cluster's timeline of events. Every node tracks the changes, because it
+    /// may become the next leader. Only a leader that holds its lease records them, because a node without a lease may
+    /// be replaying old plans.
     fn record_events(&mut self, cx: &KernelContext) {
         let events = self.plan_observer.observe(&self.state);
         if self.leases.may_plan(cx.now()) && cx.get::<Database>().is_leader() {
@@ -511,7 +514,8 @@ impl Scheduler {
 
         let is_stored =
             self.problem.is_none() && self.state.reports.get(&node(cx)) == Some(&report);
-        // The only node of a cluster renews its lease without a write, which nobody would read and would wear the disk.
+        // The only node of a cluster renews its lease without writing a report. No other node would read the report,
+        // and the writes would wear out the disk.
         let is_renewed =
             is_stored && self.has_been_alone && self.leases.maybe_renew_alone(now, node(cx));
         if !is_renewed {
@@ -551,7 +555,7 @@ impl Scheduler {
                 Some(Ok(Some(plan))) => {
                     log_changes(&self.state, &plan, cx);
                     self.counters.plans += 1;
-                    // Should the write fail, the plan is computed again.
+                    // Mark the state as changed, so that the plan is computed again if this write fails.
                     self.is_stale = true;
                     Planning::Writing(write(state::plan_update(&plan), cx))
                 }
@@ -655,8 +659,8 @@ pub(super) fn record_of_service(cx: &KernelContext, mut event: TimelineEvent) {
 }
 
 impl Subsystem for Scheduler {
-    /// Runs before the containers do. If this machine has been paused, that order keeps containers from running under
-    /// an expired lease.
+    /// Runs a round if one is due. The control loop calls this before it runs the containers. So if this machine has
+    /// been paused and its lease has expired meanwhile, the scheduler notices that before any container runs again.
     fn receive(&mut self, cx: &mut KernelContext) {
         self.directories.needs_tick = false;
         if self.due.is_none_or(|due| due <= cx.now()) {

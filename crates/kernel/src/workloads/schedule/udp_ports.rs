@@ -29,7 +29,8 @@ pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
     }
 }
 
-/// Checks that no UDP port is reserved or published twice, in one node's view of the configuration.
+/// Checks that no service publishes a UDP port that is reserved or already in use. `config` is the configuration as one
+/// node sees it.
 pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     let mut users = SortedMap::<u16, Option<String>>::new();
     for (name, balancer) in config.all::<BalancerResource>().filter(|(_, it)| it.udp) {
@@ -58,7 +59,8 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     Ok(())
 }
 
-/// Returns what a service with `count` published UDP ports takes of the limit, or `None` if it has none.
+/// Returns how much a service with `count` published UDP ports counts towards `PUBLISHED_PORTS_MAX`, or `None` if
+/// `count` is 0.
 pub(super) fn claim(count: usize) -> Option<Claim> {
     (count > 0).then(|| Claim::new("published UDP ports", PUBLISHED_PORTS_MAX, count))
 }

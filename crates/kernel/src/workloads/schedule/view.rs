@@ -1,8 +1,9 @@
 //! A container as any node sees it, derived from the replicated state.
 //!
 //! Docker's clients expect every container to have a stable ID, a name and a status. Only a container that the Docker
-//! API has created, a *retained* one, has a stored ID and name. For the replicas of other services, `ContainerView`
-//! derives them from the service's name and the replica's number. The status comes from the plan or the nodes' reports.
+//! API has created has a stored ID and name; it is called a *Docker container*, or *retained*. For the replicas of
+//! other services, `ContainerView` derives the ID and the name from the service's name and the replica's number. The
+//! status comes from the leader's plan, which assigns replicas to nodes, or from the report of the container's node.
 
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::service::ServiceResource;
@@ -20,7 +21,7 @@ use rayos_workloads::state::{Binding, NodeNumber, ReplicaId, ScheduleState, repl
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ContainerKind {
-    /// A container created through the Docker API. It is the only container of its service, which is called retained.
+    /// A container that the Docker API has created. It is the only container of its service.
     Retained,
     /// The replica with this index, of an ordinary service.
     Replica(usize),
@@ -197,7 +198,8 @@ impl ContainerView {
 
     fn update_replica(&mut self, state: &ScheduleState, index: usize) {
         let service = self.service.clone();
-        // A rolling update has an extra replica, which must not make a stopped container appear to run.
+        // During a rolling update, the plan has one replica more than the service wants. Do not match that extra
+        // replica to a stopped container, which would then appear to run.
         let desired = state.desired.services.get(&service);
         let is_updating = desired.is_some_and(|it| it.replicas > 0)
             && state

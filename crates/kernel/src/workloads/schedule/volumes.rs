@@ -41,8 +41,8 @@ pub(crate) fn put(config: &mut Configuration, volume: &VolumeEntry) -> Result<()
     Ok(())
 }
 
-/// Fails if a service names the volume, or if the volume has snapshots. No `force` overrides this, because Compose
-/// always sets that flag.
+/// Fails if a service mounts the volume, even a stopped service, or if the volume has snapshots. The Docker API's
+/// `force` flag does not override this, because Compose always sets that flag.
 pub(crate) fn check_deletable(cx: &KernelContext, volume: &VolumeEntry) -> Result<(), Failure> {
     if let Some(user) = volume.users.first() {
         return Err(format!("volume is in use by {user}; remove that first").into());
@@ -88,8 +88,8 @@ pub(crate) async fn delete(
 
 /// Deletes the anonymous volumes of a container that has been removed, except those that another container uses.
 ///
-/// As with Docker, a volume that the container has mounted by name stays: that is how people rescue the data of a
-/// removed container.
+/// As with Docker, an anonymous volume is kept if the container has mounted it explicitly by its name. People mount a
+/// volume that way to rescue the data of a removed container.
 pub(crate) async fn delete_anonymous(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -136,8 +136,9 @@ fn check_unplanned(cx: &KernelContext, key: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Returns the node that must delete the volume, which is the one that may still have it mounted, or `None` if the
-/// volume does not exist. Taking the volume from that node would end a virtual machine with other containers in it.
+/// Returns the node that must delete the volume, or `None` if the volume does not exist. It is the node that may still
+/// have the volume mounted. If another node took the volume over to delete it, the virtual machine that has it mounted
+/// would end, and so would the other containers in that machine.
 fn holder_of(cx: &KernelContext, name: &str) -> Result<Option<NodeNumber>, Failure> {
     let storage = &cx.get::<Storage>().volumes;
     if has_placement_map(cx) && storage.distributed.volumes.is_none() {
@@ -173,14 +174,16 @@ pub(super) async fn delete_when_unmounted(
     let result = delete_storage(cx, name).await;
     match cx.with(|kernel, _| holder_of(kernel, name))? {
         Some(_) => result,
-        // The volume is gone, so an error does not matter: both the client and the leader clean up after `--rm`.
+        // The volume is gone, so ignore any error. After a container with `--rm` has ended, the client's node and the
+        // leader may both try to delete its volumes.
         None => Ok(()),
     }
 }
 
 /// Waits until this node's Linux virtual machines have unmounted volumes whose containers have stopped.
 ///
-/// The file server keeps a project's directory mounted for a while after each request, so it is told to let go.
+/// The `DirectoryServer` keeps a project's directory mounted for a while after each request, so this also closes the
+/// directories on these volumes.
 pub(crate) async fn release_volumes(
     cx: &mut TaskContext,
     storage_names: &[String],

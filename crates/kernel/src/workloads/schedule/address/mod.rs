@@ -1,10 +1,10 @@
 //! Keeps the cluster's address on one healthy node.
 //!
 //! Clients reach the cluster at one floating IP address, which must move when its node fails, but must never be on two
-//! nodes at once. A node *claims* the address by a conditional write to the replicated store. The claim gives it a
-//! *lease*, a limited time in which it may answer at the address, and which it renews by reading the store. The leader
-//! deletes the claim of a holder that has gone silent. A node that hands the address over is the *predecessor* until
-//! its connections have ended.
+//! nodes at once. A node *claims* the address by a conditional write to the replicated store, and becomes its *holder*.
+//! The holder has a *lease*: it may answer at the address for a limited time, and extends that time by reading the
+//! store. The leader deletes the claim of a holder that has gone silent. A node that has handed the address over is
+//! called the *predecessor* until its connections have ended.
 //!
 //! `rayos_workloads::address` has the rules of the lease, and `rayos_ip::cluster_address` answers at the address.
 
@@ -28,12 +28,13 @@ use rayos_workloads::state::{self, NodeNumber};
 
 const TABLE: &str = "cluster-address";
 const RECORD: &str = "record";
-/// The field with the number and the MAC address of the former holder. It exists while that node still has connections.
+/// The field of `TABLE` that has the predecessor's node number and MAC address. The field exists while the predecessor
+/// still has connections.
 const PREDECESSOR: &str = "predecessor";
 
 const ROUND: Duration = Duration::from_millis(50);
-/// How often the former holder checks whether it still has connections. The first interval lets pending TCP handshakes
-/// complete.
+/// How often the predecessor checks whether it still has connections. It also waits this long before the first check,
+/// so that pending TCP handshakes can complete.
 const LINGER_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a shutdown waits for the handover, and for the connections to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -98,8 +99,9 @@ impl AddressAgent {
         }
     }
 
-    /// Tracks when the holder of the address was last heard from. Only the leader does this, because two nodes that
-    /// cannot hear each other would otherwise take the address in turns.
+    /// Tracks when the holder of the address was last heard from, so that a silent holder's claim can be deleted. Only
+    /// the leader does this. Otherwise two nodes that cannot hear each other would keep taking the address from each
+    /// other.
     fn watch_holder(&mut self, cx: &KernelContext) {
         let now = cx.now();
         let pause = cx.pauses.pause_since(now, &mut self.pause_cursor);
@@ -143,8 +145,8 @@ impl AddressAgent {
 
         let holder = holder(cx);
         let is_silent = self.watched.is_some_and(|(_, at)| now >= at + REVOKE_AFTER);
-        // If the store names this node as the holder, the claim is left over from an earlier boot, or from a request
-        // that has timed out.
+        // This node has no current claim. If the store still names it as the holder, the record is left over from an
+        // earlier boot or from a request that has timed out, so delete the record.
         if is_silent || holder == Some(own) {
             return Some(if_unchanged(RECORD, cx).delete(RECORD));
         }
@@ -165,8 +167,8 @@ impl AddressAgent {
     }
 
     fn is_willing(&self, drained: &SortedSet<NodeNumber>, cx: &KernelContext) -> bool {
-        // A drained node gives up the address only if some other node is not drained, so that the admin is not locked
-        // out.
+        // A node that is drained for maintenance gives up the address, but only if some other node is not drained.
+        // Otherwise no node would hold the address, and the admin would be locked out.
         let mut members = cx.get::<Database>().member_roles();
         let is_relieved =
             drained.contains(&node(cx)) && members.any(|(member, _)| !drained.contains(&member));
@@ -266,7 +268,8 @@ fn record(cx: &KernelContext) -> Option<AddressRecord> {
     state::decode(field(RECORD, cx)?).map(|(record, _)| record)
 }
 
-/// Returns the node that has claimed the address. Without a leader there is none, because no claim can be renewed.
+/// Returns the node that has claimed the address. Returns `None` while the store has no leader, because no lease can be
+/// renewed then.
 fn holder(cx: &KernelContext) -> Option<NodeNumber> {
     match record(cx)? {
         AddressRecord::Claimed { node, .. } if is_store_available(cx) => Some(node),

@@ -76,7 +76,8 @@ fn list(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-/// Adds the table of `cron list`, if the project has jobs.
+/// Adds a table of the project's jobs to `report`, in the format of `cron list`. Adds nothing if the project has no
+/// jobs.
 pub(crate) fn report_jobs(cx: &KernelContext, project: &str, report: &mut Report) {
     let is_own = |job: &Job| job.project.as_deref() == Some(project);
     if table(cx).jobs.values().any(is_own) {

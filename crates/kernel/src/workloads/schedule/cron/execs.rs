@@ -2,7 +2,8 @@
 //!
 //! An `exec` job is a cron job that runs its command in a container of another service. A *run* is one execution of it.
 //!
-//! Limits: one run for each job. A run is remembered after it has ended, so that it cannot start again.
+//! Limits: this node tracks one run for each job. It remembers a run that has ended, so that it does not start that run
+//! again.
 
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::process::attach::{Attachment, ProcessEvent};
@@ -39,8 +40,9 @@ struct JobProcess {
 }
 
 impl JobExecs {
-    /// Starts and kills commands as the job table says. Call this only while the node holds its lease, which shows that
-    /// it is in contact with the cluster. Otherwise the table may be out of date.
+    /// Starts the commands of the runs that `table` assigns to this node, and kills those that are no longer wanted.
+    /// Call this only while the node holds its lease, which shows that the node is in contact with the cluster.
+    /// Otherwise `table` may be out of date.
     pub(crate) fn follow(&mut self, table: &JobTable, boot: u64, cx: &mut KernelContext) {
         self.0.retain(|it| table.records.contains_key(&it.job));
         for exec in &mut self.0 {
@@ -119,7 +121,8 @@ impl JobExec {
                     process.write_log(RecordKind::Stderr, &bytes, cx)
                 }
                 Some(ProcessEvent::Exited(exit)) => {
-                    // The error may quote the command, which `cron show` must not reveal, so it goes only to the log.
+                    // Write the error only to the log. It may quote the command line, and the status is shown by
+                    // `cron show`, which needs fewer rights than `cron logs`.
                     if let Some(error) = exit.error {
                         process.write_log(RecordKind::Stderr, format!("{error}\n").as_bytes(), cx);
                         self.status.error = "the command did not finish; see cron logs".into();
@@ -170,8 +173,9 @@ fn start_command(
     let container = container
         .filter(|it| it.state == ContainerState::Running)
         .ok_or("the replica has stopped")?;
-    // Refuse a container outside the job's project. Only a check at this point covers every way of creating a job, and
-    // also the case that another project has since taken the service's name.
+    // Refuse a container outside the job's project. This is checked when the command starts, because a job can be
+    // created in several ways, and because the service's name may have passed to another project since the job was
+    // created.
     if container.settings.project() != settings.project() {
         return Err(format!("{service} is not in the job's project").into());
     }

@@ -1,9 +1,9 @@
 //! Jobs: services that run on a schedule. `rayos_cron` decides when.
 //!
 //! In the configuration, a job is a service with an extra table `cron`, so projects, limits, quotas and backups treat
-//! it as a service. A *run* is one execution of a job: a new container, or with `exec` a command inside a replica of
-//! another service. The leader records the runs only in the replicated store, so the configuration's history does not
-//! grow with them, and a rollback does not repeat them.
+//! it as a service. A *run* is one execution of a job. It starts a new container or, if the job has the setting `exec`,
+//! a command inside a replica of another service. The leader records the runs in the replicated store, not in the
+//! configuration. So the configuration's history does not grow with them, and `config rollback` does not repeat them.
 
 mod commands;
 mod execs;
@@ -41,9 +41,9 @@ fn cluster_time(cx: &KernelContext) -> Option<ClusterTime> {
 }
 
 impl CronAgent {
-    /// Reads the job table from the store, and returns whether it has changed. Failed and missed runs are recorded in
-    /// the cluster's timeline only if `holds_lease`, that is, if this node is up to date with the cluster. Otherwise it
-    /// may be replaying old changes.
+    /// Reads the job table from the store, and returns whether it has changed. Failed and missed runs are added to the
+    /// cluster's timeline of events only if `holds_lease`, which means that this node is up to date with the cluster. A
+    /// node without its lease may be replaying old changes, whose events must not be added again.
     pub(super) fn maybe_read(&mut self, holds_lease: bool, cx: &KernelContext) -> bool {
         let stored = cx.get::<Database>().table(JOB_TABLE);
         let Some((version, table)) = stored.filter(|(version, _)| *version != self.table.version)

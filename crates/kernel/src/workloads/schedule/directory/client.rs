@@ -1,6 +1,7 @@
 //! Operations on a file in the directory of a project.
 //!
-//! The responses come from a Linux virtual machine, and are not trusted. Callers check the user's rights.
+//! A project's *directory* is the volume that holds the sources of its bind mounts. A Linux virtual machine mounts the
+//! volume and answers the requests, so the responses are not trusted. Callers must check the user's rights.
 
 use super::forward::{self, CallError};
 use super::server::{self, DirectoryReply, DirectoryRequest, REQUEST_TIMEOUT};
@@ -34,8 +35,8 @@ pub(crate) struct ProjectFile {
     pub project: ProjectName,
     /// The path within the project's directory. Empty for the directory itself.
     pub path: String,
-    /// Identifies the mount of the volume at the time of the first write. Later requests fail if the mount differs,
-    /// because a remount may have lost the written data.
+    /// The ID of the volume's mount at the time of the first write; each mount gets a new random ID. Later requests
+    /// fail if the ID differs, because a remount may have lost the written data.
     written_mount: Option<u64>,
 }
 

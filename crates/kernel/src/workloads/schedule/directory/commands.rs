@@ -104,8 +104,8 @@ impl FileUpload {
                     && !self.is_directory
                     && !self.file.path.is_empty() =>
             {
-                // Remove an empty directory that is in the file's place. A container leaves one if it starts before its
-                // bind-mounted file has been copied.
+                // Remove an empty directory that is in the file's place. Such a directory is created when a container
+                // starts before the file that it bind-mounts has been uploaded.
                 let removal = PathOperation::Remove { is_directory: true };
                 self.file.request(cx, removal).await.is_err()
             }
@@ -132,7 +132,8 @@ impl FileUpload {
             // Write in place, because a bind mount of the file would not see a new file of the same name.
             self.overwrite(cx).await?;
         } else {
-            // Write to a temporary name first, so that a later `--keep` never finds half a file.
+            // Write to a temporary name first. Otherwise an interrupted upload would leave half a file, which a later
+            // `project put --keep` would not replace.
             let to = self.file.path.clone();
             let directory = to.trim_end_matches(|it: char| it != '/');
             let id: [u8; 8] = cx.with(|kernel, _| kernel.random_bytes());

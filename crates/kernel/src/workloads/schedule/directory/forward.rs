@@ -1,7 +1,8 @@
-//! Forwards file requests and syncs to the node that has the volume.
+//! Forwards requests to access or flush a volume to the node that has it.
 //!
-//! A *call* is a stream with one request and one reply. Opening it costs no round trip, because the streams to a node
-//! share a connection. A stream delivers its request at most once, so the caller decides whether to repeat a call.
+//! A *call* sends one request and receives one reply over a *stream*, a channel between two nodes. Opening a stream
+//! costs no round trip, because all streams to a node share one connection. A request is delivered at most once, so the
+//! caller decides whether to repeat a call.
 
 use super::server::serve_forwarded;
 use super::sync::serve_sync;

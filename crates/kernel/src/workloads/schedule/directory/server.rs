@@ -1,11 +1,12 @@
-//! Serves the directories whose home is this node, each in a task.
+//! Serves the files in the directories of projects, one task per directory.
 //!
-//! A directory's *home* is the one node that may mount its volume. The task *leases* the volume: it has it mounted in a
-//! Linux virtual machine, and keeps it for a while after the last request.
+//! A project's *directory* is the volume that holds the sources of its bind mounts. Its *home* is the one node that may
+//! mount the volume. On that node, the task *leases* the volume: it mounts the volume in a Linux virtual machine, and
+//! keeps it mounted for a while after the last request.
 //!
 //! Limits: `OPEN_DIRECTORIES_MAX`, of which one user may take only a part, and `FORWARDED_REQUESTS_MAX`; further
-//! requests wait. Each client has one request in a queue.
-//! Invariant: a volume is leased only while the scheduler's plan gives it to no other node.
+//! requests wait. Each client has at most one request in a queue.
+//! Invariant: a volume is leased only while the scheduler has not given it to a replica on another node.
 
 use super::forward;
 use crate::cluster::Cluster;
@@ -48,7 +49,8 @@ const OPEN_DIRECTORIES_MAX: usize = 8;
 /// How many requests of other nodes may be under way at once. Each may hold a chunk of a file.
 const FORWARDED_REQUESTS_MAX: usize = 64;
 const LINGER_TIME: Duration = Duration::from_secs(10);
-/// How long a directory stays mounted after a write. This exceeds `LINGER_TIME`, because a remount fails an upload.
+/// How long a directory stays mounted after a write. This is longer than `LINGER_TIME`, because an upload fails if the
+/// volume is unmounted between two of its writes.
 const UPLOAD_LINGER_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -98,7 +100,8 @@ struct OpenDirectory {
 }
 
 impl DirectoryServer {
-    /// Queues a request. If the returned receiver is cancelled, the caller treats that as `Retry`.
+    /// Queues a request, and returns the receiver for its reply. If the request is dropped, for example because too
+    /// many directories are open, the receiver is cancelled. The caller treats that as `DirectoryReply::Retry`.
     fn submit(
         &mut self,
         cx: &mut KernelContext,
@@ -149,7 +152,8 @@ impl DirectoryServer {
         Some(queue)
     }
 
-    /// Returns a token that counts a request of another node until it is dropped, or `None` if there are too many.
+    /// Admits a request of another node, or returns `None` if too many are under way. The request counts as under way
+    /// until the returned token is dropped.
     fn admit_forwarded(&self) -> Option<Rc<()>> {
         let count = Rc::strong_count(&self.forwarded) - 1;
         (count < FORWARDED_REQUESTS_MAX).then(|| self.forwarded.clone())
@@ -186,7 +190,7 @@ pub(super) async fn serve_forwarded(
     Ok(())
 }
 
-/// The name that `storage` has for a project's directory.
+/// Returns the name of a project's directory in the storage subsystem, such as `ext4.shop-_dir`.
 fn volume_of(project: &ProjectName) -> String {
     let [_, linux] = storage_names(&directory_volume(project).unwrap_or_default());
     linux
@@ -207,8 +211,8 @@ fn all_settings(cx: &KernelContext) -> impl Iterator<Item = ContainerSettings> {
     all_services(config).chain(all_containers(config))
 }
 
-/// Returns the projects that have a directory. Only a short project name can be recovered from the name of its volume,
-/// so the projects of services are tried too.
+/// Returns the projects that have a directory. The candidates come from the names of the volumes. Such a name does not
+/// always reveal its project, so the projects of all services are candidates too.
 pub(super) fn project_names(cx: &KernelContext) -> Vec<String> {
     let volumes = cx
         .get::<Storage>()
@@ -231,8 +235,9 @@ pub(super) fn project_names(cx: &KernelContext) -> Vec<String> {
         .collect()
 }
 
-/// Returns the node that serves a project's directory: that of a replica which mounts it. Without such a replica, the
-/// directory stays where it is attached, so that the clients of two nodes do not take it in turns.
+/// Returns the node that serves a project's directory, which is the node of a replica that mounts the directory.
+/// Without such a replica, it is the node that has the volume attached. Otherwise clients on two nodes would keep
+/// taking the volume from each other.
 pub(super) fn home_of(cx: &KernelContext, project: &ProjectName) -> NodeNumber {
     if is_local(cx, project) {
         return node(cx);
@@ -308,7 +313,8 @@ async fn lease(
     cx.wait_until(is_storage_ready).await;
     let is_distributed = !cx.with(|kernel, _| is_local(kernel, project));
     if is_distributed {
-        // Catch up with the store. With an outdated plan, this node would take the volume from a running service.
+        // Catch up with the replicated store. With an outdated view of where replicas run, this node could take the
+        // volume from a running service.
         store(cx, TableUpdate::new(DESIRED_STATE)).await?;
         if cx.with(|kernel, _| has_placement_map(kernel)) {
             ensure_diststore(cx).await?;
@@ -344,7 +350,8 @@ async fn lease(
         user
     ));
 
-    // The volume is taken over only after Linux has booted. Give up if a service on another node gets it meanwhile.
+    // Opening first boots Linux, and only then attaches the volume to this node. Give up if the volume goes to a
+    // service on another node meanwhile.
     let opened = poll_fn(|context| {
         if observer.with(|kernel, _| home_of(kernel, project) != node(kernel)) {
             return Poll::Ready(Err(DirectoryReply::Retry));
@@ -354,8 +361,8 @@ async fn lease(
     opened.await
 }
 
-/// Fails if services mount this directory as a volume that is local to their node. They would never see a new
-/// distributed volume of the same name.
+/// Fails if services mount this directory as a local volume of their own node. This node would create a distributed
+/// volume of the same name, and those services would never see its files.
 fn check_not_bound(cx: &KernelContext, volume: &str) -> Result<(), Failure> {
     let mut mounts = all_settings(cx).flat_map(|it| it.spec.mounts.volumes);
     let scheduled = cx.get::<Scheduler>().state.desired.services.values();

@@ -1,10 +1,11 @@
-//! Syncs the volumes of containers before a snapshot, wherever they are.
+//! Flushes the volumes of containers before a snapshot, on whichever node.
 //!
-//! A distributed volume's *writer* is the node that has it attached. Another node is asked to sync over a *stream*, a
-//! channel between two nodes.
+//! To *sync* a volume is to flush its pending writes. A distributed volume's *writer* is the node that has it attached.
+//! If the writer is another node, the request goes over a *stream*, a channel between two nodes.
 //!
-//! Limits: a task for each volume. They run together, so a guest that hangs takes no time from the others. Only a
-//! distributed volume needs a stream, and `DISTSTORE_VOLUMES_MAX` is a small part of the streams that a node may open.
+//! Limits: one task for each volume. The tasks run concurrently, so a virtual machine that hangs does not delay the
+//! other volumes. Only a distributed volume needs a stream, and there are far fewer such volumes
+//! (`DISTSTORE_VOLUMES_MAX`) than streams that a node may open.
 
 use super::forward::{self, CallError, is_down};
 use crate::cluster::streams::{NodeStream, StreamService};
@@ -20,7 +21,7 @@ use alloc::vec::Vec;
 use rayos_base::log::Level;
 use rayos_workloads::state::NodeNumber;
 
-/// The error is the text of the failure on the node that has the volume.
+/// Another node's reply to a request to sync a volume. On failure, it has that node's error message.
 pub(super) type SyncReply = Result<(), String>;
 
 /// Syncs the volumes, and returns a note for each one that could not be synced, which says what a snapshot will lack.
@@ -86,8 +87,8 @@ fn remote_writer(cx: &KernelContext, name: &str) -> Option<NodeNumber> {
     (writer != node(cx)).then_some(writer)
 }
 
-/// Whether a replica in the plan uses the volume. If none does, the volume's last node is still recorded as its writer,
-/// but has nothing to sync.
+/// Whether a replica that the scheduler has placed uses the volume. If none does, the node that used the volume last is
+/// still recorded as its writer, but has nothing to sync.
 fn is_in_use(cx: &KernelContext, name: &str) -> bool {
     let replicas = cx.get::<Scheduler>().state.plan.replicas.iter();
     let volumes = replicas.flat_map(|it| &it.needs.volumes);
@@ -96,7 +97,7 @@ fn is_in_use(cx: &KernelContext, name: &str) -> bool {
         .any(|it| it == name)
 }
 
-/// Answers another node's request to sync a volume, which is given by its name in `storage`.
+/// Answers another node's request to sync a volume. `name` is the volume's name in the storage subsystem.
 pub(super) async fn serve_sync(
     cx: &mut TaskContext,
     client: &NodeStream<SyncReply>,

@@ -19,8 +19,8 @@ use rayos_oci::archive::{AbsentMount, ArchiveEvent, ArchiveOperation};
 use rayos_service::project::{directory_volume, is_directory_volume};
 use rayos_workloads::state::DESIRED_STATE;
 
-/// How long a copy may make no progress. It occupies a Linux virtual machine and volumes, so neither the client nor the
-/// guest may stall it for ever.
+/// How long a copy may go without progress before it fails. A copy occupies a Linux virtual machine and the container's
+/// volumes, so neither the client nor that machine may stall it for ever.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) async fn serve(
@@ -56,7 +56,8 @@ pub(super) async fn serve(
         operation,
         absent_mounts,
     ));
-    // The volumes are taken over only after Linux has booted, so keep checking that no other node uses them.
+    // Starting first boots Linux, and only then attaches the volumes to this node. Meanwhile, keep checking that no
+    // other node has begun to use them.
     let started = poll_fn(|context| {
         for mount in &settings.spec.mounts.volumes {
             observer.with(|kernel, _| check_volume_is_free(kernel, &mount.volume))?;
@@ -108,8 +109,8 @@ fn select_volumes(settings: &mut ContainerSettings, operation: &ArchiveOperation
     }
 }
 
-/// Returns the mount points that the copy cannot reach: those in memory, and the volumes that other nodes use. It
-/// removes these volumes from `settings`, so that the other files can still be copied.
+/// Returns the mount points that the copy cannot reach: file systems in the container's memory, and volumes that other
+/// nodes use. Removes those volumes from `settings`, so that the container's other files can still be copied.
 fn take_absent_mounts(cx: &KernelContext, settings: &mut ContainerSettings) -> Vec<AbsentMount> {
     let mounts = &mut settings.spec.mounts;
     let mut in_memory = Vec::from(["/dev", "/proc", "/sys"]);
@@ -123,8 +124,9 @@ fn take_absent_mounts(cx: &KernelContext, settings: &mut ContainerSettings) -> V
         is_volume: false,
     }));
 
-    // Make a copy to `PROJECT_MOUNT` fail with an error. If the path merely did not exist, the client would send its
-    // archive to `/`. A real mount at that path overrides this entry.
+    // `PROJECT_MOUNT` is the path at which `docker cp` reaches the project's directory. If that directory is not
+    // mounted, a copy to the path must fail with an error. If the path merely did not exist, the client would send its
+    // archive to `/` instead. A real mount at the path overrides this entry.
     absent.push(AbsentMount {
         target: PROJECT_MOUNT.into(),
         error: format!("cannot reach {PROJECT_MOUNT}; use a running container with a bind mount"),

@@ -1,4 +1,7 @@
-//! Exec instances: commands that are created, started and inspected in steps.
+//! The exec instances of the Docker API, which implement `docker exec`.
+//!
+//! An *exec instance* is a command to run in a container. A client creates it, starts it and asks for its exit code in
+//! separate requests.
 //!
 //! Limits: `OWNER_BYTES_MAX` for each user's instances. An instance that is not running is deleted after `LIFETIME`, or
 //! earlier to make room for a new one.
@@ -25,7 +28,7 @@ use rayos_oci::WindowSize;
 use rayos_workloads::state::{NodeNumber, encode};
 
 const OWNER_BYTES_MAX: usize = 256 << 10;
-/// The bytes that each instance is charged in addition to the size of its configuration.
+/// The fixed overhead that each instance counts towards `OWNER_BYTES_MAX`, in addition to the size of its `ExecConfig`.
 const INSTANCE_BYTES: usize = 1 << 10;
 const LIFETIME: Duration = Duration::from_secs(300);
 const ID_BYTES: usize = 32;

@@ -8,7 +8,8 @@ use crate::workloads::containers::probe::ProbeKind;
 use crate::workloads::schedule::inventory::ContainerView;
 use rayos_base::wall_time::WallTime;
 
-/// Returns `None` if the node does not answer in time.
+/// Asks the container's node for the last results of the container's health check. Returns `None` if the node does not
+/// answer in time.
 pub(crate) async fn fetch_health_log(
     cx: &mut TaskContext,
     view: &ContainerView,

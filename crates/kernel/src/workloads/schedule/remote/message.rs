@@ -1,4 +1,7 @@
 //! The messages between a client's node and the node of a container.
+//!
+//! The client's node opens a stream and sends one `ContainerRequest`. Then both nodes send `ContainerFrame`s. In the
+//! comments below, "answered with" names a variant of `ContainerFrame`.
 
 use crate::workloads::schedule::inventory::ContainerView;
 use alloc::boxed::Box;
@@ -13,19 +16,20 @@ use serde::{Deserialize, Serialize};
 pub enum ContainerRequest {
     Process(ReplicaRef, ProcessRequest),
     Exec(ExecKey, ExecRequest),
-    /// Answered with `Archive`. The archive of a `Put` follows as `Data` and `End`.
+    /// Accesses the container's files, as for `docker cp`. Answered with `Archive` frames. For `ArchiveOperation::Put`,
+    /// the client sends the archive as `Data` frames, and then `End`.
     Archive {
         id: String,
         operation: ArchiveOperation,
     },
-    /// Answered with `Done`.
+    /// Deletes a volume's storage once it is no longer mounted. Answered with `Done`.
     DeleteVolume {
         key: String,
         storage_name: String,
     },
-    /// Answered with `RootSizes`.
+    /// Asks how much disk space each container on the node takes. Answered with `RootSizes`.
     RootSizes,
-    /// Answered with `LocalState`.
+    /// Asks what data would be lost if the node were removed from the cluster. Answered with `LocalState`.
     LocalState,
 }
 
@@ -49,12 +53,12 @@ pub enum ContainerFrame {
     Usage(UsageSample),
     HealthLog(HealthLog),
     Exec(Box<ExecConfig>, ExecState),
-    /// The ID of each container on the node, and the size of its own files in bytes.
+    /// The ID of each container on the node, and the bytes of disk space that it takes beyond its image.
     RootSizes(Vec<(String, u64)>),
     LocalState(LocalState),
 }
 
-/// What only a node itself knows about the data that its removal from the cluster would lose.
+/// The data that would be lost if a node were removed from the cluster, as far as only that node knows of it.
 #[derive(Default, Serialize, Deserialize)]
 pub struct LocalState {
     /// The names of the users' volumes in the node's pool, or `None` if it cannot read that pool.
@@ -66,8 +70,8 @@ pub struct LocalState {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct ReplicaRef {
     pub name: String,
-    /// The project for which the request was authorised. The node checks it, because a container of another project may
-    /// have got the name since.
+    /// The project for which the request was authorised. The container's node checks the project, because the name may
+    /// since have passed to a container of another project.
     pub project: Option<String>,
 }
 
@@ -88,8 +92,8 @@ pub enum ProcessRequest {
     Attach {
         has_input: bool,
         replays_log: bool,
-        /// Whether the client attaches to a start that was already requested. If the container has ended by then, the
-        /// stream ends instead of waiting for the next start.
+        /// Whether the container's start was requested before this request. If so, and the container has already ended,
+        /// the stream ends instead of waiting for the next start.
         is_late: bool,
     },
     Resize(WindowSize),
@@ -121,8 +125,8 @@ pub enum ExecRequest {
     /// Answered with `Exec` if the instance exists.
     Inspect,
     Resize(WindowSize),
-    /// Starts the command. The stream goes on as for `ProcessRequest::Attach`. By the time of `End`, `Inspect` has the
-    /// exit code.
+    /// Starts the command. The same frames follow as for `ProcessRequest::Attach`. Once the client has received `End`,
+    /// an `Inspect` request returns the exit code.
     Start,
 }
 

@@ -100,7 +100,7 @@ pub(super) async fn serve(
     Ok(())
 }
 
-/// Stops a replica, and waits until the reconciler has started it again.
+/// Stops a replica, and waits until the scheduler has started it again.
 async fn restart(cx: &mut TaskContext, replica: &ReplicaRef) -> Result<(), Failure> {
     let grace_seconds = cx.with(|cx, _| -> Result<_, Failure> {
         let now = cx.now();
@@ -121,8 +121,9 @@ async fn restart(cx: &mut TaskContext, replica: &ReplicaRef) -> Result<(), Failu
     Ok(())
 }
 
-/// Sends the container's log up to now. The caller must first poll this in the same tick in which it has attached: the
-/// attachment gets all output from that tick on, so a later start would send some lines twice.
+/// Sends the output that the container has written so far. The caller has attached to the container, and must first
+/// poll this future in the same tick of the control loop. The attachment gets all output from that tick on, so reading
+/// the log later would send some lines twice.
 async fn replay_log(
     cx: &mut TaskContext,
     stream: &ContainerStream,
@@ -169,7 +170,8 @@ pub(super) async fn relay(
         loop {
             let count = attachment.write(cx, &input);
             input.drain(..count);
-            // Even if the process does not read its input, go on to notice a client that has left.
+            // Stop reading from the client while the process has not taken all input. But if the client has left, read
+            // on, so that `try_receive` fails and ends the relay.
             if !input.is_empty() && !stream.is_closed() {
                 break;
             }

@@ -1,10 +1,11 @@
-//! Passes the request of a stream to the code that answers it.
+//! Dispatches a `ContainerRequest` to the code that answers it.
 
 use super::{ContainerFrame, ContainerRequest, ContainerStream, archive, execs, processes, sizes};
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::schedule::{removal, volumes};
 
-/// Runs as a task of its own. An error is sent to the client, and the stream closes afterwards.
+/// Answers one request, in a task of its own. If this returns an error, the error is sent to the client, and the stream
+/// is closed.
 pub(super) async fn serve(
     cx: &mut TaskContext,
     stream: &ContainerStream,

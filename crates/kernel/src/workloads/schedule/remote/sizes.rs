@@ -1,4 +1,4 @@
-//! The space that containers take in the pools of their nodes.
+//! The disk space that containers take on their nodes.
 
 use super::{ContainerFrame, ContainerRequest, call_briefly};
 use crate::subsystem::{KernelContext, TaskContext};
@@ -10,12 +10,13 @@ use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
 use rayos_workloads::state::NodeNumber;
 
-/// The sizes of containers' own files, cached by node so that each node is asked only once.
+/// The disk space that each container takes beyond its image. The sizes are cached by node, so that each node is asked
+/// only once.
 #[derive(Default)]
 pub(crate) struct RootSizes(SortedMap<NodeNumber, Vec<(String, u64)>>);
 
 impl RootSizes {
-    /// Returns `None` if the container's node does not answer.
+    /// Returns the container's size in bytes, or `None` if the container's node does not answer.
     pub(crate) async fn get(&mut self, cx: &mut TaskContext, view: &ContainerView) -> Option<u64> {
         let Some(node) = view.node else {
             return Some(0);
