@@ -27,7 +27,8 @@ impl BiosLoader {
         Self { file, task }
     }
 
-    /// Once the BIOS has been read, loads it, points the first vCPU at the reset vector, and returns its digest.
+    /// Returns `None` while the BIOS file is still being read. After that, copies the BIOS into the VM's memory, points
+    /// the first vCPU at the reset vector, and returns the digest of the BIOS.
     pub(super) fn step(
         &self,
         parts: &mut VmParts,

@@ -25,7 +25,8 @@ use rayos_platform::memory::guest::PAGE_BYTES;
 use rayos_vmm::EXIT_REASONS;
 use rayos_vmm::devices::VmDeviceKind;
 
-/// Command timeout. It is long enough to read two large files from a slow disk.
+/// The timeout of the `vm` commands in this file. It is long enough for `vm start` to read a kernel and an initial RAM
+/// disk from a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const LINES_DEFAULT: usize = 20;
 /// Bytes of recent output replayed when a console is attached.
@@ -87,8 +88,8 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let mut table = report.table("virtual machines", columns);
     for guest in &cx.get::<Guests>().all {
         let settings = &guest.settings;
-        // For a sandbox (a VM that runs Linux containers), show the memory in use, because its configured size is
-        // almost the node's whole memory.
+        // For a sandbox (a VM that runs Linux containers), show the memory in use. The configured size would say
+        // nothing, because every sandbox is nominally almost as large as the node.
         let memory_bytes = if settings.is_sandbox {
             guest.statistics.used_bytes
         } else {

@@ -1,11 +1,12 @@
 //! One VM of this node, and its life cycle.
 //!
-//! A VM goes through the phases of `GuestPhase`: off, starting (`VmLaunch` loads its boot files over many ticks), on,
-//! and clearing (a job erases its memory). None of these may block the control loop.
+//! A VM goes through the phases of `GuestPhase`: off, starting, on, and clearing. While the VM is starting, a *launch*
+//! (`VmLaunch`) loads its boot files. While it is clearing, a job erases its memory. No phase may block the node's
+//! control loop, so long work is spread over many *ticks* (passes of the loop).
 //!
-//! Commands such as `vm clone` and `vm migrate` work on a running VM for many ticks, during which it may stop or
-//! restart. They hold a *claim* (`VmClaim`): the exclusive right to operate on the VM until it stops. A claim can
-//! suspend the VM.
+//! Commands such as `vm clone` and `vm migrate` work on a running VM for many ticks, during which the VM may stop or
+//! restart. Such a command holds a *claim* (`VmClaim`): the exclusive right to operate on the VM until the VM stops.
+//! The holder of a claim can suspend the VM.
 //!
 //! Invariant: one command at a time may claim a VM. Dropping the claim, as on Ctrl-C, resumes the VM.
 
@@ -45,18 +46,19 @@ use rayos_vmm::{LinuxLoader, SliceOutcome, Vcpu, VmBoard, VmParts};
 use rayos_volumes::{VolumeChange, VolumeOperation, VolumeOwner};
 
 pub(super) const MACHINE_OFF: &str = "the machine is off; see vm start";
-/// How long a VM must have run before it may reboot. A VM that tries to reboot sooner stays off.
+/// How long a VM must have run before it may reboot. A VM that reboots sooner is left off, which prevents reboot loops.
 const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
 /// The maximum number of chunks of the boot files that one tick loads.
 const CHUNKS_PER_TICK: usize = 4;
-/// Estimated time to clear a VM's memory.
+/// The estimated run time of the job that erases a VM's memory.
 const CLEAR_DURATION: Duration = Duration::from_millis(50);
 
 /// How long a guest has to shut down.
 pub(super) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for copying a VM. It is long enough to move gigabytes to a slow disk or over a slow network.
 pub(super) const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
-/// The polling interval for events that normally wake the control loop. Polling for them is only a fallback.
+/// The longest time between two checks of a condition that a task waits for. The awaited event normally wakes the
+/// control loop sooner, so this interval is only a fallback.
 pub(super) const SLOW_POLL: Duration = Duration::from_millis(20);
 
 pub(super) enum GuestPhase {
@@ -79,7 +81,8 @@ pub(super) struct Guest {
     pub phase: GuestPhase,
     pub console_log: StdoutBuffer,
     pub statistics: VmStatistics,
-    /// Digest of the boot files or snapshot, as measured into PCR 11.
+    /// The digest of the boot files or of the snapshot that the VM started from. The node records this digest in the
+    /// TPM (PCR 11) for attestation.
     pub digest: Option<Digest>,
     /// When the VM was last powered on or off.
     pub since: Instant,
@@ -163,7 +166,8 @@ impl Guest {
         Ok(())
     }
 
-    /// Advances the VM. If the VM finished stopping in this step, returns what to do next.
+    /// Serves the VM if it is on, and moves it to its next phase when it has stopped. Returns `Some` only in the tick
+    /// in which the VM's memory has been erased. The value says whether the VM stays off, restarts, or must be removed.
     pub(super) fn step(
         &mut self,
         cx: &mut KernelContext,
@@ -198,8 +202,8 @@ impl Guest {
         Some(after_stop)
     }
 
-    /// Stops or resets the VM after a remount of the storage pool. Writes may have been lost, so the guest's file
-    /// systems must recover as after a crash.
+    /// Stops or reboots the VM if the storage pool that holds its disks has been remounted. The remount may have lost
+    /// some of the guest's writes, so the guest's file systems must recover as they would after a crash.
     fn check_disks(&mut self, cx: &KernelContext) {
         const REMOUNTED: &str = "lost its disks when the pool was remounted";
         let GuestPhase::On(running) = &mut self.phase else {
@@ -242,8 +246,8 @@ impl Guest {
         };
         self.record_stop(cx, level, reason);
         let machine = running.release(cx);
-        // Clear the memory in a job on another core. If no job can be started, the closure is dropped at once, which
-        // clears the memory on this core.
+        // Dropping `machine` erases the VM's memory, which is slow, so drop it in a job. If the job cannot be started,
+        // `machine` is dropped here together with the closure, and the memory is still erased.
         let job = cx.start_job(JobOptions::long_running(CLEAR_DURATION), move || {
             drop(machine)
         });
@@ -292,8 +296,9 @@ pub(super) struct VmLaunch {
     bios: Option<BiosLoader>,
     loader: LinuxLoader,
     hasher: Hasher,
-    /// Until when the launch waits for the VMs of Linux containers to give back memory. It needs no polling interval,
-    /// because the time slices of those VMs keep waking the control loop.
+    /// If memory is short, the launch waits until this time for the VMs that run Linux containers to give some back.
+    /// The launch needs no timer to check again, because those VMs keep running, and each of their time slices causes a
+    /// tick.
     reclaim_deadline: Option<Instant>,
 }
 
@@ -358,7 +363,8 @@ impl VmLaunch {
         Ok(Some((parts, digest)))
     }
 
-    /// Continues reading; returns whether all files are loaded.
+    /// Loads the next chunks of the Linux kernel and the initial RAM disk into `memory`. Returns whether both files are
+    /// completely loaded.
     fn read(
         &mut self,
         cx: &mut KernelContext,
@@ -374,8 +380,9 @@ impl VmLaunch {
         {
             let Some((id, _)) = &self.file else {
                 let (notifier, notified) = channel();
-                // The kernel may read these paths with its own rights: they come from the configuration, and were
-                // checked against their author's role when they were configured.
+                // Read the file with the rights of the RayOS kernel, and not with those of a user. This is safe because
+                // the path comes from the VM's configuration. When a user configured the path, it was checked against
+                // that user's role.
                 let request = file_request(path, FileAction::Send)?;
                 match files.start(FileOwner::KERNEL, request, Some(notifier)) {
                     Err(FileError::Busy) => {}
@@ -400,7 +407,8 @@ impl VmLaunch {
                     if chunks == CHUNKS_PER_TICK {
                         return Ok(false);
                     }
-                    // Refill the buffer from the cache, or ask the disk, without waiting for the next tick.
+                    // Let the file system fetch the next chunk now, from its cache or from the disk, instead of in the
+                    // next tick.
                     files.step(now, queues);
                 }
                 Some(Err(error)) => return Err(format_args!("{path}: {error}").into()),
@@ -411,8 +419,8 @@ impl VmLaunch {
 }
 
 impl Guests {
-    /// Assembles an empty VM as the destination of a clone, a restore or a migration. If the caller drops the parts,
-    /// `clear_abandoned` frees their memory.
+    /// Creates the memory, vCPUs and devices of an empty VM, which a clone, a restore or a migration then fills. If the
+    /// caller drops the returned parts without starting the VM, `clear_abandoned` erases and frees the memory in a job.
     pub(super) fn new_parts(
         &mut self,
         cx: &mut KernelContext,
@@ -443,8 +451,8 @@ impl Guests {
         }
     }
 
-    /// Returns the launch in progress, or else the next one waiting. VMs start one at a time, and not while
-    /// the node shuts down.
+    /// Returns the launch to work on, with the index of its VM in `all`. VMs start one at a time, so a launch that has
+    /// begun comes before those that have not. Returns `None` while the node shuts down.
     pub(super) fn next_launch(&self) -> Option<(usize, &VmLaunch)> {
         if self.is_shutting_down() {
             return None;
@@ -494,8 +502,8 @@ impl Guests {
         let result = loaded.and_then(|(parts, digest)| {
             let running = self.power_on(cx, &name, parts, by, digest)?;
             if is_scheduled && let Some(link) = &mut running.link {
-                // Announce the VM on the network. Switches may still be sending its frames to the node on which an
-                // earlier instance ran.
+                // The scheduler may have run this VM on another node before. Announce the VM's MAC address, so that
+                // Ethernet switches stop sending the VM's frames to that node.
                 link.announce();
             }
             Ok(())
@@ -579,8 +587,9 @@ impl VmClaim {
         self.mode.set(ClaimMode::Suspended);
         poll_guests(cx, SLOW_POLL, |guests, kernel| {
             let running = self.running(guests)?;
-            // Refuse if the storage pool has been remounted, because the guest's caches may then not match its disk. A
-            // copy of the VM would open the disk anew, and never notice.
+            // Fail if the storage pool has been remounted, because writes may have been lost, and the guest's caches
+            // may no longer match its disk. A VM that is restored from the saved state would get a new handle to the
+            // disk, so the node could not detect the mismatch later.
             if running.disks.iter().any(|it| it.is_stale(kernel)) {
                 return Err("the machine lost its disks in a remount; restart it".into());
             }

@@ -1,12 +1,15 @@
 //! Live migration of a VM between nodes: sending and receiving.
 //!
-//! Pre-copy: disk and memory are copied while the VM runs, then dirty data is resent in rounds until little remains.
-//! The VM stops only for the last round.
+//! The *source* node sends the VM to the *destination* node as a stream of records, with the pre-copy method. The first
+//! *round* copies the disk and the memory while the VM runs. Each further round sends what the VM has changed in the
+//! meantime, until little remains. The VM is suspended only for the last round. The source then sends the *commit*, a
+//! record that says that the source will never run the VM again.
 //!
-//! Invariant: the destination runs the VM only after the source has released it for good.
+//! Invariant: the destination runs the VM only after it has received the commit.
 //!
-//! If the stream ends before the VM is complete, everything is discarded. If it ends after that but before the commit,
-//! the destination cannot know whether the source has released the VM, so the VM stays there, paused.
+//! If the stream ends before the destination has the whole VM, the destination discards what it has received. If the
+//! stream ends after that but before the commit, the destination cannot know whether the source still runs the VM. So
+//! the destination keeps its copy, paused.
 
 use super::commands::name_argument;
 use super::guest::{
@@ -46,7 +49,7 @@ use rayos_vmm::{SLICE, STATE_DAMAGED, VmParts};
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeError, VolumeName, VolumeOwner};
 
 const ROUNDS_MAX: u64 = 20;
-/// Pre-copy ends once a round is this short.
+/// Once a round has taken no longer than this, little enough data remains to suspend the VM for the last round.
 const SHORT_ROUND: Duration = Duration::from_millis(25);
 /// Maximum number of sent pages to cache, so that later rounds can send only their changes.
 const CACHED_PAGES_MAX: usize = 4096;
@@ -75,8 +78,8 @@ pub(super) struct OutgoingMigration {
     page_cache: BTreeMap<u32, Box<[u8; PAGE_BYTES]>>,
     cached_pages_max: usize,
     rounds: u64,
-    /// When the migration last resumed copying after yielding to the VM. This is `None` unless the migration and the VM
-    /// share a single core.
+    /// On a node with one core, the migration and the VM take turns on that core. This is the time at which the
+    /// migration's current turn began. `None` on other nodes, and once the VM is suspended.
     busy_since: Option<Instant>,
     sent_bytes: usize,
 }
@@ -103,8 +106,9 @@ pub(super) fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
     }))
 }
 
-/// Builds the manifest, which describes the VM to the destination. The VM stays in its zone (a group of VMs with common
-/// rules). Rules that it inherits from parent VMs are listed as its own rules.
+/// Builds the manifest, the first record, which describes the VM to the destination. A VM inherits rules, such as
+/// quotas, from its zone (a group of VMs) and from its parent VMs. The VM joins the zone of the same name on the
+/// destination. Its parent VMs stay behind, so the manifest lists their rules as the VM's own.
 fn manifest(cx: &KernelContext, claim: &VmClaim, disk_blocks: u64) -> VmManifest {
     let guests = cx.get::<Guests>();
     let name = &claim.settings.name;
@@ -301,8 +305,8 @@ impl OutgoingMigration {
     async fn commit(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.forward_frames(cx).await?;
         let is_paused = with_guests(cx, |guests, _| {
-            // Refuse to commit if this node is shutting down. The guest may have seen the power button, and would
-            // switch itself off on the destination.
+            // Refuse to commit if this node is shutting down. The node may already have pressed the VM's power button,
+            // and the guest would then shut down on the destination.
             guests.check_node_stays_on()?;
             guests.check_childless(&self.claim.settings.name)?;
             guests.is_changed = true;
@@ -320,7 +324,8 @@ impl OutgoingMigration {
         })
     }
 
-    /// Forwards frames that arrived while the VM was stopped, so that their senders need not wait for a timeout.
+    /// Queues for the destination the network frames that reached this node but were not delivered to the suspended VM.
+    /// Otherwise the frames would be lost, and their senders would retransmit them only after a timeout.
     async fn forward_frames(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         let frames = self.claim.with_board(cx, |running, board, kernel| {
             let link = running.link.as_mut()?;
@@ -377,8 +382,9 @@ pub(super) struct IncomingMigration {
     /// The volume created for the incoming VM. It is deleted if the stream ends before the VM is complete.
     volume: Option<VolumeName>,
     transfer: Option<Receiver<VolumeTransferResult>>,
-    /// The volume's handle, which is opened once and used for all writes and flushes. If the storage pool is remounted
-    /// and loses earlier writes, the handle stops working, so the migration fails.
+    /// The handle of the incoming VM's volume. It is opened once, and used for all writes and flushes. A remount of the
+    /// storage pool may lose earlier writes, but it also invalidates this handle. So the migration fails instead of
+    /// continuing with a damaged disk.
     written: Option<SizedVolume>,
     is_flushed: bool,
     is_ack_due: bool,
@@ -401,9 +407,9 @@ struct IncomingVm {
 
 impl Guests {
     pub(super) fn step_streams(&mut self, cx: &mut KernelContext) {
-        // While no migration is running, look for new streams only in the ticks for which `is_end_of_round` holds.
-        // Accessing `Cluster` in every tick would keep that subsystem awake. No stream is missed, because a new one
-        // causes such a tick.
+        // While no migration is running, check for new incoming streams only when the control loop has just visited all
+        // subsystems. It does so shortly after any event, so no stream is missed. Checking more often would be
+        // wasteful, because each access to `Cluster` makes the control loop run that subsystem again.
         if self.outgoing.is_empty() && self.incoming.is_empty() && !cx.is_end_of_round() {
             return;
         }
@@ -443,7 +449,8 @@ impl Guests {
 }
 
 impl IncomingMigration {
-    /// Processes received records. One call handles at most as much data as fits in the stream's window.
+    /// Applies the records that have arrived. The work of one call is bounded, because the stream's receive window
+    /// limits how much data can be waiting.
     fn step(
         &mut self,
         guests: &mut Guests,
@@ -474,7 +481,8 @@ impl IncomingMigration {
     ) -> Result<bool, Failure> {
         if let Some(created) = self.creation.as_ref().and_then(Receiver::try_recv) {
             self.creation = None;
-            // If creation failed, forget the name, so that clean-up does not delete a volume that already existed.
+            // If the volume could not be created, its name may belong to an existing volume. Forget the name, so that
+            // `end` does not delete that volume.
             if let Err(error) = created? {
                 self.volume = None;
                 return Err(error.into());
@@ -615,7 +623,9 @@ impl IncomingMigration {
         }
     }
 
-    /// Creates the VM in a paused state. All fallible work happens here, so that the commit cannot fail.
+    /// Creates the VM from the received memory and the `saved` state of its vCPUs and devices, and leaves it paused.
+    /// This can fail, so it happens before the commit, while the source can still keep the VM. The commit then only has
+    /// to resume the VM.
     fn finish(
         &mut self,
         guests: &mut Guests,
@@ -661,7 +671,8 @@ impl IncomingMigration {
         Ok(())
     }
 
-    /// Sends a response. The stream always has room, because the source waits for each response before it continues.
+    /// Sends a record to the source. The write always fits into the stream's buffer, because the source waits for each
+    /// answer before it asks for another.
     fn answer(
         &self,
         cx: &mut KernelContext,

@@ -1,9 +1,11 @@
 //! Virtual machines: guest operating systems that run side by side.
 //!
 //! A guest must not be able to stall the node. So each vCPU runs in time slices, as jobs on other cores, while the
-//! control loop serves the devices. Both need the VM's memory and device state, and the control loop must never wait
-//! for their lock: it tries the lock, and comes back in a later tick. `Guests` is the subsystem, `Guest` is one VM
-//! whether on or off, and `RunningVm` is the state of a VM that is on.
+//! node's control loop serves the VM's devices. The vCPUs and the control loop share the VM's memory and device state
+//! under one lock. The control loop must never wait for that lock: if the lock is taken, the loop tries again in a
+//! later *tick* (one pass of the loop).
+//!
+//! `Guests` is the subsystem, `Guest` is one VM whether on or off, and `RunningVm` is the state of a VM that is on.
 //!
 //! Terms:
 //! - A *machine* or *guest* is a VM. Its *board* (`VmBoard`) is the memory and the devices behind the lock.
@@ -12,7 +14,7 @@
 //! - A *claim* (`VmClaim`) is a command's exclusive right to operate on a running VM, for example to migrate it.
 //! - A *zone* is a named group of VMs that inherit its rules.
 //!
-//! Limits: those below; guest memory is limited by the node's free memory.
+//! Limits: a node has at most `GUESTS_MAX` VMs. Guest memory is limited by the node's free memory.
 
 mod bios;
 mod commands;
@@ -79,7 +81,8 @@ use rayos_volumes::{VolumeName, VolumeOwner};
 
 uses!(Guests: Security, Storage, Network, NetClients, Cluster);
 
-/// The key under which the names of the VMs that start at boot are saved. The saved list has one item with all names.
+/// The key of the saved setting that names the VMs to start at the next boot. The setting is a list with a single item,
+/// and that item holds all the names.
 const MACHINES_ON_LIST: &str = "machines on";
 
 limits! {
@@ -94,9 +97,11 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::with_constructor(|_| Box::<Guests>::default())
 };
 
-/// The maximum number of job slots that vCPUs may use. The remaining slots are for the node's other work.
+/// The maximum number of vCPU jobs that may be queued or running at once. The rest of the node's job queue is left for
+/// other work.
 const VCPU_JOBS_MAX: usize = JOBS_MAX / 2;
-/// Heap budget for a VM's frames, rules and GPU resources, excluding its page list.
+/// The heap memory that one running VM may need for queued network frames, rules and GPU resources. The page tables for
+/// the VM's memory are counted separately.
 const HEAP_BYTES: usize = VM_QUEUE_BYTES_MAX + (3 << 19);
 
 /// Counters that describe how a VM has behaved since it started.
@@ -118,7 +123,8 @@ pub(super) struct GuestSummary<'a> {
     pub busy: rayos_base::time::Duration,
 }
 
-/// The next time slice of a vCPU. The derived order compares `due` first, so the minimum has waited longest.
+/// A vCPU that waits for its next time slice. The derived order compares `due` first, so the smallest `DueSlice` is the
+/// one that is due first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct DueSlice {
     due: Instant,
@@ -140,17 +146,22 @@ pub struct Guests {
     is_restored: bool,
     /// Whether a machine was switched on or off since the last tick.
     is_changed: bool,
-    /// The one scheduler-managed VM that may migrate here, and whether it has arrived.
+    /// The name of the scheduled VM that the scheduler is migrating to this node, and whether that VM has arrived.
+    /// Migrations of any other scheduled VM to this node are refused.
     expected: Option<(Name, bool)>,
     incoming: Vec<IncomingMigration>,
-    /// Streams of outgoing migrations; each is closed when its command ends.
+    /// The network streams of outgoing migrations. Each migration holds the receiver for its `Sender`. When the
+    /// migration ends and drops the receiver, its stream is closed.
     outgoing: Vec<(BulkStreamId, Sender<()>)>,
-    /// The commands that are waiting for the next tick. Each entry holds the time by which that tick must run.
+    /// The async tasks that wait for the next tick. Each entry holds the latest time for that tick, and the sender that
+    /// wakes the task.
     waiting: Vec<(Instant, Sender<()>)>,
-    /// The tasks that clean up after imports.
+    /// The background tasks that delete the VM and the volumes of a failed or interrupted disk image import.
     rollbacks: Vec<Receiver<Result<(), Failure>>>,
-    /// The pages of VMs that are being cloned, restored or migrated here, and do not run yet. If such a VM is
-    /// abandoned, this reference lets a job clear its pages instead of the control loop.
+    /// References to the memory pages of VMs that are being cloned, restored or migrated here, and do not run yet.
+    /// Whoever drops the last reference has to erase the pages, which is slow. If the operation fails, the reference in
+    /// this list is the last one, and it is dropped in a job instead of in the control loop. `retire_template` frees
+    /// its pages through this list too.
     copies: Vec<Arc<spin::Mutex<RetiredPages>>>,
     shutdown: Option<shutdown::NodeShutdown>,
     refused: u64,
@@ -196,12 +207,13 @@ impl Guests {
             })
     }
 
-    /// The tenant of a running VM.
+    /// Returns the tenant of a running VM: the identity that holds the VM's capabilities and quotas.
     pub(super) fn tenant_of(&self, name: &str) -> Option<Tenant> {
         Some(self.get(name).ok()?.running()?.account.tenant)
     }
 
-    /// Returns a job that compresses or moves some pages of a running VM. The job's completion wakes the control loop.
+    /// Returns a closure that compresses or relocates some memory pages of the running VM number `index`. The caller
+    /// runs the closure as a job. Returns `None` if there is no such VM.
     pub(super) fn sweep_job(
         &self,
         index: usize,
@@ -246,7 +258,7 @@ impl Guests {
         self.check_childless(name)
     }
 
-    /// Removes a zone or VM, which must be off and have no children.
+    /// Removes a zone or VM. A VM must be off, and no other zone or VM may have `name` as its parent.
     fn remove(&mut self, name: &str) {
         self.all.retain(|it| it.settings.name != *name);
         self.zones.all.retain(|zone| zone.name != name);
@@ -267,7 +279,8 @@ impl Guests {
         }
     }
 
-    /// Opens a VM's disks. Fails if a volume is already in use, because sharing would corrupt the data.
+    /// Opens a VM's disks. Fails if another running VM uses the same volume, because two writers would corrupt the
+    /// data.
     fn open_disks(
         &self,
         cx: &KernelContext,
@@ -287,12 +300,14 @@ impl Guests {
         Ok([first].into_iter().chain(seed).collect())
     }
 
-    /// Fails unless the heap has room for all that the running VMs and a new VM with `memory` may still allocate.
+    /// Checks that a new VM with `memory` may start. The node must not be shutting down, and the kernel's heap must
+    /// have room for everything that the new VM and the running VMs may still allocate.
     fn check_may_start(&self, cx: &KernelContext, memory: &GuestMemory) -> Result<(), Failure> {
         self.check_node_stays_on()?;
 
-        // The unused memory of an elastic guest (a sandbox) needs no heap set aside: elastic guests leave some of the
-        // node's memory free, and the heap can grow into it.
+        // A VM needs heap for the page tables of the memory that it has not used yet. That heap is not set aside for a
+        // sandbox, whose memory is elastic. Sandboxes always leave some of the node's memory free, and the heap can
+        // grow into that memory.
         let needed = |is_elastic: bool, size: usize, used: usize| {
             let unused = if is_elastic {
                 0
@@ -341,7 +356,8 @@ impl Guests {
         on.map(|it| &it.settings.name)
     }
 
-    /// Records `digest` in the node's measured boot log, and starts the VM under the rules of its zone.
+    /// Starts the VM `name` under the rules of its zone. `digest` is the hash of the VM's boot files or snapshot. It is
+    /// first recorded in the node's measured boot log.
     fn power_on(
         &mut self,
         cx: &mut KernelContext,
@@ -402,7 +418,8 @@ impl Guests {
         }
     }
 
-    /// Returns the longest-waiting vCPU, or `None` if no job slot is free.
+    /// Returns the vCPU whose next time slice is due first, among the VMs for which `is_skipped` is false. Returns
+    /// `None` if no vCPU waits, or if no further vCPU job may be started.
     fn next_slice(
         &self,
         cx: &KernelContext,
@@ -460,7 +477,7 @@ impl Guests {
         Ok(())
     }
 
-    /// Kills or starts a machine. Does not wait for the result of a start.
+    /// Kills the VM if `is_stopped` is set, and starts it otherwise. Returns at once, so a start may still fail later.
     pub fn set_stopped(
         &mut self,
         by: Subject,
@@ -495,8 +512,9 @@ impl Subsystem for Guests {
             self.step_launch(cx);
             self.deliver_rule_changes(cx);
             self.step_machines(cx);
-            // Start the disk requests in this tick, to save latency. Do not while a migration is coming in, because the
-            // migration only polls for the results of its own requests in the next tick.
+            // Start the VMs' new disk requests now and not in the next tick, to reduce latency. Skip this while a VM is
+            // migrating to this node. The migration checks the results of its disk writes in the next tick, and
+            // `start_now` may make the control loop sleep instead of running that tick.
             if self.incoming.is_empty() {
                 self.volume_client.start_now(cx);
             }
@@ -508,8 +526,8 @@ impl Subsystem for Guests {
     }
 
     fn send(&mut self, cx: &mut KernelContext) {
-        // Start further vCPUs of the sandboxes that already run one. All other subsystems have submitted their jobs by
-        // now, so these vCPUs only take cores that are really idle.
+        // `step` has started at most one vCPU of each sandbox. Start the sandboxes' other vCPUs here, after all
+        // subsystems have submitted their jobs, so that these vCPUs take only cores that would otherwise be idle.
         self.start_slices(cx, |it| !it.has_own_worker());
         if self.is_changed {
             self.is_changed = false;
@@ -523,8 +541,8 @@ impl Subsystem for Guests {
     }
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
-        // Restore only once. This is called again whenever the log of saved settings is reopened, and the saved list is
-        // then older than the state in memory.
+        // Start the saved VMs only on the first call. This function is called again whenever the node reloads its saved
+        // settings from disk, and the saved list of VMs may be out of date by then.
         if self.is_restored {
             return;
         }
@@ -568,8 +586,8 @@ impl Subsystem for Guests {
             && self.rollbacks.iter().all(Receiver::is_ready)
     }
 
-    /// Refuses to delete or restore a volume that a VM is using. The VM would lose its disk or be left with stale
-    /// caches.
+    /// Refuses the commands `storage delete` and `storage restore` for a volume that a running VM uses. After a
+    /// deletion the VM would have no disk, and after a restore the guest's caches would not match the disk.
     fn authorize(
         &mut self,
         _: &mut KernelContext,

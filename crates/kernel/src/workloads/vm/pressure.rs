@@ -1,13 +1,14 @@
 //! Lends the node's free memory to sandboxes, and takes it back.
 //!
-//! A sandbox is a VM that runs Linux containers. Linux fills all memory that it gets with caches, so the node must tell
-//! each sandbox how much it may keep. A sandbox's *guarantee* is the memory that its containers have reserved, plus
-//! Linux's overhead. What it uses beyond that is *borrowed*.
+//! A *sandbox* is a VM that runs Linux containers. Linux fills all memory that it gets with caches, so the node must
+//! tell each sandbox how much cache it may keep. A sandbox's *guarantee* is the memory that its containers have
+//! reserved, plus what Linux itself needs. Memory that the sandbox uses beyond its guarantee is *borrowed*.
 //!
-//! Each sandbox may cache half as much as is still free (the dynamic threshold of Choudhury and Hahne), so caches get
-//! equal shares, never fill the node, and shrink when anything else grows. If memory runs out nevertheless, sandboxes
-//! that need more wait. If one *starves* (waits too long), the sandbox that has borrowed the most becomes the *victim*:
-//! it must kill processes, or the node stops it.
+//! The caches of each sandbox may be half as large as the memory that is still free on the node (the dynamic threshold
+//! of Choudhury and Hahne). So all sandboxes get equal shares, never fill the node, and shrink their caches when
+//! anything else grows. If memory runs out nevertheless, sandboxes that need more have to wait. If one of them
+//! *starves* (waits too long), the sandbox that has borrowed the most becomes the *victim*. The victim must kill
+//! processes to give memory back, or the node stops its VM.
 
 use super::Guests;
 use super::guest::Guest;
@@ -23,8 +24,7 @@ const HEADROOM_BYTES: usize = 3 * ELASTIC_WATERMARK_BYTES;
 const STARVATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a starting VM waits for sandboxes to give back memory. Linux takes up to 30 s to report all free pages.
 pub(super) const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
-/// The sandbox that must kill processes has this long to give back 1/`VICTIM_DIVISOR` of the memory that it has
-/// borrowed.
+/// The victim has this long to give back 1/`VICTIM_DIVISOR` of the memory that it has borrowed.
 const VICTIM_TIMEOUT: Duration = Duration::from_secs(10);
 const VICTIM_DIVISOR: usize = 16;
 const WARNING_DURATION: Duration = Duration::from_secs(3600);
@@ -35,13 +35,13 @@ const KILLED: &str = "the node ran out of memory; reserve some with --memory";
 pub struct MemoryPressure {
     /// The memory that compiled WebAssembly programs have reserved, but not yet allocated.
     pub program_bytes: usize,
-    /// Free memory that cannot be lent: `program_bytes`, plus the part of the sandboxes' guarantees for which the node
-    /// has not yet set pages aside.
+    /// Memory that is still free but already promised, and so must not be lent to sandboxes. It is the sum of
+    /// `program_bytes` and of those parts of the sandboxes' guarantees that the node has not yet been able to reserve.
     promised_bytes: usize,
-    /// The memory size of a VM that could not start, and the time until which the caches of sandboxes leave room for
-    /// it.
+    /// The memory size of a VM that could not start because sandboxes have borrowed too much, and an expiry time. Until
+    /// that time, the sandboxes must shrink their caches to leave that much memory free.
     wanted: Option<(usize, Instant)>,
-    /// How much each sandbox may cache beyond its reservation.
+    /// How much memory each sandbox may use for caches, beyond the memory that its containers have reserved.
     pub(super) cache_bytes: usize,
     pub(super) last_kill: Option<(Name, Instant)>,
     victim: Option<OomVictim>,
@@ -84,8 +84,9 @@ impl Guests {
         self.all.iter().map(Guest::borrowed_bytes).sum()
     }
 
-    /// Checks that the node has `bytes` free for a new VM. If sandboxes have borrowed that memory, makes their caches
-    /// shrink, and fails with `RECLAIMING`, so that the caller can try again.
+    /// Checks that the node has `bytes` free for a new VM. If the memory is missing only because sandboxes have
+    /// borrowed it, tells the sandboxes to shrink their caches, and fails with `RECLAIMING`. The caller can then try
+    /// again later.
     pub(super) fn check_free_memory(
         &mut self,
         now: Instant,

@@ -1,6 +1,7 @@
 //! A VM as a stream of records, for snapshots and migration.
 //!
-//! A record consists of its kind (1 byte), a number (8), a length (4) and the payload.
+//! A record consists of its kind (1 byte), a number (8 bytes), the length of its payload (4 bytes) and the payload. The
+//! meaning of the number depends on the kind. In a migration, the *source* node sends the VM to the *destination* node.
 
 use super::resources::VmConfig;
 use alloc::string::String;
@@ -15,10 +16,10 @@ use serde::{Deserialize, Serialize};
 pub const FORMAT: u64 = u64::from_le_bytes(*b"RayOSVM5");
 pub const EMPTY_PAGE: &[u8; PAGE_BYTES] = &[0; PAGE_BYTES];
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
-/// Pages encoded per tick.
+/// The maximum number of memory pages that a snapshot or a migration encodes in one pass of the control loop.
 pub const PAGES_PER_TICK: usize = 32;
 const HEADER_BYTES: usize = 13;
-/// Pages are compared in pieces of this size, which are called lines.
+/// A page is compared with its previous contents in *lines* of this many bytes. Only the lines that differ are encoded.
 const LINE_BYTES: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,18 +28,20 @@ pub enum VmRecordKind {
     Manifest = 1,
     /// Guest memory contents. The record's number is their guest-physical address.
     Memory,
-    /// A chunk of the disk.
+    /// A chunk (a range of blocks) of the VM's disk. The record's number is the index of the chunk.
     Disk,
     /// State of vCPUs and devices; the last record of a snapshot.
     State,
-    /// A frame for the network card. The record's number is 1 if the frame's checksum has yet to be computed.
+    /// A network frame that reached the source but was not delivered to the guest. The record's number is 1 if the
+    /// frame's checksum has yet to be computed.
     Frame,
-    /// The sender has released the VM. The record's number is 1 if the VM was paused.
+    /// The source will never run the VM again, so the destination may run it. The record's number is 1 if the VM was
+    /// paused.
     Commit,
-    /// Asks the receiver to send `Done` once all earlier records have been applied and are durable.
+    /// Asks the destination to answer with `Done` once it has applied all earlier records and flushed the disk.
     Sync,
     Done,
-    /// An error; the payload is the reason.
+    /// The destination has aborted the migration. The payload is the reason.
     Refused,
 }
 
@@ -50,7 +53,7 @@ pub struct VmManifest {
     pub rules: Vec<String>,
     pub disk_blocks: u64,
     pub digest: Digest,
-    /// The user to whom a migrating machine is charged.
+    /// The user who owns a migrating VM. The VM counts against that user's quota on the destination too.
     pub owner: Option<String>,
 }
 
@@ -64,7 +67,7 @@ impl VmManifest {
         }
     }
 
-    /// Charges a machine that has arrived to the same user as before.
+    /// Records in the destination's `config` that the migrated VM has the same owner as on the source.
     pub fn restore_owner(&self, config: &mut Configuration) {
         if let Some(owner) = &self.owner {
             config.set_owner(&config.key(VmConfig::KIND, &self.name), owner);
@@ -105,7 +108,9 @@ impl VmRecordBuffer {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Encodes the lines of a page that differ from the reader's copy, or all lines if that copy is unknown.
+    /// Appends `Memory` records for the guest page `number`. `known` is what the reader of the records already has for
+    /// that page. Only the parts of `page` that differ from `known` are encoded, or the whole page if `known` is
+    /// `None`.
     pub fn put_page(
         &mut self,
         number: u32,

@@ -3,8 +3,9 @@
 //! A *resource* is a named entry of the configuration. A *zone* is a named group of VMs. *Rules* set the capabilities,
 //! quotas and packet filters of a VM, or of all VMs in a zone.
 //!
-//! Whether a VM is on is the node's own state and not configuration, so applying a file or rolling back never starts or
-//! kills a VM. The VMs that the scheduler manages have no resource.
+//! The configuration does not say whether a VM is on; the node saves that separately. So applying a configuration file,
+//! or rolling the configuration back, never starts or kills a VM. The VMs that the cluster scheduler manages do not
+//! appear as `vm` resources.
 
 use super::settings::{OPTIONS, VmSettings};
 use super::zones::{ZONES_MAX, parse_rules};
@@ -99,7 +100,7 @@ pub(super) fn edit_rules<R>(
 
 pub(super) const CONTROLLER: Controller = Controller {
     kinds: &[Schema::of::<ZoneConfig>(), Schema::of::<VmConfig>()],
-    // Check the resources by applying them to an empty `Guests`, which stands for a node without VMs.
+    // Validate a configuration by applying it to a new, empty `Guests`. The node's real VMs are not affected.
     check: |config| {
         let errors = Box::<Guests>::default().apply(Instant::ZERO, config);
         match errors.into_iter().next() {
@@ -119,8 +120,9 @@ struct Definition<'a> {
     machine: Option<VmSettings>,
 }
 
-/// Returns the zones and VMs in `config`, with parents before their children. If there are too many, the first one
-/// beyond the limit is included, so that applying it reports the error.
+/// Returns the zones and VMs in `config`, with parents before their children. Takes at most `ZONES_MAX + 1` zones and
+/// `GUESTS_MAX + 1` VMs. If `config` exceeds a limit, the one extra entry fails when it is applied, which reports the
+/// error.
 fn definitions<'a>(
     config: &'a Configuration,
     errors: &mut Vec<ResourceError>,
@@ -146,14 +148,15 @@ fn definitions<'a>(
     let parents = SortedMap::from_iter(all.iter().map(|it| (it.name, it.parent.clone())));
     all.sort_indirect_by_key(|it| {
         let ancestors = core::iter::successors(Some(&it.parent), |name| parents.get(name.as_str()));
-        // The parents in a configuration file may form a cycle, so limit the count.
+        // Sort by the number of ancestors. An invalid configuration may contain a cycle of parents, so stop counting
+        // after as many steps as there are entries.
         ancestors.take(parents.len()).count()
     });
     all
 }
 
 impl Guests {
-    /// Returns the node resources that each of this node's VMs in `config` needs.
+    /// Returns what each VM that `config` defines for this node needs from the node, such as memory.
     pub(in crate::workloads) fn demands(
         &self,
         cx: &KernelContext,
@@ -176,8 +179,9 @@ impl Guests {
     }
 
     fn apply(&mut self, now: Instant, config: &Configuration) -> Vec<ResourceError> {
-        // Remove unwanted zones and VMs first, to make room for the new ones. Remove again at the end, because a parent
-        // can only be removed after its children have moved elsewhere.
+        // First remove the zones and VMs that are no longer in `config`, so that the new ones fit within the limits. A
+        // parent cannot be removed while it still has children. So remove again at the end, when the children have got
+        // their new parents.
         self.remove_unwanted(config);
         let mut errors = Vec::new();
         for definition in definitions(config, &mut errors) {
@@ -203,7 +207,8 @@ impl Guests {
         let rules = parse_rules(&new.rules)
             .map_err(|(index, failure)| error(failure).at("rules").at(index))?;
         let defined = self.define(now, new);
-        // `define` fails if the options of a running VM have changed. The VM must get its new rules nevertheless.
+        // `define` fails if the configuration changes the options of a running VM. Apply the new rules to that VM
+        // anyway, because rules can change while a VM runs.
         let is_own = self.get(new.name).is_ok_and(|it| !it.settings.is_scheduled);
         if defined.is_ok() || (is_own && new.machine.is_some()) {
             self.set_rules(now, new.name, rules).map_err(error)?;

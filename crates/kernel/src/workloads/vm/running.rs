@@ -1,11 +1,13 @@
 //! A running VM: schedules its vCPUs and serves its devices.
 //!
-//! A vCPU runs as a job on a *worker* (a core that runs jobs), for one or more time *slices*. It then returns to the
-//! control loop with a `SliceOutcome`, which says when it should run again. Ringing its *doorbell* interrupts or wakes
-//! it. The control loop serves the devices, but only when it gets the VM's lock without waiting.
+//! A vCPU runs as a job on a *worker* (a core that runs jobs), for one or more time *slices*. The job then returns a
+//! `SliceOutcome` to the node's control loop, which says when the vCPU should run again. Each vCPU has a *doorbell*, a
+//! signal that interrupts or wakes the vCPU. The control loop serves the VM's devices, but only when it gets the VM's
+//! lock without waiting.
 //!
-//! A *suspended* VM starts no slices, because it is paused, stopping, migrated, or held by a command. It is *quiescent*
-//! once its last slice and disk transfer have ended. Only then can it be saved or released.
+//! A *suspended* VM starts no slices. A VM is suspended while it is paused or stopping, after it has migrated away, and
+//! while a command such as `vm snapshot` keeps it still. A VM is *quiescent* once its last slice and its last disk
+//! transfer have ended. Only then can its state be saved or its resources be freed.
 //!
 //! A *sandbox* is a VM that runs Linux containers.
 
@@ -43,15 +45,19 @@ use rayos_vmm::devices::vsock::Vsock;
 use rayos_vmm::devices::{DEVICE_COUNT, VmDeviceKind, VmDevices};
 use rayos_vmm::{ExitCounts, SLICE, SliceOutcome, Vcpu, VirtualMachine, VmParts};
 
-/// The maximum number of slices that one job runs while no other work needs the core.
+/// The maximum number of slices that a vCPU runs in one job. The job ends sooner if other work needs the core.
 const SLICES_MAX: u32 = 20;
-/// The minimum time that a slice counts towards the CPU limit. Even a short slice causes work for the control loop.
+/// A shorter slice still counts as this much time towards the VM's CPU limit, because every slice also causes work for
+/// the control loop.
 const CHARGE_MIN: Duration = Duration::from_millis(2);
-/// If a guest that shares the control loop's core receives this many bytes in one tick, the node polls its devices
-/// after the guest's next slice instead of taking interrupts. Otherwise, every further frame would pre-empt the guest.
+/// The number of received network bytes per pass of the control loop from which a guest counts as receiving a bulk
+/// stream. This matters only on a node with one core, where each interrupt of the node's network card pre-empts the
+/// guest. During such a stream, the node polls its own devices after the guest's next slice instead of taking
+/// interrupts.
 const STREAM_BYTES: usize = 16 << 10;
-/// When the memory use of a guest that waits for memory has grown by this much, its wait is timed anew. The node kills
-/// processes to free memory only after a long wait.
+/// A guest that has to wait for free memory counts as making progress each time its memory use grows by this much.
+/// Progress restarts the timer in `MemoryWait`. The node kills processes to free memory only if a guest has waited for
+/// a long time without progress.
 const PROGRESS_BYTES: usize = 1 << 20;
 const LOST: SliceOutcome = SliceOutcome::Failed("the virtual CPU failed; this is a bug in RayOS");
 
@@ -62,7 +68,7 @@ pub(super) struct VmStatistics {
     pub exits: ExitCounts,
     pub used_bytes: usize,
     pub reserved_bytes: usize,
-    /// The size of the caches that a sandbox reports it could drop. The guest is not trusted to be right.
+    /// The size of the caches that a sandbox could drop. The guest reports this number, so it may be wrong.
     pub reclaimable_bytes: usize,
     pub devices: [RequestCounts; DEVICE_COUNT],
     pub filter: GuestFilterStats,
@@ -76,7 +82,7 @@ enum VcpuSlot {
     Lost,
 }
 
-/// Whether the command that has claimed a VM (see `VmClaim`) lets it run or keeps it suspended.
+/// Whether a VM may run while a command such as `vm migrate` has exclusive use of it (a `VmClaim`).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClaimMode {
     Live,
@@ -114,11 +120,12 @@ pub(super) struct RunningVm {
     pub policy: VmPolicy,
     pub vsock: Option<Vsock>,
     pub subscription: ZoneSubscription,
-    /// The VM has used up its CPU share until this time.
+    /// The VM has reached its CPU limit, and starts no slice before this time.
     throttled_until: Instant,
     shares_core: bool,
     pub is_paused: bool,
-    /// The claim held by the command that is operating on the VM. Dropping the claim releases the VM.
+    /// Refers to the `VmClaim` of the command, such as `vm migrate`, that has exclusive use of the VM. The reference is
+    /// weak, so the VM is free again as soon as the command drops its `VmClaim`.
     pub claim: Weak<Cell<ClaimMode>>,
     /// If set, the VM stops as soon as it is quiescent.
     pub stop_reason: Option<SliceOutcome>,
@@ -127,8 +134,8 @@ pub(super) struct RunningVm {
     /// The guaranteed and the maximum memory of a sandbox. Other VMs reserve all their memory, and ignore this.
     pub memory_quota: MemoryQuota,
     pub memory_wait: Option<MemoryWait>,
-    /// For a sandbox, the number of cores that run jobs. The sandbox may run more than one vCPU at a time only while
-    /// some of those cores are idle. `None` for other VMs, which have no such limit.
+    /// For a sandbox, the number of workers on the node. A sandbox may start a second or further vCPU job only while a
+    /// worker is idle. `None` for other VMs, which have no such limit.
     pub shared_workers: Option<usize>,
 }
 
@@ -161,8 +168,9 @@ impl RunningVm {
         for (index, disk) in disks.iter_mut().enumerate() {
             disk.describe(settings.sector_bytes_of(index), &mut board.chipset.devices);
         }
-        // Remove the default quota of disk space, because the sizes of its volumes already limit a VM. A zone's rule
-        // may still set a quota.
+        // The VM's tenant (the identity that owns its quotas) starts with a default quota of disk space. Remove that
+        // quota, because the size of the VM's volume already limits the VM. A rule for the VM may set a quota again
+        // later.
         cx.handlers
             .set_quota(now, tenant, Resource::BlockSpace, None);
         board.chipset.devices.has_work = true;
@@ -198,8 +206,8 @@ impl RunningVm {
         }))
     }
 
-    /// Applies whatever differs between `policy` and the previous policy. Returns `false` if the VM could not be
-    /// locked.
+    /// Gives the VM the capabilities, quotas and packet filters in `policy`. Returns `false`, and changes nothing, if
+    /// the VM's lock is taken.
     pub(super) fn try_apply_policy(&mut self, cx: &mut KernelContext, policy: VmPolicy) -> bool {
         let now = cx.now();
         let tenant = self.account.tenant;
@@ -326,8 +334,9 @@ impl RunningVm {
                     if let Some(percent) = self.policy.processor_percent {
                         let started_at =
                             Instant::from_nanos(now.as_nanos().saturating_sub(elapsed.as_nanos()));
-                        // A sandbox with a limit of at least one core is charged its real time. `CHARGE_MIN` would
-                        // allow it only 500 wake-ups a second for each core.
+                        // If a sandbox may use at least one whole core, count only the time that really elapsed.
+                        // Rounding each slice up to `CHARGE_MIN` (2 ms) would limit the sandbox to 500 wake-ups per
+                        // second and core.
                         let has_whole_cores = self.shared_workers.is_some() && percent >= 100;
                         let charged = if has_whole_cores {
                             elapsed
@@ -390,8 +399,8 @@ impl RunningVm {
             volume_client,
             is_suspended,
         );
-        // A suspended VM's remaining devices are not served, unless the VM is stopping: its final console output must
-        // be kept.
+        // Do not serve the following devices while the VM is suspended. A stopping VM is the exception, because its
+        // last console output would otherwise be lost.
         if !is_suspended || self.stop_reason.is_some() {
             self.console.serve(cx, account, board, console_log);
             self.keys.serve(cx, account, board);
@@ -472,25 +481,27 @@ impl RunningVm {
         all.min()
     }
 
-    /// Whether this VM is a sandbox that already has the one vCPU job to which it is always entitled.
+    /// Whether this VM is a sandbox with at least one vCPU job queued or running. A sandbox may always have one such
+    /// job, but more only while a worker is idle.
     pub(super) fn has_own_worker(&self) -> bool {
         self.shared_workers.is_some() && self.job_count() > 0
     }
 
-    /// Whether this VM is a sandbox that must not start another vCPU job, because it has one and all workers are busy.
-    /// Another job would give it more than a neighbour with one busy vCPU gets.
+    /// Whether this VM is a sandbox that must not start another vCPU job, because it already has one and all workers
+    /// are busy. With another job, the sandbox would get more CPU time than a sandbox that has only one busy vCPU.
     fn has_fair_share(&self, cx: &KernelContext) -> bool {
         let are_all_busy = |workers: usize| cx.jobs.pending_count() >= workers;
         self.shared_workers.is_some_and(are_all_busy) && self.job_count() > 0
     }
 
-    /// Whether a vCPU is already waiting for its turn, so that none can start until a job has ended.
+    /// Whether this VM is a sandbox whose vCPUs are taking turns on the workers. The running vCPUs have already been
+    /// asked to yield, and no other vCPU of the sandbox can start until a job has ended.
     pub(super) fn is_taking_turns(&self, cx: &KernelContext) -> bool {
         self.machine.has_waiting_vcpu.load(SeqCst) && self.has_fair_share(cx)
     }
 
-    /// Starts a job for a vCPU or, if `has_fair_share` forbids another job, asks the VM's running vCPUs to make way.
-    /// The node must have room for another job.
+    /// Starts a job that runs the vCPU `index`. If the VM may not have another job (see `has_fair_share`), instead asks
+    /// its running vCPUs to yield after their current slice. The caller must check that the node's job queue has room.
     pub(super) fn start_slice(&mut self, cx: &mut KernelContext, index: usize) {
         let must_wait = self.has_fair_share(cx);
         self.machine.has_waiting_vcpu.store(must_wait, SeqCst);
@@ -530,7 +541,8 @@ impl RunningVm {
         }
     }
 
-    /// Releases all resources of a quiescent VM except its memory.
+    /// Releases all resources of a quiescent VM except its memory. The memory is part of the returned `VirtualMachine`,
+    /// and is freed when the caller drops that.
     pub(super) fn release(mut self, cx: &mut KernelContext) -> Arc<VirtualMachine> {
         self.keys.release(cx, &self.account);
         self.gpu_quota.release(cx, &self.account);

@@ -1,16 +1,17 @@
 //! Sandboxes: the virtual machines in which Linux containers run.
 //!
 //! RayOS is not Linux, so a Linux container needs a Linux kernel in a VM. Unlike an ordinary VM, a sandbox must start
-//! quickly, and nobody chooses its size. So it is cloned from a VM that has already booted, is nominally almost as
-//! large as the node, and takes memory only as it uses it. Disks are attached while it runs.
+//! quickly, and no user chooses its size. So a sandbox is cloned from a VM that has already booted. Its nominal size is
+//! almost the node's whole memory, but it takes pages from the node only as it uses them. Disks are attached while it
+//! runs.
 //!
 //! Terms:
 //! - The *init* is RayOS's process 1 in the sandbox. It starts the containers, and takes requests over vsock.
 //! - The *runtime* (`LinuxRuntime`) is the file with the Linux kernel and the init.
 //! - The *template* is the booted and frozen VM from which sandboxes are cloned.
 //!
-//! Invariants: dropping a `Sandbox` kills its VM. Each sandbox has its own entropy and the right time before it serves
-//! any request, although it is a clone.
+//! Invariants: dropping a `Sandbox` kills its VM. All sandboxes are clones of one template, but each gets its own
+//! random seed and the current time before it serves any request.
 
 mod hotplug;
 mod limits;
@@ -54,7 +55,8 @@ pub struct Sandbox {
     name: Name,
     next_slot: Cell<usize>,
     pub vsock: Vsock,
-    /// Tells the guest how much it may cache. `None` until the VM has booted.
+    /// The connection over which the node tells the init how much memory Linux may use for caches. `None` until the VM
+    /// has booted.
     caches: RefCell<Option<CacheNotifier>>,
     tenants: RefCell<Vec<Tenant>>,
 }
@@ -75,7 +77,8 @@ impl Sandbox {
     pub fn new(cx: &mut KernelContext, owner: &str) -> Rc<Self> {
         let id: [u8; ID_BYTES] = cx.random_bytes();
         let sandbox = Rc::new(Self {
-            // The dot prevents a collision with a user's VM, whose name cannot contain one.
+            // The name contains a dot. Users cannot put a dot in a VM's name, so this name never collides with one of
+            // theirs.
             name: Name::format(format_args!("{owner:.25}.{}", Hex(&id))),
             next_slot: Cell::new(0),
             vsock: Vsock::default(),
@@ -88,7 +91,8 @@ impl Sandbox {
 
     /// Starts the sandbox's VM, without disks. The guest's init process takes requests once this has returned.
     pub async fn boot(&self, cx: &mut TaskContext, runtime: LinuxRuntime) -> Result<(), Failure> {
-        // Wait for dropped sandboxes to be removed, because they may still hold memory that this one needs.
+        // The VM of a dropped `Sandbox` is killed and removed in the background. Wait until all such VMs are gone,
+        // because they may still hold memory that this sandbox needs.
         cx.wait_until(|it| it.get::<Guests>().sandboxes.dropped().next().is_none())
             .await;
         let (memory_bytes, processors) = cx.with(|cx, _| machine_size(cx));
@@ -141,7 +145,8 @@ impl Sandbox {
         })
     }
 
-    /// Calls `poll` in every tick until it returns a value. Fails if the VM ends, or after `BOOT_TIMEOUT`.
+    /// Calls `poll` in every pass of the control loop until `poll` returns a value. Fails if the VM stops, or after
+    /// `BOOT_TIMEOUT`.
     async fn wait<T>(
         &self,
         cx: &mut TaskContext,
@@ -186,8 +191,9 @@ impl Sandbox {
         own.extend(tenants);
     }
 
-    /// For each resource, the strictest quota among the tenants (the owners of quotas) of the sandbox's containers. The
-    /// strictest applies because the node cannot tell which container has caused a device request.
+    /// Returns the VM's quota for each resource, such as disk writes per second. Each container in the sandbox has a
+    /// tenant, an identity with its own quotas. The node cannot tell which container has caused a device request, so
+    /// the VM gets the lowest quota among these tenants.
     fn quotas(&self, cx: &KernelContext) -> [VmQuota; Resource::ALL.len()] {
         let tenants = self.tenants.borrow();
         let fallback = tenants.is_empty().then_some(Tenant::KERNEL);
@@ -268,8 +274,8 @@ fn end_reason(guest: &Guest) -> Failure {
     why.into()
 }
 
-/// Applies `change` to the volumes that hold containers' root disks and images, as soon as the node's storage pool can
-/// take the request.
+/// Creates, clones, snapshots or deletes a volume that holds a container's image or root disk, as `change` says. First
+/// waits until the node's storage pool can take the request.
 pub async fn change_pool(cx: &mut TaskContext, change: VolumeChange) -> Result<(), Failure> {
     cx.wait_until(|it| it.get::<Storage>().volumes.can_submit_change())
         .await;
@@ -287,7 +293,8 @@ impl Sandboxes {
 }
 
 impl Guests {
-    /// Returns a dropped sandbox whose machine can be killed or removed now.
+    /// Returns a sandbox that nobody uses any more, so that the caller can kill or remove its VM. Skips sandboxes whose
+    /// VM is still in the middle of stopping.
     pub(super) fn dropped_sandbox(&self) -> Option<Rc<Sandbox>> {
         let mut dropped = self.sandboxes.dropped();
         dropped

@@ -15,7 +15,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_vmm::SliceOutcome;
 
-/// Option that marks a migrating VM as managed by the scheduler.
+/// The word that a migration appends to a VM's options to tell the destination node that the VM is a scheduled one.
 pub(super) const SCHEDULED_OPTION: &str = "scheduled";
 
 pub enum MachineState<'a> {
@@ -52,7 +52,7 @@ pub(crate) struct MachineSample<'a> {
 }
 
 impl Guests {
-    /// Visits the VMs that are on, except those of Linux containers.
+    /// Visits the VMs that are on, except the VMs that run Linux containers.
     pub(crate) fn visit_machines(&self, visit: &mut dyn FnMut(MachineSample<'_>)) {
         for guest in self.all.iter().filter(|it| !it.settings.is_sandbox) {
             if let GuestPhase::On(machine) = &guest.phase {
@@ -78,7 +78,8 @@ impl Guests {
             .ok()
             .filter(|it| it.settings.is_scheduled && !it.has_migrated())?;
         let state = match &guest.phase {
-            // A VM that stops because the node shuts down has not crashed, and the scheduler must not restart it.
+            // While the node shuts down, never report a VM as off. The scheduler would take that for a crash, and try
+            // to restart the VM.
             _ if self.is_shutting_down() => MachineState::Changing,
             GuestPhase::Off => MachineState::Off(&guest.stop_reason, &guest.console_log),
             GuestPhase::On(it) if it.is_paused => MachineState::Paused,
@@ -128,7 +129,7 @@ impl Guests {
         true
     }
 
-    /// The memory that the scheduler's machines have reserved.
+    /// The total memory size of the scheduled VMs that are not off. VMs that run Linux containers do not count.
     pub fn scheduled_memory_bytes(&self) -> u64 {
         let own = self.all.iter().filter(|it| {
             it.settings.is_scheduled && !it.settings.is_sandbox && it.check_off().is_err()
@@ -136,7 +137,8 @@ impl Guests {
         own.map(|it| it.settings.memory_bytes as u64).sum()
     }
 
-    /// Sets the only scheduled VM that may migrate to this node.
+    /// Allows the scheduled VM `name` to migrate to this node. Migrations of any other scheduled VM are refused, and
+    /// with `None` those of all scheduled VMs are.
     pub fn expect_migration(&mut self, name: Option<&str>) {
         self.expected = name.map(|it| (Name::truncated(it), false));
     }
@@ -145,7 +147,9 @@ impl Guests {
         matches!(self.expected, Some((_, true)))
     }
 
-    /// Returns the flag that records whether a scheduled VM has arrived. Fails if this node is not expecting that VM.
+    /// Checks that the VM with `settings` may migrate to this node. A scheduled VM may do so only if `expect_migration`
+    /// has named it. For that VM, returns the flag that the caller sets once the VM has arrived. A VM that is not
+    /// scheduled always passes, and yields `None`.
     pub(super) fn check_expected(
         &mut self,
         settings: &VmSettings,
@@ -159,7 +163,8 @@ impl Guests {
         }
     }
 
-    /// Fails if the scheduler manages the VM. The scheduler would replace such a VM if it left the node, and may delete
+    /// Fails if `name` is a scheduled VM. Users must not migrate such a VM, because the scheduler would find it missing
+    /// and start a replacement. Nor may another VM inherit rules from it (`--parent`), because the scheduler may delete
     /// it at any time.
     pub(super) fn check_unscheduled(&self, name: &str) -> Result<(), &'static str> {
         let Ok(guest) = self.get(name) else {

@@ -23,7 +23,7 @@ pub(super) struct VmScreen {
 }
 
 impl VmScreen {
-    /// Shows `guest`, or the shell if `None`.
+    /// Shows the screen of `guest` on the display. If `guest` is `None`, gives the display back to the node's shell.
     pub(super) fn show(&mut self, display: &mut dyn Display, guest: Option<&Guest>) {
         display.lend(guest.is_some());
         let (_, height) = guest.and_then(|it| it.settings.display).unwrap_or_default();
@@ -85,7 +85,8 @@ impl VmScreen {
         }
     }
 
-    /// Paints a batch of lines, centred on the display; returns the delay until the next batch.
+    /// Copies up to `BATCH_LINES` changed lines of the VM's screen to the display, on which the screen is centred.
+    /// Returns the delay until the next batch, or `None` if no line has changed or the VM's lock is taken.
     fn paint(&mut self, display: &mut dyn Display, running: &RunningVm) -> Option<Duration> {
         let mut board = running.machine.try_lock()?;
         if self.unpainted.is_empty() {

@@ -62,24 +62,28 @@ pub struct VmSettings {
     pub memory_bytes: usize,
     /// The volume that backs the disk; empty if there is none.
     pub volume: String,
-    /// The logical sector size of that disk, if it is not the default.
+    /// The logical sector size of the disk that `volume` backs, or `None` for the default.
     pub sector_bytes: Option<usize>,
-    /// Whether the end of `volume` holds cloud-init's seed data, which the guest sees as a second, read-only disk.
-    /// Being in the same volume, the seed is part of every clone, snapshot and migration.
+    /// Whether the end of `volume` holds the seed: the data from which cloud-init configures the guest. The guest sees
+    /// the seed as a second, read-only disk. The seed shares the volume so that every clone, snapshot and migration
+    /// includes it.
     pub has_seed: bool,
-    /// The NIC that the VM shares; empty if it has no network.
+    /// The virtual network, or the node's network card (such as `eth0`), to which the VM is connected. Empty if the VM
+    /// has no network.
     pub port: String,
     pub command_line: String,
     pub processors: usize,
     pub mac: Option<[u8; 6]>,
     pub display: Option<(u16, u16)>,
-    /// The zone or VM to inherit rules from; empty if there is none.
+    /// The zone (a named group of VMs) or the other VM from which this VM inherits its rules for capabilities, quotas
+    /// and packet filters. Empty if there is none.
     pub parent: String,
     /// Whether the scheduler starts, migrates and deletes the VM.
     pub is_scheduled: bool,
     /// Whether the VM runs Linux containers. `is_scheduled` is then set, too.
     pub is_sandbox: bool,
-    /// The options from which `parse` rebuilds these settings. They are sorted, so that equal settings compare equal.
+    /// These settings as option words, such as `mem=128M`, from which `parse` can rebuild them. The words are sorted,
+    /// so that the order in which a user gave them does not affect comparisons.
     pub options: Vec<String>,
 }
 
@@ -157,9 +161,10 @@ impl VmSettings {
         }
     }
 
-    /// The logical sector size of disk number `disk`. The default is 512 bytes, the only size that a BIOS boots from,
-    /// except for the first disk of a VM with `--kernel`. The defaults must never change, because the partition tables
-    /// on existing disks count in sectors.
+    /// Returns the logical sector size of disk number `disk`. Only disk 0 can have a configured size. Its default is
+    /// 4096 bytes if the VM boots with `--kernel`, and otherwise 512 bytes, the only size that a BIOS boots from. Other
+    /// disks always use 512 bytes. The defaults must never change, because the partition tables on existing disks count
+    /// in sectors.
     pub const fn sector_bytes_of(&self, disk: usize) -> usize {
         match (disk, self.sector_bytes) {
             (0, Some(bytes)) => bytes,
@@ -206,7 +211,7 @@ impl VmSettings {
         Ok(())
     }
 
-    /// Replaces an option in `options`.
+    /// Stores the option `name` (such as `mac=`) with `value` in `options`, replacing any earlier value.
     fn record(&mut self, name: &str, value: impl Display) {
         self.options.retain(|it| !it.starts_with(name));
         self.options.push(format!("{name}{value}"));

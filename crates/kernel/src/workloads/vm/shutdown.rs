@@ -1,4 +1,4 @@
-//! Shuts all machines down before the node powers off or reboots.
+//! Shuts all VMs down before the node powers off or reboots.
 
 use super::Guests;
 use super::guest::SHUTDOWN_TIMEOUT;
@@ -9,13 +9,14 @@ use rayos_base::log::Level;
 use rayos_base::time::{Duration, Instant};
 use rayos_vmm::SliceOutcome;
 
-/// The power button is pressed again at this interval, because a guest that is still booting misses it.
+/// The node presses each VM's ACPI power button repeatedly at this interval, because a guest that is still booting
+/// misses the press.
 const PRESS_INTERVAL: Duration = Duration::from_secs(2);
-/// How long to wait for the disk requests of killed machines.
+/// How long the node waits, after it has killed the remaining VMs, for their disk requests to finish.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct NodeShutdown {
-    /// The machines that were on. They start again at the next boot.
+    /// The VMs that were on when the shutdown began. They start again at the next boot.
     pub were_on: Vec<Name>,
     /// When to press the VMs' power buttons again, or `None` once the node no longer waits for the VMs.
     pub due: Option<Instant>,
@@ -74,8 +75,9 @@ impl Guests {
                 let reason = if now >= shutdown.kill_at {
                     "did not shut down in time"
                 } else if running.is_paused {
-                    // Kill a paused VM instead of resuming it to shut down. It may have been paused as a security
-                    // measure, or may already run on another node after a broken migration.
+                    // Kill a paused VM, because it would have to run in order to shut down, and running it may be
+                    // unsafe. The VM may have been paused as a security measure. Or an interrupted migration may have
+                    // left it paused here while it still runs on the other node.
                     "is paused"
                 } else {
                     let Some(mut board) = running.machine.try_lock() else {
@@ -83,8 +85,8 @@ impl Guests {
                     };
                     let is_handled = board.press_power_button();
                     drop(board);
-                    // Keep waiting for a guest that has handled an earlier press. It masks the power button in the last
-                    // steps of its shutdown.
+                    // A guest that has handled an earlier press is shutting down. Do not kill it for ignoring this
+                    // press, because a guest masks the button's interrupt in the last steps of its shutdown.
                     if shutdown.pressed.contains(&name) {
                         continue;
                     }

@@ -29,7 +29,8 @@ use rayos_base::time::Duration;
 use rayos_vmm::{STATE_DAMAGED, VmParts};
 use rayos_volumes::{DistributedAction, VolumeChange, VolumeName, VolumeOwner};
 
-/// Name of the disk snapshot that belongs to a VM snapshot or clone.
+/// Returns the name for the snapshot of a VM's disk, `<of>-disk`. `of` is the name of the VM snapshot or of the clone
+/// for which the disk snapshot is taken.
 fn disk_snapshot(of: &str) -> Result<VolumeName, Failure> {
     let name = VolumeName::format(format_args!("{of}-disk"));
     if name.is_truncated() {
@@ -40,7 +41,8 @@ fn disk_snapshot(of: &str) -> Result<VolumeName, Failure> {
     }
 }
 
-/// Takes a disk snapshot and returns its name. `of` names the VM snapshot or clone that it belongs to.
+/// Takes a snapshot of the volume `disk`, and returns the snapshot's name, `<of>-disk`. `of` is the name of the VM
+/// snapshot or of the clone that needs the disk snapshot.
 async fn snapshot_disk(
     cx: &mut TaskContext,
     disk: &str,
@@ -150,8 +152,9 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
                 },
             )
             .await;
-            // If the clone is charged to a user, keep the disk snapshot. Without it, each of the two disks would be
-            // charged for all blocks that they share.
+            // The disk snapshot was needed to clone the disk, and can normally be deleted now. Keep it if the new disk
+            // counts against a user's storage quota. Without the snapshot, the blocks that the two disks share would be
+            // counted twice, once for each disk.
             if user.is_none() || cloned.is_err() {
                 with_guests(&mut cx, |guests, kernel| {
                     guests.volume_client.submit_change(
@@ -216,7 +219,8 @@ pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) 
     let name = parse_name(call.text(1).unwrap_or_default())?;
     let user = kernel.charged_user(call.subject);
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
-        // Size the volume for the worst case: only written blocks take up space in the pool.
+        // Make the volume large enough for all of the VM's memory. A generous size costs nothing, because only the
+        // blocks that are written take up space in the storage pool.
         let bytes = (claim.settings.memory_bytes / 64 * 65 + RECORD_BYTES_MAX + CHUNK_BYTES)
             .next_multiple_of(CHUNK_BYTES) as u64;
         change_volumes(
@@ -311,7 +315,8 @@ pub(super) fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
         cx.wait_until(is_storage_ready).await;
         let (parts, digest) = load(&mut cx, &settings, &name).await?;
 
-        // Roll the disk back too, so that it matches the guest's caches.
+        // Roll the disk back to the time of the snapshot too, so that it matches the file system caches in the restored
+        // memory.
         let has_disks = with_guests(&mut cx, |guests, kernel| {
             let disks = guests.open_disks(kernel, &settings)?;
             Ok::<_, Failure>(!disks.is_empty())

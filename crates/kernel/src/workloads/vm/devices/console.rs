@@ -24,7 +24,7 @@ const MESSAGE_BYTES_MAX: usize = 16 << 10;
 #[derive(Default)]
 pub(crate) struct GuestConsole {
     input: Queue<u8, INPUT_BYTES>,
-    /// The current input line, for the audit trail.
+    /// The line that is being typed. When it is complete, it is recorded in the node's audit trail.
     line: Text<LINE_MAX>,
 }
 
@@ -97,7 +97,8 @@ impl GuestConsole {
             }
         }
 
-        // Input goes to the device to which the guest has last written.
+        // The guest has both a serial port and a virtio console. Send the input to the one to which the guest wrote
+        // last.
         if !*uses_console {
             while chipset.serial.input.len() < INPUT_BYTES
                 && let Some(key) = self.input.pop()

@@ -1,10 +1,10 @@
-//! The guest's disks (virtio 1.2, 5.2), each on a volume.
+//! The guest's virtio disks (virtio 1.2, 5.2), each backed by a volume.
 //!
 //! A guest's request is split into *parts*, and a *transfer* is the read, write, flush or discard on the volume that
 //! carries out a part. The VM's *tenant* is the identity whose quotas the transfers count against.
 //!
-//! Invariants: changes to one block run one after the other; a write completes only after the volume has completed it,
-//! so a later flush covers it.
+//! Invariants: two transfers that change the same block never run at the same time. The guest sees a write complete
+//! only after the volume has completed it, so any flush that the guest sends afterwards includes that write.
 
 use super::{AdmittedOperation, VmAccount, VmDenial};
 use crate::handlers::Operation;
@@ -37,7 +37,8 @@ struct SubmittedTransfer {
     completion: Receiver<VolumeTransferResult>,
 }
 
-/// Divides the tenant's limit of concurrent block requests among the busy disks of a VM.
+/// A VM may have at most `BLOCK_TENANT_REQUESTS_MAX` transfers in flight. This divides that number among the VM's disks
+/// that have requests pending.
 struct TransferBudget {
     /// The number of transfers that each disk may have in flight.
     window: usize,
@@ -46,11 +47,12 @@ struct TransferBudget {
 }
 
 pub(crate) struct GuestDisk {
-    /// The volume's name. For a container's root disk, this reference also keeps the volume from being deleted.
+    /// The volume's name. A container's root disk is deleted when the last user of this `Rc` drops it, so holding the
+    /// `Rc` also keeps such a volume alive.
     pub name: Rc<VolumeName>,
     pub volume: SizedVolume,
-    /// The numbers of the volume's chunks that the guest has changed and that a migration must send again. `None`
-    /// unless the VM is migrating.
+    /// The indices of the chunks (ranges of `CHUNK_BLOCKS` blocks) that the guest has changed, and that a live
+    /// migration must therefore send again. `None` unless the VM is migrating.
     pub dirty_chunks: Option<BTreeSet<u64>>,
     /// The blocks of the volume that the guest sees as this disk.
     blocks: Range<u64>,
@@ -58,11 +60,13 @@ pub(crate) struct GuestDisk {
     /// Whether the guest has yet to learn that the disk has grown.
     has_grown: bool,
     pub address: DiskAddress,
-    /// Whether the guest can see the disk.
+    /// Whether `describe` has set up the virtio device, so that the guest can see the disk.
     is_described: bool,
-    /// Whether the disk has been detached. It only waits for its transfers in flight, and then frees its hot-plug slot.
+    /// Whether the disk has been detached from the running VM. A detached disk accepts no requests, and is removed once
+    /// its transfers in flight have ended.
     pub is_detached: bool,
-    /// The unfinished parts of the guest's requests, oldest first, each with its transfer if that is in flight.
+    /// The unfinished parts of the guest's requests, oldest first. The second element is the part's transfer, or `None`
+    /// while no transfer is in flight for the part.
     parts: Vec<(RequestPart, Option<SubmittedTransfer>)>,
     retry_at: Instant,
 }
@@ -95,15 +99,16 @@ pub(crate) fn serve(
     }
     disks.retain(|it| !it.can_leave());
 
-    // Submit no transfers while the guest is waiting for memory, because completing its reads would take the node's
-    // last free pages. The waiting vCPUs retry, which causes this function to be called again.
+    // Submit no transfers while the guest has to wait for free memory. A completed read writes to guest pages, and
+    // allocating those could take the node's last free memory. The guest's vCPUs wake up periodically while they wait,
+    // and each wake-up causes another call of this function.
     if board.memory.must_wait() {
         return;
     }
 
     let busy_count = disks.iter().filter(|it| !it.is_idle()).count();
     if busy_count > BLOCK_TENANT_REQUESTS_MAX {
-        // There are more busy disks than requests allowed, so the disks take turns.
+        // There are more busy disks than transfers allowed in flight. Rotate the list, so that the disks take turns.
         disks.rotate_left(1);
     }
     let mut budget = TransferBudget {
@@ -155,12 +160,14 @@ impl GuestDisk {
         self.blocks.end - self.blocks.start
     }
 
-    /// Describes the volume to the guest.
+    /// Writes the disk's size, sector size and features to its virtio device, where the guest reads them.
     pub(crate) fn describe(&mut self, sector_bytes: usize, devices: &mut VmDevices) {
         let (transport, config) = devices.disk(self.address);
         *config = disk_request::config_space(self.block_count(), sector_bytes);
         transport.device_features |= match self.address {
-            // When ext4 grows, it zeroes its new inode tables. With `WRITE_ZEROES`, they take no space in the pool.
+            // This is a hot-plugged disk, such as a container's root disk. When the guest enlarges the disk's ext4 file
+            // system, it zeroes the new inode tables. With `WRITE_ZEROES`, those zeros take no space in the node's
+            // storage pool.
             DiskAddress::Slot(_) => disk_request::DISCARD | disk_request::WRITE_ZEROES,
             DiskAddress::Fixed(_) if self.is_read_only => disk_request::READ_ONLY,
             DiskAddress::Fixed(_) => disk_request::DISCARD,
@@ -168,8 +175,9 @@ impl GuestDisk {
         self.is_described = true;
     }
 
-    /// Grows the disk if its volume has grown, and returns whether it did. A disk that shares its volume with
-    /// cloud-init's seed data never grows, because the seed is at the volume's end.
+    /// Grows the disk if its volume has grown, and returns whether it did. A disk that covers only a part of its volume
+    /// never grows. That is the case if the end of the volume holds cloud-init's data, which the guest sees as a second
+    /// disk.
     pub(crate) fn maybe_grow(&mut self, cx: &KernelContext) -> bool {
         if self.block_count() != self.volume.blocks {
             return false;
@@ -242,8 +250,9 @@ impl GuestDisk {
                     part.on_transferred(None, transport, memory);
                 } else if part.operation == VolumeOperation::Discard && self.dirty_chunks.is_some()
                 {
-                    // During a migration, report success without discarding. A discard is only a hint, and the
-                    // migration would have to send the whole range again.
+                    // During a live migration, report success without discarding. That is allowed because a discard is
+                    // only a hint. A real discard would change the blocks, and the migration would have to send them
+                    // all again.
                     part.on_transferred(Some(&[]), transport, memory);
                 } else {
                     self.parts.push((part, None));
@@ -298,8 +307,9 @@ impl GuestDisk {
                     });
                     budget.in_flight += 1;
                 }
-                // Keep the part and try again later if the VM is only throttled, or if another transfer is in flight,
-                // whose completion may free some quota.
+                // Keep the part for a later attempt in two cases. If the VM has exceeded a rate limit, it only has to
+                // wait. If another transfer is in flight, the end of that transfer may free the quota that this part
+                // needs.
                 Err(denial) if denial == VmDenial::Throttled || budget.in_flight > 0 => return,
                 Err(_) => {
                     self.fail_part(at, board);
@@ -366,7 +376,7 @@ impl GuestDisk {
     }
 }
 
-/// What the machine's tenant is charged for a transfer.
+/// Returns the operation that is counted against the tenant's quotas when `part` is transferred.
 const fn charge(part: &RequestPart) -> Operation {
     let sector = part.sectors.start;
     let sectors = part.sectors.end - part.sectors.start;
@@ -374,8 +384,8 @@ const fn charge(part: &RequestPart) -> Operation {
         VolumeOperation::Read => Operation::BlockRead { sector, sectors },
         VolumeOperation::Write { .. } => Operation::BlockWrite { sector, sectors },
         VolumeOperation::Flush | VolumeOperation::Commit => Operation::BlockFlush,
-        // A discard must stay within the tenant's disk space, but moves no data. So it counts as an empty write at the
-        // end of its range.
+        // A discard moves no data, so it must not be counted as bytes written. But its range must lie within the
+        // tenant's quota of disk space. A write of zero sectors at the end of the range has both properties.
         VolumeOperation::Discard => Operation::BlockWrite {
             sector: part.sectors.end,
             sectors: 0,

@@ -10,7 +10,7 @@ use rayos_vmm::VmBoard;
 use rayos_vmm::devices::VmDeviceKind;
 use rayos_vmm::devices::gpu::{GpuQuota, GuestGpu};
 
-/// The tenant quota held by each GPU resource.
+/// Maps the ID of each of the guest's GPU resources to the share of the tenant's GPU memory quota that it occupies.
 #[derive(Default)]
 pub(crate) struct GpuResourceQuota(SortedMap<u32, AdmittedOperation>);
 

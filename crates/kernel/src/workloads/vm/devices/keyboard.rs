@@ -11,7 +11,7 @@ use rayos_vmm::devices::{VmDeviceKind, keyboard};
 /// The maximum number of queued key events. It applies even if no quota limits the VM's input.
 const QUEUED_MAX: usize = 1024;
 
-/// Key events waiting for a guest buffer.
+/// Key events that wait until the guest's keyboard driver provides a buffer for them.
 #[derive(Default)]
 pub(crate) struct KeyQueue(VecDeque<(InputEvent, AdmittedOperation)>);
 

@@ -1,4 +1,4 @@
-//! Connects a guest's network card to a port or a virtual network.
+//! Connects a guest's network card to a node's NIC or a virtual network.
 
 use super::{VmAccount, VmDenial};
 use crate::handlers::Operation;
@@ -19,13 +19,15 @@ use rayos_vmm::devices::{VmDeviceKind, leased_address};
 #[derive(Default)]
 pub(crate) struct GuestLink {
     mac: [u8; 6],
-    /// Frames waiting for quota, or forwarded from another node during a migration.
+    /// Frames for the guest that have not been passed to its network card yet. They either exceeded the VM's quota for
+    /// received bytes, or were forwarded by the VM's previous node during a migration.
     pub rx_queue: VecDeque<VmFrame>,
-    /// Frames from the guest that have passed the quota check and wait for the NIC.
+    /// Frames from the guest that are within the VM's quota for sent bytes, and wait for `transmit` to send them.
     tx_queue: VecDeque<VmFrame>,
-    /// Whether reception is blocked, because the card is full or the quota is used up.
+    /// Whether the guest cannot receive more frames for now, because the queue of its network card is full or the VM
+    /// has used up its quota for received bytes.
     is_blocked: bool,
-    /// Bytes passed to the card since this counter was last reset.
+    /// The number of bytes passed to the guest's network card since `RunningVm::serve` last reset this counter.
     pub received_bytes: usize,
     /// The address that a DHCP server has last given to the guest.
     pub address: Option<Ipv4Addr>,
@@ -62,7 +64,8 @@ impl GuestLink {
         cx.get_mut::<Network>().detach_vm_nic(self.mac);
     }
 
-    /// Announces the card's new location to switches with a RARP request, as QEMU does.
+    /// Broadcasts a RARP request from the guest's MAC address, as QEMU does after a migration. Ethernet switches learn
+    /// from it that the VM is now on this node.
     pub(crate) fn announce(&mut self) {
         let own = &self.mac[..];
         let frame = [

@@ -1,11 +1,12 @@
-//! Connects a guest's devices to the node, and charges the VM's tenant.
+//! Connects a guest's devices to the node, and enforces the VM's quotas.
 //!
 //! A guest can issue device requests faster than the node can serve them, and they are served in the control loop. So
 //! each device handles a limited batch of requests at a time, and asks to be served again if more are left.
 //!
-//! Disk, network, console, keyboard and GPU operations must be *admitted*: checked against the capabilities and quotas
-//! of the VM's *tenant*, the identity that it runs as. A *throttled* operation is over a quota and may be retried
-//! later; a *refused* one may not. `VmAccount` holds the tenant and the time of the next retry.
+//! Each VM runs as a *tenant*, an identity that has capabilities and quotas. Disk, network, console, keyboard and GPU
+//! operations must be *admitted*: checked against those capabilities and quotas. A *throttled* operation exceeds a
+//! quota for now, and may be retried later. A *refused* operation gets no retry time. `VmAccount` holds the tenant and
+//! the time of the next retry.
 
 pub(crate) mod console;
 pub(crate) mod disk;
@@ -21,18 +22,18 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 
 const BATCH_DELAY: Duration = Duration::from_millis(1);
-/// The minimum time that a VM waits after exceeding its quota. It is shorter than a quota's token bucket takes to fill
-/// up, so the wait costs the VM no throughput.
+/// The minimum time before a throttled operation is retried. The delay costs the VM no throughput: the quota's token
+/// bucket keeps filling during the delay, and takes longer than this to become full.
 const THROTTLE_DELAY: Duration = Duration::from_millis(16);
 
 pub(crate) struct VmAccount {
     pub tenant: Tenant,
-    /// When to serve the devices again, even without an event.
+    /// When the control loop must serve the VM's devices again, even if the guest has made no new request by then.
     pub retry_at: Option<Instant>,
 }
 
-/// An admitted operation. One that holds quota while it lasts, such as a disk transfer, must be passed to
-/// `VmAccount::release` when it ends.
+/// Proof that an operation was admitted. Some operations, such as disk transfers, occupy part of a quota while they
+/// last. When such an operation ends, pass this value to `VmAccount::release`.
 pub(crate) struct AdmittedOperation(Operation, Option<ConcurrencyTicket>);
 
 #[derive(PartialEq, Eq)]
@@ -76,7 +77,7 @@ impl VmAccount {
         cx.handlers.release(self.tenant, operation, ticket);
     }
 
-    /// Schedules another batch for the remaining work.
+    /// Asks the control loop to serve the VM's devices again after `BATCH_DELAY`, because work is left.
     pub(crate) fn retry_soon(&mut self, cx: &KernelContext) {
         self.schedule_retry(cx.now() + BATCH_DELAY);
     }

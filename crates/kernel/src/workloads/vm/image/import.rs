@@ -1,7 +1,8 @@
 //! Copies a disk image from a URL or a file to a volume.
 //!
-//! qcow2 needs random access, so the image file is first staged in a temporary volume, where its digest and its tables
-//! are checked. It is then unpacked to a second volume, which replaces the target once it is complete.
+//! A qcow2 image cannot be unpacked as a stream. So the image file is first *staged*: copied to a temporary volume,
+//! where its digest and its tables are checked. The image is then unpacked to a second temporary volume, which becomes
+//! the target volume once it is complete.
 
 use super::rollback::{ImportRollback, StagedVolume};
 use crate::clients::commands::{check_capability, invalid_argument};
@@ -32,7 +33,8 @@ use rayos_vmm::image::{HEADER_BYTES, IMAGE_BYTES_MAX, ImageExtent, ImageMap};
 use rayos_volumes::{BLOCK_BYTES, VolumeName, VolumeOperation, VolumeOwner};
 
 const INFLATE: JobOptions = JobOptions::long_running(Duration::from_millis(10));
-/// How much one job inflates, unless a single cluster is larger.
+/// How many bytes of the image one job decompresses. If a single qcow2 cluster is larger, a job decompresses one
+/// cluster.
 const BATCH_BYTES: u64 = 1 << 20;
 const WRITES_IN_FLIGHT_MAX: usize = 8;
 
@@ -65,8 +67,9 @@ pub(crate) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) ->
         };
         let target = find(cx).ok();
         if target.is_some_and(|it| it.id.is_distributed()) {
-            // A distributed volume cannot be cloned for staging, so it is overwritten in place. Decode the whole image
-            // first, so that a damaged image does not destroy the volume's contents.
+            // A distributed volume (one that is replicated across nodes) cannot be replaced by a temporary volume, so
+            // it is overwritten in place. First decode the whole image without writing, so that a damaged image fails
+            // before the volume's contents are destroyed.
             image.copy_to(cx, None).await?;
             let volume = find(cx)?;
             check_unused(cx, volume)?;
@@ -188,10 +191,12 @@ impl StagedImage {
         Ok(image)
     }
 
-    /// Walks the image's qcow2 tables, and refuses an image whose compressed clusters alone would fill the pool.
+    /// Reads all of the image's qcow2 tables to check them. Also fails if the heap is too small to decompress a
+    /// cluster, or if the compressed clusters would unpack to more than the storage pool has free.
     async fn check(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         let spare_bytes = cx.with(|kernel, _| kernel.spare_heap_bytes()) as u64;
-        // The heap must hold a cluster twice: inflated, and compressed, which may take twice the cluster's size.
+        // Decompression needs three times a cluster's size on the heap: once for the output, and twice for the input,
+        // because qcow2 allows compressed data to be twice as large as its cluster.
         if 3 * self.map.cluster_bytes.max(BATCH_BYTES) > spare_bytes {
             return Err("the node's heap has no room for the image's clusters; see mem".into());
         }
@@ -270,8 +275,8 @@ impl StagedImage {
     }
 }
 
-/// Accesses a volume by bytes, through a buffer of one chunk. Writes must have ascending offsets, and be flushed before
-/// the first read.
+/// Reads and writes a volume at byte offsets. It buffers one *chunk*, a piece of the volume of `CHUNK_BYTES`. The
+/// caller must write at ascending offsets, and call `flush` before the first read.
 pub(crate) struct ChunkCursor {
     volume: SizedVolume,
     /// The number of the chunk that `bytes` holds. It has no meaning while `bytes` is empty.
@@ -324,7 +329,8 @@ impl ChunkCursor {
         Ok(())
     }
 
-    /// Writes the chunk without the blocks of zeros at either end.
+    /// Starts writing the buffered chunk to the volume, and empties the buffer. Blocks of zeros at the start and at the
+    /// end of the chunk are not written.
     async fn write_back(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.bytes
             .resize(self.bytes.len().next_multiple_of(BLOCK_BYTES), 0);
@@ -348,8 +354,8 @@ impl ChunkCursor {
         Ok(())
     }
 
-    /// Waits for the writes in flight. They hold buffers that all VMs share, so call this before waiting for anything
-    /// else.
+    /// Waits until all started writes have completed. Call this before waiting for anything else, such as the network.
+    /// Until then, each write holds one of the I/O buffers that the disks of all VMs share.
     pub(crate) async fn finish_writes(&mut self) -> Result<(), Failure> {
         for write in self.writes.drain(..) {
             write.await??;

@@ -38,7 +38,8 @@ use rayos_vmm::image::seed::{self, KEYS_BYTES_MAX, SEED_BYTES, USER_DATA_BYTES_M
 use rayos_volumes::VolumeOwner;
 
 const DISK_BYTES_DEFAULT: u64 = 8 << 30;
-/// The time that a guest has to ask for an address, and then to start its SSH server. Emulated guests need minutes.
+/// How long the command waits for the guest to get an address from DHCP, and how long it then waits for the guest's SSH
+/// server. A guest on an emulated CPU needs minutes.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The prefixes of user data that cloud-init understands: a directive such as `#cloud-config`, a MIME archive, or gzip.
 const USER_DATA_SIGNATURES: [&[u8]; 3] = [b"#", b"Content-Type", b"\x1f\x8b"];
@@ -96,7 +97,8 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
     let source = DiskImageSource::parse(&options.image, call, kernel)?;
     let name = settings.name.clone();
 
-    // Check the volume's name and try to assemble the VM first, so that these errors show before the slow download.
+    // Fail before the slow download if the volume's name is taken, or if the node cannot provide the VM's memory and
+    // vCPUs. The VM that is assembled here is only a test, and is dropped at once.
     if volume_client::find(kernel, VolumeOwner::Users, &name).is_ok() {
         return Err(
             format_args!("volume {name} already exists; delete it or use another name").into(),
@@ -232,8 +234,8 @@ fn with_console(cx: &mut TaskContext, name: &str, why: Failure) -> Failure {
     })
 }
 
-/// Waits until the guest's SSH server answers. A timeout only prints a note, because a packet filter or the user data
-/// may block connections from the node.
+/// Waits until the guest's SSH server answers. A timeout only prints a note and is not an error. The VM may be working,
+/// while a packet filter or the guest's cloud-init configuration blocks connections from the node.
 async fn wait_for_ssh(cx: &mut TaskContext, name: &str, address: Ipv4Addr) -> Result<(), Failure> {
     let until = cx.with(|kernel, _| kernel.now() + BOOT_TIMEOUT);
     while cx.with(|kernel, _| kernel.now()) < until {
@@ -244,7 +246,8 @@ async fn wait_for_ssh(cx: &mut TaskContext, name: &str, address: Ipv4Addr) -> Re
             let fetch = Fetch::new(kernel.now(), url);
             kernel.get_mut::<NetClients>().fetch(fetch, reply)
         });
-        // The probe is an HTTP request. An SSH server answers it with its version, and closes the connection.
+        // The probe is an HTTP request to port 22. An SSH server answers with its version line and closes the
+        // connection. So these two HTTP errors mean that the server is up.
         if let Ok(fetch) = probe.await
             && let Some(Err(FetchError::NotHttp | FetchError::Broken(_))) = fetch.result()
         {

@@ -1,7 +1,8 @@
-//! Removes what a command has created, if it fails or is interrupted.
+//! Removes the VM and the volumes of a failed or interrupted image import.
 //!
-//! Ctrl-C drops the command's task, so a background task does the removal. The new volumes are *staged* until they are
-//! complete: they belong to `VolumeOwner::Import`, and the storage pool deletes such volumes after a power cut.
+//! Ctrl-C drops the task of the importing command (`vm import` or `vm create --image`), so a separate background task
+//! does the removal. New volumes are *staged* until they are complete: they belong to `VolumeOwner::Import`, which
+//! hides them from users, and the storage pool deletes such volumes after a power cut.
 
 use crate::storage::Storage;
 use crate::storage::volume_client::{self, SizedVolume};
@@ -20,19 +21,21 @@ use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
 use rayos_volumes::{VolumeChange, VolumeError, VolumeOwner};
 
-/// The timeout of the background task that undoes an import. It must be longer than any command runs.
+/// The timeout of the background task that undoes an import. That task starts with the command and waits for it to end,
+/// so the timeout must be longer than any command runs.
 const TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
 #[derive(Default)]
 pub(super) struct ImportRollback {
-    /// The user to whom the new volumes are charged.
+    /// The user against whose storage quota the new volumes count, if any.
     user: Option<UserId>,
     volumes: RefCell<Vec<(VolumeOwner, Name)>>,
-    /// The pending creation of the last entry in `volumes`. Until it has succeeded, a volume of that name may belong to
-    /// another command, and must not be deleted.
+    /// Receives the result of the request that creates the last volume in `volumes`, while that request is pending.
+    /// `undo` must wait for the result. If the request fails because the name is taken, the volume of that name is
+    /// someone else's, and must not be deleted.
     creation: RefCell<Option<Receiver<Result<(), VolumeError>>>>,
-    /// The MAC address of the VM to remove. The name would not identify the VM, because another command may take that
-    /// name first.
+    /// The MAC address of the VM that the command creates, by which `undo` finds that VM. A name would be unsafe:
+    /// another command may create a VM of the same name first, and `undo` would then remove the wrong VM.
     pub machine: Cell<Option<[u8; 6]>>,
 }
 

@@ -1,10 +1,11 @@
 //! The disks of a sandbox, which come and go while it runs.
 //!
-//! A *sandbox* is a VM that runs Linux containers. A *slot* is a position at which a disk can be attached to it. A
-//! *root disk* is a container's writable clone of its image. A *retained* root disk keeps the container's files between
-//! starts.
+//! A *sandbox* is a VM that runs Linux containers. A *slot* is one of the numbered virtual disk devices of a sandbox,
+//! to which a volume can be attached. A *root disk* is the volume with a container's root file system, and is a
+//! writable clone of the container's image. A *retained* root disk is kept while its container is stopped, so that the
+//! container's files survive a restart. Other root disks are temporary.
 //!
-//! Invariant: a detached disk keeps its slot and its volume until its last transfer has ended.
+//! Invariant: a detached disk keeps its slot and its volume until its last read or write has ended.
 
 use super::{Sandbox, change_pool};
 use crate::storage::{Storage, volume_client};
@@ -22,19 +23,21 @@ use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
 const ID_BYTES: usize = 8;
 const RETAINED_PREFIX: &str = "root.";
-/// The number of damaged root disks that the node remembers. If it forgets one, the container fails one more start
-/// before its disk is replaced.
+/// The maximum number of root disks that the node remembers as damaged. A damaged disk is replaced at its container's
+/// next start. If the node has forgotten the disk, that start fails and marks the disk as damaged again.
 const DAMAGED_ROOTS_MAX: usize = 128;
 
-/// A handle to a container's root disk. The holder creates the volume, which is deleted once all handles are dropped
-/// and the disk is detached. Volumes left over from a power cut are deleted when the next root disk is made. A retained
-/// disk is not deleted in either case: only the scheduler deletes it.
+/// A handle to a container's root disk. Creating a handle does not create the volume; `prepare` does that.
+///
+/// A temporary root disk is deleted once all its handles are dropped and no sandbox has it attached. If a power cut
+/// leaves one behind, it is deleted when the next root disk comes into use. A retained root disk is deleted only by the
+/// scheduler, or by `prepare` if the disk is damaged.
 pub struct RootDisk(Rc<VolumeName>);
 
 #[derive(Default)]
 pub(crate) struct RootDisks {
-    /// The names of the root disks in use. Each `Rc` is shared with the disk's `RootDisk` handles and its `GuestDisk`,
-    /// so its count tells whether the disk is still needed.
+    /// The names of the root disks in use. Each `RootDisk` handle, and each `GuestDisk` that attaches the disk to a
+    /// sandbox, holds a clone of the `Rc`. So a reference count of 1 means that the disk is no longer in use.
     names: Vec<Rc<VolumeName>>,
     damaged: Vec<VolumeName>,
     cleanup: Option<Receiver<Result<(), Failure>>>,
@@ -70,7 +73,8 @@ impl RootDisk {
         name.starts_with(RETAINED_PREFIX)
     }
 
-    /// The root disks that are kept for stopped containers, and to which no handle exists.
+    /// Returns the names of the retained root disks that are not in use: no `RootDisk` handle or sandbox refers to
+    /// them.
     pub fn idle_retained(cx: &KernelContext) -> Vec<VolumeName> {
         let mut names = unheld_roots(cx);
         names.retain(|it| Self::is_retained(it));
@@ -169,7 +173,8 @@ async fn delete_unused_roots(mut cx: TaskContext) -> Result<(), Failure> {
 }
 
 impl Sandbox {
-    /// Puts a `RootDisk` or a user's volume into a free slot of the booted machine. The first disk gets slot 0.
+    /// Attaches the volume `name` to the running sandbox, and returns its slot. The volume is a root disk or a user's
+    /// volume. The first disk that is attached gets slot 0.
     pub async fn attach_disk(&self, cx: &mut TaskContext, name: &str) -> Result<usize, Failure> {
         // Wait until the volume is free, because a sandbox that is still stopping may hold it.
         cx.wait_until(|it| it.get::<Guests>().check_volume_unused(name).is_ok())
@@ -190,8 +195,9 @@ impl Sandbox {
         })
     }
 
-    /// Picks a free disk slot, round robin. Otherwise a slot that the guest has failed to unplug would be picked again,
-    /// and fail every later container start.
+    /// Picks a free slot, round robin. The guest may have failed to unplug the previous disk of a free slot, and then
+    /// cannot use that slot. Always picking the lowest free slot would choose that slot again and again, and every
+    /// later container start would fail.
     fn take_slot(&self, disks: &[GuestDisk]) -> Result<usize, Failure> {
         let first = self.next_slot.get();
         for slot in (first..DISK_SLOTS).chain(0..first) {

@@ -12,14 +12,14 @@ use rayos_vmm::devices::vsock::{Vsock, VsockStream};
 
 /// Linux manages memory in sections of this size.
 const SECTION_BYTES: usize = 128 << 20;
-/// The fixed memory that Linux and the init process need in addition to the containers. They also need
-/// 1/`OVERHEAD_DIVISOR` of the memory that they manage.
+/// The fixed part of the memory that Linux and the init need for themselves. The variable part is 1/`OVERHEAD_DIVISOR`
+/// of the memory that they manage.
 const OVERHEAD_BYTES: usize = 16 << 20;
 const OVERHEAD_DIVISOR: usize = 32;
 /// Extra room in a sandbox's memory limit, for the caches of the init process and of file system journals.
 const SLACK_BYTES: usize = 3 * INIT_CACHE_BYTES_MAX as usize;
-/// The cache allowance is rounded down to a multiple of this. Each new allowance wakes the VM, so it is also sent only
-/// if it differs from the last one by more than a quarter.
+/// The cache allowance is rounded down to a multiple of this size, so that it changes less often. Sending a new
+/// allowance wakes the sandbox's VM.
 const CACHE_STEP_BYTES: usize = 8 << 20;
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -28,7 +28,8 @@ pub struct SandboxLimits {
     /// The CPU limit, in percent of one core.
     pub cpu_percent: Option<u64>,
     pub is_paused: bool,
-    /// The memory that is guaranteed to the containers. Like `memory_limit_bytes`, it excludes Linux's overhead.
+    /// The memory that is guaranteed to the containers. Neither this field nor `memory_limit_bytes` includes the memory
+    /// that Linux itself needs.
     pub memory_reservation_bytes: usize,
     pub memory_limit_bytes: Option<usize>,
 }
@@ -40,8 +41,8 @@ pub(super) struct CacheNotifier {
     sent: Option<CacheAllowance>,
 }
 
-/// Returns the memory size and the vCPU count of every sandbox: all of the node except the kernel's heap and the core
-/// of the control loop.
+/// Returns the nominal memory size and the number of vCPUs, which are the same for every sandbox. A sandbox gets all of
+/// the node's memory except the kernel's heap, and one vCPU for each core that runs jobs, up to `PROCESSORS_MAX`.
 pub(super) fn machine_size(cx: &KernelContext) -> (usize, usize) {
     let memory = cx.memory();
     let bytes = memory.total_bytes.saturating_sub(memory.heap_bytes) as usize;
@@ -54,13 +55,14 @@ pub fn worker_count(cx: &KernelContext) -> usize {
     cx.cpu().cores.len().max(2) - 1
 }
 
-/// The node's memory that it takes to give a container `bytes`.
+/// Returns `bytes` of container memory plus the memory that Linux and the init need to run that container.
 pub const fn with_overhead(bytes: usize) -> usize {
     bytes.saturating_add(OVERHEAD_BYTES + bytes / OVERHEAD_DIVISOR)
 }
 
 impl SandboxLimits {
-    /// The limits of a sandbox without containers, in which only the init process works, with up to `memory_bytes`.
+    /// The limits of a sandbox that runs no container, because its init only unpacks image layers or serves files. The
+    /// init may use one core and `memory_bytes`.
     pub const fn of_init(memory_bytes: usize) -> Self {
         Self {
             cpu_percent: Some(100),
@@ -70,7 +72,8 @@ impl SandboxLimits {
         }
     }
 
-    /// The limits of a machine that two containers share.
+    /// Adds up the limits of two containers that run in the same sandbox. If either container has no limit for a
+    /// resource, the sum has none either.
     pub fn plus(self, other: Self) -> Self {
         let percents = self.cpu_percent.zip(other.cpu_percent);
         let limits = self.memory_limit_bytes.zip(other.memory_limit_bytes);
@@ -83,10 +86,13 @@ impl SandboxLimits {
         }
     }
 
-    /// Sets the memory that the node guarantees to the VM, and the limit that it enforces. That limit only guards
-    /// against a hostile guest kernel, and an honest kernel must never reach it. It is generous for two reasons: Linux
-    /// may hold as many freed pages as used ones before it reports them to the node, and Linux eventually writes to the
-    /// `struct page` of every page of the VM.
+    /// Sets in `quota` the memory that the node guarantees to the VM, and the most that the VM may use. `machine_bytes`
+    /// is the VM's nominal size.
+    ///
+    /// The VM's limit only guards against a hostile guest kernel, so it is set too high for an honest kernel to reach.
+    /// It includes twice the containers' limit, because Linux may hold as many freed pages as used ones before it
+    /// returns them to the node. It also includes a fraction of `machine_bytes`, because Linux eventually writes to its
+    /// `struct page` for every page of the VM.
     pub(super) fn update_quota(&self, quota: &mut MemoryQuota, machine_bytes: usize) {
         quota.guaranteed_bytes = with_overhead(self.memory_reservation_bytes);
         let limit_bytes = match self.memory_limit_bytes {
@@ -95,7 +101,8 @@ impl SandboxLimits {
             }
             None => usize::MAX,
         };
-        // Never lower the limit, because the guest gives back the pages of a removed container only later.
+        // Never lower the limit. When a container is removed, the guest returns its pages only after a delay, and would
+        // exceed a lower limit until then.
         quota.limit_bytes = quota.limit_bytes.max(Some(limit_bytes));
     }
 }

@@ -6,8 +6,8 @@
 //! A *sandbox* is a VM that runs Linux containers. The *runtime* is the file with its Linux kernel and its init
 //! process.
 //!
-//! Invariant: a template has had no disk and no request, and never runs again. It is only memory and a saved state, so
-//! a node that shuts down does not wait for it.
+//! Invariant: the template's VM has never had a disk or served a request, and never runs again once it is frozen. The
+//! template is only memory and a saved state, so a node that shuts down has no VM to stop for it.
 
 use super::{LinuxRuntime, Sandbox};
 use crate::storage::Storage;
@@ -31,21 +31,23 @@ use rayos_oci::{GuestRequest, RUNTIME_SIGNATURE, VERSION, encode};
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
 use rayos_vmm::{LinuxLoader, SliceOutcome, VmParts};
 
-/// The Linux command line of a sandbox. Features that a VM with one small container does not need are off, to save time
-/// and memory. Each new disk, namespace and cgroup waits for RCU grace periods, so those are expedited.
+/// The Linux command line of a sandbox. It turns off features that a VM with one small container does not need, to save
+/// time and memory. It also expedites RCU grace periods, because adding a disk, a namespace or a cgroup waits for them.
 ///
-/// The memory that a clone uses must not grow with the VM's nominal size. A clone copies each page of a kernel hash
-/// table that it writes to, so the tables have fixed sizes. It also copies the `struct page` of each page that it ever
-/// uses, so processes start in a small memory zone (`movablecore`).
+/// A sandbox is nominally almost as large as the node, but its real memory use must not grow with that size. Each page
+/// of the template that a sandbox writes to gets copied, so the remaining options keep writes close together. The
+/// `*hash_entries` options give Linux's hash tables fixed sizes. `movablecore` makes processes take pages from a small
+/// memory zone first, so that Linux writes to only a small part of its array of `struct page`.
 const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=off cryptomgr.notests tsc=reliable \
     transparent_hugepage=never init_on_alloc=0 lsm=landlock audit=0 8250.nr_uarts=1 rcupdate.rcu_expedited=1 \
     movablecore=12% swiotlb=noforce dhash_entries=65536 ihash_entries=32768 thash_entries=8192";
-/// How many bytes one tick copies of the runtime that came with the node's kernel.
+/// How many bytes of the runtime are copied into the VM's memory in one pass of the control loop. This applies to the
+/// runtime that came with the node's kernel.
 const COPY_BYTES: usize = 256 << 10;
-/// How long the template outlives the last sandbox, so that a restart is fast.
+/// How long the template is kept after the last sandbox has gone, so that the next container still starts quickly.
 const LINGER: Duration = Duration::from_secs(300);
-/// An unused template is dropped before `LINGER` has passed if less than 1/`FREE_MEMORY_DIVISOR` of the node's memory
-/// would be free.
+/// While no sandbox exists, the template is dropped early if less than 1/`FREE_MEMORY_DIVISOR` of the node's memory is
+/// free. The memory of a VM that is about to start does not count as free.
 const FREE_MEMORY_DIVISOR: u64 = 8;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const DAMAGED: &str = "the image linux-runtime is damaged; delete it, and pull it again";
@@ -60,8 +62,9 @@ pub(super) struct SandboxTemplate {
 #[derive(Default)]
 pub(crate) struct TemplateCache {
     current: Option<Rc<SandboxTemplate>>,
-    /// Can be upgraded while a task boots a template, which makes other tasks wait. If that task is cancelled, the next
-    /// task boots a template itself.
+    /// A lock that lets only one task at a time boot a template. The booting task holds the `Rc`, and other tasks wait
+    /// while that `Rc` exists. If the booting task is cancelled, the `Rc` is dropped, and a waiting task boots the
+    /// template.
     booting: Weak<()>,
     unused_since: Option<Instant>,
     pub check_at: Option<Instant>,
@@ -134,8 +137,9 @@ impl SandboxTemplate {
     }
 }
 
-/// Stops the VM and returns its saved state, or returns `None` if a vCPU is running. The VM's memory is swapped for
-/// `memory` in the same step, so that no device can write to the template's memory afterwards.
+/// Freezes the VM: stops it, moves its memory into `memory`, and returns the saved state of its vCPUs and devices.
+/// Returns `None` if a vCPU is running or the VM's lock is taken. The stopping VM gets the previous value of `memory`
+/// in exchange, so its devices can no longer write to the template's pages.
 fn try_freeze(running: &mut RunningVm, memory: &mut GuestMemory) -> Option<Vec<u8>> {
     let machine = running.machine.clone();
     let processors = running.processors()?;
@@ -182,7 +186,7 @@ async fn load(
     Ok(parts)
 }
 
-/// Passes the runtime to `consume` in chunks, and fails unless it matches its digest.
+/// Passes the runtime's file to `consume` in chunks. Fails if the file does not match `runtime.digest`.
 async fn read_runtime(
     cx: &mut TaskContext,
     runtime: &LinuxRuntime,
@@ -214,7 +218,8 @@ async fn read_runtime(
 }
 
 impl Guests {
-    /// Drops the template, and leaves its pages to `clear_abandoned`.
+    /// Drops the template. Erasing its pages is slow, so they are added to `copies`, from which `clear_abandoned` frees
+    /// them in a job.
     fn retire_template(&mut self) {
         if let Some(template) = self.template.current.take() {
             self.copies
@@ -244,8 +249,8 @@ impl Guests {
         let memory = cx.memory();
         let is_short = memory.free_bytes < launch_bytes + memory.total_bytes / FREE_MEMORY_DIVISOR;
         if is_short && launch_bytes > 0 {
-            // A starting VM reserves its memory in this tick. So free the template's pages here, and not later in a
-            // job.
+            // An ordinary VM is about to reserve its memory, later in this pass of the control loop. So free the
+            // template's pages at once. `retire_template` would free them in a job, which is too late.
             self.template.current = None;
         } else if is_short || now >= unused_since + LINGER {
             self.retire_template();

@@ -1,4 +1,4 @@
-//! `scalability`: zones of virtual machines and their rules.
+//! The `scalability` command: manages zones (groups of VMs) and their rules.
 
 use super::super::Guests;
 use super::super::commands::name_argument;
@@ -193,8 +193,8 @@ fn change_rules(
     let answer = format!("{verb} {name}");
     let mut rules = guests.zones.own_rules(&name).to_vec();
     change(&mut rules)?;
-    // Check the limits on rules here, although applying the configuration checks them too. Only this check counts the
-    // refusal in the output of the `limits` command.
+    // Check the maximum number of rules now. Validating the new configuration would catch an excess too, but only this
+    // check increments the counter of refusals that the `limits` command shows.
     guests.zones.check_room(&name, &rules)?;
 
     if guests.check_unscheduled(&name).is_err() {

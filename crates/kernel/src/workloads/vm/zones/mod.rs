@@ -7,8 +7,9 @@
 //! One change can affect every VM, and applying a policy needs the VM's lock, which a vCPU may hold. So changes are
 //! queued, and delivered to a few VMs in each tick. Each running VM records how many changes it has seen.
 //!
-//! Invariants: zones and VMs share one namespace; a parent outlives its children; there are no cycles;
-//! the nearest rule wins.
+//! Invariants: a zone and a VM never have the same name. A parent cannot be removed while it has children, and parents
+//! form no cycles. If several rules set the same thing for a VM, the VM's own rule wins, and then that of its nearest
+//! ancestor.
 
 mod commands;
 
@@ -63,18 +64,19 @@ pub(super) struct Zone {
 pub(super) struct Zones {
     pub all: Vec<Zone>,
     pub rules: SortedMap<String, Vec<ZoneRule>>,
-    /// Recent rule changes. Each entry holds the owner of the rules and the time of the change.
+    /// Recent rule changes, oldest first. Each entry holds the name of the zone or VM that changed, and the time of the
+    /// change.
     queue: VecDeque<(String, Instant)>,
     /// The number of changes since boot.
     pub changes: u64,
     /// Time that the latest change took to reach all VMs.
     delivery_time: Option<Duration>,
     zones_refused: u64,
-    /// Rejections due to `ZONE_RULES_MAX` and `ZONE_FILTERS_MAX`.
+    /// How many changes were refused for exceeding `ZONE_RULES_MAX` (index 0) and `ZONE_FILTERS_MAX` (index 1).
     rules_refused: [u64; 2],
 }
 
-/// A VM's position in the change queue.
+/// Records how many of the queued rule changes a running VM has received, and how many it has missed.
 #[derive(Default)]
 pub(super) struct ZoneSubscription {
     pub seen: u64,
@@ -146,8 +148,9 @@ impl Guests {
         self.ancestry(name).find(|it| self.get(it).is_err())
     }
 
-    /// Returns the rules that apply to a zone or VM, starting with its own and continuing with those of its ancestors.
-    /// Each item is `(owner, number within the owner's rules, rule)`.
+    /// Returns the rules that apply to the zone or VM `name`: first its own rules, then those of its ancestors. A rule
+    /// is left out if an earlier one sets the same thing. Each item holds the name of the zone or VM that defines the
+    /// rule, the rule's number there (from 1), and the rule.
     pub(super) fn rules_of<'a>(
         &'a self,
         name: &'a str,
@@ -287,7 +290,8 @@ impl Guests {
             .any(|it| !it.machine.is_busy())
     }
 
-    /// Delivers changes to the VMs that lag the most.
+    /// Delivers the queued rule changes to at most `DELIVERIES_MAX` running VMs, starting with the VMs that have seen
+    /// the fewest changes.
     pub(super) fn deliver_rule_changes(&mut self, cx: &mut KernelContext) {
         for _ in 0..DELIVERIES_MAX {
             let behind = self.all.iter().enumerate().filter_map(|(index, guest)| {
@@ -373,7 +377,8 @@ pub(super) fn parse_rules(lines: &[String]) -> Result<Vec<ZoneRule>, (usize, Fai
 }
 
 impl ZoneRule {
-    /// Appends the rule, or replaces one that sets the same thing.
+    /// Adds this rule to `rules`. If a rule in `rules` already sets the same capability or limit, this rule replaces
+    /// it.
     fn add_to(self, rules: &mut Vec<Self>) {
         if !self.is_filter()
             && let Some(older) = rules.iter_mut().find(|it| self.overrides(it))
@@ -419,7 +424,8 @@ impl ZoneRule {
         matches!(self, Self::Packets(_))
     }
 
-    /// Whether both rules set the same thing, so that only one can apply.
+    /// Whether both rules set the same capability or the same limit, so that only one of them can apply. Packet filter
+    /// rules never override each other.
     pub(super) fn overrides(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Capability(one, _), Self::Capability(other, _)) => one == other,
@@ -455,18 +461,18 @@ pub(super) struct VmPolicy {
     pub packets: Vec<Rule>,
 }
 
-/// What a policy says about one resource.
+/// A VM's quota for one resource, such as disk writes per second.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum VmQuota {
-    /// No rule applies.
+    /// No rule sets this quota, so the node's default applies.
     #[default]
     Default,
-    /// `None` is unlimited.
+    /// A rule sets the quota to this value. `None` means unlimited.
     Set(Option<u64>),
 }
 
 impl VmPolicy {
-    /// Combines rules, which must not override each other.
+    /// Builds a policy from `rules`. No two of the rules may set the same capability or limit.
     pub(super) fn from_rules<'a>(rules: impl Iterator<Item = &'a ZoneRule>) -> Self {
         let mut policy = Self {
             capabilities: DEFAULT_CAPABILITIES,
