@@ -4,9 +4,9 @@
 //! configuration. The cluster stores a table from names to program digests, which all users share. `ImageCatalog` is
 //! one caller's view of that table.
 //!
-//! A user who is limited to projects must not replace the images of others, so such a user's names are *private*: they
-//! are stored as `_NAMESPACE/NAME`. Anybody can upload an image with the ID of another, so a lookup by ID prefers any
-//! other match to somebody else's private image.
+//! A *limited user* is restricted to some projects, and must not replace the images of others. So a limited user's
+//! image names are *private*: they are stored as `_NAMESPACE/NAME`. Any user can upload an image that has the same ID
+//! as another image. A lookup by ID therefore returns another user's private image only if nothing else matches.
 //!
 //! Invariant: a limited user changes only private names, and sees them without their prefix.
 
@@ -30,8 +30,8 @@ use rayos_config::{Configuration, Resource};
 use serde_json::{Value, json};
 
 const NOT_ARRIVED: &str = "the image has not reached this node; see status";
-/// The shortest prefix by which an ID is looked up. A shorter word, such as `db`, is more likely the name of a missing
-/// image.
+/// The minimum number of hexadecimal digits for a lookup by ID prefix. A shorter word, such as `db`, is more likely the
+/// name of a missing image than the start of an ID.
 const ID_DIGITS_MIN: usize = 4;
 
 /// What a container needs of its image.
@@ -44,17 +44,17 @@ pub(crate) struct FoundImage {
     pub config: Value,
 }
 
-/// An image in the catalog: a name in the table of images, or a program whose name was removed or reassigned while a
-/// service still uses it.
+/// An image in the catalog. Most entries stand for a name in the cluster's table of image names. The others stand for a
+/// program that a service still uses although its name has been removed or given to another program.
 pub(crate) struct CatalogEntry {
     pub image: Image,
     pub id: Digest,
-    /// `NAME:TAG`, as the caller spells it.
+    /// `NAME:TAG` as the caller sees it, that is, without the caller's own `_NAMESPACE/` prefix.
     pub tag: Option<String>,
     /// `NAME@sha256:DIGEST`, if the image was pulled from a registry.
     pub repo_digest: Option<String>,
-    /// Whether the image's name is in the caller's namespace. For a caller who is not limited to projects, that means
-    /// the names without a namespace.
+    /// Whether the image's name is in the caller's namespace. If the caller is not a limited user, this is true for
+    /// every name that has no `_NAMESPACE/` prefix.
     pub is_own: bool,
     pub is_removable: bool,
 }
@@ -66,8 +66,9 @@ struct ImageUser {
 
 #[derive(Default)]
 pub(crate) struct ImageCatalog {
-    /// The images in the order in which lookups try them. Other people's names come last, because their images may have
-    /// a forged ID: an ID does not prove what the compressed layers contain.
+    /// The images, in the order in which lookups try them. The caller's own names come first, because another user's
+    /// image may have a forged ID. An ID covers only the OCI configuration, so it does not prove what the compressed
+    /// layers contain.
     pub entries: Vec<CatalogEntry>,
     users: Vec<ImageUser>,
 }
@@ -102,13 +103,14 @@ impl CatalogEntry {
 
 /// Returns the namespace for the private image names of a limited user, or `None` for any other caller.
 ///
-/// The users who are limited to the same single project share a namespace. Any other limited user gets a personal one,
-/// so that nobody can plant an image in somebody else's project.
+/// A user who is limited to exactly one project gets that project's namespace, and shares it with other such users. Any
+/// other limited user gets a personal namespace, so that the user's images do not appear in a project that the user
+/// cannot access.
 pub(crate) fn namespace_of(scope: &Scope, caller: Subject) -> Option<String> {
     scope.limited_user()?;
     Some(match scope.only_project() {
         Some(project) => project.into(),
-        // The dot avoids a clash with the namespace of a project, whose name cannot contain one.
+        // A project's name cannot contain a dot, so this namespace never equals the namespace of a project.
         None => format!(".{caller}"),
     })
 }
@@ -231,7 +233,8 @@ impl ImageCatalog {
     }
 }
 
-/// Finds the image for a command of a user who is limited to projects. Returns `None` for any other caller.
+/// Finds the image `text` among those that a limited user may see, and fails if there is none. Returns `Ok(None)` if
+/// `caller` is not limited to projects.
 pub(crate) fn find_within_limits(
     cx: &KernelContext,
     caller: Subject,
@@ -242,7 +245,8 @@ pub(crate) fn find_within_limits(
         return Ok(None);
     }
     let catalog = ImageCatalog::new(cx, &scope, caller);
-    // `schedule set` passes the name as the service has stored it, which includes the namespace.
+    // Also accept the stored name, with its `_NAMESPACE/` prefix. The command `schedule set` passes that form, because
+    // it takes the name from the existing service.
     let stored = catalog.entries.iter().find(|it| it.image.name == text);
     let entry = catalog
         .named(text)
@@ -253,7 +257,8 @@ pub(crate) fn find_within_limits(
 
 /// Returns Docker's image ID for a program, even if the program no longer has a name.
 ///
-/// The ID of a WebAssembly program is the program's own digest, because many have the same OCI configuration, `{}`.
+/// The ID of a WebAssembly program is the digest of the program itself. The digest of the OCI configuration would not
+/// tell such programs apart, because many of them have the same configuration, `{}`.
 pub(crate) fn image_id(cx: &KernelContext, digest: &Digest) -> Digest {
     let known = cx.get::<Containers>().layers.ids.get(digest).copied();
     let id = known.or_else(|| super::image_with_digest(cx.config.current(), *digest)?.id());
@@ -310,8 +315,8 @@ impl ImageContents {
     }
 }
 
-/// Waits until this task may read a program's file, and returns a ticket whose drop ends the turn. Hundreds of Docker
-/// requests may want to read at once, so they take turns.
+/// Waits until it is this task's turn to read a program's file. The turn lasts until the returned ticket is dropped.
+/// Tasks read one at a time, because hundreds of Docker requests may want to read at once.
 async fn wait_for_turn(cx: &mut TaskContext) -> Rc<()> {
     let ticket = Rc::new(());
     cx.with(|cx, _| {
@@ -326,13 +331,14 @@ async fn wait_for_turn(cx: &mut TaskContext) -> Rc<()> {
         first.is_some_and(|it| Rc::ptr_eq(&it, &ticket))
     };
     while !cx.with(|cx, _| is_first(cx)) {
-        // Poll as well, because no tick follows when the reader ahead of this one is cancelled.
+        // Check again after `POLL_INTERVAL` at the latest. If the task ahead in the queue is cancelled, nothing wakes
+        // this one.
         cx.wait_at_most(POLL_INTERVAL, &is_first).await;
     }
     ticket
 }
 
-/// Reads a program with the kernel's rights.
+/// Reads a program's file, without checking the caller's permissions.
 pub(crate) async fn read_program(
     cx: &mut TaskContext,
     digest: &Digest,
@@ -377,7 +383,8 @@ pub(crate) async fn tag(
     super::put_name(cx, change, &image, resource).await
 }
 
-/// Removes the names of `entries`, except those that now name another program. Services keep their programs.
+/// Removes the image names of `entries`. A name that has meanwhile been given to another program is kept. Services that
+/// use the images are not affected, because they refer to their programs by digest.
 pub(crate) async fn untag(
     cx: &mut TaskContext,
     change: &ConfigChange,

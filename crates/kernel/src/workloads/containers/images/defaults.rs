@@ -1,8 +1,9 @@
-//! What an image declares: its kind, its default memory limit and its volumes.
+//! Reads the defaults that an image declares for its containers.
 //!
-//! A service refers to its program, the image's file, by digest. The configuration's table of images caches these
-//! values in a row for each image name, but other users can reassign or remove names. If no row refers to the program,
-//! the values are read from the program's file.
+//! The defaults are whether the image is for Linux, its memory limit, and its volumes. They come from the image's file,
+//! which is called its *program*, and the cluster's configuration caches them under each name of the image. A service
+//! refers to the program by digest, so the service may outlive all of those names. The defaults are then read from the
+//! program itself.
 
 use super::catalog::{ImageContents, read_program};
 use super::{ImageResource, image_with_digest};
@@ -13,8 +14,9 @@ use alloc::boxed::Box;
 use rayos_base::digest::Digest;
 use rayos_base::job::JobOptions;
 
-/// Returns what the program with this digest declares. Fails if the program has no name and this node lacks its file,
-/// because a guess could leave a volume unmounted.
+/// Returns the defaults of the program with this digest. If no image name refers to the program, the program's file is
+/// read, and the call fails unless that file reaches this node. Guessing the defaults instead could leave a volume
+/// unmounted.
 pub(crate) async fn read(cx: &mut TaskContext, digest: Digest) -> Result<ImageResource, Failure> {
     match cx.with(|kernel, _| image_with_digest(kernel.config.current(), digest)) {
         Some(row) => Ok(row),

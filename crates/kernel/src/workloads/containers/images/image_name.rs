@@ -1,10 +1,14 @@
-//! The names of images, which are Docker's references in their shortest form.
+//! Parses image names, which have the syntax of Docker's image references.
+//!
+//! A name is stored in its canonical form, which has a tag or a digest and omits Docker Hub's prefixes. For example,
+//! `docker.io/library/hello` becomes `hello:latest`.
 
 use alloc::string::{String, ToString};
 use core::fmt;
 use rayos_base::digest::{Digest, Hex, parse_hex};
 
-/// The longest name that a resource of the configuration can have.
+/// The maximum length of an image name. Each image is a resource in the cluster's configuration, and a resource's name
+/// cannot be longer than this.
 const NAME_BYTES_MAX: usize = 253;
 pub(super) const DEFAULT_TAG: &str = "latest";
 pub(super) const DOCKER_HUB: &str = "docker.io";
@@ -14,8 +18,9 @@ pub(crate) type ImageName = String;
 
 /// The parts of an image name: `[_NAMESPACE/][HOST/]PATH[:TAG][@sha256:DIGEST]`.
 pub(crate) struct NameParts<'a> {
-    /// Set if the name is private to users who are limited to certain projects. A Docker reference cannot begin with an
-    /// underscore, so the prefix is unambiguous.
+    /// The namespace of a private image. A user who is restricted to certain projects stores images under the prefix
+    /// `_NAMESPACE/`, so as not to replace the images of others. The prefix is unambiguous, because a Docker reference
+    /// cannot begin with an underscore.
     pub namespace: Option<&'a str>,
     /// The registry's host, or `None` for Docker Hub.
     pub host: Option<&'a str>,
@@ -95,7 +100,8 @@ fn consists_of(part: &str, punctuation: &[u8]) -> bool {
     !part.is_empty() && part.bytes().all(is_allowed)
 }
 
-/// As in Docker, the first component is a host only if it contains a dot or a colon.
+/// Splits a name into the registry's host and the rest. As in Docker, the text before the first slash is a host only if
+/// it contains a dot or a colon.
 pub(super) fn split_host(text: &str) -> (Option<&str>, &str) {
     match text.split_once('/') {
         Some((host, rest)) if host.contains(['.', ':']) => (Some(host), rest),

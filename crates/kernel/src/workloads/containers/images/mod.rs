@@ -89,12 +89,12 @@ pub(crate) struct Image {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ImageResource {
     pub sha256: String,
-    /// The default memory limit of the services that run this image. Small modules have none.
+    /// The default memory limit of the services that run this image. It is `None` for a small WebAssembly module.
     #[serde(rename = "memory-mib", skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<NonZeroU32>,
     #[serde(default, rename = "linux", skip_serializing_if = "core::ops::Not::not")]
     pub is_linux: bool,
-    /// The name of the secret with which nodes fetch the layers of a Linux image.
+    /// The name of the secret with which nodes log in to the registry when they fetch the layers of a Linux image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
     /// The paths at which a Linux image expects volumes.
@@ -114,7 +114,8 @@ impl ImageResource {
     }
 }
 
-/// A valid row of the table of images, parsed. It is cached in the row, because every service looks up its image.
+/// A row of the table of images, parsed from its JSON. The parsed form is cached in the row, because the row is looked
+/// up for every service that uses the image.
 pub(super) struct DecodedImage {
     pub digest: Digest,
     pub resource: ImageResource,
@@ -133,14 +134,16 @@ impl DecodedImage {
         Self::of(config.row(&config.key(ImageResource::KIND, name))?)
     }
 
-    /// Returns all valid rows, including the cluster's rows that this node overrides with its own.
+    /// Returns all valid rows of the table of images. A name can have both a cluster-wide row and a row that overrides
+    /// it on this node. In that case, both rows are returned.
     fn all(config: &Configuration) -> impl Iterator<Item = Rc<Self>> {
         let rows = config.rows(ImageResource::KIND);
         rows.filter_map(|(_, row)| Self::of(row))
     }
 }
 
-/// The manifest in which a program was found, and the digest that it must have.
+/// Where a pulled program comes from. `manifest` is the digest of the registry's manifest or index, and `digest` is the
+/// SHA-256 that the downloaded program must have.
 pub(super) struct ProgramOrigin {
     pub manifest: Digest,
     pub digest: Digest,
@@ -194,8 +197,8 @@ pub(crate) fn image_with_digest(config: &Configuration, digest: Digest) -> Optio
     Some(index.get(&digest)?.resource.clone())
 }
 
-/// Maps each program's digest to its image. Of several images of one program, it takes the one with the largest default
-/// memory limit.
+/// Maps each program's digest to its row in the table of images. If a program has several names, and so several rows,
+/// the row with the largest default memory limit is used.
 fn index_by_digest(config: &Configuration) -> SortedMap<Digest, Rc<DecodedImage>> {
     let mut index = SortedMap::<Digest, Rc<DecodedImage>>::new();
     for image in DecodedImage::all(config) {
@@ -212,14 +215,15 @@ pub(crate) fn has_name(config: &Configuration, image: &ImageResource) -> bool {
     DecodedImage::all(config).any(|it| it.resource.sha256 == image.sha256)
 }
 
-/// Returns the user who is charged for a program, if any: the owner of the first image that names it.
+/// Returns the user whose disk quota a program's file counts against, if any. That is the owner of the first image that
+/// refers to the program.
 pub(super) fn owner(config: &Configuration, digest: &Digest) -> Option<UserId> {
     let image = all(config).find(|it| it.digest == *digest)?;
     config.owning_user(&config.key(ImageResource::KIND, &image.name))
 }
 
-/// Returns the name under which a new image of the caller `by` is stored. Only administrators may replace the image of
-/// the Linux runtime, because the runtime sees all Linux containers.
+/// Returns the name under which an image is stored when the caller `by` asks for the name `text`. Only administrators
+/// may replace `RUNTIME_IMAGE`, because it holds the Linux kernel under which all Linux containers run.
 pub(super) fn new_name(cx: &KernelContext, by: Subject, text: &str) -> Result<ImageName, Failure> {
     let name = canonical_name(text)?;
     let scope = Scope::of(cx, by);
@@ -237,7 +241,7 @@ pub(super) fn new_name(cx: &KernelContext, by: Subject, text: &str) -> Result<Im
 }
 
 /// Returns `_NAMESPACE/NAME`. The image names of a user who is limited to certain projects are stored in this form, so
-/// that they cannot replace the images of others.
+/// that the user cannot replace the images of others.
 fn private_name(namespace: &str, name: &str) -> Result<ImageName, Failure> {
     if is_runtime(name) {
         return Err(RUNTIME_RESERVED.into());
@@ -248,7 +252,8 @@ fn private_name(namespace: &str, name: &str) -> Result<ImageName, Failure> {
     canonical_name(&format!("_{namespace}/{name}"))
 }
 
-/// Returns `NAME@sha256:DIGEST`, which still refers to the same program after the name is given to another.
+/// Returns `NAME@sha256:DIGEST`. This reference keeps pointing to the same program even if `NAME` is later given to a
+/// different program.
 pub(super) fn pinned_reference(name: &str, digest: &Digest) -> String {
     format!("{name}@sha256:{}", Hex(digest))
 }
@@ -265,8 +270,8 @@ pub(crate) fn resolve_reference(config: &Configuration, text: &str) -> Result<Im
     Ok(Image { name, digest })
 }
 
-/// Returns the digests of the programs that one node's configuration refers to: those of its images, and of the
-/// services that belong to that node alone.
+/// Returns the digests of the programs that a node needs for its images, and for the services that are bound to that
+/// node. `config` is the configuration as that node sees it.
 pub(crate) fn configured_digests(config: &Configuration) -> SortedSet<Digest> {
     let used = ServiceResource::all(config, Binding::Node)
         .filter_map(|(_, container)| container.image)
@@ -290,7 +295,7 @@ pub(super) fn code_path_of(digest: &Digest) -> String {
     format!("{FOLDER}/{}.code", Hex(digest))
 }
 
-/// Continues a command as a task.
+/// Runs the rest of a command as the asynchronous task `work`, which may take up to `COMMAND_TIMEOUT`.
 pub(crate) fn command_task(
     work: impl AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
 ) -> CommandResult {
@@ -408,7 +413,8 @@ pub(super) async fn read_program(cx: &mut TaskContext, path: &str) -> Result<Vec
 }
 
 impl Containers {
-    /// Returns whether the subject may run `containers receive`. The check is neither counted nor audited.
+    /// Returns whether `subject` may upload images with `containers receive`. This is only a query, so a denial is not
+    /// recorded in any counter or in the audit log.
     pub fn may_upload(cx: &KernelContext, subject: Subject) -> bool {
         let policy = &cx.get::<Security>().policy;
         let command = Object::command("containers.receive");
@@ -458,7 +464,8 @@ pub(super) async fn store_image(
     let checked = cx.with(|kernel, _| {
         let budget_bytes = kernel.get::<Containers>().table.load_budget_bytes(kernel);
         let has_compiler = bundle::has_compiler(kernel);
-        // Long jobs run one at a time, so two validations never use the same free memory at once.
+        // A validation may use all of `budget_bytes`. That is safe even with several uploads at once, because
+        // long-running jobs run one at a time.
         kernel.start_job(
             JobOptions::long_running(CHECK_ESTIMATE),
             move || -> Result<_, String> {
@@ -500,7 +507,8 @@ pub(super) async fn commit_image(
     resource: ImageResource,
 ) -> Result<Image, Failure> {
     cx.wait_until(files::is_storage_ready).await;
-    // Hold the lock, because two pulls may write the same file, and `make_room` deletes files that have no name yet.
+    // Hold the lock until the image has its name. Otherwise two pulls could write the same file at once, or `make_room`
+    // in another pull could delete this file as unused.
     let _lock = layers::lock(cx, "images").await;
     Containers::make_room(cx, bytes.len()).await;
     program_files::write(cx, image.digest, bytes).await?;
@@ -508,7 +516,7 @@ pub(super) async fn commit_image(
     Ok(image)
 }
 
-/// The name under which an image is stored until it gets a real one.
+/// Returns the placeholder name, `sha256:ID`, under which an image without a tag is stored until it is tagged.
 pub(crate) fn untagged_name(namespace: Option<&str>, id: &Digest) -> ImageName {
     let prefix = namespace.map(|it| format!("_{it}/")).unwrap_or_default();
     format!("{prefix}sha256:{}", Hex(id))

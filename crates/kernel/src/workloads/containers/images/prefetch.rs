@@ -1,6 +1,6 @@
-//! Pulls the images of a Compose file side by side.
+//! Pulls the images of a Compose file concurrently.
 //!
-//! Limits: `PULLS_MAX` at a time for a command.
+//! Limits: one command runs at most `PULLS_MAX` pulls at a time.
 
 use super::catalog::find_within_limits;
 use super::pull::pull_by_name;
@@ -26,8 +26,11 @@ struct RunningPull {
 }
 
 impl PulledImages {
-    /// Pulls the images in `names` that the cluster lacks or that are also in `always`. Fails if the pull of an image
-    /// in `always` fails. After any failure, no further pull starts.
+    /// Pulls each image in `names` that the cluster lacks. An image that is also in `always` is pulled even if the
+    /// cluster has it.
+    ///
+    /// After a pull has failed, no further pull starts. The failure is returned as an error only for an image in
+    /// `always`. For any other image, `get` returns it.
     pub(crate) async fn pull(
         cx: &mut TaskContext,
         subject: Subject,
@@ -42,8 +45,8 @@ impl PulledImages {
                 continue;
             }
 
-            // Yield between images, because for a user who is limited to some projects, each lookup reads all services
-            // and images.
+            // Yield before each image, because `find_within_limits` can be slow: for a user who is restricted to some
+            // projects, it reads all services and images.
             cx.yield_now().await;
             let may_pull =
                 cx.with(|kernel, _| matches!(find_within_limits(kernel, subject, name), Ok(None)));

@@ -33,13 +33,15 @@ use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError, FileOwner, FileTask, listing};
 use rayos_peer::cipher::{self, Key};
 
-/// How long an unused program is kept, so that `config rollback` finds it.
+/// How long an unused program is kept. A `config rollback` within this time can bring back a configuration that needs
+/// the program.
 const RETENTION: Duration = Duration::from_secs(3600);
-/// A larger program is hashed in a long-running job, because an ordinary job would hold up running containers.
+/// The largest program that is hashed in an ordinary job. Running containers share the workers for ordinary jobs, so a
+/// larger program is hashed on the separate worker for long-running jobs.
 const QUICK_HASH_BYTES_MAX: usize = 1 << 20;
 const LISTING_BYTES_MAX: usize = 1 << 20;
 const LISTING_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Replaces the signature of a Linux image whose file is encrypted.
+/// The first bytes of a Linux image's file when the file is encrypted. An unencrypted file begins with `SIGNATURE`.
 const ENCRYPTED_SIGNATURE: &[u8; SIGNATURE.len()] = b"RAYENC01";
 
 pub(crate) struct StoredProgram {
@@ -51,15 +53,15 @@ pub(crate) struct StoredProgram {
 #[derive(Default)]
 pub(crate) struct ProgramFiles {
     pub(crate) stored: BTreeMap<Digest, StoredProgram>,
-    /// The programs that the configuration refers to: those of all images, and of the containers that belong to one
-    /// node.
+    /// The programs that have an image name in the configuration, or that a container bound to one particular node
+    /// uses.
     configured: SortedSet<Digest>,
     /// The programs of the services that the cluster schedules, including the versions to which they can roll back.
     pub scheduled: SortedSet<Digest>,
     /// The configuration from which `configured` was computed.
     source: Option<Configuration>,
     listing: Option<Receiver<Result<(), Failure>>>,
-    /// Whether `stored` is complete.
+    /// Whether the directory of program files has been listed, so that `stored` has every file on the disk.
     pub is_listed: bool,
     removal: Option<Receiver<Result<(), Failure>>>,
 }
@@ -89,8 +91,10 @@ impl ProgramFiles {
         old.filter(|it| !self.configured.contains(it) && !self.scheduled.contains(it))
     }
 
-    /// Updates `configured` from the configuration, and starts listing the files once the disk is mounted. It polls the
-    /// configuration, because no controller on this node reports changes to the resources of other nodes.
+    /// Recomputes `configured` if the configuration has changed, and starts listing the files once the disk is mounted.
+    ///
+    /// Changes are detected by comparing the configuration with `source`. This node is not notified when the containers
+    /// or images of other nodes change, but `configured` includes their programs too.
     pub(crate) fn step(&mut self, cx: &mut KernelContext) {
         let config = cx.config.current();
         let previous = self.source.replace(config.clone());
@@ -113,8 +117,8 @@ impl ProgramFiles {
         }
     }
 
-    /// Deletes the programs that have been unused for `RETENTION`. While `is_current` is false, the node's copy of the
-    /// configuration may be out of date, so every program counts as needed.
+    /// Deletes the programs that have been unused for `RETENTION`. `is_current` says whether this node's copy of the
+    /// configuration is known to be up to date. While it is false, every program counts as needed.
     pub(crate) fn expire(&mut self, is_current: bool, cx: &mut KernelContext) {
         let now = cx.now();
         let mut expired = None;
@@ -169,7 +173,7 @@ pub(crate) async fn list(cx: &mut TaskContext) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Deletes all unused programs, or those that have not been needed after `time`.
+/// Deletes the files of unused programs. If `time` is given, the programs that were still needed after `time` are kept.
 pub(crate) async fn remove_unused(cx: &mut TaskContext, time: Option<Instant>) {
     let take = |containers: &mut Containers, kernel: &mut KernelContext| {
         let programs = &mut containers.programs;
@@ -188,8 +192,9 @@ pub(crate) async fn remove_unused(cx: &mut TaskContext, time: Option<Instant>) {
     crate::workloads::containers::linux::layers::collect(cx, Duration::ZERO).await;
 }
 
-/// Returns the owner for a program's file or its machine code, which decides whose disk quota is charged: the caller's,
-/// or that of the image's owner if the kernel itself fetches or compiles the program.
+/// Returns the owner of a program's file or of its machine code. The owner decides whose disk quota is charged.
+/// Normally the user who started the task pays. If the kernel itself fetches or compiles the program, the user who owns
+/// the image pays.
 fn file_owner(cx: &mut TaskContext, digest: &Digest) -> FileOwner {
     let payer = match cx.caller() {
         Subject::KERNEL => cx.with(|kernel, _| super::owner(kernel.config.current(), digest)),
@@ -217,10 +222,10 @@ fn file_key(cx: &mut TaskContext, digest: &Digest) -> Option<Key> {
     cx.with(|kernel, _| Some(kernel.get::<Storage>().layouts.keys()?.file_key(digest)))
 }
 
-/// Encrypts or decrypts a file with ChaCha20, and gives it `signature`.
+/// Encrypts or decrypts a file with ChaCha20, and overwrites the file's first bytes with `signature`.
 ///
-/// The nonce is fixed, because each key encrypts only one content. No authentication tag is needed, because the file is
-/// named after the SHA-256 of its content.
+/// A fixed nonce is safe, because the key is derived from the program's digest and so encrypts no other content. No
+/// authentication tag is needed, because the file's name is the SHA-256 of its content.
 fn apply_cipher(key: &Key, file: &mut [u8], signature: &[u8; SIGNATURE.len()]) {
     if let Some((head, body)) = file.split_first_chunk_mut() {
         *head = *signature;
@@ -236,7 +241,8 @@ fn decrypt(cx: &mut TaskContext, digest: &Digest, mut file: Vec<u8>) -> Result<V
     Ok(file)
 }
 
-/// Reads a program with the kernel's rights, if its file exists.
+/// Reads and decrypts a program's file, without checking the caller's permissions. Returns `None` if there is no such
+/// file.
 pub(crate) async fn read(
     cx: &mut TaskContext,
     digest: &Digest,
@@ -264,7 +270,7 @@ pub(crate) async fn write(
     write_chunks(cx, digest, size, async |_| Ok(core::mem::take(&mut bytes))).await
 }
 
-/// Writes a program. If `produce` fails, no file appears.
+/// Writes a program's file from the chunks that `produce` returns. If `produce` fails, no file is created.
 async fn write_chunks<Chunk: AsRef<[u8]>>(
     cx: &mut TaskContext,
     digest: Digest,
@@ -322,7 +328,8 @@ impl Containers {
         Ok(decrypt(cx, digest, file)?)
     }
 
-    /// Deletes unused programs if a new one would leave little room for volumes and downloads.
+    /// Deletes the unused programs if less than a quarter of the exchange partition would be free after writing `bytes`
+    /// more.
     pub(crate) async fn make_room(cx: &mut TaskContext, bytes: usize) {
         let is_short = cx.with(|kernel, _| {
             let stats = kernel.get::<Storage>().files.stats()?;

@@ -4,8 +4,9 @@
 //! the manifest to its *blobs*, which are the configuration and the layers. Each is verified against its digest. An
 //! image is either a WebAssembly program or a Linux image, and only the manifest or the configuration tells which.
 //!
-//! A *limited user*, who is restricted to some projects, can name any registry. Such a user's client therefore connects
-//! only to servers that any container could reach, and gets a bounded share of the node's downloads.
+//! A *limited user*, who is restricted to some projects, can pull from any registry. So that such a user cannot reach
+//! internal servers in this way, the user's `RegistryClient` connects only to servers that any container could reach.
+//! The number of the user's concurrent downloads is limited too.
 
 use super::image_name::{
     DEFAULT_TAG, DOCKER_HUB, ImageName, NameParts, parse_digest, parse_name, split_host,
@@ -65,11 +66,12 @@ pub const INDEX_MEDIA_TYPE: &str = "application/vnd.oci.image.index.v1+json";
 const DOCKER_MEDIA_TYPES: &str = "application/vnd.docker.distribution.manifest.v2+json, application/vnd.docker.distribution.manifest.list.v2+json";
 /// Maximum size of a manifest, an index or an image's configuration.
 pub const MANIFEST_BYTES_MAX: usize = 128 << 10;
-/// The most layers of an image. Docker cannot build an image with more either.
+/// The maximum number of layers in an image. Docker cannot build an image with more layers either.
 pub(crate) const LAYERS_MAX: usize = 128;
 const BLOB_BYTES_MAX: u64 = 1 << 40;
 const TOKEN_ANSWER_BYTES_MAX: usize = 16 << 10;
-/// How long a request waits for a free slot in the node's HTTP client. Compose pulls all images of a project at once.
+/// How long a request may wait while the node's HTTP client is busy with other downloads. The time is long, because
+/// Docker Compose pulls all images of a project at once.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The placeholder that OCI uses as the config blob of an artefact without configuration.
 pub const EMPTY_CONFIG: &[u8] = b"{}";
@@ -129,7 +131,8 @@ fn set_registry(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
     })
 }
 
-/// The name of the secret that a registry needs.
+/// The name of the stored secret with which to log in to a registry. The secret holds a bearer token or
+/// `USER:PASSWORD`.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum RegistrySecret {
     Token(String),
@@ -148,8 +151,9 @@ pub(crate) struct RegistryClient {
     /// The HTTP status with which the last request was refused.
     pub refusal: Option<u16>,
     pub received: ReceivedBytes,
-    /// The image namespace of the user who chose the registry, if that user is limited to some projects. The client
-    /// then reaches only public servers, and downloads one file of each kind at a time.
+    /// If the pull is for a limited user, the namespace in which that user's image names are stored. The client then
+    /// connects only to servers that any container could reach. All clients with the same namespace together download
+    /// at most one layer and one manifest or configuration at a time.
     pub namespace: Option<String>,
 }
 
@@ -175,7 +179,8 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let mut client = RegistryClient::new(kernel, call.subject, secret.as_ref())?;
     let source = Box::<str>::from(call.arguments[0]);
 
-    // A bare name is looked up as a file first, and then in the registry.
+    // A source such as `hello` can be a local file or an image in the default registry. For such a bare name,
+    // `reference` stays `None` here. The task below looks for the file first, and then tries the registry.
     let mut reference = if is_program_file(&source) {
         None
     } else if source.contains(':') {
@@ -215,7 +220,7 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     })
 }
 
-/// Pulls the image that a container names.
+/// Pulls the image with the name `argument` from its registry, without a login, and stores it under that name.
 pub(crate) async fn pull_by_name(
     cx: &mut TaskContext,
     subject: Subject,
@@ -270,9 +275,9 @@ impl RegistryClient {
         Some(is_public_server)
     }
 
-    /// For a limited user, waits until the user has no other download of this `kind`, and returns a lock to hold during
-    /// the download. A slow registry thus cannot occupy all of the node's downloads. Returns `None` at once for other
-    /// users.
+    /// If the client belongs to a limited user, waits until that user has no other download of this `kind`, such as
+    /// `"layer"`, and returns a lock to hold during the download. This keeps one user's slow registry from tying up the
+    /// node's HTTP client. For other users, returns `None` at once.
     pub(crate) async fn wait_for_share(
         &self,
         cx: &mut TaskContext,
@@ -282,8 +287,8 @@ impl RegistryClient {
         Some(layers::lock(cx, &format!("{kind} of {namespace}")).await)
     }
 
-    /// Sets `USER:PASSWORD` for this client only. The login is not stored with the image, whereas the name of a
-    /// `RegistrySecret` is.
+    /// Sets the login, `USER:PASSWORD`, for this client's requests. Unlike a `RegistrySecret`, this login is not
+    /// recorded with the image, so later downloads of the image's layers cannot use it.
     pub(crate) fn set_login(&mut self, login: &str) {
         self.login = basic_auth_header(login.as_bytes());
     }
@@ -573,7 +578,8 @@ async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
 pub struct ImageReference {
     /// The repository's URL.
     pub base: String,
-    /// The repository's URL under `library/`. It is tried if a mirror of Docker Hub lacks an official image at `base`.
+    /// A second URL, with `library/` before the image's name, which is tried if the registry refuses `base`. It is set
+    /// only if `is_mirrored`, because a mirror of Docker Hub may keep official images such as `nginx` under `library/`.
     library_base: Option<String>,
     pub name: ImageName,
     /// A tag, or the digest of a manifest.
@@ -702,7 +708,8 @@ pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
     })
 }
 
-/// The manifest under which this node serves an image.
+/// Builds the OCI manifest with which this node offers a program to other nodes. The program, which has this `digest`
+/// and `size`, is the manifest's only layer.
 pub fn manifest_of(digest: &Digest, size: u64) -> String {
     let entry = |kind: &str, digest: &Digest, size: u64| {
         format!(

@@ -1,10 +1,11 @@
 //! A container's access to the key-value store and to S3 on its own node.
 //!
-//! A *handler* is a program that gets a new instance for each HTTP request. A *tenant* is the identity that a container
-//! runs as.
+//! A container logs in to both servers with a *credential*: a user name and a secret, which it gets in environment
+//! variables.
 //!
-//! Each start generates a credential, which migrates with the program and ends with it. It is never stored or
-//! replicated, so it needs no quorum and is in no export or backup.
+//! A new credential is generated each time the container starts. It stays the same if the running program migrates to
+//! another node, and becomes invalid when the program ends. It is kept only in memory, so creating it needs no quorum
+//! of the cluster, and no export or backup contains it.
 
 use crate::cluster::kv::REDIS_PORT;
 use crate::security::Security;
@@ -29,7 +30,7 @@ use rayos_wasi::StoreAccess;
 pub(super) const NODE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 
 impl ContainerSettings {
-    /// The host names and ports of the node's services that the container may use.
+    /// Returns the host name and port of the key-value store and of S3, each only if the container may use it.
     fn node_services(&self) -> impl Iterator<Item = (&'static str, u16)> {
         let security = &self.spec.security;
         let store = (!security.key_prefixes.is_empty()).then_some(("store", REDIS_PORT));
@@ -53,14 +54,17 @@ impl ContainerSettings {
 }
 
 impl Container {
-    /// Returns the source address for a connection to the node's store or S3, or `None` if `to` is neither. Each tenant
-    /// has its own address, so that its wrong passwords do not slow the logins of others.
+    /// Returns the source address for a connection to the node's store or S3, or `None` if `to` is neither.
+    ///
+    /// Each tenant (the identity that a container runs as) gets a different source address. Failed logins are throttled
+    /// by address, so one tenant's wrong passwords then do not slow down the logins of other tenants.
     pub(super) fn node_service_source(&self, to: Endpoint) -> Option<IpAddr> {
         let address = Ipv4Addr::new(127, 1, self.tenant().index() as u8, 1);
         self.settings.is_node_service(to).then_some(address.into())
     }
 
-    /// Registers a credential, and returns the variables with which the program's environment must start.
+    /// Registers a credential with this `secret`, and returns the environment variables that pass it to the program.
+    /// They must come first in the program's environment, because `adopt_credential` overwrites them by position.
     pub(crate) fn issue_credential(&mut self, secret: &str, cx: &mut KernelContext) -> Vec<String> {
         let settings = &self.settings;
         let name = format!(
@@ -103,7 +107,8 @@ impl Container {
         variables
     }
 
-    /// Whether the container has network connections, other than those that a handler keeps open to the store.
+    /// Whether the container has open network connections. If the program is an HTTP handler, which gets a new instance
+    /// for each request, its connections to the key-value store do not count, because they stay open between requests.
     pub fn has_connections(&self) -> bool {
         let is_handler = self.program.as_ref().is_some_and(|it| it.is_http_handler());
         self.links

@@ -28,7 +28,7 @@ impl DnsSession {
         }
     }
 
-    /// Returns the next complete query, for which the caller must call `answer` or `forward`.
+    /// Returns the client's next query once all of it has arrived. The caller must then call `answer` or `forward`.
     pub(super) fn take_query(&mut self) -> Option<Vec<u8>> {
         if !self.unsent.is_empty() {
             return None;

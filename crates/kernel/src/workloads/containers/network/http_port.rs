@@ -1,7 +1,8 @@
 //! The port of a service to which the mesh sends requests.
 //!
-//! The *mesh* is the cluster's HTTP reverse proxy. It needs one port for each service, which Compose files and Docker's
-//! clients do not state. So `mesh serve` takes or guesses the port, and later versions of the service inherit it.
+//! The *mesh* is the cluster's HTTP reverse proxy. It must know the port on which a service serves HTTP, but Compose
+//! files and Docker's clients do not say which port that is. So the command `mesh serve` takes the port as an option or
+//! guesses it. When the service is updated, the new version inherits the port.
 //!
 //! Invariant: a service in a Compose project or a Docker network gets requests from the mesh only if it has
 //! `--http-port`. Exposing a port is not enough, because Docker keeps exposed ports private.
@@ -28,8 +29,8 @@ const USER_PORT_FIRST: u16 = 1024;
 /// Well-known ports that do not serve plain HTTP: those of databases, queues, SSH and HTTPS.
 const OTHER_PORTS: [u16; 9] = [1433, 2222, 3306, 5432, 5672, 6379, 8443, 11211, 27017];
 
-/// The port that `mesh serve` has chosen for a service of Docker containers. It is stored separately, because Docker's
-/// clients delete and recreate their containers.
+/// The HTTP port that `mesh serve` has chosen for a service whose containers were created through the Docker API. The
+/// port is a resource of its own, so that it survives when a Docker client deletes and recreates the containers.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct HttpPortResource {
     port: u16,
@@ -75,8 +76,8 @@ impl ContainerSettings {
         self.spec.network.http_port = Some(port);
     }
 
-    /// Gives the new version of a service an HTTP port if a mesh route leads to the service, so that the route keeps
-    /// working.
+    /// Sets the HTTP port in these settings, which are for a new version of a service, if they have none and a mesh
+    /// route leads to the service. Without a port, the route would stop working after the update.
     pub(crate) fn follow_routes(&mut self, config: &Configuration) {
         let service = self.name.clone();
         self.follow_routes_to(config, &service);
@@ -134,7 +135,9 @@ pub(crate) struct ServedPort {
     pub needs_restart: bool,
 }
 
-/// Puts a service into the mesh and returns its port, or `None` if the cluster has no such service of containers.
+/// Sets the port to which the mesh sends the requests for the service `name`, and returns that port. If `port` is
+/// `None`, the service's current HTTP port is kept, or else one is guessed. Returns `None` if the cluster has no
+/// container service of that name.
 pub(crate) fn add_to_mesh(
     config: &mut Configuration,
     name: &str,
@@ -177,8 +180,8 @@ pub(crate) fn add_to_mesh(
 
         settings.set_http_port(port);
         resource.spec.network = settings.spec.network;
-        // A container that was created through the Docker API is not replaced when its options change. So raise its
-        // start counter `run`, which restarts the container and thereby opens the port.
+        // A container that was created through the Docker API does not restart when its options change, so it would not
+        // open the new port. Force a restart by incrementing `run`, which counts the requests to start the container.
         if let Some(record) = &mut resource.container
             && resource.replicas > 0
         {

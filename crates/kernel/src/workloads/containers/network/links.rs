@@ -1,7 +1,8 @@
 //! Moves bytes between the node's connections and a program's.
 //!
 //! A WebAssembly program cannot touch the network stack, because it runs on a worker core. It reads and writes buffers
-//! in the numbered *slots* of its WASI connection table. This module copies the data between the program's time slices.
+//! in the numbered *slots* of its WASI connection table. Whenever the program is between two time slices, this module
+//! copies data into and out of those buffers.
 //!
 //! - A *stream* is a connection of the node's network stack, and a *link* joins a stream to a slot.
 //! - A *pipe* is a connection in memory, for example between two containers of a pod.
@@ -33,9 +34,10 @@ const LINGER: Duration = Duration::from_secs(60);
 
 const PIPE_BYTES: usize = 8 << 10;
 
-/// The maximum number of bytes that the traffic meter admits in one call. This is also its minimum burst size.
+/// The maximum number of bytes that `TrafficMeter::admit_bytes` allows in one call. The meter's token bucket holds at
+/// least this many bytes, so that such a call can succeed even at a low rate.
 const CHUNK_BYTES: usize = 8 << 10;
-/// A burst may use 1/10 of the per-second rate.
+/// The token bucket that limits a container's bandwidth holds one second's worth of bytes divided by this number.
 const BURSTS_PER_S: u64 = 10;
 
 /// The node's ends of a program's connections.
@@ -46,8 +48,8 @@ pub struct ConnectionLinks {
     /// Pipes waiting for a slot.
     pub(super) backlog: VecDeque<WaitingPipe>,
     pub(super) splices: Vec<Splice>,
-    /// Whether a pipe's state changed in this tick. If so, another tick is needed, because the other end may already
-    /// have had its turn.
+    /// Whether a pipe's state changed in this tick (one pass of the node's control loop). If so, another tick is
+    /// needed, because the container at the other end may have been served earlier in this tick and missed the change.
     pub has_pipe_activity: bool,
     pub meter: TrafficMeter,
 }
@@ -55,7 +57,7 @@ pub struct ConnectionLinks {
 pub(super) struct WaitingPipe {
     /// The index of the program's listener that is to accept the pipe.
     pub listener: usize,
-    /// The port that was connected to, if the pipe comes from a peer in a container network.
+    /// The destination port, if the pipe comes from a peer (a container in the same Docker or Compose network).
     pub peer_port: Option<u16>,
     pub pipe: Pipe,
 }
@@ -82,7 +84,8 @@ pub struct LinkIo<'a> {
 }
 
 impl ConnectionLinks {
-    /// Connects to one of the program's listeners, unless the backlog is full.
+    /// Opens a pipe to the program's listening socket with the index `listener`, and returns the client's end. Returns
+    /// `None` if the backlog is full.
     pub fn connect(&mut self, listener: usize, peer_port: Option<u16>) -> Option<Pipe> {
         if self.backlog.len() >= BACKLOG_MAX {
             return None;
@@ -111,7 +114,8 @@ impl ConnectionLinks {
             has_changed |= self.accept(connections, ports, io.streams);
         }
 
-        // Share limited bandwidth round-robin.
+        // When a pause for the bandwidth limit ends, rotate the streams, so that the same stream does not always use up
+        // the allowance first.
         if self.meter.held_until.is_some_and(|at| at <= io.now) {
             self.meter.held_until = None;
             if !self.streams.is_empty() {
@@ -144,8 +148,8 @@ impl ConnectionLinks {
                     io.streams.finish(link.stream);
                 }
                 io.streams.release(link.stream);
-                // Wake the program, because a client may be waiting for this slot. A reset gets no reply, so nothing
-                // else would cause another tick.
+                // After a reset, report a change, because a client may be waiting for the slot that is freed here. The
+                // remote end does not reply to a reset, so no packet would arrive to make the node run this code again.
                 has_changed |= is_reset;
                 connections.remove(link.slot);
                 return false;
@@ -367,8 +371,9 @@ impl Link {
         }
     }
 
-    /// Records since when the peer has not been taking bytes, and returns whether such a stall has just begun. Waiting
-    /// for the container's bandwidth limit is not a stall.
+    /// Tracks whether the connection is stalled, which means that the program has bytes to send but the stream's send
+    /// buffer is full. Returns whether a stall has just begun. Waiting for the container's bandwidth limit is not a
+    /// stall.
     fn track_stall(self, connection: &mut WasiConnection, io: &LinkIo<'_>) -> bool {
         if connection.sent.is_empty() || io.streams.write_space(self.stream) > 0 {
             connection.stalled_since = None;
@@ -499,7 +504,8 @@ impl Pipe {
 
         let before = (connection.is_ended, connection.is_broken);
         connection.is_ended |= self.is_at_eof();
-        // A broken connection reads as end of stream, so mark it broken only after all pending bytes are delivered.
+        // The program takes `is_broken` as the end of the stream. So set it only after all bytes in the pipe have been
+        // delivered, or the program would miss them.
         if self.is_peer_dropped() && connection.is_ended {
             connection.is_broken = true;
         }
@@ -523,7 +529,7 @@ pub struct TrafficMeter {
     pub uploads: UploadStats,
 }
 
-/// The error returned when the tenant may not use the connection at all, so waiting would not help.
+/// The error for traffic that the container is not allowed at all. Unlike with a rate limit, waiting would not help.
 pub struct TrafficForbidden;
 
 impl TrafficMeter {
@@ -555,8 +561,8 @@ impl TrafficMeter {
             return Ok(0);
         }
 
-        // Charge the bytes to the container's tenant (the owner of its quotas). The kernel's own tenant is not charged
-        // here, because it is already charged for the underlying frames.
+        // Charge the bytes to the quotas of the container's tenant (the identity that the container runs as). Skip this
+        // if the tenant is the kernel, which is already charged for the network frames that carry these bytes.
         if let Some(tenant) = self.tenant.filter(|it| *it != Tenant::KERNEL)
             && let Err(error) = handlers.admit_frame(now, tenant, operation(bytes), || Some(port))
         {

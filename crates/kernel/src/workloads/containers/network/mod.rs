@@ -9,9 +9,11 @@
 //! - A *pipe* is an in-memory connection within this node, and a *stream* is a TCP connection of the node.
 //! - A *scheduled* service is one whose replicas the cluster places on nodes.
 //!
-//! A WebAssembly replica accepts the connections of load balancers and peers on one port of its node, its *proxy port*.
-//! Each connection begins with a PROXY protocol header. A load balancer's header names the client and a published port.
-//! A peer's header names no client, and a port of the container.
+//! A *replica* is one container of a scheduled service. A WebAssembly replica accepts all connections from load
+//! balancers and peers on a single port of its node, its *proxy port*. Each such connection begins with a PROXY
+//! protocol header. The header from a load balancer has the client's address and the published port that the client
+//! connected to. The header from a peer has no client address, and has the container's port that the peer wants to
+//! reach.
 
 mod credential;
 mod dns_session;
@@ -52,16 +54,19 @@ use rayos_socket::stream::{Alpn, ConnectError, StreamId, Streams, TlsMode};
 use rayos_tcp::{ServicePorts, TcpOptions, TcpStreams};
 use rayos_wasi::{DialState, Errno, HostLookup, WasiConnections};
 
-/// How long a container's next connection waits after one was denied, so that a program cannot flood the log and the
-/// audit trail.
+/// After a connection is denied, the container's next connection is delayed by this time, so that a program cannot
+/// flood the log and the audit trail with denials.
 const PENALTY: Duration = Duration::from_secs(1);
 
-/// The first virtual address for scheduled services that `--connect` names. A service gets this address plus its index
-/// in the container's `destinations`, wherever its replicas are. The range is not routed (RFC 2544).
+/// The start of the virtual addresses for the scheduled services that a container's `--connect` options allow. The
+/// service in the option at index N gets this address plus N. The range is reserved by RFC 2544, so no real host has
+/// such an address.
 const SERVICE_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
-/// The first of the addresses that a program is given for its peers, in the order of `OutgoingState::peers`.
+/// The start of the addresses that name lookups return to a program for its peers. The peer at index N of
+/// `OutgoingState::peers` gets this address plus N.
 const PEER_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 128, 1);
-/// The client address in the PROXY header of a peer's connection. No real TCP connection comes from this address.
+/// The client address that marks a PROXY header as coming from a peer and not from a load balancer. No real TCP client
+/// has this address.
 const PEER_CLIENT: Endpoint = Endpoint::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 const PEERS_MAX: usize = 1024;
 const LINUX_BACKLOG: usize = 128;
@@ -74,10 +79,11 @@ pub struct OutgoingState {
     lookup: Option<(String, LookupReceiver)>,
     /// The address most recently returned to the program for each allowed host name.
     pub(super) resolved: SortedMap<String, IpAddr>,
-    /// Earlier results of lookups, newest first. The program's concurrent requests may still connect to these
-    /// addresses.
+    /// The addresses that a newer lookup has replaced in `resolved`, newest first. The program may still connect to
+    /// them, because one of its concurrent requests may have got the older answer.
     replaced: VecDeque<(String, IpAddr)>,
-    /// The virtual addresses of the peers whose names the program has looked up.
+    /// The cluster-wide virtual addresses of the peers whose names the program has looked up. The program is not given
+    /// these addresses: it sees the peer at index N as `PEER_ADDRESSES` plus N.
     pub(super) peers: Vec<Ipv4Addr>,
     pub(super) hint_count: u8,
     pub(super) dns_sessions: Vec<DnsSession>,
@@ -105,7 +111,8 @@ impl OutgoingState {
         earlier.any(|(host, old)| *host == destination.host && *old == address)
     }
 
-    /// Translates an address that a lookup gave the program into the virtual address of the peer that it stands for.
+    /// Translates an address from the range `PEER_ADDRESSES`, by which the program knows a peer, into that peer's
+    /// cluster-wide virtual address.
     fn peer_at(&self, address: IpAddr) -> Option<Ipv4Addr> {
         let (_, peer) = self.peer_addresses().find(|(own, _)| *own == address)?;
         Some(*peer)
@@ -127,13 +134,14 @@ impl OutgoingState {
 #[derive(Default)]
 pub(super) struct ContainerNetwork {
     pub ports: ServicePorts,
-    /// Opened when a Linux container first connects to a WebAssembly peer or to its name server.
+    /// The node's TCP listener that takes the connections of Linux containers to WebAssembly peers and to the name
+    /// server. It is opened for the first such connection.
     pub peer_listener: Option<ServicePorts>,
 }
 
 impl ContainerSettings {
-    /// Returns the node's ports that lead to the container without a load balancer. Each item is the index of a
-    /// listener and the node's port that leads to it.
+    /// Returns the ports of the node on which clients reach the container directly, without a load balancer. Each item
+    /// is a pair of the index of the container's listener and the node's port.
     pub(super) fn direct_ports(&self) -> impl Iterator<Item = (usize, u16)> {
         let network = &self.spec.network;
         let ports = network.tcp_ports().filter(|_| !self.is_scheduled());
@@ -152,8 +160,8 @@ impl ContainerSettings {
         direct.chain(self.proxy_port)
     }
 
-    /// Returns the host name of the `--connect` option that allows `host`. `host` may be the short name of a service in
-    /// the container's project.
+    /// Finds the `--connect` option that allows `host`, and returns the host name as that option spells it. For
+    /// example, in the project `shop`, the `host` `db` matches an option for `shop-db`.
     pub(super) fn allowed_host(&self, host: &str) -> Option<&str> {
         let destinations = &self.spec.network.destinations;
         let hosts = || destinations.iter().map(|it| it.host.as_str());
@@ -195,8 +203,8 @@ impl Container {
         self.connections()?.dialed.pop_front()
     }
 
-    /// Resolves the name that the program is waiting for. Only allowed names are sent to DNS, because a query could
-    /// leak data.
+    /// Resolves the host name that the program is waiting for. Only names that `--connect` allows are sent to a DNS
+    /// server, because a program could otherwise leak data by encoding it in the names that it looks up.
     fn look_up(&mut self, cx: &mut KernelContext) -> Option<()> {
         let HostLookup::Requested(host) = &self.connections()?.lookup else {
             return None;
@@ -225,8 +233,9 @@ impl Container {
     fn start_lookup(&mut self, host: &str, cx: &mut KernelContext) -> LookupReceiver {
         let (sender, receiver) = channel();
         let allowed = self.settings.allowed_host(host);
-        // Look in the container's virtual network only if `--connect` does not allow the name. Otherwise a host in that
-        // network could shadow a name that an operator has allowed.
+        // If `--connect` allows the name, do not look for it in the virtual network that the container is attached to
+        // (`--network`). A host in that network could otherwise take the name, and receive the connections that are
+        // meant for the allowed host.
         let known = match allowed {
             Some(allowed) => self.settings.resolve_service(allowed, cx),
             None => self.find_neighbour(host, cx.get()),
@@ -243,7 +252,8 @@ impl Container {
         receiver
     }
 
-    /// Looks for `host` in the container's virtual network, first among the services of its project.
+    /// Looks up `host` in the virtual network that the container is attached to (`--network`). In a project such as
+    /// `shop`, the name `shop-db` is tried before `db`.
     pub(super) fn find_neighbour(&self, host: &str, network: &Network) -> Option<IpAddr> {
         let attachment = self.attachment.as_ref()?;
         let full_name = self.settings.name_in_project(host);
@@ -256,7 +266,8 @@ impl Container {
         self.settings.allowed_host(host).is_some() || self.find_neighbour(host, network).is_some()
     }
 
-    /// Whether `--connect` names `address`, or the node has a route to it other than the default route.
+    /// Whether the container can know `address` as that of a host that is not a peer. That is so if `--connect` allows
+    /// the address, or if the node has a route to the address other than the default route.
     pub(super) fn has_host_at(&self, address: Ipv4Addr, network: &Network) -> bool {
         let directory = network.directory.entries();
         let is_granted = self.settings.spec.network.destinations.iter().any(|it| {
@@ -267,8 +278,9 @@ impl Container {
         is_granted || route.is_some_and(|it| it.prefix.length > 0)
     }
 
-    /// Returns the index of the listener that takes a peer's connection to `port`. A Linux container may listen on
-    /// ports that it has not declared, so it always gets the index after its last declared port.
+    /// Returns the index of the listener that takes a peer's connection to `port`. A Linux container accepts peers on
+    /// any port, even one that it has not declared. So for a Linux container, the result is always a placeholder: the
+    /// first index that no declared port has.
     fn peer_listener(&self, port: u16) -> Option<usize> {
         let mut ports = self.settings.listening_ports();
         if self.is_linux() {
@@ -297,7 +309,8 @@ impl Container {
         if let Some(name) = &settings.spec.network.virtual_network
             && self.attachment.is_none()
         {
-            // A Linux container needs no list of ports, because the node routes the packets for all ports to it.
+            // `own` lists the ports on which the node listens for the container in the virtual network. A Linux
+            // container needs none, because it has its own TCP stack and the node forwards all packets to it.
             let own = if self.is_linux() {
                 Vec::new()
             } else {
@@ -322,8 +335,8 @@ impl Container {
             return Ok(());
         }
 
-        // The web server's ports are refused even if they are free, because the server may be stopped or not yet
-        // started.
+        // Ports 80 and 443 are reserved for the node's web server. Refuse them even if they are free now, because the
+        // web server may start later.
         if let Some(port) = settings.node_ports().find(|it| is_web_port(*it)) {
             return Err(format!(
                 "port {port} is shared; publish another, then use mesh register and mesh routes add --host"
@@ -377,8 +390,9 @@ impl Container {
             return;
         };
         while self.is_accepting() && self.connections().is_some_and(|it| it.has_free_slot()) {
-            // Bypass the cluster's TLS layer: these connections come from the addresses of nodes, but carry the
-            // unchanged bytes of clients.
+            // Accept only plain TCP connections, and none that arrive through the node's TLS layer. `link_proxied`
+            // trusts the PROXY header if the connection comes from a node's address. A TLS connection can come from a
+            // node and still carry a client's bytes, so the client could forge the header.
             let mut streams = TcpStreams {
                 now,
                 tcp: network.tcp_mut(),
@@ -404,8 +418,8 @@ impl Container {
             return None;
         }
 
-        // The whole header is readable: it is in the first segment, and a stream is accepted only once data has
-        // arrived.
+        // There is no need to wait for the header. The sender puts all of it into the first TCP segment, and the proxy
+        // port accepts a stream only after data has arrived.
         let bytes = network.tcp().readable(stream);
         let (ProxiedEndpoints { client, local }, rest) = parse_header(bytes)?;
         let header_bytes = bytes.len() - rest.len();
@@ -442,8 +456,8 @@ impl Container {
             && self.state == State::Running
             && self.probes.is_ready()
         {
-            // Bypass the TLS layer, because it would return connections made to the node itself on the same port
-            // number.
+            // Accept directly from TCP. The node's TLS layer queues connections by port number alone, so it would also
+            // hand over connections that were made to the same port of the node's own address.
             let streams = &mut TcpStreams {
                 now,
                 tcp: network.tcp_mut(),
@@ -489,7 +503,8 @@ impl ContainerNetwork {
         }
     }
 
-    /// Links the connection in `slot` of the container at `index` to a pipe or a stream.
+    /// Opens the connection to `to` that the container `all[index]` has asked for, as a pipe or as a stream. `slot` is
+    /// the connection's index in the program's WASI connection table.
     fn open_connection(
         &self,
         all: &mut [Container],
@@ -562,14 +577,16 @@ impl ContainerNetwork {
         let host = host.clone();
 
         let own = &all[index];
-        // The names of the node's own services, `store` and `s3`, take precedence over peers.
+        // The host names `store` and `s3` stand for the node's key-value store and its S3 server. For a container that
+        // may use these servers, the names take precedence over peers.
         if own.outgoing.lookup.is_some() || own.settings.resolve_node_service(&host).is_some() {
             return None;
         }
         let network = cx.get::<Network>();
         let target = own.resolve_peer(&host, all, network)?;
 
-        // A different scheduled service that `--connect` allows under this name also takes precedence over the peer.
+        // The name may also match a `--connect` option for a scheduled service other than the peer. That service then
+        // takes precedence, and `look_up` answers the lookup.
         if let Some(allowed) = own.settings.allowed_host(&host)
             && network.directory.entries().service_address(allowed) != target
             && exposed_port(cx.config.current(), allowed).is_some()
@@ -602,7 +619,8 @@ impl ContainerNetwork {
         all[index].links.connect(listener, None)
     }
 
-    /// Connects to `port` of a WebAssembly replica. `replica` is the address of its node, with its proxy port.
+    /// Connects the container `from` to `port` of a peer that is a WebAssembly replica. `replica` is the address of the
+    /// replica's node and the replica's proxy port. `port` is sent in the PROXY header.
     pub(super) fn open_peer_stream(
         &self,
         from: &mut Container,

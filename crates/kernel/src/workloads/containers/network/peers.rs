@@ -5,14 +5,16 @@
 //!
 //! As in Docker, any container can take any name in its networks. A *limited user*, who is restricted to some projects,
 //! could use that to intercept what other projects send to each other or to the outside. So a project in which a
-//! limited user has chosen a name or an address is *confined*, and clients in other projects do not see:
-//! - its fixed addresses, or its names that have a dot or are named after another project;
-//! - a name or address that the client also knows as that of a host, or of a peer that is not confined;
-//! - a name that two confined projects have.
+//! limited user has chosen a name or an address is *confined*. Clients in other projects do not see these names and
+//! addresses of a confined project:
+//! - its fixed IP addresses;
+//! - a name that has a dot, such as `example.com`, or begins with another project's name, such as `shop-db`;
+//! - a name or address that, for the client, also belongs to an ordinary host or to a peer that is not confined;
+//! - a name that another confined project has too.
 //!
-//! Invariant: a peer's virtual address belongs to the name that was looked up, so it outlasts the container. The
-//! address of a name that a limited user has chosen comes from the project's own range of addresses, its
-//! `AddressBlock`.
+//! Invariant: a virtual address is computed from the name that was looked up, so it stays valid when the container
+//! behind the name is replaced. A name that a limited user has chosen gets its address from the project's own range of
+//! addresses, the project's `AddressBlock`.
 
 use crate::net::directory::{DirectoryEntries, KnownProjects, PeerService};
 use crate::net::network::Network;
@@ -59,12 +61,13 @@ enum Precedence {
 /// How a connection reaches a peer.
 #[derive(Clone, Copy)]
 pub(super) enum PeerRoute<'a> {
-    /// An in-memory pipe to the container at this index of the node's table.
+    /// The peer runs on this node, and has this index in the node's table of containers.
     Local(usize),
-    /// A TCP connection to one of these WebAssembly replicas, each given as the node and port at which it accepts
-    /// peers. Unlike a pipe, the connection survives the migration of either end.
+    /// The peer is a service of WebAssembly replicas, and is reached by TCP. Each item is the address of a replica's
+    /// node and the port on which the replica accepts peers. TCP is used even within one node, so that the connection
+    /// survives if either end migrates to another node.
     Scheduled(&'a [Endpoint]),
-    /// Packets to one of these Linux replicas.
+    /// The peer is a service of Linux replicas, and is reached by routing packets to one of these addresses.
     Routed(&'a [Ipv4Addr]),
 }
 
@@ -76,7 +79,8 @@ struct Peer<'a, 'd> {
     replica_addresses: &'d [Ipv4Addr],
 }
 
-/// Why a peer has a virtual address.
+/// How a peer matches the address that a client connects to. The address is the virtual address of the peer's name, the
+/// virtual address of one of its aliases, or one of its fixed IP addresses.
 #[derive(PartialEq)]
 enum AddressClaim<'a> {
     Name {
@@ -87,21 +91,22 @@ enum AddressClaim<'a> {
     Fixed,
 }
 
-/// Returns the name from which an alias's virtual address is computed. The final dot keeps that address apart from the
-/// address of a service of the same name that `--connect` allows.
+/// Returns the text from which an alias's virtual address is computed: the alias with a dot appended. Without the dot,
+/// the alias `db` would get the same address as an unrelated service `db`, which the client may also reach through
+/// `--connect`.
 pub(crate) fn qualify_alias(alias: &str) -> String {
     format!("{alias}.")
 }
 
-/// The peers that one client container can reach. A probe or an `exec` command reaches the same peers as the container
-/// that it belongs to.
+/// The peers that one client container can reach. A health probe or an `exec` command runs as a separate container, and
+/// reaches the same peers as its parent container.
 struct Peers<'a, 'd> {
     owner: &'a ContainerSettings,
     scope: PeerScope,
     containers: &'a [Container],
     projects: &'a KnownProjects,
-    /// Whether the peers of confined projects are visible. False if the requested name or address already leads the
-    /// client to a host that is not a peer, such as one that `--connect` allows.
+    /// Whether the client may see the peers in other, confined projects. This is false if the name or address that is
+    /// being looked up also belongs to an ordinary host, such as one that `--connect` allows.
     shows_confined: bool,
     list: Vec<Peer<'a, 'd>>,
 }
@@ -155,8 +160,8 @@ impl<'d> Peers<'_, 'd> {
             return Some(AddressClaim::Alias(alias));
         }
 
-        // Ignore a confined project's fixed addresses, because its user also chooses the subnet, which could be the
-        // LAN's.
+        // Ignore a confined project's fixed addresses. The limited user also chooses the network's subnet, and so could
+        // give a container the address of a real host in the LAN.
         if self.precedence(peer) == Precedence::Confined {
             return None;
         }
@@ -166,7 +171,8 @@ impl<'d> Peers<'_, 'd> {
             .then_some(AddressClaim::Fixed)
     }
 
-    /// Keeps only the peers with the best precedence. Returns `false` if they belong to several confined projects.
+    /// Keeps only the peers with the best `Precedence`. Returns `false` if the remaining peers belong to several
+    /// confined projects, in which case the client must reach none of them.
     fn keep_first(&self, peers: &mut Vec<&Peer<'_, '_>>) -> bool {
         let best = peers.iter().map(|it| self.precedence(it)).min();
         peers.retain(|it| Some(self.precedence(it)) == best);
@@ -176,7 +182,8 @@ impl<'d> Peers<'_, 'd> {
                 .all(|it| it.scope.project == peers[0].scope.project)
     }
 
-    /// Returns the virtual address of the peer that has `host` as its short name, its full name or an alias.
+    /// Returns the virtual address of the peer that the client calls `host`. `host` may be the peer's full name
+    /// (`shop-db`), an alias, or the short name of a service in the client's own project (`db`).
     fn resolve(&self, host: &str) -> Option<Ipv4Addr> {
         let host = host.to_ascii_lowercase();
         let host = self.scope.link_target(&host).unwrap_or(&host);
@@ -190,7 +197,8 @@ impl<'d> Peers<'_, 'd> {
             }
         }
 
-        // In a shared network, another project may have a `db` too.
+        // Peers in several projects may have this name or alias if the projects share a network. `keep_first` chooses
+        // among them.
         let mut found = Vec::from_iter(&self.list);
         found.retain(|it| self.has_name(it, host) || self.has_alias(it, host));
         let is_uncontested = self.keep_first(&mut found);
@@ -203,7 +211,8 @@ impl<'d> Peers<'_, 'd> {
         }
     }
 
-    /// Finds the peer at a real or virtual address. `random` chooses among those that share an alias.
+    /// Finds the peer at a real or virtual address. If the address is that of an alias that several peers have,
+    /// `random` chooses one of them.
     fn route(&self, address: Ipv4Addr, random: usize) -> Option<PeerRoute<'d>> {
         for peer in &self.list {
             if let Some(replica) = peer.replica_addresses.iter().find(|it| **it == address) {
@@ -221,8 +230,8 @@ impl<'d> Peers<'_, 'd> {
         let is_uncontested = self.keep_first(&mut found);
         let first = *found.first()?;
         let claim = self.claim(first, address);
-        // Addresses outside an `AddressBlock` are checksums of names, so two names can collide. Connections to such an
-        // address are refused.
+        // Refuse the connection, by returning a route without replicas, if the address is ambiguous. That can happen
+        // because a virtual address outside an `AddressBlock` is just a checksum of the name, so two names can collide.
         if !is_uncontested || found.iter().any(|it| self.claim(it, address) != claim) {
             return Some(PeerRoute::Routed(&[]));
         }
@@ -267,7 +276,8 @@ impl Container {
 }
 
 impl ContainerSettings {
-    /// Returns the cluster-wide names of the container's networks that belong to its own project.
+    /// Returns the full names, such as `shop-default`, of those networks of its own project that the container has
+    /// joined.
     pub(crate) fn own_networks(&self) -> impl Iterator<Item = Name> {
         let network = &self.spec.network;
         let named = network.project_networks.iter().map(Name::as_str);
@@ -287,8 +297,9 @@ impl ContainerSettings {
             .find(|it| it.network == network)
     }
 
-    /// Returns the networks, aliases and addresses that decide who the container's peers are. A probe or an `exec`
-    /// command gets `None`: it is nobody's peer, and connects as the container that it belongs to.
+    /// Returns the networks, aliases and addresses that decide who the container's peers are. Returns `None` if the
+    /// container has neither a project nor a network. Also returns `None` for the container of a health probe or an
+    /// `exec` command, which uses the scope of its parent container.
     pub(crate) fn peer_scope(&self) -> Option<PeerScope> {
         let network = &self.spec.network;
         if self.parent.is_some() || (self.project().is_none() && network.memberships.is_empty()) {
@@ -300,7 +311,8 @@ impl ContainerSettings {
         if let Some(project) = self.project()
             && let Some(bridge) = networks.iter_mut().find(|it| it.network == BRIDGE_NETWORK)
         {
-            // Each project has its own bridge network. The slash keeps other projects from naming it in an option.
+            // Each project has its own bridge network, named `PROJECT/bridge`. A network name in a container's options
+            // cannot contain a slash, so containers of other projects cannot join this network.
             bridge.network = format!("{project}/{BRIDGE_NETWORK}");
         }
 
@@ -352,8 +364,8 @@ impl ContainerSettings {
             }
             let route = match directory.linux_replicas.get(service) {
                 Some(addresses) => PeerRoute::Routed(addresses),
-                // If the client's own service has no ready replica, lead the client to itself, because its health check
-                // may connect to the service's name.
+                // If the client's own service has no ready replica, route the service's name to the client itself. The
+                // client's health check may connect to that name, and could otherwise never succeed.
                 None if replicas.is_empty() && self.service().as_str() == service => {
                     PeerRoute::Local(owner)
                 }

@@ -1,4 +1,4 @@
-//! A Linux container's endpoint, and where its new flows and queries may go.
+//! Decides where the connections and DNS queries of Linux containers may go.
 //!
 //! Linux containers send IP packets to the node's container router, in which each has an *endpoint*. The router hands
 //! over the first packet of each new *flow* (a TCP connection, or a UDP or ICMP exchange) and each DNS query, and this
@@ -42,10 +42,11 @@ use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 use rayos_workloads::state::{MESH_PORTS, slot_of};
 
-/// Where the node takes the connections of Linux containers to their WebAssembly peers and their name server.
+/// The address of the node's TCP listener to which two kinds of connections from Linux containers are redirected: those
+/// to WebAssembly peers, and those to the name server.
 pub(super) const PEER_LISTENER: SocketAddrV4 = SocketAddrV4::new(GATEWAY, TUNNEL_PORT);
 const DECISIONS_PER_TICK_MAX: usize = 8;
-/// The most denied connections for which a hint is written to a container's log.
+/// The maximum number of "connection denied" hints that are written to one container's log.
 const HINTS_MAX: u8 = 4;
 
 pub(super) fn endpoint_of(address: SocketAddrV4) -> Endpoint {
@@ -64,8 +65,8 @@ impl ContainerTable {
         index: usize,
         cx: &mut KernelContext,
     ) -> Result<EndpointHandle, ProgramError> {
-        // Let the router drop old endpoints first, because the container may have had the same address before it
-        // restarted.
+        // Step the router first, so that it drops the endpoints of containers that have exited. If this container is
+        // restarting, its old endpoint may still have the address that the new one needs.
         cx.with(|network: &mut Network, cx| network.step_container_router(cx));
         let container = &self.all[index];
         let settings = &container.settings;
@@ -75,7 +76,8 @@ impl ContainerTable {
             .as_ref()
             .map(|it| replica_address(slot_of(it.id)));
 
-        // The containers of a pod share one address. Each replica's own address is added as an alias.
+        // The containers of a pod share one address. A replica of a service also has an address of its own, `replica`,
+        // which is added to the endpoint as an alias below.
         let pod = &settings.spec.placement.pod;
         let known = if pod.is_some() {
             let is_member = |it: &&Container| it.settings.spec.placement.pod == *pod;
@@ -148,7 +150,8 @@ impl Container {
     }
 }
 
-/// What is needed to decide which destinations the container `own` may reach.
+/// Decides which destinations the container `own` may reach. `all` holds all containers of this node, and `random` is
+/// used to choose among several servers.
 struct Reach<'a> {
     own: &'a Container,
     all: &'a [Container],
@@ -193,8 +196,8 @@ impl Reach<'_> {
         router.order_name_servers(self.cx.now(), *tuple.from.ip(), &mut servers);
         for server in servers {
             let to = SocketAddrV4::new(server, tuple.to.port());
-            // The name server may be a container that is not ready yet, and needs DNS itself to become ready. In that
-            // case, try the next server.
+            // The name server may itself be a container behind a published port. If that container is not ready, try
+            // the next server, because the container may need DNS in order to become ready.
             match self.to_published_port(NatTuple { to, ..tuple }) {
                 Some(Decision::Refuse) => {}
                 published => return published.or(Some(Decision::Forward(to))),
@@ -364,7 +367,7 @@ fn is_node(cx: &KernelContext, address: IpAddr) -> bool {
             .any(|it| it.address.address == address)
 }
 
-/// Whether any Linux container may connect to this TCP server, without an option such as `--connect`.
+/// Whether this TCP server is open to all Linux containers, including those that have no grant such as `--connect`.
 pub(crate) fn is_public_server(cx: &KernelContext, server: Endpoint) -> bool {
     let Endpoint { address, port } = server;
     let is_host = ipv4(address).is_some_and(|it| is_host_address(it) && !it.is_link_local());
@@ -375,14 +378,17 @@ pub(crate) fn is_public_server(cx: &KernelContext, server: Endpoint) -> bool {
     if is_node(cx, address) {
         return network.directory.entries().published.contains_key(&port);
     }
-    // Requiring the external interface excludes containers, because the path to them leads through loopback.
+    // Accept the server only if the route to it leaves through the external network card. This rules out the addresses
+    // of containers, which are routed through the loopback interface.
     let stack = network.stack();
     let path = stack.path(cx.now(), Tenant::KERNEL, None, address, None);
     path.is_some_and(|it| stack.interfaces[it.interface].port() == Some(EXTERNAL_NIC))
 }
 
-/// Decides where a new flow or a DNS query goes. Returns `None` if it is denied. The containers of a pod share one
-/// address, so each of them has the rights of all.
+/// Decides where a new flow or a DNS query goes. Returns `None` if it is denied.
+///
+/// The sender is identified by its source address. The containers of a pod share one address, so a flow is allowed if
+/// any container of the pod may open it.
 pub(super) fn decide(
     all: &[Container],
     tuple: NatTuple,
@@ -412,8 +418,9 @@ pub(super) fn decide(
         return upstream();
     };
     let mut decision = members.iter().find_map(|it| it.answer(&query));
-    // Reverse lookups of container addresses are answered here at once, because databases look up their clients' names
-    // and wait for the answer.
+    // Do not forward a name without a dot, or a reverse lookup of a container's address, to an upstream server. Both
+    // get a negative answer at once. Databases do a reverse lookup of each client, so a slow answer would delay their
+    // connections.
     if decision.is_none() && query.labels.len() > 1 && !query.is_for_container_address() {
         decision = upstream();
     }
@@ -421,7 +428,8 @@ pub(super) fn decide(
 }
 
 impl ContainerNetwork {
-    /// Decides on the packets with which Linux containers open flows.
+    /// Takes the packets that the router has handed over, each a DNS query or the first packet of a new flow, and tells
+    /// the router what to do with each.
     pub(crate) fn route(
         &mut self,
         all: &mut [Container],
@@ -448,8 +456,9 @@ impl ContainerNetwork {
         }
     }
 
-    /// Returns `decision`, or `Refuse` if there is none or if the capabilities and policy of the container's tenant
-    /// forbid the destination. Records each denial.
+    /// Checks `decision` against the capabilities and the security policy of the container's tenant (the identity that
+    /// the container runs as). Returns `Refuse` if they forbid the destination `to`, or if `decision` is `None`, and
+    /// records the denial. Otherwise returns `decision`.
     fn enforce(
         &mut self,
         from: &mut Container,

@@ -1,10 +1,11 @@
-//! Splices the TCP connections of Linux containers to the node's streams.
+//! Relays those TCP connections of Linux containers that cannot be routed.
 //!
-//! Most traffic of a Linux container is routed as packets. The exceptions are probes, connections with WebAssembly
-//! programs, DNS over TCP, and clients that come by IPv6 or by the cluster's TLS. For these, the node is one end of the
-//! TCP connection, and a `Splice` copies bytes between that connection and an in-memory pipe.
+//! Most traffic of a Linux container is routed as packets. The exceptions are health probes, connections with
+//! WebAssembly programs, DNS over TCP, and clients that connect over IPv6 or through the node's TLS layer. In these
+//! cases, the container's TCP connection ends in the node's own network stack, where it is called a *stream*. A
+//! `Splice` copies bytes between a stream and a *pipe*, which is a connection in memory.
 //!
-//! Limits: `SPLICES_MAX` connections of the node for each container.
+//! Limits: `SPLICES_MAX` splices for each container.
 
 use super::ContainerNetwork;
 use super::dns_session::DnsSession;
@@ -30,7 +31,8 @@ const CLIENT_SPLICES_MAX: usize = SPLICES_MAX - 32;
 const DNS_SESSIONS_MAX: usize = 16;
 
 impl Container {
-    /// Connects each waiting client and pipe to the container at `address`, and moves the bytes of all splices.
+    /// Opens a TCP connection to this container, at its IP `address`, for each client and each pipe that is waiting to
+    /// reach it. Then moves the bytes of all of the container's splices.
     pub(crate) fn serve_splices(&mut self, address: Ipv4Addr, streams: &mut dyn Streams) {
         let is_accepting = self.is_accepting();
         let links = &mut self.links;
@@ -80,7 +82,8 @@ impl ContainerNetwork {
         self.peer_listener.is_some()
     }
 
-    /// Accepts the connections of Linux containers to their WebAssembly peers.
+    /// Accepts the connections that Linux containers open to WebAssembly containers in their networks, or to their name
+    /// server, and splices each connection to its destination.
     pub(crate) fn accept_for_peers(
         &self,
         all: &mut [Container],
@@ -111,8 +114,8 @@ impl ContainerNetwork {
         }
     }
 
-    /// Serves the containers' DNS connections over TCP. Call it after `serve_splices`, which resets
-    /// `has_pipe_activity`.
+    /// Serves the containers' DNS connections over TCP. Call this after `serve_splices`, because that function
+    /// overwrites the flag `has_pipe_activity`, which this function may set.
     pub(crate) fn serve_dns_sessions(&self, all: &mut [Container], cx: &mut KernelContext) {
         for index in 0..all.len() {
             let mut sessions = core::mem::take(&mut all[index].outgoing.dns_sessions);
@@ -161,7 +164,8 @@ impl ContainerNetwork {
         mut server: SocketAddrV4,
         cx: &mut KernelContext,
     ) -> Option<Pipe> {
-        // The gateway's address means the node only to containers, so the node itself connects to loopback.
+        // `GATEWAY` is the address at which containers reach their node. Here the node itself connects, so it must use
+        // the loopback address instead.
         if *server.ip() == GATEWAY {
             server.set_ip(Ipv4Addr::LOCALHOST);
         }
@@ -184,7 +188,8 @@ impl ContainerNetwork {
         let network = cx.get::<Network>();
         let (_, client) = network.tcp().endpoints(stream)?;
 
-        // The router has redirected the connection to `PEER_LISTENER`, and knows its original destination.
+        // The node's router for containers has redirected this connection to `PEER_LISTENER` by NAT. Ask the router
+        // which destination the container originally connected to.
         let seen = NatTuple {
             protocol: TCP,
             from: socket_address(client)?,

@@ -1,8 +1,9 @@
-//! Anonymous volumes (`VOLUME`) for services that RayOS's own commands deploy.
+//! Anonymous volumes for services that RayOS's own commands deploy.
 //!
-//! An anonymous volume is a path that needs storage, but names no volume. When a service is deployed, each such path
-//! becomes an ordinary mount of a directory in one volume of that service. Only the services of a project get this
-//! volume, because nothing but the deletion of a project would remove it.
+//! An image can declare with `VOLUME` that a path needs persistent storage. If the service mounts nothing at that path,
+//! the path gets an *anonymous volume*. All anonymous volumes of a service are directories in one real volume, and are
+//! added to the service as ordinary mounts when it is deployed. Only a service in a Compose project gets that volume,
+//! because the volume is removed only when its project is deleted.
 
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::images::ImageResource;
@@ -14,8 +15,8 @@ use alloc::vec::Vec;
 use rayos_config::Configuration;
 use rayos_service::mounts::VolumeMount;
 
-/// Adds mounts for the anonymous volumes of a service to `definition`. Warns about each path that cannot get a volume,
-/// because the service has several replicas or no project.
+/// Adds mounts for the anonymous volumes of a service to `definition`. A service that has several replicas or no
+/// project gets no anonymous volumes. In that case, a warning is printed for each path whose files will be lost.
 pub(crate) fn mount_or_warn(
     cx: &mut TaskContext,
     definition: &mut ServiceDefinition,
@@ -70,8 +71,8 @@ fn mount(
     Ok(Vec::new())
 }
 
-/// Fails if a service's new image would start without an anonymous volume that its old image had. A database would
-/// otherwise start empty, and look healthy.
+/// Fails if an update to a new image would unmount one of the service's anonymous volumes, because the new image no
+/// longer declares that path. Without this check, a database could start with no data and still look healthy.
 fn check_new_image(
     old: &ContainerSettings,
     new: &ContainerSettings,
@@ -97,8 +98,8 @@ fn check_new_image(
     Ok(())
 }
 
-/// Returns the name of the directory that holds the anonymous volume for `path`. Slashes are escaped, so that the
-/// directories are siblings even if one mount point is inside another.
+/// Returns the name of the directory that holds the anonymous volume for `path`, such as `var%2Fdb` for `/var/db`.
+/// Slashes are escaped, so that the directory for `/var/db` is not inside the directory for `/var`.
 pub(crate) fn subpath_for(path: &str) -> String {
     let relative = path.trim_start_matches('/');
     relative.replace('%', "%25").replace('/', "%2F")

@@ -1,4 +1,4 @@
-//! Tells backups which volumes and resources belong together.
+//! Finds the volumes and resources that are backed up or restored together.
 
 use super::catalog::VolumeResource;
 use super::initial_files::InitialFiles;
@@ -20,8 +20,9 @@ use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource, ResourceKey};
 use rayos_service::project::{ProjectName, VOLUME_BYTES_MAX};
 
-/// Maps each container volume's name in storage, such as `fs.data`, to the group that it belongs to: its project, or
-/// else its pod or its service.
+/// Maps the name of each block volume that a container may use, such as `fs.data`, to a label for the group that it
+/// belongs to. The group is the volume's project (`project shop`) if it has one, and otherwise the pod or the service
+/// that mounts the volume.
 pub(crate) fn volume_groups(cx: &KernelContext) -> SortedMap<String, String> {
     let catalog = ProjectCatalog::current(cx);
     let mut groups = SortedMap::new();
@@ -39,7 +40,7 @@ pub(crate) fn volume_groups(cx: &KernelContext) -> SortedMap<String, String> {
         }
     }
 
-    // Projects are added last, so that a volume's project replaces its pod or service.
+    // Add the projects last, so that a project's label overwrites the label of a pod or service for the same volume.
     for project in catalog.projects() {
         let group = format!("project {project}");
         for volume in catalog.contents(&project).volumes {
@@ -49,7 +50,7 @@ pub(crate) fn volume_groups(cx: &KernelContext) -> SortedMap<String, String> {
     groups
 }
 
-/// What the restore of a project brings back.
+/// The parts of a backup that are restored for one Compose project.
 #[derive(Default)]
 pub(crate) struct ProjectParts {
     /// Maps the name of each volume in the backup to the name under which it is restored.
@@ -61,10 +62,12 @@ pub(crate) struct ProjectParts {
 }
 
 impl ProjectParts {
-    /// Finds the parts of `project` in a backup, which has the configuration `config` and the volumes `storage_names`.
+    /// Finds the parts of `project` in a backup. `config` is the configuration in the backup, and `storage_names` are
+    /// the names of the backup's block volumes.
     ///
-    /// A restore as `new_project` brings back only the volumes, because copies of the services would take the ports and
-    /// keys of the originals.
+    /// If `new_project` is given, the project is restored under that name, and only its volumes are restored. Copies of
+    /// its services would conflict with the originals, because they would use the same ports and the same keys in the
+    /// key-value store.
     pub(crate) fn find(
         config: &Configuration,
         storage_names: &[String],
@@ -125,8 +128,8 @@ impl ProjectParts {
 
         for image in &contents.images {
             self.programs.push(image.digest);
-            // Restore the image's name only if it still refers to this program. If the tag had moved before the backup,
-            // it would name a program that is not restored.
+            // Restore the image's name only if, in the backup, the name refers to the image file that the project uses.
+            // If the name had been given to a newer file, it would refer to a file that is not restored.
             if images::find(config, &image.name).is_some_and(|it| it.digest == image.digest) {
                 self.shared
                     .push(config.key(ImageResource::KIND, &image.name));
@@ -135,16 +138,17 @@ impl ProjectParts {
     }
 }
 
-/// Returns the key of the secret with which nodes fetch the layers of a Linux image. The secret's name is read from the
-/// file `program` and not from the table of images, where the image's name may have moved to another program.
+/// Returns the configuration key of the secret with which nodes log in to the registry of a Linux image. `program` is
+/// the content of the image's file. The secret's name is read from that file, because the configuration's entry for the
+/// image's name may by now describe a different image.
 pub(crate) fn pull_secret_key(config: &Configuration, program: &[u8]) -> Option<ResourceKey> {
     let secret = LinuxImage::decode(program)?.secret?;
     let (RegistrySecret::Token(name) | RegistrySecret::Login(name)) = secret;
     Some(config.key(Secret::KIND, &name))
 }
 
-/// Returns the name that the volume `key` of the project `old` must have, so that the same Compose file finds it when
-/// it is applied as the project `new`.
+/// Returns the new name of the volume `key` when the project `old` is restored as `new`, such as `test-data` for
+/// `shop-data`. It is the name that the project's Compose file will look for when it is deployed as `new`.
 fn renamed_volume(
     contents: &ProjectContents<'_>,
     key: &str,
@@ -156,8 +160,9 @@ fn renamed_volume(
         old.is_anonymous_volume(key) && service.anonymous_volume().as_deref() == Some(key)
     });
     let renamed = match owner {
-        // Derive an anonymous volume's name from its service again: the old name may be abbreviated in a way that
-        // depends on the project, and the service does not name this volume itself.
+        // An anonymous volume is named after its service, and a name that is too long is abbreviated. How much is cut
+        // depends on the length of the project's name. So compute the new name from the service's name, as a deployment
+        // would, and not from the volume's old name.
         Some(service) => new
             .anonymous_volume(old.short_name(&service.name))
             .ok_or("the new name is too long")?,

@@ -1,8 +1,10 @@
-//! The volumes of containers by the names that Docker's clients know.
+//! Lists and names the volumes of containers for Docker's clients.
 //!
-//! A volume exists if the configuration has a `VolumeResource` for it, if a service mounts it, or if it has storage,
-//! which it gets at its first use. Its *key* is the name that `--volume` takes, such as `shop-data`; Docker's name for
-//! it may differ, such as `shop_data`.
+//! A volume is listed if the configuration has a `VolumeResource` for it, if a service mounts it, or if a block volume
+//! stores its data. The block volume is only created when the volume is first used.
+//!
+//! A volume has two names. Its *key*, such as `shop-data`, is the name that RayOS's `--volume` option takes. The name
+//! that Docker's clients see may differ, such as `shop_data`.
 
 use super::mount::{LINUX_PREFIX, PREFIX};
 use crate::storage::Storage;
@@ -26,7 +28,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 
-/// What Docker's clients know about a volume. The resource's key is the name that `--volume` takes.
+/// A volume's metadata for Docker's clients. It is stored in the configuration under the volume's key. The field `name`
+/// is the name that Docker's clients see.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(crate) struct VolumeResource {
@@ -56,8 +59,8 @@ pub(crate) struct VolumeEntry {
 }
 
 impl VolumeResource {
-    /// Returns the stored resource of a volume. If there is none, returns the resource that Docker Compose would have
-    /// created for a service of `project` that mounts the volume.
+    /// Returns the metadata that the configuration has for the volume `key`. If there is none, it is made up. For a
+    /// volume of `project`, it then has the name and labels that Docker Compose would have given the volume.
     pub(crate) fn of(config: &Configuration, key: &str, project: Option<&ProjectName>) -> Self {
         if let Some(resource) = config.get::<Self>(key) {
             return resource;
@@ -84,15 +87,17 @@ impl VolumeResource {
         self.labels.contains_key(ANONYMOUS_LABEL)
     }
 
-    /// Returns the key for a new volume, such as `shop-data` for `shop_data`, or `None` if the name is invalid. If the
-    /// resource has a project and the user is limited to certain projects (`is_limited`), the key always has the
-    /// project's prefix.
+    /// Returns the key for a new volume, such as `shop-data` for `shop_data`, or `None` if the name is invalid.
+    ///
+    /// `is_limited` says whether the user is restricted to certain projects. If so, and the volume belongs to a
+    /// project, the key always begins with that project's name, so that it cannot refer to another project's volume.
     pub(crate) fn new_key(&self, is_limited: bool) -> Option<Name> {
         let name = self.name.as_str();
         if !is_docker_name(name) {
             return None;
         }
-        // Prefer the label, because it has the project's name in full, while `project` may be abbreviated.
+        // Strip the project's name from the volume's name, so that `shop_data` gives `data`. Take the project's name
+        // from Compose's label if there is one, because `self.project` may be abbreviated.
         let label = self.labels.get(PROJECT_LABEL).or(self.project.as_ref());
         let short = label.and_then(|it| name.strip_prefix(it.as_str())?.strip_prefix('_'));
         let key = match self.project.as_deref().and_then(ProjectName::parse) {
@@ -119,14 +124,15 @@ impl VolumeResource {
     }
 }
 
-/// Returns the volume's key for a name in storage, such as `data` for `fs.data`. It is the inverse of `storage_names`.
+/// Returns a volume's key, given the name of the block volume that stores it, such as `data` for `fs.data`. This is the
+/// inverse of `storage_names`.
 pub(crate) fn key_of_storage(name: &str) -> Option<&str> {
     name.strip_prefix(PREFIX)
         .or(name.strip_prefix(LINUX_PREFIX))
 }
 
-/// Lists the volumes of containers. It leaves out the volumes that hold the bind mounts of projects, and the unused
-/// local volumes of other nodes.
+/// Lists the volumes of containers. The internal volume in which a project keeps the files for its bind mounts is left
+/// out. A volume in another node's local storage is listed only if the configuration refers to it.
 pub(crate) fn list(cx: &KernelContext) -> Vec<VolumeEntry> {
     let config = cx.config.current();
     let mut entries = SortedMap::<String, VolumeEntry>::new();

@@ -63,7 +63,8 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-/// Mounts the volume of a command, and runs `work` with the command's path.
+/// Mounts the volume that the command's first argument names, and runs `work` on it. `work` gets the command's second
+/// argument, which is a path.
 fn with_volume(
     call: &Call,
     cx: &mut KernelContext,

@@ -1,7 +1,8 @@
 //! Copies files between a volume and the exchange partition.
 //!
-//! The *exchange partition* is the node's FAT partition, whose files `ls` shows. Programs may change the volume during
-//! a copy, so every step resolves its path again.
+//! The *exchange partition* is the node's FAT partition, whose files the shell's `ls` command shows. Running programs
+//! may change the volume during a copy, so each step of the copy looks up its file by path again instead of keeping an
+//! inode.
 
 use super::{OpenVolume, SharedVolume};
 use crate::storage::Storage;
@@ -18,7 +19,8 @@ use core::ops::Bound::{Excluded, Unbounded};
 use rayos_fat::files::{FileAction, listing};
 use rayos_wasi::{Errno, FileTree, InodeContent, WasiResult, WasiStop};
 
-/// The longest path that is copied. It ends the walk of a damaged FAT, whose directories can contain themselves.
+/// The maximum length of a copied path. On a damaged FAT partition a directory can contain itself, and without this
+/// limit the copy would never end.
 const PATH_BYTES_MAX: usize = 4096;
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -51,8 +53,9 @@ impl TreeAccess {
         Ok(volume)
     }
 
-    /// Runs `operation` on the volume's file tree, and repeats it in each tick until it does not block. Its second
-    /// argument is the Unix time in nanoseconds. `path` is only for error messages.
+    /// Runs `operation` on the volume's file tree. If the tree is in use by a program, or `operation` must wait for
+    /// disk I/O, it is tried again later. `operation` gets the tree and the Unix time in nanoseconds. `path` is used
+    /// only in error messages.
     pub(super) async fn run<T>(
         &self,
         cx: &mut TaskContext,
@@ -91,7 +94,8 @@ impl TreeAccess {
         self.run(cx, "", |tree, _| tree.sync(version)).await
     }
 
-    /// Copies a directory's contents into the volume. Returns the number of files, or `None` if it does not exist.
+    /// Copies the contents of the directory `source` on the exchange partition into the volume. Returns the number of
+    /// files copied, or `None` if `source` does not exist.
     pub(super) async fn import(
         &self,
         cx: &mut TaskContext,
@@ -100,7 +104,8 @@ impl TreeAccess {
         let mut pending = vec![String::new()];
         let mut count = 0;
         while let Some(directory) = pending.pop() {
-            // The trailing slash makes the listing fail to find a regular file, which would otherwise list itself.
+            // With the trailing slash, the listing reports "not found" if `source` is a regular file. Without it, the
+            // file would be listed like a directory that contains just that file.
             let Some(rows) = access_file(
                 cx,
                 &format!("{source}{directory}/"),
@@ -163,7 +168,8 @@ impl TreeAccess {
         .await
     }
 
-    /// Copies the volume's contents into a directory. Returns the number of files, and of links that were left out.
+    /// Copies the volume's contents into the directory `target` on the exchange partition. Returns the number of files
+    /// copied, and the number of symbolic links, which are skipped.
     pub(super) async fn export(
         &self,
         cx: &mut TaskContext,
@@ -201,7 +207,8 @@ impl TreeAccess {
             };
 
             let path = join(&directory, &name)?;
-            // Check the name, because a program has chosen it, and FAT must not interpret it as a path.
+            // A container's program has chosen this name, so check that it is a valid FAT name. Otherwise FAT could
+            // read the name as a path, and the file could be written outside `target`.
             let checked = rayos_fat::LongName::parse(&name).and_then(|it| it.check_creatable());
             checked.map_err(|why| format!("{}: {why}", path.escape_debug()))?;
 

@@ -1,8 +1,12 @@
-//! Sizes the volumes of containers, and grows them in use.
+//! Chooses the size of container volumes, and grows them while they are used.
 //!
-//! A volume is thinly provisioned, so without `--disk` it is simply as large as its storage pools allow. The exception
-//! is a *charged* volume: a distributed volume whose whole size counts against a user's quota. It is kept only somewhat
-//! larger than its data, and grows as it fills. That margin is its *headroom*.
+//! A volume is either *local*, in this node's storage pool, or *distributed* over the pools of several nodes. It takes
+//! space only for the data that is written to it. So unless the container's `--disk` option sets a size, the volume is
+//! simply made as large as its pools allow.
+//!
+//! The exception is a *charged* volume: a distributed volume whose whole size counts against a user's quota. It is kept
+//! only somewhat larger than its data, and grows as it fills. The margin between its data and its size is its
+//! *headroom*.
 
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
@@ -18,14 +22,16 @@ use rayos_volumes::{
 use rayos_wasi::volume::volume_bytes_for;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The headroom of a volume that counts against a user's quota is at most 1/8 of the pool's free space, because the
-/// quota must hold several volumes.
+/// A charged volume's headroom is at most the pool's free space divided by this number. A larger headroom would use up
+/// quota that the user needs for other volumes.
 const CHARGED_ROOM_DIVISOR: u64 = 8;
-/// The headroom of a charged volume that has less data than this. The volume grows when half of its headroom is used,
-/// so the other half must last a fast writer until the use is reported and the volume has grown.
+/// A charged volume's headroom equals the size of its data, but is at least this value if the pool has enough room.
+/// Growth starts when half of the headroom is used. The value is large, so that a fast writer cannot fill the other
+/// half before the volume has grown.
 const CHARGED_HEADROOM_BYTES: u64 = 4 << 30;
-/// A local volume is this many times as large as its pool. It is sparse, so that costs nothing, and it can still fill a
-/// larger pool to which it is restored.
+/// A WebAssembly container's local volume is this many times as large as the node's pool. The extra size costs nothing,
+/// because unwritten blocks take no space. It lets the volume make full use of a larger pool if it is later restored
+/// there from a backup.
 const POOL_MULTIPLE: u64 = 4;
 const LOCAL_BYTES_MIN: u64 = 60 << 30;
 /// The smallest volume of a Linux container. The journal of ext4 takes a quarter of it.
@@ -61,8 +67,9 @@ pub(super) fn size_for(data_bytes: u64) -> u64 {
     volume_bytes_for(data_bytes).min(VOLUME_BYTES_MAX)
 }
 
-/// The size to which a volume should grow now, if any. `limit` is its container's `--disk`. `local_bytes` is the size
-/// that the volume should have if it is local rather than distributed.
+/// Returns the size to which the volume `name` should grow now, or `None` if it is large enough. `limit` is the
+/// `--disk` option of the volume's container, and applies to a distributed volume. `local_bytes` is the size that a
+/// local volume should have.
 pub(super) fn wanted_bytes(
     volumes: &Volumes,
     name: &str,
@@ -152,7 +159,7 @@ impl VolumeGrowth {
         self.attempts.is_empty()
     }
 
-    /// Keeps one attempt under way for each volume of `wanted`.
+    /// Starts a task to grow each volume in `wanted`, unless a task for that volume is still running.
     pub(super) fn step(&mut self, cx: &mut KernelContext, wanted: Vec<GrowthRequest>) {
         self.check_at = Some(cx.now() + CHECK_INTERVAL);
         self.attempts

@@ -1,7 +1,7 @@
 //! The files that `docker cp` put into a container before its first start.
 //!
-//! Docker Compose delivers configs and secrets in this way. The archives are kept in the configuration, and are
-//! extracted again whenever the container gets a fresh root disk.
+//! Docker Compose delivers configs and secrets in this way. `docker cp` sends the files as tar archives. The archives
+//! are kept in the cluster's configuration, and are extracted again whenever the container gets a fresh root disk.
 
 use alloc::vec::Vec;
 use rayos_config::{Base64Bytes, Configuration, Kind, Resource};
@@ -34,10 +34,12 @@ impl InitialFiles {
         postcard::from_bytes(&stored.unwrap_or_default()).unwrap_or_default()
     }
 
-    /// Stores another archive for the container `id`, or records that it did not fit. Of an archive that is larger than
-    /// `INITIAL_BYTES_MAX`, the caller may pass just a beginning that exceeds that size.
+    /// Stores another archive for the container `id`. If the container's archives would then exceed
+    /// `INITIAL_BYTES_MAX`, the archive is left out and `is_incomplete` is set. So the caller need not buffer all of a
+    /// large archive: any prefix longer than `INITIAL_BYTES_MAX` has the same effect.
     pub(crate) fn add(config: &mut Configuration, id: &str, spec: &ExtractSpec, archive: &[u8]) {
-        // Drop the zeros that pad a tar archive. The init process of the virtual machine adds them again.
+        // Drop the zeros at the end of the tar archive, to save space. The init process of the container's virtual
+        // machine adds them again when it extracts the archive.
         let length = archive
             .iter()
             .rposition(|it| *it != 0)

@@ -1,15 +1,16 @@
-//! The volumes of containers: file systems on the pool, or on the cluster.
+//! The volumes of containers: mounts them, does their I/O, and grows them.
 //!
 //! A container's volume is a file system on a block volume, which is either *local*, in this node's storage pool, or
 //! *distributed* over the cluster. For a Linux container, this module only creates and grows the block volume, whose
 //! ext4 is mounted in the virtual machine. For WebAssembly programs, the kernel mounts a `FileVolume`.
 //!
-//! A volume is mounted while a container or a command has a `VolumeHandle` for it. Its *tree* holds its names and
-//! inodes in memory. Programs run on worker cores, so the tree is *lent* to one program for one time slice, and other
-//! programs and commands wait until it is back. A failed write ends the mount and its containers, so that no program
-//! goes on with data that the disk lacks.
+//! A volume is mounted while a container or a command has a `VolumeHandle` for it. The volume's *tree* holds its
+//! directories and inodes in memory. WebAssembly programs run in time slices on worker cores, so the tree is *lent* to
+//! one program for one slice. Other programs and commands wait until the tree is back. If a write fails, the volume is
+//! unmounted and its containers are stopped, so that no program continues with data that is not on the disk.
 //!
-//! Limits: `CONTAINER_VOLUMES_MAX`. The volumes share fixed parts of the heap for their caches and their trees.
+//! Limits: `CONTAINER_VOLUMES_MAX`. All volumes together get one fixed fraction of the heap for their page caches, and
+//! another for their trees.
 
 pub(crate) mod anonymous;
 pub(super) mod backup;
@@ -75,7 +76,8 @@ pub(super) struct ContainerVolumes {
 #[derive(Default)]
 struct OpenVolume {
     name: Name,
-    /// The number that identifies this volume's file tree in inode IDs. It is unique among the open volumes.
+    /// A number that is unique among the open volumes. It is part of every inode ID, and tells which volume the inode
+    /// belongs to.
     number: u8,
     /// The task that mounts the volume and copies its initial files, until it has finished.
     mounting: Option<Receiver<Result<(), Failure>>>,
@@ -84,11 +86,13 @@ struct OpenVolume {
     files: Option<FileVolume>,
     requests: Vec<(BlockRequest, Receiver<VolumeTransferResult>)>,
     failure: Option<String>,
-    /// Whether blocked programs may continue in this tick.
+    /// Whether the volume's I/O has made progress in its latest `step`, so that the programs that wait for it should be
+    /// woken.
     has_progress: bool,
     /// Whether a command is waiting for the file tree, which is lent to a program.
     is_claimed: bool,
-    /// Whether the tree is kept from programs in this tick, so that the waiting command gets its turn.
+    /// Whether the tree must not be lent to a program until the next `step`. This gives a command that waits for the
+    /// tree (see `is_claimed`) a chance to use it.
     is_withheld: bool,
     is_frozen: bool,
 }
@@ -97,7 +101,8 @@ struct OpenVolume {
 pub struct VolumeHandle {
     volume: SharedVolume,
     is_closing: bool,
-    /// The version of the tree that must be durable before the handle is dropped.
+    /// The tree's version (its change counter) when this handle began to close. All changes up to this version must be
+    /// on disk before the handle is dropped.
     last_version: Option<u64>,
 }
 
@@ -123,16 +128,17 @@ impl VolumeHandle {
         };
         let version = *self.last_version.get_or_insert(tree.version());
         let is_synced = tree.sync(version).is_ok();
-        // If this is the last handle, also wait until freed blocks are discarded, so that the next command finds the
-        // volume unmounted.
+        // If this is the last handle, also wait until the volume has finished all its writes and discarded its freed
+        // blocks. The volume can then be unmounted at once, so the user's next command does not find it still in use.
+        // The count of 2 stands for this handle and `ContainerVolumes::open`.
         let has_other_users = Rc::strong_count(&self.volume) > 2;
         is_synced && (has_other_users || volume.is_saved())
     }
 }
 
 impl super::Containers {
-    /// Returns the directories of the exchange partition (the node's FAT partition) from which new volumes get their
-    /// initial files, for this node's containers and for all services.
+    /// Returns the names of the volumes that, when they are created, are filled with a copy of the directory of the
+    /// same name on the node's FAT partition. The volumes of this node's containers and of all services are considered.
     pub fn volume_directories(cx: &KernelContext) -> SortedSet<String> {
         let services = Vec::from_iter(all_services(cx.config.current()));
         let containers = cx.get::<Self>().table.all.iter().map(|it| &it.settings);
@@ -142,8 +148,8 @@ impl super::Containers {
         volumes.map(|it| it.as_str().into()).collect()
     }
 
-    /// Returns the volumes that are mounted or may be at any moment. With `is_local`, only this node's containers
-    /// count; otherwise the running services of the whole cluster count too.
+    /// Returns the volumes that are mounted, or that a container may mount at any moment. If `is_local` is true, only
+    /// this node's containers count. Otherwise the running services of the whole cluster count too.
     pub fn volumes_in_use(&self, cx: &KernelContext, is_local: bool) -> Vec<Name> {
         let alive = self.table.all.iter().filter(|it| it.state.is_alive());
         let services = running_services(cx.config.current()).filter(|_| !is_local);
@@ -179,7 +185,8 @@ impl ContainerVolumes {
             .max(TREE_BYTES_MIN)
     }
 
-    /// The heap that interpreted programs must leave to volumes.
+    /// The bytes of heap that are reserved for the caches and trees of volumes. Interpreted WebAssembly programs take
+    /// their memory from the same heap, so their budget is reduced by this amount.
     pub(super) fn reserved_bytes(&self) -> usize {
         if self.open.is_empty() {
             return 0;
@@ -279,8 +286,8 @@ impl ContainerVolumes {
                 };
                 let budget = VolumeBudget {
                     cache_bytes: self.cache_bytes() / count,
-                    // A tree may take half of the memory that the other trees leave, so there is always room for
-                    // another.
+                    // Let this tree grow by only half of the spare memory, so that some is always left for the trees of
+                    // other volumes.
                     memory_bytes: usize::midpoint(spare_bytes, volume.tree_bytes()),
                     pool_blocks: pool_blocks / count as u64,
                     volume_blocks: volume
@@ -289,7 +296,8 @@ impl ContainerVolumes {
                         .unwrap_or(0),
                 };
 
-                // Limit the requests of each volume, so that a volume that hangs cannot take all buffers.
+                // Limit the outstanding requests of each volume. All volumes share `BUFFERS` I/O buffers, and a volume
+                // whose requests hang must not take them all.
                 let requests_max = (BUFFERS / (count + 1)).max(1);
                 if let Err(why) = volume.step(budget, requests_max, &mut self.client, cx) {
                     let text = format!("volume {}: {}", volume.name, why.text);
@@ -334,7 +342,8 @@ impl ContainerVolumes {
         }
     }
 
-    /// Stops the programs that use volumes, and commits their changes, before a shutdown.
+    /// Prepares for a shutdown of the node. No tree is lent any more, so the programs that use volumes stop running,
+    /// and all changes are written to disk.
     pub(super) fn freeze(&mut self) {
         for mut volume in self.open.iter().map(|it| it.borrow_mut()) {
             volume.is_frozen = true;
@@ -398,8 +407,8 @@ fn growth_requests(
     requests
 }
 
-/// Whether a volume has failed or has no handles left, and its I/O has finished. A later mount must not overlap with
-/// the writes of this one.
+/// Whether a volume can be unmounted: it has failed or has no handles left, and its I/O has finished. The I/O must
+/// finish first, because a write that is still in flight could otherwise land after the volume has been mounted again.
 fn can_unmount(shared: &SharedVolume) -> bool {
     let volume = shared.borrow();
     match volume.failure {
@@ -588,7 +597,8 @@ pub(super) fn release(mounts: &[VolumeHandle], wasi: &WasiContext) {
     }
 }
 
-/// Marks the volumes as failed, because their file trees were lent to a program whose instance has been lost.
+/// Marks a container's volumes as failed after the WebAssembly engine has failed during a time slice. The volumes'
+/// trees were lent to the program, and have been lost with it.
 pub(super) fn abandon(mounts: &[VolumeHandle]) {
     for mut volume in mounts.iter().map(|it| it.volume.borrow_mut()) {
         volume.failure = Some(format!(

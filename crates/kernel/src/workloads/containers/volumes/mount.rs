@@ -25,13 +25,15 @@ use rayos_volumes::{
 };
 use rayos_wasi::volume::{FileVolume, VolumeMount};
 
-/// The prefix of the storage name of a WebAssembly container's volume. It keeps `--volume` from naming other block
-/// volumes, such as the disks of virtual machines.
+/// The prefix of the block volume that stores a WebAssembly container's volume: `--volume data` is stored in `fs.data`.
+/// Because of the prefix, `--volume` cannot refer to other block volumes, such as the disks of virtual machines.
 pub(super) const PREFIX: &str = "fs.";
-/// The prefix of the storage name of a Linux container's volume. It differs from `PREFIX` because the volume is ext4.
+/// The prefix of the block volume that stores a Linux container's volume, as in `ext4.data`. It differs from `PREFIX`,
+/// because Linux and WebAssembly containers use different file systems.
 pub(super) const LINUX_PREFIX: &str = "ext4.";
-/// A new volume can be populated from the folder of the same name on the exchange partition. These folders are never
-/// copied, even for an administrator, because any operator could then read them in the volume.
+/// The folders of the exchange partition that are never copied into a new volume of the same name. They hold the node's
+/// own files, such as TLS keys. Even an administrator's volume gets no copy, because any operator could then read the
+/// files in the volume.
 const SYSTEM_FOLDERS: [&str; 4] = ["tls", "images", "efi", "backups"];
 /// The timeout of a mount or a copy. It is long enough to copy a full exchange partition from a slow USB stick.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
@@ -39,7 +41,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 #[derive(Clone, Copy)]
 pub(super) enum VolumeLocation {
     Pool,
-    /// A distributed volume, which this node takes over. The value is the container's `--disk`, in bytes.
+    /// A distributed volume, which this node creates or takes over. The value is the size limit from the container's
+    /// `--disk` option, in bytes.
     Cluster(Option<u64>),
     /// An existing volume, whether local or distributed. None is created.
     Any,
@@ -67,12 +70,13 @@ impl VolumeLocation {
     }
 }
 
-/// The names that `storage` may have for a container's volume.
+/// Returns the two names that the block volume of a container's volume can have: `fs.NAME` for a WebAssembly container,
+/// and `ext4.NAME` for a Linux container.
 pub(crate) fn storage_names(volume: &str) -> [String; 2] {
     [PREFIX, LINUX_PREFIX].map(|prefix| format!("{prefix}{volume}"))
 }
 
-/// The user to whom a container's new volumes and its root disk are charged.
+/// Returns the user whose quota a container's new volumes and its root disk count against: the owner of its service.
 pub(crate) fn user_of(cx: &KernelContext, settings: &ContainerSettings) -> Option<UserId> {
     let config = cx.config.current();
     let key = ServiceResource::key(config, settings.binding(), settings.service());
@@ -99,14 +103,17 @@ pub(super) fn start(
         let is_populated = files.is_populated();
         access.volume()?.borrow_mut().files = Some(files);
 
-        // A command that opens an existing local volume skips the commit below, so that it can read from a read-only
-        // pool.
+        // A command such as `containers volumes show` opens the volume with the location `Any`. If the volume is local
+        // and already populated, skip the commit below. The commit is a write, so it would keep the command from
+        // reading a volume in a read-only pool.
         if is_populated && matches!(location, VolumeLocation::Any) && !found.id.is_distributed() {
             return Ok(());
         }
 
-        // A node that used the volume before may have written a record of the file system's log to only a minority of
-        // the volume's replicas. This commit overwrites that record before the blocks that it refers to are reused.
+        // Commit once before any file changes. The node that used the volume before may have written its last log
+        // record to only a minority of the volume's replicas. If the replay above did not see that record, this node
+        // may reuse the blocks that the record refers to, and a later mount could then replay the record. The commit
+        // prevents that by overwriting the record.
         commit(&mut cx, &access).await?;
         if is_populated {
             return Ok(());
@@ -123,8 +130,9 @@ pub(super) fn start(
     })
 }
 
-/// Whether a new volume is populated from the folder of the same name on the exchange partition. Some mount of the
-/// volume must lack the option `noimport`, which is set automatically if the user may not read the folder.
+/// Whether the new volume `name` is populated from the folder of the same name on the exchange partition. This requires
+/// that at least one container or service mounts the volume without the option `noimport`. That option is added
+/// automatically if the user who sets up the mount may not read the folder.
 fn starts_with_directory(cx: &KernelContext, name: &str) -> bool {
     let is_system = SYSTEM_FOLDERS
         .iter()
@@ -132,7 +140,8 @@ fn starts_with_directory(cx: &KernelContext, name: &str) -> bool {
     !is_system && Containers::volume_directories(cx).contains(name)
 }
 
-/// Writes a commit record (a frame) to the log of the volume's file system, even if no file has changed.
+/// Forces a commit record into the log of the volume's file system, and waits until it is on disk. The root directory's
+/// timestamp is updated first, so that there is always a change to commit.
 async fn commit(cx: &mut TaskContext, access: &TreeAccess) -> Result<(), Failure> {
     access
         .run(cx, "", |tree, now| {
@@ -148,7 +157,8 @@ pub(crate) struct DiskOptions {
     pub is_distributed: bool,
     pub bytes: Option<u64>,
     pub user: Option<UserId>,
-    /// Whether to use only a volume that this node already has, and to fail rather than create it or take it over.
+    /// Whether the volume must already be available on this node. If so, a missing volume is not created, and a
+    /// distributed volume is not taken over from another node.
     pub must_be_attached: bool,
 }
 
@@ -256,8 +266,9 @@ async fn find_or_create(
     cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, name))
 }
 
-/// Grows a volume before it is mounted, because its service may have failed for lack of space. An error is ignored,
-/// since the service can still delete files from a full volume.
+/// Grows a volume, if it is too small, before it is mounted. The service that uses the volume may be restarting because
+/// it ran out of space. A failure to grow is ignored, because the service can still mount the full volume and delete
+/// files.
 async fn try_grow(
     cx: &mut TaskContext,
     name: &str,

@@ -1,4 +1,4 @@
-//! Writes what this node's containers have cached to their volume.
+//! Flushes the cached writes of this node's containers to a volume.
 
 use super::OpenVolume;
 use super::mount::PREFIX;
@@ -10,8 +10,8 @@ use rayos_base::time::Duration;
 
 pub(crate) const VOLUME_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Makes the cached changes to a volume durable. `pool_name` is its name in storage, such as `fs.data`. Succeeds at
-/// once if the volume is not mounted on this node.
+/// Makes the cached changes to a volume durable. `pool_name` is the name of the underlying block volume, such as
+/// `fs.data`. Succeeds at once if the volume is not mounted on this node.
 pub(crate) async fn sync_mounted(cx: &mut TaskContext, pool_name: &str) -> Result<(), Failure> {
     let guest = cx.with(|cx, _| cx.get::<Containers>().table.machines.start_sync(pool_name));
     if let Some(guest) = guest {
@@ -24,7 +24,7 @@ pub(crate) async fn sync_mounted(cx: &mut TaskContext, pool_name: &str) -> Resul
     let mut version = None;
     let poll = || match volume.upgrade() {
         Some(volume) => volume.borrow_mut().poll_sync(&mut version),
-        // The volume was unmounted meanwhile, which has committed its changes.
+        // The volume has been unmounted in the meantime, and unmounting writes all changes to disk.
         None => Ok(true),
     };
     wait_for_sync(cx, poll).await
@@ -52,8 +52,10 @@ async fn wait_for_sync(
 }
 
 impl OpenVolume {
-    /// Returns whether the volume's changes are durable up to `version`. If `version` is `None`, it is set to the
-    /// current version as soon as no program on a worker core is using the volume's file tree.
+    /// Requests a flush of the volume's changes up to `version`, and returns whether the flush has finished.
+    ///
+    /// `version` is a value of the file tree's change counter. The caller starts with `None` and polls with the same
+    /// variable. The first call that finds the tree not in use by a running program stores the current value there.
     fn poll_sync(&mut self, version: &mut Option<u64>) -> Result<bool, Failure> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone().into());
