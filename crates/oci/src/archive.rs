@@ -8,7 +8,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// The prefix of the error message which tells the node that a container's root disk must be replaced.
+/// The init starts an error message with this text if a container's root disk is damaged. The node recognises the text,
+/// and replaces the disk.
 pub const ROOT_DAMAGED: &str =
     "its root disk is damaged; the next start has only the image's files and the volumes";
 
@@ -29,7 +30,8 @@ pub struct ArchiveSpec {
 pub struct AbsentMount {
     pub target: String,
     pub error: String,
-    /// Whether the mount is a volume. An archive of a directory above it would then be incomplete.
+    /// Whether the mount is a volume. If so, reading a directory that contains the mount point fails too, because the
+    /// archive would lack the volume's files.
     pub is_volume: bool,
 }
 
@@ -38,8 +40,8 @@ pub struct RootSpec {
     pub slot: usize,
     /// Whether the root disk is kept for the container's next start, even after a crash.
     pub is_retained: bool,
-    /// Tar archives to unpack when a root disk that is kept (`is_retained`) is first used. The archives may lack tar's
-    /// final zero blocks.
+    /// Tar archives to unpack onto the root disk when the disk is first used, if `is_retained` is set. They hold the
+    /// files that `docker cp` copied before the container's first start. The archives may lack tar's final zero blocks.
     pub initial_archives: Vec<(ExtractSpec, Vec<u8>)>,
 }
 

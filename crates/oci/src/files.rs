@@ -2,7 +2,8 @@
 //!
 //! A node sends `PathRequest`s over a vsock stream to the init process of the Linux VM that has mounted the volume.
 //!
-//! There are no handles: each request names its path, so any node can pass it on.
+//! There are no file handles: each request names its path. So a node can forward a request to the node that has the
+//! volume, without keeping any state.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -12,9 +13,10 @@ use serde::{Deserialize, Serialize};
 /// The most data in one read or write.
 pub const CHUNK_BYTES: usize = 32 << 10;
 pub const RESPONSE_BYTES_MAX: usize = CHUNK_BYTES + 64;
-/// This many entries with the longest names fit into a response.
+/// The most directory entries in one response. They fit into `RESPONSE_BYTES_MAX` even if all have the longest name.
 pub const ENTRIES_PER_RESPONSE: usize = 100;
-/// A file that is created with this suffix is deleted when the stream ends, unless it has been renamed.
+/// The suffix of a file that is still being uploaded. When the stream ends, the init deletes the files that were
+/// created with this suffix and not renamed, so an interrupted upload leaves nothing behind.
 pub const PARTIAL_SUFFIX: &str = ".rayos-part";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -24,18 +26,21 @@ pub struct PathRequest {
     pub operation: PathOperation,
 }
 
-/// A change is durable when it is answered, except that `Create` and `Write` need a `Sync`.
+/// An operation on a path. A change is on disk when its response arrives. `Create` and `Write` are exceptions: they are
+/// on disk only after a later `Sync`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum PathOperation {
     Stat,
-    /// Lists regular files and directories, starting at the `next` of an earlier response.
+    /// Lists the regular files and directories in a directory. `position` is 0 for the first request, and then the
+    /// value `next` from the previous `PathResponse::Entries`.
     List {
         position: usize,
     },
     Read {
         offset: u64,
     },
-    /// Creates a file and its missing parents. An existing file stays as it is, and an empty directory is replaced.
+    /// Creates a file and its missing parent directories. With `is_exclusive`, this fails if the path exists. Otherwise
+    /// an existing file keeps its contents, and an empty directory at the path is replaced by the file.
     Create {
         mode: u32,
         is_exclusive: bool,
@@ -100,7 +105,7 @@ pub enum PathResponse {
         entries: Vec<(String, PathStat)>,
         next: Option<usize>,
     },
-    /// Shorter than `CHUNK_BYTES` only at the end of the file.
+    /// The bytes for a `Read`. There are fewer than `CHUNK_BYTES` only at the end of the file.
     Data(Vec<u8>),
 }
 

@@ -8,7 +8,8 @@
 //! `Event`s. A message is its length as a little-endian `u32`, followed by its postcard encoding. The node does not
 //! trust the guest.
 //!
-//! The init's own parsers are here, too, because they do no I/O and the fuzz targets cannot link the init.
+//! This crate also holds the parsers that the init uses, such as those for `/etc/passwd` and `/proc`. They do no I/O,
+//! and the fuzz targets can link this crate but not the init.
 //!
 //! ```
 //! use rayos_oci::{Event, decode, encode};
@@ -49,22 +50,24 @@ use alloc::vec::Vec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The protocol version. Change it whenever an existing message changes. Prefer adding a new message, because old and
-/// new nodes use the same Linux runtime during a rolling update.
+/// The protocol version. It must change whenever an existing message changes. Prefer adding a new message to changing
+/// one: during a rolling update, old and new nodes have to work with the same runtime, and so with the same init.
 pub const VERSION: u32 = 6;
 pub const PORT: u32 = 1;
 /// The size limit for a message from the guest, including its length prefix.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 10;
-/// The longest time between two answers to `Watch`.
+/// The longest time between two reports that the init sends in answer to `HostRequest::Watch`.
 pub const REPORT_INTERVAL_SECONDS_MAX: u64 = 5;
 /// The prefix of the console line that the init prints when it fails fatally.
 pub const INIT_FAILED: &str = "the init failed: ";
-/// A runtime file has this signature, the kernel's length as a little-endian `u32`, the kernel, and the initramfs.
+/// The first bytes of a runtime file. They are followed by the Linux kernel's length as a little-endian `u32`, the
+/// kernel, and the initramfs.
 pub const RUNTIME_SIGNATURE: &[u8; 8] = b"RAYLINUX";
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GuestRequest {
-    /// The init is listening, and its VM can be cloned. The node does not answer.
+    /// The init has booted and accepts requests. The node may now clone the VM to get further VMs without booting them.
+    /// The node does not answer.
     Ready { version: u32 },
 }
 
@@ -84,20 +87,22 @@ pub enum HostRequest {
     MeasureUsage { container: u32 },
     /// Sets the wall clock, in nanoseconds since 1970. This is not answered.
     SetTime(u64),
-    /// Adjusts the file systems to the size and the available space of their volumes. Answered by `Exited(0)`.
+    /// Grows each volume's file system to the volume's size, and limits the file system's free space to what the node
+    /// can still store. Answered by `Exited(0)`.
     FitVolumes(Vec<VolumeSpace>),
     /// Monitors a container. The init keeps sending `Listening` and `Usage`, and sends `OutOfMemory` when that occurs.
     Watch { container: u32 },
     /// Opens the stream on which the node sends a `CacheAllowance` whenever the allowance changes. The init keeps
     /// answering with `Event::Reclaimable`.
     LimitCaches,
-    /// Gives a freshly cloned VM its own entropy, and the time as in `SetTime`. It must be the first request, and is
-    /// sent only once. Answered by `Started`.
+    /// Gives a VM that was just cloned from a booted one a new seed for its random number generator, and sets its wall
+    /// clock as `SetTime` does. This must be the first request, and is sent only once. Answered by `Started`.
     Resume {
         seed: [u8; 32],
         time_ns: Option<u64>,
     },
-    /// Mounts a volume, which is formatted if it is blank, or makes it writable again. Answered by `Exited(0)`.
+    /// Mounts a volume, and formats it first if it is blank. If the volume is already mounted read-only, makes it
+    /// writable again. Answered by `Exited(0)`.
     Mount { slot: usize },
     /// Makes a volume read-only. After `Exited(0)`, Linux no longer writes to it. Fails while a deleted file is in use.
     MakeReadOnly { slot: usize },
@@ -118,7 +123,7 @@ pub enum ContainerCommand {
     Freeze,
     Thaw,
     Limit(ContainerResources),
-    /// Sends the signal, by default the container's stop signal, and SIGKILL after the grace period.
+    /// Sends `signal`, or the container's stop signal if that is `None`. Sends SIGKILL after `grace_seconds`.
     Stop {
         signal: Option<i32>,
         grace_seconds: u64,
@@ -126,7 +131,8 @@ pub enum ContainerCommand {
     Kill,
     Signal(i32),
     /// Bytes for the process's standard input. The init confirms them with `Event::InputTaken`, and the node sends only
-    /// a limited number of unconfirmed bytes. So unread input never keeps the init from reading further commands.
+    /// a limited number of unconfirmed bytes. So even if the process reads no input, the stream does not fill up and
+    /// block later commands such as `Kill`.
     Input(Vec<u8>),
     CloseInput,
     Resize(WindowSize),
@@ -139,18 +145,21 @@ pub enum ContainerCommand {
 pub struct VolumeSpace {
     pub slot: usize,
     pub size_bytes: u64,
-    /// How many more bytes the storage pools can take for this volume. Beyond that, writers must get `ENOSPC`.
+    /// How many more bytes the node's storage can take for this volume. This can be less than the free space of the
+    /// file system, because a volume takes up storage only as it is written. Writes beyond this must fail with
+    /// `ENOSPC`.
     pub room_bytes: u64,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     Started,
-    /// Standard output, and standard error if the process has a terminal.
+    /// Bytes from the process's standard output. If the process has a terminal, they include its standard error.
     Output(Vec<u8>),
-    /// The exit code, or 128 plus the signal.
+    /// The process's exit code, or 128 plus the number of the signal that killed it. For a request that runs no
+    /// process, `Exited(0)` means success.
     Exited(u8),
-    /// Ends any stream, with a message for the user.
+    /// The request has failed, with this message for the user. This can answer any request, and ends the stream.
     Failed(String),
     ErrorOutput(Vec<u8>),
     /// The first answer to `Start`: the container's disks are mounted. The node then write-protects the read-only disks
@@ -162,7 +171,8 @@ pub enum Event {
     OutOfMemory,
     /// A container's resource usage. In an answer to `Watch`, only `cpu_us` and `memory_bytes` are set.
     Usage(ContainerUsage),
-    /// How many bytes of cache the VM has beyond the memory that its containers have reserved.
+    /// How many bytes of cache the VM could give back to the node. Cache within the memory that is reserved for the
+    /// containers does not count.
     Reclaimable(u64),
     /// The process of a `Start` or `Exec` request is running. The field is its PID in the VM's root namespace.
     Spawned(u32),
@@ -226,7 +236,8 @@ pub fn encode(message: &impl Serialize) -> Vec<u8> {
     [&(body.len() as u32).to_le_bytes(), &body[..]].concat()
 }
 
-/// Returns the guest's message at the start of `bytes` and its length, once it is complete.
+/// Decodes the guest's message at the start of `bytes`, and returns it with the number of bytes that it takes up.
+/// Returns `Ok(None)` if the message is still incomplete.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<Option<(T, usize)>, InvalidMessage> {
     decode_within(bytes, MESSAGE_BYTES_MAX)
 }

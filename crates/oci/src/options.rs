@@ -58,8 +58,8 @@ pub struct LinuxOptions {
     pub grace_seconds: u64,
     /// Whether the node's time zone replaces that of the image.
     pub has_node_time_zone: bool,
-    /// Docker's `--init`: whether the container's process 1 is a reaper of zombies, which runs the command as its
-    /// child.
+    /// Docker's `--init`: whether the container's process 1 is a small helper that runs the command as its child and
+    /// reaps zombie processes.
     pub has_init: bool,
 }
 
@@ -101,7 +101,8 @@ impl Default for LinuxOptions {
 }
 
 impl LinuxOptions {
-    /// Returns the bounding set. A single capability overrides `ALL`; otherwise adding overrides dropping.
+    /// Returns the container's capability bounding set. With `--cap-add ALL`, that is every capability except the
+    /// dropped ones. Otherwise it is Docker's defaults, minus the dropped capabilities, plus the added ones.
     pub const fn capabilities(&self) -> u64 {
         match (self.added_capabilities, self.dropped_capabilities) {
             (CAPABILITIES_ALL, dropped) => !dropped,
@@ -109,7 +110,8 @@ impl LinuxOptions {
         }
     }
 
-    /// Whether the container may reach beyond its namespaces.
+    /// Whether the options let the container affect the rest of its VM: through extra capabilities, a sysctl that is
+    /// not namespaced, or a tmpfs that allows device files.
     pub fn is_privileged(&self) -> bool {
         let is_namespaced = |key: &str| NAMESPACED_SYSCTLS.split(' ').any(|it| key.starts_with(it));
         self.capabilities() & !(CAPABILITIES_DEFAULT | CAPABILITIES_HARMLESS) != 0

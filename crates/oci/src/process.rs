@@ -43,7 +43,7 @@ pub struct ExecSpec {
 pub struct ContainerUsage {
     pub cpu_us: u64,
     pub memory_bytes: u64,
-    /// The part of `memory_bytes` that is cache and not in use.
+    /// The part of `memory_bytes` that is page cache and has not been used recently (the cgroup's `inactive_file`).
     pub inactive_file_bytes: u64,
     /// The container's memory limit or, without a limit, the total memory that the container sees.
     pub memory_limit_bytes: u64,

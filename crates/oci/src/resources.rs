@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The most cache that the init uses itself, to unpack layers and to serve files.
+/// The limit for the page cache that the init's own work may fill, such as unpacking layers and serving files.
 pub const INIT_CACHE_BYTES_MAX: u64 = 48 << 20;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +23,7 @@ pub struct CacheAllowance {
     pub reserved_bytes: u64,
     /// How much cache the containers may have beyond `reserved_bytes`. Zero means that the node is short of memory.
     pub cache_bytes: u64,
-    /// When this becomes true, the VM must give back memory at once by killing processes, or the node stops the VM.
+    /// Whether the node has run out of memory and has chosen this VM to free some. When this becomes true, the init
+    /// must kill processes at once. Otherwise the node stops the whole VM.
     pub is_oom_victim: bool,
 }

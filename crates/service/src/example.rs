@@ -1,8 +1,8 @@
 //! A specification that sets every field, for the tests of all parsers.
 //!
-//! The struct literals below name every field, so a new field does not compile until it has a value here. From then on,
-//! the test of each parser fails until the parser sets the field, or the test lists the field as one that the parser's
-//! format cannot express.
+//! The struct literals below name every field, so a new field does not compile until it has a value here. Each parser
+//! (such as the shell's or the Docker API's) has a test that compares its result with this example. That test then
+//! fails until the parser sets the new field, or until the test lists the field as unsupported by that parser.
 
 use crate::health::{Health, Probe, ProbeAction};
 use crate::lifecycle::{Lifecycle, RestartPolicy};

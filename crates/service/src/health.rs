@@ -38,7 +38,7 @@ pub struct Health {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Probe {
     pub action: ProbeAction,
-    /// The container's port that is probed; by default its first.
+    /// The container port to probe. `None` means the first port that the container listens on.
     pub port: Option<u16>,
     /// The time before the first attempt.
     pub delay: Option<Duration>,
@@ -46,18 +46,18 @@ pub struct Probe {
     pub timeout: Option<Duration>,
     /// The number of consecutive failures at which the probe fails.
     pub failures: Option<NonZeroU32>,
-    /// How long the failures of a health check do not count while the program starts.
+    /// For Docker's health check only: the time after the program's start during which failures do not count.
     pub start_period: Option<Duration>,
-    /// The period of a health check while the program starts.
+    /// For Docker's health check only: the time between attempts until the check first passes or reports unhealthy.
     pub start_interval: Option<Duration>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum ProbeAction {
-    /// The command of the image's health check, if it has one. Only for a health check.
+    /// Uses the command of the image's `HEALTHCHECK`, if the image has one. Only valid for Docker's health check.
     #[default]
     Inherited,
-    /// Turns off the image's health check. Only for a health check.
+    /// Turns off the image's `HEALTHCHECK`. Only valid for Docker's health check.
     Disabled,
     /// Passes if a connection is accepted.
     Tcp,
@@ -86,7 +86,8 @@ impl Probe {
         !matches!(self.action, ProbeAction::Inherited | ProbeAction::Disabled)
     }
 
-    /// Returns this probe, with an `Inherited` action and all settings that are `None` taken from `base`.
+    /// Returns a copy of this probe in which `base` supplies what is unset: each setting that is `None`, and the action
+    /// if it is `Inherited`.
     pub fn inherit(&self, base: &Self) -> Self {
         let action = match &self.action {
             ProbeAction::Inherited => &base.action,

@@ -1,9 +1,9 @@
 //! The specification of a service: how its containers run, and where.
 //!
-//! A [`ServiceSpec`] is to RayOS what a `PodSpec` is to Kubernetes. The shell ([`options`]), the Docker API and the
-//! configuration file are three parsers for it. They only fill in fields, and [`ServiceSpec::validate`]
-//! judges the result, so all three accept the same services. The configuration and the scheduler's plan store the
-//! specification with serde.
+//! A [`ServiceSpec`] is to RayOS what a `PodSpec` is to Kubernetes. Three parsers produce one: those of the shell
+//! ([`options`]), the Docker API and the configuration file. The parsers only fill in fields, and
+//! [`ServiceSpec::validate`] checks the result, so all three accept the same services. The configuration and the
+//! scheduler's plan store the specification with serde.
 //!
 //! A service's name, its image and its number of replicas are not part of the specification, because they change
 //! independently of it.

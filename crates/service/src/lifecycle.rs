@@ -22,7 +22,7 @@ pub struct Lifecycle {
 pub enum RestartPolicy {
     Never,
     /// Starts the program again only if it was running when its node failed, rebooted or was drained. This is the
-    /// policy of a Compose service that names none. Docker's clients see it as `no`.
+    /// policy of a Compose service without a `restart` key. Docker's clients see this policy as `no`.
     OnNodeFailure,
     /// Restarts the program after a failure, at most this many times if a limit is given.
     OnFailure(Option<NonZeroU32>),
@@ -38,7 +38,8 @@ impl Default for RestartPolicy {
 }
 
 impl RestartPolicy {
-    /// Whether a program that has failed by itself is restarted.
+    /// Whether the program is restarted after it has crashed or exited with an error, as opposed to a failure of its
+    /// node.
     pub const fn restarts_after_crash(self) -> bool {
         matches!(self, Self::OnFailure(_) | Self::Always)
     }
@@ -46,8 +47,9 @@ impl RestartPolicy {
     pub fn parse(text: &str) -> Option<Self> {
         Some(match text {
             "no" | "never" | "false" => Self::Never,
-            // In Docker, these two differ in whether a reboot starts a container that was stopped by hand. Here it
-            // never does, because the stop is stored in the configuration.
+            // In Docker, a reboot starts a manually stopped container with `always`, but not with `unless-stopped`.
+            // Here a stop is stored in the configuration, so a stopped container stays stopped, and the two are the
+            // same.
             "always" | "unless-stopped" => Self::Always,
             "on-node-failure" => Self::OnNodeFailure,
             "on-failure" => Self::OnFailure(None),
@@ -76,7 +78,7 @@ text_form!(
     "no, always, unless-stopped, on-failure[:COUNT] or on-node-failure"
 );
 
-/// A service that a replica waits for before it starts.
+/// Another service that must meet `condition` before the replicas of this service start.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Dependency {
     pub service: String,
@@ -86,11 +88,11 @@ pub struct Dependency {
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
     pub enum DependencyCondition {
-        /// A replica passes all its probes, or has exited with code 0.
+        /// At least one replica of the awaited service passes all its probes, or has exited with code 0.
         Ready => "ready",
-        /// All replicas have exited with code 0.
+        /// All replicas of the awaited service have exited with code 0.
         Completed => "completed",
-        /// A replica runs, or has exited with code 0.
+        /// At least one replica of the awaited service runs, or has exited with code 0.
         Started => "started",
     }
 }

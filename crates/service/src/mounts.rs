@@ -18,7 +18,7 @@ const FILE_NAME_BYTES_MAX: usize = 255;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Mounts {
-    /// One volume may be mounted several times.
+    /// The mounts of volumes. The same volume may appear several times, at different paths.
     #[serde(rename = "volume", with = "text::list")]
     pub volumes: Vec<VolumeMount>,
     #[serde(with = "text::list")]
@@ -34,10 +34,12 @@ pub struct Mounts {
 }
 
 impl Mounts {
-    /// Adds a bind mount or a tmpfs, as Compose files and the Docker API describe it. A bind mount becomes a mount of a
-    /// path in the volume that holds the files of `project`. A bind of the host's time zone only sets
-    /// `has_node_time_zone`, and binds of its other system data are ignored. Volumes are left to the caller, which
-    /// knows their names.
+    /// Adds a bind mount or a tmpfs from a Compose file or a Docker API request. A mount of a volume is ignored,
+    /// because only the caller can resolve the volume's name.
+    ///
+    /// There is no host file system to bind, so a bind mount becomes a mount of a path in the volume that holds the
+    /// files of `project`. There are two exceptions. A bind of the host's time zone only sets `has_node_time_zone`. A
+    /// bind of system data such as `/etc/ssl/certs` is ignored, so that the image's own files are used.
     pub fn add_bind_or_tmpfs(
         &mut self,
         project: &ProjectName,
@@ -71,8 +73,8 @@ impl Mounts {
         names
     }
 
-    /// Returns the names of the volumes that, when they are created, get a copy of the directory of the same name on
-    /// the exchange partition (the node's FAT partition), if there is one.
+    /// Returns the names of the volumes that may be filled from the node's FAT partition. When such a volume is
+    /// created, it gets a copy of the partition's directory of the same name, if that directory exists.
     pub fn imported_volumes(&self) -> impl Iterator<Item = &Name> {
         let imported = self.volumes.iter().filter(|it| !it.is_noimport);
         imported.map(|it| &it.volume)
@@ -90,7 +92,7 @@ text_form!(
     "a new mount point and options of tmpfs, such as /tmp:size=16m,mode=1777,exec"
 );
 
-/// Which part of a volume appears where.
+/// The mount of a volume, or of a file or directory in it, at `path` in a container.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VolumeMount {
     pub volume: Name,
@@ -99,14 +101,16 @@ pub struct VolumeMount {
     /// has no `.` or `..`.
     pub subpath: String,
     pub is_read_only: bool,
-    /// Whether a new volume starts empty, even if the image has files at `path`.
+    /// Docker's `nocopy`: if set, the files that the image has at `path` are not copied into a new volume.
     pub is_nocopy: bool,
-    /// Whether a new volume starts empty, even if the exchange partition (the FAT partition that `ls` shows) has a
-    /// directory of the volume's name.
+    /// Normally a new volume gets a copy of the directory with the same name on the node's FAT partition, if there is
+    /// one. If this is set, that directory is not copied.
     pub is_noimport: bool,
-    /// Whether the volume does not belong to the container's project, although its name has the project's prefix.
+    /// Set if the volume's name has the prefix of the container's project, such as `shop-`, but the volume does not
+    /// belong to that project.
     pub is_external: bool,
-    /// Whether the other containers of the pod do not inherit this mount.
+    /// The containers of a pod (a group that runs together on one node) normally get each other's volume mounts. If
+    /// this is set, the mount appears only in this container.
     pub is_private: bool,
 }
 
@@ -198,7 +202,7 @@ text_form!(
     "a name and its mount point, such as data:/data"
 );
 
-/// A secret, and the name of its file in `/run/secrets`, or an absolute path.
+/// A secret that appears as a file in the container. `file` is a name in `/run/secrets`, or an absolute path.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SecretMount {
     pub name: Name,

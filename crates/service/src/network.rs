@@ -9,11 +9,11 @@ use core::net::IpAddr;
 use rayos_oci::is_dotted_name;
 use serde::{Deserialize, Serialize};
 
-/// The most networks that a container can join. It is small because each connection between two services compares their
-/// networks.
+/// The most networks that a container can join. The limit is low because, for each connection between two services, the
+/// node compares their lists of networks to find a common one.
 pub const NETWORKS_MAX: usize = 8;
-/// The most aliases, and the most fixed addresses, in one network. It is small because each lookup of another
-/// container's name goes through them.
+/// The most aliases that a container can have in one network, and also the most fixed addresses. The limit is low
+/// because each lookup of a container's name searches these lists.
 pub const ALIASES_MAX: usize = 16;
 /// The most links of a container in one network. Docker Compose sends three for each link in a Compose file.
 const LINKS_MAX: usize = 64;
@@ -23,7 +23,8 @@ const METRICS_PATH_BYTES_MAX: usize = 128;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Network {
-    /// The ports that are published on the node. Those of a replica are opened by the load balancers of all nodes.
+    /// The published ports. For a service that the cluster's scheduler places, the load balancer of every node opens
+    /// these ports. For any other service, only its own node does.
     #[serde(rename = "port", with = "text::list")]
     pub ports: Vec<PublishedPort>,
     /// The TCP ports that the container listens on, and that are not published.
@@ -35,22 +36,26 @@ pub struct Network {
     /// shows, and not a Docker or Compose network.
     #[serde(rename = "network", with = "text::optional")]
     pub virtual_network: Option<Name>,
-    /// The networks of its own project that the container has joined. They only decide which services reach each other.
+    /// The networks of the container's own project that it has joined, such as `backend` in a Compose file. Such a
+    /// network is only an access rule: services that share one can reach each other.
     #[serde(rename = "project-network", with = "text::list")]
     pub project_networks: Vec<Name>,
-    /// The networks of any project, or of Docker, that the container has joined.
+    /// The networks that the container has joined by their cluster-wide names. These can be networks of any project, or
+    /// networks created with `docker network create`.
     #[serde(rename = "join", with = "text::list")]
     pub memberships: Vec<NetworkMembership>,
-    /// More names by which the container's project reaches it, in lower case.
+    /// Additional host names, in lower case, by which the other containers of the project reach this container.
     #[serde(rename = "network-alias")]
     pub aliases: Vec<String>,
-    /// Fixed addresses, at which only the containers of the same project reach the container.
+    /// Fixed IP addresses of the container. Only the containers of the same project can reach it at these addresses.
     #[serde(rename = "ip", with = "text::list")]
     pub addresses: Vec<IpAddr>,
-    /// Whether the container has no route to the outside. A WebAssembly program never has such a route.
+    /// Whether the container is cut off from hosts outside the cluster, as in Docker's internal networks. A WebAssembly
+    /// program is always cut off.
     #[serde(rename = "internal")]
     pub is_internal: bool,
-    /// The outside hosts that the container may connect to even if it has no route to the outside.
+    /// The hosts outside the cluster that the container may connect to even if `is_internal` is set, or if it is a
+    /// WebAssembly program.
     #[serde(rename = "connect", with = "text::list")]
     pub destinations: Vec<Destination>,
     pub hostname: Option<String>,
@@ -80,7 +85,8 @@ impl Network {
         self.published(true)
     }
 
-    /// Returns the TCP ports that the program listens on, in the order of their file descriptors.
+    /// Returns the TCP ports that the container listens on: first the published ones, then those in `exposed`. A
+    /// WebAssembly program gets its listening sockets as file descriptors in this order.
     pub fn listening_ports(&self) -> impl Iterator<Item = u16> {
         // List each container port once, although several published ports may lead to it.
         let inner = self.tcp_ports().map(|it| it.container);
@@ -96,14 +102,14 @@ impl Network {
         self.exposed.contains(&port) || self.tcp_ports().any(|it| it.container == port)
     }
 
-    /// Makes the container listen on a TCP port, unless it does already.
+    /// Adds a TCP port to `exposed`, unless the port is already published or exposed.
     pub fn expose(&mut self, port: u16) {
         if !self.listens_on(port) {
             self.exposed.push(port);
         }
     }
 
-    /// Whether the container names no network, so that it is in its project's default network.
+    /// Whether the container has joined no network explicitly. Such a container is in its project's default network.
     pub fn names_no_network(&self) -> bool {
         self.virtual_network.is_none()
             && self.project_networks.is_empty()
@@ -111,7 +117,7 @@ impl Network {
     }
 }
 
-/// A port of the nodes, and the container's port that it leads to.
+/// A published port: traffic to the port `node` of a node is forwarded to the port `container` of the container.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PublishedPort {
     pub node: u16,
@@ -154,7 +160,7 @@ pub(crate) fn parse_port(text: &str) -> Option<u16> {
     text.parse().ok().filter(|port| *port != 0)
 }
 
-/// A service's place in one network. Its host names are in lower case.
+/// A service's attachment to one network, with its names and addresses there. All host names are in lower case.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NetworkMembership {
     /// The network's name, which is the same in the whole cluster.

@@ -215,7 +215,7 @@ pub enum OptionSet {
     Bound,
     /// The options that can be changed while a container runs.
     Changeable,
-    /// Only the placement, as for a service of virtual machines.
+    /// Only the placement options, such as `--node`. A service that runs virtual machines uses this set.
     Placement,
 }
 
@@ -261,8 +261,8 @@ pub struct CommandLine<'a> {
 }
 
 impl<'a> CommandLine<'a> {
-    /// Groups the words. An unknown option is taken to have a value, so that a command can have options of its own;
-    /// see `take`.
+    /// Splits the words into options and arguments. An unknown option is not an error here, and is assumed to have a
+    /// value. So a command can accept extra options such as `--name`, and remove them with `take`.
     pub fn split(words: &[&'a str]) -> Self {
         let mut line = Self::default();
         let mut words = words.iter().copied();
@@ -344,7 +344,8 @@ impl ServiceSpec {
         })
     }
 
-    /// Removes the values to which `option` would add. `name` is that of a variable, a sysctl or a ulimit.
+    /// Removes the existing values of `option`, so that applying the option replaces them. For `--env`, `--sysctl` and
+    /// `--ulimit`, removes only the entry called `name`.
     fn clear(&mut self, option: &str, name: &str) {
         let Self {
             process,
@@ -389,7 +390,7 @@ impl ServiceSpec {
     /// Returns the options that differ from the defaults, with their values, for showing them to a user. The value of a
     /// flag is empty, and the program's arguments are the value of `--`.
     ///
-    /// The list is derived from the stored form, so it cannot miss a field.
+    /// The list is built from the serialised specification, so a new field appears in it without extra code.
     pub fn list_options(&self) -> Vec<(&'static str, String)> {
         let mut json = serde_json::to_value(self).unwrap_or_default();
         Self::remove_defaults(&mut json);
@@ -424,7 +425,7 @@ impl ServiceSpec {
     }
 }
 
-/// Finds a field of a specification by its key, in whichever group it is.
+/// Finds the field `key` in a serialised specification, at the top level or in a group such as `resources`.
 fn find_field<'a>(json: &'a Value, key: &str) -> Option<&'a Value> {
     let mut fields = json.as_object()?.iter();
     fields.find_map(|(name, value)| match value {
@@ -450,7 +451,7 @@ fn parse<T: TextForm>(word: &str) -> Option<T> {
     T::parse_text(word)
 }
 
-/// Parses a limit that the word `none` lifts.
+/// Parses the value of a limit. The word `none` means no limit, and gives `Some(None)`. Invalid text gives `None`.
 fn parse_or_none<T: TextForm>(word: &str) -> Option<Option<T>> {
     match word {
         "none" => Some(None),
@@ -466,7 +467,7 @@ fn parse_timeout(word: &str) -> Option<Duration> {
         .or_else(|| parse_duration(word))
 }
 
-/// Whether the word mounts the host's time zone, as people write it for Docker.
+/// Whether `word`, the value of `--volume`, is Docker's idiom for giving a container the host's time zone.
 fn is_time_zone_mount(word: &str) -> bool {
     let word = word.trim_end_matches(":ro").trim_end_matches(":rw");
     matches!(
@@ -475,7 +476,8 @@ fn is_time_zone_mount(word: &str) -> bool {
     )
 }
 
-/// Resolves the escape sequences in `NAME="VALUE"`, as in an `.env` file. Any other variable stays as it is.
+/// If `word` has the form `NAME="VALUE"`, removes the quotes and resolves escape sequences such as `\n`. A variable
+/// without quotes is returned unchanged.
 fn unquote_variable(word: &str) -> String {
     if let Some((name, quoted)) = word.split_once('=')
         && let Ok(value) = serde_json::from_str::<String>(quoted)

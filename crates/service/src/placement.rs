@@ -4,22 +4,24 @@ use crate::name::Name;
 use crate::text::{self, text_form};
 use serde::{Deserialize, Serialize};
 
-/// Where a service's replicas may run. A service that always runs on the node where it was created, instead of being
-/// placed by the scheduler, can only set `pod`.
+/// Where a service's replicas may run. Some services are not placed by the scheduler, and always run on the node where
+/// they were created. Such a service can set only `pod`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Placement {
-    /// The containers of a pod run on one node, and share their network and their volumes.
+    /// The pod that the service is in. A pod is a group of containers that run on one node, and share their network
+    /// namespace and their volumes.
     #[serde(with = "text::optional")]
     pub pod: Option<Name>,
-    /// The services of a group are placed by one policy. By default, each service is a group of its own.
+    /// The service's placement group. `policy` applies to the replicas of all services in the group together. By
+    /// default, each service is a group of its own.
     #[serde(with = "text::optional")]
     pub group: Option<Name>,
     #[serde(rename = "placement", with = "text::one")]
     pub policy: GroupPolicy,
     /// The only node that the replicas may run on.
     pub node: Option<u8>,
-    /// Replicas of a higher priority displace those of a lower one.
+    /// If no node has room for a replica, the scheduler may evict replicas with a lower priority to make room.
     pub priority: u8,
     /// How many GPUs a replica needs.
     pub gpus: u64,
@@ -29,7 +31,7 @@ pub struct Placement {
 }
 
 named_enum! {
-    /// How the replicas of a group relate to each other.
+    /// How the scheduler distributes the replicas of a placement group (one or more services) over the nodes.
     #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
     pub enum GroupPolicy {
         /// Replicas run on as many nodes as possible.

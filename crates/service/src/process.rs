@@ -1,4 +1,4 @@
-//! The program of a container: its command, its environment and its end.
+//! The program of a container: its command, its environment and how it stops.
 
 use crate::text;
 use alloc::string::String;
@@ -8,18 +8,20 @@ use serde::{Deserialize, Serialize};
 
 /// Docker's default for the time between the stop signal and SIGKILL.
 const GRACE_SECONDS_DEFAULT: u64 = 10;
-/// The longest `--stop-timeout`. It must fit into the 15 minutes that an update of the cluster gives a node to drain.
+/// The longest `--stop-timeout`. A rolling update of the cluster gives each node 15 minutes to move its containers
+/// away, and a container must be able to stop within that time.
 pub const GRACE_SECONDS_MAX: u64 = 600;
 
-/// Where a field is `None` or empty, a Linux container takes the value of its image.
+/// How a container's program is run. If a field is `None` or empty, a Linux container uses the value from its image.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Process {
-    /// Replaces both the entry point and the command of the image, even if it is empty.
+    /// If set, this replaces the image's `ENTRYPOINT`, and the image's `CMD` is ignored too. That also holds for an
+    /// empty list.
     pub entrypoint: Option<Vec<String>>,
     #[serde(rename = "args")]
     pub arguments: Vec<String>,
-    /// Variables as `NAME=VALUE`. The values are literal.
+    /// Environment variables as `NAME=VALUE`. References such as `$HOME` in the values are not expanded.
     #[serde(rename = "env")]
     pub environment: Vec<String>,
     /// `USER[:GROUP]`, as names or numbers.
@@ -29,7 +31,8 @@ pub struct Process {
     /// Whether the node serves HTTP on the container's ports and runs the program once for each request.
     #[serde(rename = "handler")]
     pub is_handler: bool,
-    /// Whether process 1 is a reaper of orphans, which runs the command as its child.
+    /// Docker's `--init`: whether the container's process 1 is a small helper that runs the command as its child and
+    /// reaps zombie processes.
     #[serde(rename = "init")]
     pub has_init: bool,
     #[serde(rename = "tty")]
@@ -37,7 +40,7 @@ pub struct Process {
     /// Whether the standard input stays open for `docker attach`.
     #[serde(rename = "interactive")]
     pub is_interactive: bool,
-    /// Whether the standard input is closed when the first attached client ends its own.
+    /// Whether the program's standard input is closed once the first client of `docker attach` has ended its input.
     #[serde(rename = "stdin-once")]
     pub is_stdin_once: bool,
     /// The name or the number of a signal.

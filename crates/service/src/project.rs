@@ -1,8 +1,9 @@
 //! Projects: the namespaces of the names in Compose files.
 //!
 //! Services, volumes and networks have cluster-wide names, so the *short name* `db` in the project `shop` becomes the
-//! *qualified* or *full name* `shop-db`. Both parts may contain hyphens, and names have a small maximum length. So the
-//! project's part is escaped, and a part that is too long is *abbreviated* to its start and a checksum.
+//! *qualified* or *full name* `shop-db`. Both parts may contain hyphens, so the hyphens in the project's part are
+//! doubled. Names also have a small maximum length, so a part that is too long is *abbreviated*: it is cut off, and a
+//! checksum of the whole part is appended.
 //!
 //! Invariant: two projects never have the same qualified name, unless their abbreviations have the same checksum.
 
@@ -19,7 +20,8 @@ use rayos_base::failure::excerpt;
 pub const VOLUME_BYTES_MAX: usize = rayos_volumes::limits::VOLUME_NAME_MAX - "ext4.".len();
 /// The longest project prefix that is not abbreviated. A longer one would leave too little room for a volume's name.
 const PLAIN_PREFIX_BYTES_MAX: usize = 16;
-/// The prefix of an anonymous volume's short name. It is short enough to survive any abbreviation.
+/// The prefix of the short name of the volume that holds a service's anonymous volumes. The prefix is so short that
+/// abbreviating the name never cuts it off.
 const ANONYMOUS_PREFIX: &str = "__";
 
 /// A project's name. It is in lower case, because host names ignore case.
@@ -39,9 +41,11 @@ impl ProjectName {
         abbreviate(&text.to_ascii_lowercase(), NAME_BYTES_MAX).map(Self)
     }
 
-    /// Names a project after its file: `shop.yml` and `shop/compose.yml` give `shop`, and `-` gives none.
+    /// Derives a project's name from the path of its Compose file. Both `shop.yml` and `shop/compose.yml` give `shop`.
+    /// The path `-`, for the standard input, gives `None`.
     ///
-    /// Docker uses only the directory's name. Here the whole path counts, because many Compose files share a directory.
+    /// Docker Compose uses only the name of the file's directory. Here the whole path is used, because the Compose
+    /// files of many projects may be in one directory.
     pub fn from_path(path: &str) -> Option<Self> {
         let path = path.to_ascii_lowercase();
         let stem = path.trim_end_matches(".yaml").trim_end_matches(".yml");
@@ -52,8 +56,8 @@ impl ProjectName {
         Self::parse(&parts.join("-"))
     }
 
-    /// Returns the prefix of the project's qualified names. As in LVM, hyphens are doubled, so that the name `c` in the
-    /// project `a-b` differs from `b-c` in the project `a`.
+    /// Returns the project's part of its qualified names. As in LVM, hyphens are doubled to keep names unambiguous: `c`
+    /// in the project `a-b` becomes `a--b-c`, while `b-c` in the project `a` becomes `a-b-c`.
     pub fn prefix(&self) -> String {
         let plain = self.0.replace('-', "--");
         if plain.len() <= PLAIN_PREFIX_BYTES_MAX {
@@ -65,7 +69,7 @@ impl ProjectName {
         format!("{start}{suffix}").replace('-', "_")
     }
 
-    /// Like `qualify`, but abbreviates `short` if necessary.
+    /// Like `qualify`, but abbreviates `short` if the result would be longer than `bytes_max`.
     pub fn qualify_within(&self, short: &str, bytes_max: usize) -> Result<Name, String> {
         let prefix_bytes = self.prefix().len() + 1;
         let fitting = abbreviate(short, bytes_max.saturating_sub(prefix_bytes));
@@ -91,7 +95,8 @@ impl ProjectName {
         qualified.is_some_and(|it| it.as_str() == name)
     }
 
-    /// Whether `name`, Docker's name of a volume or a network, begins with this project's name and an underscore.
+    /// Whether `name` begins with this project's name and an underscore. Docker Compose names a project's volumes and
+    /// networks like that, as in `shop_data`.
     pub fn is_prefix_of(&self, name: &str) -> bool {
         name.match_indices('_')
             .any(|(end, _)| Self::parse(&name[..end]).as_ref() == Some(self))

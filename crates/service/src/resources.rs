@@ -11,30 +11,30 @@ use serde::{Deserialize, Serialize};
 const SHM_BYTES_DEFAULT: u64 = 64 << 20;
 const CPU_PERCENT_MAX: u64 = 100 * 1024;
 
-/// Where a field is `None`, the container gets the default, which for most fields is no limit.
+/// A container's resource limits. A field that is `None` means the default, which for most fields is no limit.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Resources {
     #[serde(rename = "memory", with = "text::optional")]
     pub memory_bytes: Option<u64>,
-    /// The memory that is set aside for a Linux container, which may use more.
+    /// The memory that is reserved for a Linux container. This is not a limit: the container may use more.
     #[serde(rename = "memory-reservation", with = "text::optional")]
     pub memory_reservation_bytes: Option<u64>,
     #[serde(with = "text::optional")]
     pub cpu: Option<CpuShare>,
     /// The most processes and threads.
     pub pids_limit: Option<u64>,
-    /// The limit for files and volumes together.
+    /// The limit for the total size of the container's files, including those in its volumes.
     #[serde(rename = "disk", with = "text::optional")]
     pub disk_bytes: Option<u64>,
-    /// The limit for both directions together.
+    /// The limit for the container's network traffic, sent and received together.
     #[serde(rename = "bandwidth", with = "text::optional")]
     pub network_bytes_per_s: Option<u64>,
     #[serde(rename = "shm-size", with = "text::optional")]
     pub shm_bytes: Option<u64>,
     #[serde(rename = "ulimit", with = "text::list")]
     pub ulimits: Vec<Ulimit>,
-    /// How much compressed output each node keeps. With 0, nothing is kept.
+    /// How many bytes of the container's log each node keeps, measured after compression. With 0, no log is kept.
     #[serde(rename = "log-size", with = "text::optional")]
     pub log_bytes: Option<u64>,
     #[serde(with = "text::optional")]

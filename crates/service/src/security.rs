@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Security {
-    /// The tenant (the owner of rights and quotas) that the container runs as. `Tenant::KERNEL` means that a temporary
-    /// tenant is allocated for its pod.
+    /// The tenant that the container runs as. A tenant is a numbered account that has rights and resource quotas. The
+    /// default, `Tenant::KERNEL`, stands for "none chosen": the node then allocates a temporary tenant, which the
+    /// containers of one pod share.
     #[serde(with = "text::one")]
     pub tenant: Tenant,
     /// The prefixes of the keys in the cluster's key-value store that the container may access.
@@ -50,8 +51,8 @@ impl Default for Security {
     }
 }
 
-/// A parameter of Linux. Unlike in Docker, any key is allowed, because it only affects the Linux kernel in the
-/// container's virtual machine, and not the node.
+/// A Linux kernel parameter. Unlike in Docker, any key is allowed, because a parameter affects only the Linux kernel in
+/// the container's virtual machine, and not the node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sysctl {
     /// A name with dots, such as `net.core.somaxconn`.

@@ -1,4 +1,4 @@
-//! The specification as a whole, and what follows from several of its parts.
+//! `ServiceSpec`, and the methods that need several of its groups of fields.
 
 use crate::health::Health;
 use crate::lifecycle::Lifecycle;
@@ -18,7 +18,8 @@ use serde_json::Value;
 
 /// How a service's containers run, and where.
 ///
-/// The key under which a field is stored is the name of its option in the shell: `--memory` sets `resources.memory`.
+/// Each field is serialised under the name of its shell option. For example, the value of `--memory` is stored under
+/// the key `memory` in the group `resources`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServiceSpec {
@@ -36,7 +37,8 @@ pub struct ServiceSpec {
 }
 
 impl ServiceSpec {
-    /// Removes the fields that have their default value from the JSON of a specification. Other keys of `json` stay.
+    /// Removes the fields that have their default value from `json`, a serialised specification. Keys that are not
+    /// fields of the specification are kept.
     pub fn remove_defaults(json: &mut Value) {
         let defaults = serde_json::to_value(Self::default()).unwrap_or_default();
         remove_equal_fields(json, &defaults);
@@ -84,8 +86,8 @@ impl ServiceSpec {
         changed.lifecycle.restart = new.lifecycle.restart;
         changed.network.memberships = new.network.memberships.clone();
         changed.network.is_internal = new.network.is_internal;
-        // A new placement needs no new container, because the scheduler alone acts on it. Only a change of the pod
-        // does.
+        // Only the scheduler acts on the placement, so it can change under a running container. The exception is `pod`,
+        // which decides whose network and volumes the container shares.
         changed.placement = Placement {
             pod: self.placement.pod.clone(),
             ..new.placement.clone()
@@ -93,7 +95,8 @@ impl ServiceSpec {
         changed == *new
     }
 
-    /// Returns one of the service's options or features that only Linux images support, if it has any.
+    /// Returns the name of an option or feature that the service uses and that only Linux images support. Returns
+    /// `None` if the service uses none, and so could also run as a WebAssembly program.
     pub fn linux_only_feature(&self) -> Option<&'static str> {
         let Self {
             process,

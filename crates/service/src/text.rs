@@ -1,7 +1,7 @@
-//! The short texts by which users write small values, such as `8081:80`.
+//! The text forms of small values, such as `8081:80` for a published port.
 //!
-//! The configuration file is for people, so serde stores such a value in its text form and not as a table, as
-//! Kubernetes does with a `Quantity`. A field chooses one of the modules below with `#[serde(with = "...")]`.
+//! People read and edit the configuration file, so serde stores such a value as its text and not as a table of its
+//! fields. A field opts in with `#[serde(with = "...")]`, naming the module `one`, `optional` or `list` below.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -83,7 +83,7 @@ impl TextForm for Duration {
     }
 }
 
-/// Every number that is stored in a text form is a size in bytes.
+/// The text form of a `u64` is a size in bytes, such as `16M`. Other numbers do not use `TextForm`.
 impl TextForm for u64 {
     const EXPECTED: &str = "a size, such as 16M";
 
@@ -108,7 +108,7 @@ impl TextForm for Tenant {
     }
 }
 
-/// An address that a container can have.
+/// Accepts only addresses that a container can have: no unspecified, loopback or multicast address.
 impl TextForm for IpAddr {
     const EXPECTED: &str = "a unicast address, such as 172.20.0.2";
 
@@ -135,7 +135,7 @@ fn invalid<E: Error>(text: &str, expected: &str) -> E {
     ))
 }
 
-/// For a field of type `T`.
+/// Serialises a field of type `T` as its text form.
 pub(crate) mod one {
     use super::{String, TextForm, decode};
     use serde::{Deserialize, Deserializer, Serializer};
@@ -154,7 +154,7 @@ pub(crate) mod one {
     }
 }
 
-/// For a field of type `Option<T>`.
+/// Serialises a field of type `Option<T>` as an optional text.
 pub(crate) mod optional {
     use super::{String, TextForm, decode};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -174,7 +174,7 @@ pub(crate) mod optional {
     }
 }
 
-/// For a field of type `Vec<T>`.
+/// Serialises a field of type `Vec<T>` as a list of texts.
 pub(crate) mod list {
     use super::{String, TextForm, decode};
     use alloc::vec::Vec;

@@ -1,4 +1,4 @@
-//! The one validator of specifications, whichever parser has built them.
+//! Validates a `ServiceSpec`, whichever parser has built it.
 //!
 //! Invariant: a valid specification is equal to itself after it has been stored and read again.
 
@@ -23,10 +23,10 @@ use rayos_oci::{capability_mask, is_dotted_name, signal_number};
 
 /// The most values in one list. It bounds the time of the checks that compare the values with each other.
 const VALUES_MAX: usize = 512;
-/// The most dependencies of a service. It bounds the search for cycles.
+/// The most dependencies of a service. It bounds the time of the search for dependency cycles.
 const DEPENDENCIES_MAX: usize = 32;
-/// Limits for the options that are sent to the init process of a Linux container's VM: the most values in one list, and
-/// the longest value. They keep that message small.
+/// Limits for list options that only Linux containers have, such as `--sysctl`: the most values in one list, and the
+/// longest value. These options are sent to the container's VM in one message, which must stay small.
 const LINUX_VALUES_MAX: usize = 128;
 const LINUX_VALUE_BYTES_MAX: usize = 512;
 /// Linux's `HOST_NAME_MAX`.
@@ -37,7 +37,8 @@ const MEMORY_BYTES_MAX: u64 = 1 << 50;
 /// Why a specification is invalid.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SpecError {
-    /// The key of the invalid field, such as `memory`. With it, a parser can name the line of its input.
+    /// The key of the invalid field, such as `memory`. A parser can use the key to find the input line that set the
+    /// field.
     pub key: &'static str,
     pub message: String,
 }
@@ -65,7 +66,8 @@ type Checked = Result<(), SpecError>;
 impl ServiceSpec {
     /// Checks every field, and that the fields fit together.
     pub fn validate(&self) -> Checked {
-        // Here and below, the patterns name every field, so that a new field cannot be forgotten.
+        // This function and the `check_*` functions destructure without `..`. So a new field does not compile until
+        // somebody has decided how to check it.
         let Self {
             project,
             process,
@@ -192,8 +194,8 @@ fn check_mounts(mounts: &Mounts) -> Checked {
 
 fn check_ports(network: &Network) -> Checked {
     check_values("port", &network.ports, VALUES_MAX)?;
-    // Two entries may name the same TCP port of the node, because the scheduler picks another port if one is taken. For
-    // UDP, that is a conflict.
+    // Two entries may name the same TCP port of the node, because the scheduler picks another port if one is taken. Two
+    // entries with the same UDP port of the node are refused.
     let conflict =
         |a: &PublishedPort, b: &PublishedPort| a == b || (a.is_udp && b.is_udp && a.node == b.node);
     check_distinct("port", &network.ports, conflict)?;
@@ -352,7 +354,8 @@ fn check_count(key: &'static str, count: usize, count_max: usize) -> Checked {
     Ok(())
 }
 
-/// Checks texts that have no type of their own. None may contain a NUL, because they become strings of C.
+/// Checks the values of a field that holds plain strings. No value may contain a NUL, because the values become C
+/// strings.
 fn check_texts(
     key: &'static str,
     texts: &[String],

@@ -1,7 +1,10 @@
 //! Which shell command each endpoint counts as.
 //!
-//! Invariant: no handler runs before the kernel has authorised that command. So roles, the policy and the audit trail
-//! apply as in the shell, whatever a handler forgets.
+//! The kernel grants permissions for shell commands, so each endpoint of the Docker API is mapped to the command that
+//! does the same. For example, listing containers counts as `schedule containers`.
+//!
+//! Invariant: no handler runs before the kernel has authorised that command. So roles, the security policy and the
+//! audit trail apply as in the shell, even if a handler forgets a check.
 
 use super::{Docker, Lookup};
 use crate::subsystem::{Failure, KernelContext, Permit};
@@ -12,11 +15,11 @@ use rayos_docker::{
     StreamRoute, SystemRoute, VolumeRoute,
 };
 
-/// What becomes of a handler when its client leaves.
+/// What happens to a running handler when its client disconnects.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnDisconnect {
     Cancel,
-    /// The handler runs to its end, because it makes a change in several steps.
+    /// The handler runs to its end. It makes a change in several steps, and cancelling it would leave that half done.
     Finish,
 }
 
@@ -89,7 +92,8 @@ pub(super) const fn command_for(route: &Route) -> (&'static str, OnDisconnect) {
     }
 }
 
-/// Admits a request that counts as the command `words`, if the node has memory for it and the caller may run it.
+/// Authorises a request as the shell command `words`, such as `schedule run`. Fails if `subject` may not run that
+/// command, or if the node is short of memory. `summary` describes the request in the audit trail.
 pub(super) fn authorize(
     cx: &mut KernelContext,
     subject: Subject,

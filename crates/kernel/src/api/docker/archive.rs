@@ -20,13 +20,13 @@ use serde_json::json;
 
 const TAR_CONTENT_TYPE: &str = "application/x-tar";
 
-/// An operation that the container's node carries out.
+/// A file operation, such as a `docker cp`, that runs on the node that has the container. `stream` leads to that node.
 struct RemoteCopy {
     stream: ContainerStream,
     not_found: ApiError,
 }
 
-/// An archive on its way into a container.
+/// The upload of a tar archive, which the container's node extracts into the container.
 pub(super) struct Upload<'a> {
     container: &'a ContainerView,
     spec: ExtractSpec,
@@ -140,8 +140,9 @@ impl<'a> Upload<'a> {
         })
     }
 
-    /// Whether the container's node takes more bytes. The node closes the stream after an error, or at the archive's
-    /// last entry, and `finish` can still read its answer then.
+    /// Whether the container's node still accepts bytes of the archive. The node closes the stream early after an
+    /// error, or once it has the archive's last entry. `finish` can still read the node's answer from the closed
+    /// stream.
     pub(super) fn is_open(&self) -> bool {
         !self.copy.stream.is_closed()
     }
@@ -157,8 +158,10 @@ impl<'a> Upload<'a> {
             .await;
     }
 
-    /// Waits until the archive is extracted. If the container has never started, a small archive is also stored in the
-    /// configuration as `InitialFiles`, because the container may yet start on another node.
+    /// Waits until the archive is extracted.
+    ///
+    /// A container that has never started may still be started on another node, which would not have the extracted
+    /// files. So for such a container, a small archive is also stored in the configuration, as `InitialFiles`.
     pub(super) async fn finish(
         self,
         cx: &mut TaskContext,

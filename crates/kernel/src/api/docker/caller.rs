@@ -1,8 +1,9 @@
 //! The caller of a handler: what that caller may see and change.
 //!
-//! Before a handler runs, the kernel has authorised and audited the shell command that `command_for` gives for its
-//! route. The handler must still check the projects: it shows only what `scope` sees, and changes only what `authorize`
-//! allows. `ConfigChange::commit` itself checks the final settings of the services that a user with limits changes.
+//! Each endpoint of the Docker API counts as a shell command (see `access::command_for`). Before a handler runs, the
+//! kernel has checked that the caller may run that command, but has not checked any project. So the handler must show
+//! only what `scope` sees, and must call `authorize` before a change. In addition, `ConfigChange::commit` checks the
+//! resulting settings of each service that a user with limits changes.
 //!
 //! A caller's *scope* is the set of projects that the caller may see. A *user with limits* has only some projects.
 
@@ -16,8 +17,9 @@ use rayos_docker::containers::COMPOSE_LABEL_PREFIX;
 #[derive(Clone)]
 pub(super) struct ApiCaller {
     scope: Scope,
-    /// The author of any configuration change, captured when the request was authorised. If it were looked up later, a
-    /// user who has been deleted meanwhile would seem to have no limits.
+    /// The object with which handlers commit configuration changes in the caller's name. It is created when the request
+    /// is authorised, and records whether the user has limits. A later lookup would find no limits for a user who has
+    /// been deleted in the meantime.
     pub(super) change: Option<ConfigChange>,
 }
 
@@ -30,8 +32,8 @@ impl ApiCaller {
         &self.scope
     }
 
-    /// Whether the caller may see a container's label. Labels can hold passwords, such as those for a proxy, so a
-    /// caller who may not see settings gets only the labels of Compose.
+    /// Whether the caller may see the container label `key`. Labels can hold passwords, such as those for a proxy. So a
+    /// caller who may not see the environment and arguments of containers sees only the labels that Compose sets.
     pub(super) fn sees_label(&self, key: &str) -> bool {
         self.scope.sees_settings() || key.starts_with(COMPOSE_LABEL_PREFIX)
     }

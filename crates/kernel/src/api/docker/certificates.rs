@@ -80,7 +80,8 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
                 let mut user = User::find(config, &name)?;
                 user.certificates.insert(hash, expires.clone());
                 config.put(&name, &user);
-                // Print no message, because it would end up in the tar archive on the output.
+                // Return an empty message. `commit` prints the message, which would corrupt the tar archive that this
+                // command writes to the same output.
                 Ok(String::new())
             };
             change.commit(&mut task, &mut edit).await?;

@@ -31,8 +31,8 @@ impl Connection {
         while let Some(parsed) = self.next_request(cx).await {
             self.wait_for_turn(cx).await;
             let scope = cx.with(|cx, _| {
-                // Check first that the user still exists, because `Scope::of` would let a deleted user see all
-                // projects.
+                // Check first that the user still exists. `Scope::of` treats an unknown user like the console, which
+                // may see all projects.
                 let is_valid = Authenticator::new(cx).is_valid(&self.caller);
                 is_valid.then(|| Scope::of(cx, self.caller.subject))
             });
@@ -64,7 +64,7 @@ impl Connection {
             if !pipe.output.is_empty() {
                 return None;
             }
-            // An idle connection must not keep the buffer of its largest response.
+            // Free the output buffer, which would otherwise stay as large as the largest response so far.
             pipe.output.shrink_to_fit();
             if pipe.input.len() > parsed_bytes {
                 parsed_bytes = pipe.input.len();

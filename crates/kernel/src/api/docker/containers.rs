@@ -168,8 +168,8 @@ impl NewContainer {
         let mut settings = ContainerSettings::new(&image.name);
         settings.digest = image.digest;
         settings.spec = config.spec;
-        // By default, restart a Compose service when its node fails. To the client the cluster is one Docker host,
-        // which is still up, so the service should still run.
+        // A Compose service without a `restart` key is still restarted when its node fails. The client sees the cluster
+        // as one Docker host that is still up, so it does not expect the failure of one node to stop the service.
         if lacks_restart_policy(body) && !record.auto_remove {
             settings.spec.lifecycle.restart = RestartPolicy::OnNodeFailure;
         }
@@ -206,15 +206,16 @@ impl NewContainer {
 
         let result = lifecycle::create(cx, change, &self.record, &self.settings, &mut edit).await;
 
-        // Return an error of `complete` first. `result` has only a copy of it, without the HTTP status that the client
-        // expects.
+        // If `complete` has failed, return its original error. `result` holds the same error as a `Failure`, which has
+        // lost the HTTP status that the client expects.
         self.warnings.extend(completed?);
         result?;
         Ok(())
     }
 
-    /// Adds the networks and ports to copies of the container's settings and record, creates the new volumes, and
-    /// returns warnings. Call this within the configuration change that stores the settings.
+    /// Adds the requested networks and ports to `settings` and `record`, which are copies of the fields of `self`. Also
+    /// adds the new volumes to `config`, and returns warnings. Call this within the configuration change that stores
+    /// `settings`.
     pub(super) fn complete(
         &self,
         config: &mut Configuration,
@@ -264,7 +265,9 @@ async fn update(
     Ok(())
 }
 
-/// Refuses settings with which the container would fail only at its start, or would never be removed despite `--rm`.
+/// Refuses two kinds of settings: options that the kind of image (Linux or WebAssembly) does not support, and `--rm`
+/// together with a restart policy. The first would fail only when the container starts. With the second, the container
+/// would never be removed.
 fn check(
     settings: &ContainerSettings,
     record: &ContainerRecord,

@@ -1,7 +1,8 @@
 //! One request and its response, as a handler sees them.
 //!
-//! A handler answers once: with `reply*`, `start_stream`, `hijack` or an error. When the client leaves, a handler that
-//! reads or streams is dropped, and one that changes something runs to its end.
+//! A handler answers once: it calls a `reply` method, `start_stream` or `hijack`, or it returns an error. When the
+//! client disconnects, a handler that only reads or streams is cancelled. A handler that makes a change runs to its
+//! end.
 
 use super::caller::ApiCaller;
 use super::{Docker, Lookup};
@@ -19,8 +20,9 @@ use serde_json::{Value, json};
 
 /// How long a client may pause in the middle of a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(120);
-/// The pause between the head of a hijacked response and its first output. docker-py reads the head through a buffer
-/// and the stream from the socket, so it loses output that arrives together with the head.
+/// The pause between the HTTP headers that `hijack` sends and the first bytes of the raw stream. docker-py reads the
+/// headers through a buffer, and then reads the stream directly from the socket. Stream bytes that arrived together
+/// with the headers would stay in that buffer and be lost.
 const HIJACK_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -139,7 +141,8 @@ impl Exchange {
 
     /// Sends the head of a response with status 200, whose body ends when the handler returns.
     ///
-    /// If the handler then fails, a JSON stream ends with `{"error":...}`, and any other is cut off.
+    /// If the handler fails later, the status cannot be changed. A JSON stream then ends with `{"error":...}`, and for
+    /// any other content type the connection is closed.
     pub(super) fn start_stream(&mut self, content_type: &str) {
         self.add_header("Content-Type", content_type);
         let framing = self.send_head(StatusCode::OK, None);
@@ -253,7 +256,8 @@ impl Exchange {
         {
             self.send(b"0\r\n\r\n");
         }
-        // Read the rest of the body. A client that cannot send all of it reports that failure instead of the response.
+        // Read the rest of the request body. If the connection closed while the client was still sending, the client
+        // would report a write error instead of showing the response.
         self.discard_body(cx).await;
         self.request.http.keeps_alive()
     }
@@ -264,8 +268,8 @@ impl Exchange {
 
     fn send_head(&mut self, status: StatusCode, length: Option<u64>) -> OutgoingFraming {
         let mut head = format!("{}{}", status.line(), self.headers).into_bytes();
-        // Hide the unread request body from `end_head`, which would otherwise decide to close the connection. `finish`
-        // reads the rest of the body.
+        // `end_head` decides to close the connection if a part of the request body is unread. That is not necessary
+        // here, because `finish` reads the rest. So hide the body during the call.
         let body = core::mem::take(&mut self.request.http.body);
         let framing = self.request.http.end_head(status.code(), length, &mut head);
         self.request.http.body = body;
@@ -274,7 +278,8 @@ impl Exchange {
     }
 
     fn send(&self, bytes: &[u8]) {
-        // Send nothing once the connection is closed: the credential may have been revoked while the handler ran on.
+        // When a client's credential is revoked, its connection is marked as closed, but the handler may keep running.
+        // That client must get no more output, so send nothing on a closed connection.
         if !self.is_closed() {
             self.pipe.borrow_mut().output.extend(bytes);
         }

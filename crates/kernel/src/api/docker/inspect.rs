@@ -59,7 +59,8 @@ impl ImageFacts {
                     .into_iter()
                     .fold(0, u64::saturating_add),
             );
-            // If the container's command is hidden, omit the image's too, because it would be shown as the container's.
+            // A caller who may not see a container's command does not get the image's configuration either. With the
+            // container's command hidden, the image's default command would wrongly be shown in its place.
             if exchange.caller.scope().sees_settings() {
                 facts.config = contents.config(&digest)["config"].clone();
             }
@@ -88,7 +89,8 @@ pub(super) async fn inspect(
     answer["Config"]["Labels"] = labels_json(exchange, &view);
     if let Some(health) = view.status.health {
         let mut log = fetch_health_log(cx, &view).await.unwrap_or_default();
-        // The output of a failed health check may quote its command, which this caller must not see.
+        // Hide the output of health checks from a caller who may not see the container's settings, because the output
+        // may quote the check's command.
         if !exchange.caller.scope().sees_settings() {
             log.results.clear();
         }
@@ -148,7 +150,7 @@ fn state_json(status: &RunStatus) -> Value {
         "Restarting": status.state == RunState::Restarting,
         "OOMKilled": status.is_oom_killed,
         "Dead": false,
-        // A container is not a process of the node, so it has no PID there.
+        // Docker reports the PID on the host. Here a container runs in a VM or as WebAssembly, so it has no such PID.
         "Pid": 0,
         "ExitCode": exit_code(status),
         "Error": status.error,
@@ -255,7 +257,8 @@ async fn write_list(
     exchange.write(cx, text.as_bytes()).await
 }
 
-/// Returns the containers that the caller may see, newest first, after the filters `before`, `since` and `ancestor`.
+/// Returns the containers that the caller may see and that match the filters `before`, `since` and `ancestor`, newest
+/// first. The other filters are not applied yet.
 async fn candidates(
     cx: &mut TaskContext,
     exchange: &Exchange,

@@ -22,7 +22,8 @@ use rayos_service::process::GRACE_SECONDS_MAX;
 use rayos_workloads::run::{RunState, StopOptions};
 use serde_json::json;
 
-/// How often `events` reads the clock again, because the clock may be set while a client waits for `until`.
+/// The longest time that `events` sleeps without reading the wall clock. The clock may be adjusted while a client waits
+/// for the time in its `until` parameter.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl From<LifecycleError> for ApiError {
@@ -204,7 +205,8 @@ async fn wait(
         ApiError::bad_request("invalid condition; expected not-running, next-exit or removed")
     })?;
     let view = exchange.caller.find_container(cx, reference).await?;
-    // Send the headers before the wait, because `docker run` starts the container only when it has them.
+    // Send the response headers before waiting. `docker run` calls this endpoint first, and starts the container only
+    // after it has received the headers.
     exchange.start_stream(JSON_CONTENT_TYPE);
     let status = lifecycle::wait(cx, &view, condition).await;
     let result = json!({ "StatusCode": status.exit_code.unwrap_or(0) });

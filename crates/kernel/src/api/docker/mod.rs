@@ -8,10 +8,10 @@
 //!
 //! - Each endpoint is authorised and audited as the shell command that does the same.
 //! - A caller's *scope* is the set of projects that the caller may see. A *user with limits* has only some projects.
-//! - A container that this API creates is *retained*: it is a service of its own with at most one replica, and keeps
-//!   its ID and files while it is stopped. The replicas of ordinary services are listed as containers too.
+//! - A container that this API creates is *retained*: it keeps its ID and files while it is stopped. The cluster stores
+//!   it as a service with at most one replica. The API also lists the replicas of ordinary services as containers.
 //! - The *inventory* is this node's list of all containers in the cluster, each as a `ContainerView`.
-//! - A container's `RequestedSettings` keep the parts of the create request that its specification does not have.
+//! - A container's `RequestedSettings` hold the parts of its create request for which `ServiceSpec` has no field.
 
 mod access;
 mod archive;
@@ -68,9 +68,11 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
 
 /// The heap that must be free for one request: for its buffers, and for its parsed JSON.
 const REQUEST_BYTES: usize = 1 << 20;
-/// The timeout of a connection's task, which is in effect none. A stream may be silent for as long as its client stays.
+/// The timeout of a connection's task. It is practically infinite, because a stream such as `docker logs --follow` may
+/// stay open and silent for any length of time.
 const NO_TIMEOUT: Duration = Duration::from_nanos(u64::MAX / 2);
-/// How long a handler that makes a change may go on after its client has left. This exceeds the longest stop timeout.
+/// How long a handler that makes a change may keep running after its client has disconnected. This is longer than the
+/// longest stop timeout of a container, so that a `docker stop` can finish.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(900);
 
 counters! {
@@ -78,7 +80,7 @@ counters! {
     struct DockerCounters: "docker" {
         /// Connections that were accepted.
         connections,
-        /// Connections refused for lack of a free slot or memory.
+        /// Connections that were refused because too many were open, or because memory was short.
         refused,
         /// Requests that were answered.
         requests,
@@ -92,7 +94,7 @@ pub struct Docker {
     tasks: Vec<ConnectionTask>,
     counters: DockerCounters,
     port: DockerPort,
-    /// The users who have begun a request in this tick.
+    /// The users who have begun a request in this tick (one pass of the control loop). Each user may begin only one.
     requesters: Vec<Subject>,
 }
 
@@ -100,16 +102,17 @@ pub struct Docker {
 struct ConnectionTask {
     connection: Rc<Connection>,
     result: Receiver<Result<(), Failure>>,
-    /// When the task is cancelled at the latest. `None` until the client has left.
+    /// The time at which the task is cancelled if it has not finished. `None` while the client is connected.
     deadline: Option<Instant>,
 }
 
 impl Docker {
-    /// Serves the API to a client that the caller has authenticated.
+    /// Starts serving the API on a new connection. The SSH or TLS server calls this after it has authenticated the
+    /// client as `caller`.
     ///
-    /// The caller moves the bytes between the client and `pipe`, and limits the size of the input. It sets the pipe's
-    /// `has_input_ended` and `is_disconnected`, and causes a tick after each change. It closes the connection once the
-    /// pipe has a `verdict` and no more output.
+    /// The server moves the bytes between the client and `pipe`, and limits the size of the input. The server also sets
+    /// the pipe's `has_input_ended` and `is_disconnected`, and makes the control loop run after each change to the
+    /// pipe. The server closes the connection once the pipe has a `verdict` (an exit status) and no more output.
     pub fn accept(
         &mut self,
         cx: &mut KernelContext,
@@ -148,8 +151,9 @@ impl Docker {
         self.port.relay(cx);
     }
 
-    /// Returns whether a user may begin a request now; each user gets one per tick. A request may parse all services,
-    /// so one on each of a user's connections at once would stall the control loop.
+    /// Returns whether a user may begin a request now, and if so records that the user has. Each user may begin one
+    /// request per tick of the control loop. A request may parse the settings of all services, so a user with many
+    /// connections could otherwise stall the loop.
     fn maybe_begin_request(&mut self, subject: Subject) -> bool {
         let is_first = !self.requesters.contains(&subject);
         if is_first {
@@ -174,7 +178,8 @@ impl Docker {
         self.check_memory(cx)
     }
 
-    /// Fails unless the heap has room for one more request, and for the input that every client may send at any time.
+    /// Fails unless the heap has room for one more request. A full SSH window for each open connection must fit as
+    /// well, because any client may send that much at any time.
     fn check_memory(&self, cx: &KernelContext) -> Result<(), Failure> {
         let promised_bytes = self.tasks.len() * rayos_ssh::WINDOW_BYTES;
         if cx.spare_heap_bytes() < REQUEST_BYTES + promised_bytes {
@@ -187,7 +192,7 @@ impl Docker {
 }
 
 impl ConnectionTask {
-    /// Returns whether the connection still holds its slot.
+    /// Closes the connection if the client's credential is no longer valid. Returns whether to keep the task.
     fn step(&mut self, now: Instant, authenticator: &Authenticator) -> bool {
         let mut pipe = self.connection.pipe.borrow_mut();
         if !authenticator.is_valid(&self.connection.caller) {
@@ -210,8 +215,8 @@ impl Subsystem for Docker {
         self.serve(cx);
     }
 
-    /// Serves the connections once more. A server may have seen its client leave after `step`, in the last tick before
-    /// the node sleeps.
+    /// Serves the connections a second time in this tick. The SSH or TLS server may notice a disconnect after `step`
+    /// has run. If the node then went to sleep, the connection's task would not be cleaned up.
     fn send(&mut self, cx: &mut KernelContext) {
         self.serve(cx);
     }
@@ -221,8 +226,8 @@ impl Subsystem for Docker {
         needs_tick.then(|| cx.now())
     }
 
-    /// Only TLS clients keep this subsystem busy. For SSH clients it only cleans up, which can wait until the control
-    /// loop next runs.
+    /// The subsystem is busy only while it has TLS clients, because it moves their bytes itself. The SSH server moves
+    /// the bytes of SSH clients, and the cleanup of their tasks can wait until the control loop next runs.
     fn is_idle(&self, _: &KernelContext) -> bool {
         !self.port.has_clients()
     }

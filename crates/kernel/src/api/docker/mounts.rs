@@ -50,8 +50,8 @@ pub(super) struct MountPlan {
     new_volumes: Vec<VolumeEntry>,
 }
 
-/// Returns the project of the volumes that a create request names. A container without a project label joins that
-/// project.
+/// Returns the project of the volumes that a create request mounts, directly or through `--volumes-from`. If the
+/// request has no project label, the new container is put into that project.
 pub(super) async fn project_of(
     cx: &mut TaskContext,
     caller: &ApiCaller,
@@ -68,8 +68,10 @@ pub(super) async fn project_of(
     Ok(sources.find_map(|source| {
         let volume = table.find(source)?;
         let project = ProjectName::parse(volume.resource.project.as_deref()?)?;
-        // Ignore a volume whose name does not show its project. A user who is limited to one project could otherwise
-        // create a volume such as `pgdata`, and so draw the containers of others into that project.
+        // A user who is limited to a project can create a volume with a common name such as `pgdata`, and the volume
+        // then belongs to that project. An administrator's container that mounts `pgdata` must not end up in the user's
+        // project by accident. So for a caller without limits, ignore such a volume if the name in the request does not
+        // show the project.
         let is_id = source.len() == 2 * size_of::<Digest>() && volume.resource.is_anonymous();
         let names_project = project.is_prefix_of(source) || source == volume.key.as_str();
         let may_be_bait = project.owns(&volume.key) && !names_project && !is_id;
@@ -77,7 +79,8 @@ pub(super) async fn project_of(
     }))
 }
 
-/// Translates the mounts of a request, and the volumes of its image. This changes nothing.
+/// Plans the mounts of a new container: those in the create request, and an anonymous volume for each remaining
+/// `VOLUME` of the image. No volume is created yet.
 pub(super) async fn plan(
     cx: &mut TaskContext,
     caller: &ApiCaller,
@@ -148,8 +151,12 @@ pub(super) async fn plan(
 }
 
 impl MountPlan {
-    /// For a bind source such as `~/data` or `../data`, looks for data that `schedule apply` has stored under another
-    /// spelling of the path, and mounts that data if it exists.
+    /// Makes bind mounts find the data of containers that `schedule apply` has deployed.
+    ///
+    /// That command stores a source as the Compose file spells it, such as `~/data` or `../data`. Docker Compose sends
+    /// an absolute path instead, such as `/home/ann/data`, which maps to a different subpath of the project's
+    /// directory. So if data exists under one of the file's possible spellings, the request is changed to mount that
+    /// data.
     async fn adopt_sources(
         &self,
         cx: &mut TaskContext,
@@ -204,8 +211,9 @@ impl MountPlan {
         mount.subpath.clone_from(&wanted.subpath);
         mount.is_read_only = wanted.is_read_only;
         mount.is_nocopy = wanted.is_nocopy;
-        // When Compose replaces a replica of `schedule run --project`, it passes on the anonymous volumes without
-        // their subpaths, so restore the subpath.
+        // A project's service that was created in the shell keeps its anonymous volumes as directories of a single
+        // volume. When Compose replaces a container of such a service, it asks for that volume again, but without the
+        // directory. So derive the directory from the mount point.
         if is_compose
             && mount.subpath.is_empty()
             && self.directory.is_anonymous_volume(&mount.volume)
@@ -268,15 +276,17 @@ impl MountPlan {
         }
     }
 
-    /// Replaces the new anonymous volumes by directories of `volume`, whose name stays the same. This is for cron jobs,
-    /// which have no lasting container from which an updated job could inherit anonymous volumes.
+    /// Changes `settings` to mount a directory of `volume` in place of each new anonymous volume. This is for cron
+    /// jobs. An anonymous volume gets a random name, and a job has no permanent container that could pass that name on
+    /// when the job is updated. The name of `volume` is fixed, so the data survives updates.
     pub(super) fn keep_anonymous_in(&mut self, volume: &Name, settings: &mut ContainerSettings) {
         let anonymous = self
             .new_volumes
             .extract_if(.., |it| it.resource.is_anonymous());
         let keys = Vec::from_iter(anonymous.map(|it| it.key));
 
-        // Only the mounts in `settings` have the restrictions of their author.
+        // Change the mounts in `settings`, not the copy in `self.mounts`: `limit_to_author` has applied the user's
+        // restrictions only to `settings`.
         for mount in &mut settings.spec.mounts.volumes {
             if keys.contains(&mount.volume) {
                 mount.volume = volume.clone();
@@ -323,8 +333,8 @@ impl MountPlan {
         }
 
         let has_inner = missing.iter().any(|(it, _)| it.is_in_working_directory());
-        // Advise copying the whole working directory only while the cluster has no files. Later, that copy could
-        // overwrite the cluster's data with an old state.
+        // Advise copying the client's whole Compose directory only if the project's directory has no files yet.
+        // Otherwise the copy could overwrite newer data in the cluster.
         if has_inner && Box::pin(self.is_directory_blank(cx)).await {
             missing.retain(|(it, _)| !it.is_in_working_directory());
             warnings.push(copy_advice(&self.requests.working_directory, "", id));
@@ -368,8 +378,11 @@ impl MountPlan {
         false
     }
 
-    /// Returns whether the source of a bind mount is a file or a non-empty directory. If the source is missing, creates
-    /// its parent, so that the same `docker cp` command works for a file and a directory, before and after a start.
+    /// Returns whether the source of a bind mount has content, that is, whether it is a file or a non-empty directory.
+    ///
+    /// If the source is missing, this creates its parent directory. The warning for a missing source advises a
+    /// `docker cp` into that parent, which works for both a file and a directory, whether or not the container has
+    /// started.
     async fn prepare_source(&self, cx: &mut TaskContext, subpath: &str) -> PathResult<bool> {
         let mut file = self.file(subpath)?;
         let operation = match file.stat(cx).await {
@@ -389,7 +402,8 @@ impl MountPlan {
 }
 
 fn copy_advice(source: &str, subpath: &str, id: &str) -> String {
-    // The sources of `schedule apply` are paths in the cluster, which `docker cp` would not find on the client.
+    // With `schedule apply`, the source is already a path in the cluster. `docker cp` would look for that path on the
+    // client's machine, so advise `scp` instead.
     if source.starts_with(PROJECTS_PATH) {
         return format!(
             "the cluster has no files of {source}; if the container needs them, copy them there with scp and restart it"
@@ -409,7 +423,8 @@ fn parent_of(path: &str) -> &str {
     path.trim_end_matches(|it: char| it != '/')
 }
 
-/// Returns where the source of a bind mount is in the project's directory.
+/// Returns the path of a bind mount's source within the project's directory. Returns `None` for other kinds of mounts,
+/// and for binds of system files such as `/etc/localtime`, which do not come from that directory.
 pub(super) fn bind_subpath(mount: &Mount) -> Option<String> {
     match &mount.source {
         MountSource::Bind(path) if !mount.is_time_zone() && !mount.is_system_data() => {
@@ -419,7 +434,7 @@ pub(super) fn bind_subpath(mount: &Mount) -> Option<String> {
     }
 }
 
-/// Returns the value of `Mounts` for the answers of list and inspect.
+/// Returns the JSON array `Mounts` for the responses of `docker ps` and `docker inspect`.
 pub(super) fn mount_points(config: &Configuration, container: &ContainerView) -> Value {
     let requests = container.requested.mounts.requests();
     let settings = &container.settings;
@@ -456,7 +471,7 @@ pub(super) fn mount_points(config: &Configuration, container: &ContainerView) ->
     Value::Array(points)
 }
 
-/// Adds `Mounts`, `Config.Volumes` and the keys of `HostConfig` to the answer of inspect.
+/// Adds `Mounts`, `Config.Volumes` and the mount settings in `HostConfig` to the response of `docker inspect`.
 pub(super) fn inspect(config: &Configuration, container: &ContainerView, answer: &mut Value) {
     let requested = &container.requested.mounts;
     requested.describe(&mut answer["HostConfig"]);

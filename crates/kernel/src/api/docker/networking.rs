@@ -1,4 +1,7 @@
 //! The networks and ports of a container, for create and inspect.
+//!
+//! A *pod* is a group of containers that run on one node and share a network namespace. It implements Docker's
+//! `--network container:NAME`. The container `NAME` is called the *owner* of the namespace.
 
 use super::caller::ApiCaller;
 use crate::security::users::Scope;
@@ -61,9 +64,11 @@ pub(super) fn find_network<'a>(
     }
 }
 
-/// Returns the project of the first network in a create request that belongs to one. A network such as `proxy` serves
-/// many projects, so a network counts only if it is named after its project, or if the caller is limited to certain
-/// projects.
+/// Derives a new container's project from the networks in its create request: returns the project of the first network
+/// that has one.
+///
+/// A network such as `proxy` may belong to one project and still be used by many. So only a network that is named after
+/// its project, such as `shop_default`, counts. For a caller who is limited to certain projects, every network counts.
 pub(super) fn project_of(config: &Configuration, scope: &Scope, body: &Value) -> Option<String> {
     let all = networks::list(config);
     let request = NetworkingRequest::parse(body).ok()?;
@@ -74,7 +79,7 @@ pub(super) fn project_of(config: &Configuration, scope: &Scope, body: &Value) ->
         .find_map(|(network, _)| network.resource.project.clone())
 }
 
-/// Finds the container whose network a new container is to share, as with `--network container:NAME`.
+/// If the create request has `--network container:NAME`, returns the container `NAME`.
 pub(super) async fn find_owner(
     cx: &mut TaskContext,
     caller: &ApiCaller,
@@ -87,7 +92,7 @@ pub(super) async fn find_owner(
     }
 }
 
-/// Puts a new container into the pod of `owner`, so that they share a network.
+/// Puts a new container into the pod of `owner`, so that the two share a network namespace.
 pub(super) async fn join_pod(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -105,7 +110,7 @@ pub(super) async fn join_pod(
     Ok(())
 }
 
-/// Returns the pod of a container whose network others are to share. If the container has no pod, it gets one.
+/// Returns the pod of `owner`. If `owner` is in no pod yet, puts it into a new one, which fails if `owner` is running.
 pub(super) async fn ensure_pod(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -122,8 +127,8 @@ pub(super) async fn ensure_pod(
         )));
     }
 
-    // Name the pod after the owner's ID. When Compose recreates the owner, both containers exist for a while with the
-    // same ports, so they need different pods.
+    // Name the pod after the owner's ID, not its name. When Compose recreates the owner, the old and the new container
+    // exist together for a while. They listen on the same ports, so they cannot be in the same pod.
     let short = &owner.id[..NAME_BYTES_MAX];
     let in_project = owner.settings.name_in_project(short);
     let pod = in_project.or_else(|| name::parse(short));
@@ -135,7 +140,8 @@ pub(super) async fn ensure_pod(
     Ok(pod)
 }
 
-/// Finds the network of each endpoint. A request may name its first network twice, and then the later endpoint wins.
+/// Finds the network of each endpoint, which is Docker's term for a container's attachment to a network. A request may
+/// name a network twice, in `NetworkMode` and in `EndpointsConfig`. The later entry then replaces the earlier one.
 fn resolve<'a>(
     all: &'a SortedMap<String, NetworkView>,
     scope: &Scope,
@@ -232,7 +238,8 @@ fn publish(
         if bindings.is_empty() {
             continue;
         }
-        // Publish the bindings with the fewest possible host ports first, so that the others do not take those ports.
+        // Publish the bindings with the fewest possible host ports first. Otherwise a binding that accepts any port
+        // could take the only port that another binding accepts.
         bindings.sort_indirect_by_key(|it| {
             it.host_ports
                 .as_ref()
@@ -247,8 +254,8 @@ fn publish(
     Ok(())
 }
 
-/// Before a start, replaces each automatically chosen host port that another container has taken while this one was
-/// stopped.
+/// Chooses new host ports for a stopped container that is about to start, if other containers have taken its ports in
+/// the meantime. Only ports that were chosen automatically are changed, not those that the user asked for.
 pub(super) async fn reassign_ports(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -297,8 +304,9 @@ pub(super) fn connect(
         return Err(Failure::with_verdict(Verdict::Forbidden, text));
     }
 
-    // Search `memberships` directly. The method `membership` would also find the default network that a project gives
-    // to a container which has no network yet.
+    // Look only at the networks that the container has joined explicitly. `ContainerSettings::membership` would also
+    // report the project's default network for a container that has joined none, and joining that network would then be
+    // refused.
     let memberships = &mut settings.spec.network.memberships;
     if memberships.iter().any(|it| it.network == network.key) {
         let text = format_args!("endpoint already exists in network {name}");

@@ -79,7 +79,7 @@ struct Snapshot {
     config: Configuration,
     all: SortedMap<String, NetworkView>,
     containers: Vec<ContainerView>,
-    /// The networks that containers and cron jobs have joined, whether they run or not, by their keys in `all`.
+    /// The keys (as in `all`) of the networks that any container or cron job has joined, even a stopped one.
     used: SortedSet<String>,
 }
 
@@ -236,8 +236,9 @@ pub(super) async fn create(
 
 /// Checks that the caller may give a new network of `project` this name, and returns the project's normalised name.
 fn check_project(scope: &Scope, project: &str, network: &str) -> Result<String, ApiError> {
-    // Refuse a name that looks like another project's network. Compose would put the containers of the project `blog`
-    // into a network `blog_default`, whoever has created it.
+    // A user who is limited to certain projects may not use a name that looks like another project's network. Otherwise
+    // the user could create `blog_default`, and Compose would later put the containers of somebody else's project
+    // `blog` into that network.
     let may_be_foreign = network.contains('_') && !network.starts_with(&format!("{project}_"));
     if scope.is_limited() && may_be_foreign {
         return Err(ApiError::forbidden(format!(
@@ -275,9 +276,9 @@ async fn delete(
         )));
     }
 
-    // Refuse if a cron job has joined the network explicitly. A job that merely uses its project's own networks does
-    // not count: those work without an entry in the configuration, and `docker compose down` must be able to remove
-    // them.
+    // Refuse if a cron job has joined the network explicitly (`memberships`). A job that is only in networks of its own
+    // project (`project_networks`) does not count. Those networks keep working for the job after their removal, and
+    // `docker compose down` must be able to remove them.
     let has_job = cx.with(|kernel, _| {
         let mut joined = inventory::jobs(kernel)
             .iter()
@@ -333,7 +334,7 @@ async fn prune(
     Ok(())
 }
 
-/// Connects a container, or without `endpoint` disconnects it.
+/// Connects the container `reference` to `network`. If `endpoint` is `None`, disconnects the container instead.
 async fn set_endpoint(
     cx: &mut TaskContext,
     exchange: &mut Exchange,

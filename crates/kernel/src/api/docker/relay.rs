@@ -10,7 +10,7 @@ const INPUT_FRAME_BYTES: usize = 16 << 10;
 
 pub(super) enum RelayEnd {
     Finished,
-    /// The container was taken off its node before it started.
+    /// The container was removed from its node before it started, for example to start on another node.
     Withdrawn,
 }
 
@@ -20,7 +20,8 @@ pub(super) struct Relay {
     pub has_input: bool,
     /// The key sequence with which the client detaches. `None` unless the process has a terminal.
     pub detach_keys: Option<DetachKeys>,
-    /// Whether the process has started. Input is held back until then, because the container may start on another node.
+    /// Whether the process has started. The client's input is not forwarded before that, because the input would be
+    /// lost if the container were moved to another node before its start.
     pub has_started: bool,
 }
 

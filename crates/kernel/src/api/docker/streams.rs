@@ -75,8 +75,8 @@ fn open(
     Ok(cx.with(|cx, _| remote::open(cx, node, request)))
 }
 
-/// Converts an error from a container's node. A plain failure becomes 409 Conflict, because it means that the request
-/// does not fit the container's state.
+/// Converts an error from the node that runs a container. The generic `Verdict::Failed` becomes 409 Conflict, because
+/// such a failure means that the container is in the wrong state for the request.
 fn node_error(failure: Failure) -> ApiError {
     match failure.verdict {
         Verdict::Failed => ApiError::conflict(failure.text),
@@ -142,7 +142,8 @@ async fn send_log(
     };
     cx.poll_each_tick(poll).await;
 
-    // Report only a failure of the container's own node, because most containers have never been on the others.
+    // Other nodes were asked too, because the container may have run there earlier. Most containers have not, so report
+    // a failure only if it comes from the container's current node.
     let Some((_, failure)) = client.failures().find(|(node, _)| view.node == Some(*node)) else {
         return;
     };
@@ -183,8 +184,9 @@ async fn attach(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Ap
         replays_log,
         is_late: false,
     };
-    // The client starts the container as soon as it has the response, so attach before responding. If the container's
-    // node has failed, respond first, because the container must move before it can be attached.
+    // `docker run` starts the container as soon as it has this response. So attach before responding, or the first
+    // output could be lost. The exception is a container on a failed node, which can be attached only after it has
+    // moved to another node. In that case, respond first and attach later.
     let stream = if cx.with(|cx, _| inventory::is_on_failed_node(cx, &view)) {
         exchange.hijack(cx, encoder.content_type()).await;
         let Some(moved) = wait_for_live_node(cx, &view.id).await else {
@@ -227,7 +229,8 @@ fn attach_late(
     open(cx, view, request)
 }
 
-/// Runs the relay, and attaches again if the container is started on another node or as another replica.
+/// Relays input and output between the client and the container until the stream ends. Before the container has
+/// started, the scheduler may still move it to another node or recreate it there. This function then attaches again.
 async fn follow_start(
     cx: &mut TaskContext,
     exchange: &mut Exchange,
@@ -284,13 +287,15 @@ async fn kill(cx: &mut TaskContext, exchange: &Exchange, name: &str) -> ApiResul
         return Err(wrong_state(&view));
     }
     let has_sibling = cx.with(|kernel, _| inventory::has_sibling(kernel, &view));
-    // Send the signal, unless it is `SIGKILL` for a container that the Docker API has created. `lifecycle::stop` below
-    // kills such a container, but would stop any other gracefully.
+    // Send the signal to the container's node. Skip that for `SIGKILL` to a container that was created through the
+    // Docker API (`Retained`), because `lifecycle::stop` below kills such a container itself. Any other container needs
+    // the signal, because `lifecycle::stop` would stop it gracefully.
     if signal != SIGKILL || view.kind != ContainerKind::Retained {
         call(cx, &view, ProcessRequest::Signal(signal)).await?;
     }
-    // After `SIGKILL`, stop the container so that it stays down. The exception is one of several replicas of a service,
-    // which starts again as after a crash.
+    // After `SIGKILL`, also mark the container as stopped, so that it is not restarted. That is not possible for one of
+    // several replicas of a service, because scaling the service down might stop a different replica. Such a replica is
+    // treated as if it had crashed.
     if signal != SIGKILL || has_sibling {
         return Ok(());
     }
@@ -392,7 +397,8 @@ async fn stats(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Api
     }
 }
 
-/// An exec instance of the caller.
+/// A reference to an exec instance, the object that Docker's API creates for each `docker exec`. The instance is kept
+/// on `node`, the node of its container.
 struct ExecRef<'a> {
     id: &'a str,
     node: NodeNumber,
@@ -414,8 +420,8 @@ impl<'a> ExecRef<'a> {
             .map_err(node_error)
     }
 
-    /// Finds an exec instance of the caller. It checks the instance's project again, because the caller's limits may
-    /// have changed since the instance was created.
+    /// Finds an exec instance that the caller has created. Also checks that the caller may still see the container's
+    /// project, because the caller may have lost access to it since then.
     async fn find(
         cx: &mut TaskContext,
         exchange: &Exchange,
@@ -454,7 +460,8 @@ async fn create_exec(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) 
         return Err(wrong_state(&view));
     };
 
-    // Audit the request again with its command, because the first record was written before the body had arrived.
+    // Authorise the request a second time, so that the audit trail records the command to be executed. The first audit
+    // record was written before the request body, which holds that command, had arrived.
     let command = rayos_compose::join_words(&config.spec.arguments);
     let summary = format!(
         "exec {:.SHORT_ID_DIGITS$} {}",
@@ -478,7 +485,8 @@ async fn start_exec(cx: &mut TaskContext, exchange: &mut Exchange, id: &str) -> 
         .caller
         .authorize(config.replica.project.as_deref())?;
     let is_detached = fields::flag(&body, "Detach")?;
-    // `Tty` of this start request chooses the framing of the output, even if the process was created with a terminal.
+    // The field `Tty` of this start request decides whether stdout and stderr are sent raw or multiplexed. Whether the
+    // process has a terminal, which its create request decided, does not matter for that.
     let encoder = OutputEncoder::new(
         fields::flag(&body, "Tty")?,
         config.has_stdout,

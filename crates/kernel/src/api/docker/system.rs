@@ -29,7 +29,8 @@ pub(super) async fn handle(
     let caller = cx.caller();
     let answer = match route {
         SystemRoute::Ping => {
-            // Make clients use the classic builder, which posts to `/build` and shows the error from there.
+            // Building images is not supported. Make clients use the classic builder instead of BuildKit, because it
+            // posts to `/build` and shows the user the error message of that endpoint.
             exchange.add_header("Builder-Version", "1");
             exchange.add_header("Swarm", "inactive");
             exchange.reply(StatusCode::OK, "text/plain", b"OK");
@@ -63,8 +64,8 @@ async fn disk_usage(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(),
 }
 
 fn info(cx: &KernelContext, scope: &Scope, caller: Subject) -> EngineInfo {
-    // Derive the engine's ID from the seed of the cluster's host key, because all nodes have that seed and it never
-    // changes.
+    // The engine's ID must be the same on all nodes, and must never change. So derive it from the seed of the cluster's
+    // SSH host key, which has both properties.
     let seed = cx
         .get::<Cluster>()
         .keyring()

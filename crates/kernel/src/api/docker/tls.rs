@@ -1,7 +1,8 @@
-//! The port for clients with a certificate.
+//! The TLS port of the Docker API, for clients with a certificate.
 //!
-//! Invariants: the port is open only while some user has a certificate. An unknown client holds no resources here: it
-//! waits within the limits of the network's TLS layer until it has sent data, and is then refused in one step.
+//! Invariants: the port is open only while some user has a certificate. An unauthenticated client uses no resources of
+//! this module. The network's TLS layer keeps a new connection, under its own limits, until the client has sent data.
+//! This module then accepts or refuses the client at once.
 
 use super::{Docker, Lookup};
 use crate::net::network::Network;
@@ -22,7 +23,8 @@ use rayos_tcp::{ServicePorts, TcpOptions};
 pub(super) const PORT: u16 = 2376;
 const INPUT_BYTES_MAX: usize = 64 << 10;
 const _: () = assert!(INPUT_BYTES_MAX > rayos_docker::HEAD_BYTES_MAX);
-/// The options of a client's connection. Only keep-alive probes show that the client of a silent stream has vanished.
+/// The TCP options of a client's connection. Keep-alive is on, because a stream such as `docker events` can be silent
+/// for long, and a client that has vanished would otherwise go unnoticed.
 const TCP_OPTIONS: TcpOptions = TcpOptions {
     keep_alive: Some(Duration::from_secs(60)),
     ..TcpOptions::NO_DELAY
@@ -32,7 +34,7 @@ const NOT_ACCEPTED: &str =
 
 #[derive(Default)]
 pub(super) struct DockerPort {
-    /// The result of opening the port. `None` while the port is not wanted.
+    /// The result of opening the port. `None` if no attempt has been made, as when no user has a certificate.
     pub opened: Option<Result<(), &'static str>>,
     /// Whether a client's pipe (its input and output buffers) has changed in this tick. The connection's task may not
     /// have seen the change, so it needs another tick.
@@ -189,8 +191,9 @@ fn maybe_send(streams: &mut dyn Streams, id: StreamId, pipe: &mut Pipe) -> bool 
     pipe.output.len() < before
 }
 
-/// Whether a connection is over. TCP cannot tell a close from a half-close, so the end of the input counts as a close
-/// unless the connection was upgraded to a raw stream.
+/// Whether a connection is over. A FIN from the client does not show whether the client has left or has only finished
+/// sending. It counts as leaving, except on a connection that was upgraded to a raw stream: the client of
+/// `docker attach` or `docker exec` may end its input and keep reading.
 fn has_ended(state: StreamState, pipe: &Pipe) -> bool {
     let has_left = state == StreamState::Closed || (pipe.has_input_ended && !pipe.is_upgraded);
     let is_answered = pipe.verdict.is_some() && pipe.output.is_empty();

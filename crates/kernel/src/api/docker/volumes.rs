@@ -1,7 +1,8 @@
 //! The endpoints for volumes.
 //!
-//! A volume's *resource* is its entry in the configuration, with its Docker name and labels. A volume that only a
-//! service of `schedule run` mounts has none. A volume's *key* is its name in the shell.
+//! A volume has two names: the one that Docker's clients use, such as `shop_data`, and its *key*, such as `shop-data`,
+//! which the node's shell uses. A volume's *resource* is its entry in the configuration, with its Docker name and
+//! labels. A volume has no resource if it exists only because a service created in the shell mounts it.
 
 use super::caller::ApiCaller;
 use super::exchange::Exchange;
@@ -31,7 +32,7 @@ use serde_json::{Value, json};
 /// How many bytes of a volume list are built in one step of the control loop.
 const STEP_BYTES: usize = 16 << 10;
 
-/// The volumes of the cluster, for one caller.
+/// The volumes of the cluster, together with the projects that the caller may see.
 pub(super) struct VolumeTable {
     all: Vec<VolumeEntry>,
     scope: Scope,
@@ -106,8 +107,9 @@ impl VolumeTable {
             .iter()
             .filter(|it| it.key == entry.key || it.resource.name == name)
         {
-            // Refuse a name that is in use, with one exception: the new volume may take over a volume that has the same
-            // key but no resource, if that volume is unused or in the same project.
+            // Refuse a name that is in use. There is one exception: if an existing volume has the same key but no
+            // resource, this request adopts it, with its data. That volume must be unused, or belong to the same
+            // project.
             let is_own = other.users.is_empty() || other.resource.project == entry.resource.project;
             if has_resource || other.key != entry.key || !is_own {
                 return Err(ApiError::conflict(format!(
@@ -150,7 +152,8 @@ pub(super) async fn handle(
     Ok(())
 }
 
-/// Returns a volume's JSON. No node has a path for a volume, so `Mountpoint` is the name that `--volume` takes.
+/// Returns a volume as JSON. In Docker, `Mountpoint` is the volume's path on the host. There is no such path here, so
+/// the field holds the volume's key.
 fn describe(volume: &VolumeEntry) -> Value {
     let resource = &volume.resource;
     json!({
@@ -167,7 +170,8 @@ fn describe(volume: &VolumeEntry) -> Value {
 pub(super) fn disk_usage(volume: &VolumeEntry) -> Value {
     let mut entry = describe(volume);
     entry["UsageData"] = json!({ "Size": volume.used_bytes, "RefCount": volume.users.len() });
-    // Report the size as unknown: a local volume may be on another node's disks, where this node cannot measure it.
+    // A local volume is stored on the disks of a single node, and other nodes cannot measure it. So a size of 0 may be
+    // wrong, and is reported as unknown.
     if volume.is_local && volume.used_bytes == 0 {
         entry["UsageData"]["Size"] = UNKNOWN.into();
     }
@@ -234,7 +238,7 @@ pub(super) async fn write_array(
     exchange.write(cx, text.as_bytes()).await
 }
 
-/// Creates a volume, unless `table` has one of that name.
+/// Creates a volume. If `table` already has a volume of that name, returns that volume instead.
 pub(super) async fn create(
     cx: &mut TaskContext,
     caller: &ApiCaller,
@@ -300,8 +304,8 @@ async fn prune(
         }
         let is_selected =
             (takes_named || volume.resource.is_anonymous()) && has_labels(volume, &filters);
-        // Prune only volumes that have a resource. The others may be data that `project delete` has kept, or that a
-        // restore or a rollback has left without services.
+        // Prune only volumes that have a resource. An unused volume without one may hold data that is still wanted:
+        // `project delete` may have kept it, or a restore or a rollback may have removed the services that mounted it.
         let has_resource =
             cx.with(|cx, _| cx.config.current().contains::<VolumeResource>(&volume.key));
         if is_selected

@@ -1,4 +1,6 @@
-//! Refuses a file before its first change, if it would lose data or a service.
+//! Checks that run before `schedule apply` changes any container.
+//!
+//! They refuse a Compose file if applying it would lose data, or would fail after a service has been stopped.
 
 use super::PreparedService;
 use super::client::{Client, Member, failure_of};
@@ -19,8 +21,9 @@ use rayos_docker::compose::inherit_volumes;
 use rayos_docker::mounts::MountRequests;
 use rayos_docker::ports::PortsRequest;
 
-/// Fails if a new image would start without an anonymous volume of the container that it replaces. A database would
-/// otherwise start empty, and look healthy.
+/// Fails if a container would lose an anonymous volume when it is replaced by one with a new image. That happens if the
+/// new image declares no `VOLUME` at the same path. A database would then start without its data, and still look
+/// healthy.
 pub(super) async fn check_volumes(
     cx: &mut TaskContext,
     client: &Client,
@@ -60,7 +63,8 @@ async fn check_inheritance(
             continue;
         }
 
-        // A volume that comes from another container by `volumes_from` will come from there again.
+        // If the service has `volumes_from` and another container mounts this volume too, assume that the new container
+        // will get the volume from that container.
         let is_source = |other: &ContainerView| {
             let mut mounts = other.settings.spec.mounts.volumes.iter();
             other.id != old.id && mounts.any(|it| it.volume == mount.volume)
@@ -77,8 +81,9 @@ async fn check_inheritance(
     Ok(())
 }
 
-/// Fails if a container name or a fixed host port of the file belongs to something that the command neither replaces
-/// nor removes. The API would refuse those only after the old container is gone.
+/// Fails if the file needs a container name or a fixed host port that is already in use. The project's own containers
+/// do not count, because the command replaces or removes them. Without this check, such a conflict would show only
+/// after the old container had been removed.
 pub(super) async fn check_conflicts(
     cx: &mut TaskContext,
     client: &Client,
@@ -125,7 +130,7 @@ pub(super) async fn check_conflicts(
     Ok(())
 }
 
-/// Returns a table in which the ports of the scheduled services in `own` are free.
+/// Returns the table of used UDP or TCP host ports. The ports of the services named in `own` count as free.
 async fn port_table(cx: &mut TaskContext, is_udp: bool, own: &[&str]) -> PortTable {
     cx.yield_now().await;
     cx.with(|kernel, _| {

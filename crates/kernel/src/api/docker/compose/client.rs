@@ -1,6 +1,10 @@
 //! The requests of `schedule apply` to the handlers of the Docker API.
 //!
-//! Invariant: each request is authorised and audited like the endpoint that it stands for, and begins in a new tick.
+//! The command `schedule apply` deploys a Compose file from inside the node, and calls the handlers directly, without
+//! HTTP.
+//!
+//! Invariant: each call is authorised and audited like the same request over HTTP. Each call also yields to the control
+//! loop first, so that a large file does not stall the node.
 
 use crate::api::docker::access::{self, command_for};
 use crate::api::docker::archive::Upload;
@@ -45,11 +49,12 @@ pub(super) struct Client {
     pub subject: Subject,
     pub change: ConfigChange,
     pub project: ProjectName,
-    /// The warnings that have been printed. The replicas of a service would repeat them.
+    /// The warnings that have been printed. Each is printed only once, although every replica of a service causes it.
     notes: RefCell<Vec<String>>,
 }
 
-/// A container of a service of the project, with the values of its labels.
+/// A container that Compose or `schedule apply` has created for a service of the project. `service` and `number` come
+/// from the container's labels.
 pub(super) struct Member {
     pub view: ContainerView,
     /// The service's name in the Compose file.
@@ -60,7 +65,8 @@ pub(super) struct Member {
 impl Member {
     fn new(view: &ContainerView) -> Option<Self> {
         let labels = &view.labels;
-        // Any container can inherit the label of a service from an image that Compose has built, but not the hash.
+        // Require the label with the configuration hash, because the label with the service's name is not enough.
+        // Compose also puts the service label on images that it builds, and any container of such an image inherits it.
         let is_member = view.kind == ContainerKind::Retained && labels.contains_key(HASH_LABEL);
         if !is_member || is_one_off(labels) {
             return None;
@@ -105,7 +111,7 @@ impl Client {
         })
     }
 
-    /// Authorises a request to `route`. The audit trail quotes `summary`.
+    /// Authorises a request to `route`. `summary` describes the request in the audit trail.
     pub(super) async fn begin(
         &self,
         cx: &mut TaskContext,
@@ -128,7 +134,7 @@ impl Client {
         }
     }
 
-    /// Returns the project's members, ordered by their numbers.
+    /// Returns the containers of the project's services, ordered by their numbers within each service.
     pub(super) async fn members(&self, cx: &mut TaskContext) -> Vec<Member> {
         cx.yield_now().await;
         inventory::catch_up(cx).await;
@@ -196,7 +202,8 @@ impl Client {
         Ok(id)
     }
 
-    /// Puts a stopped container into a pod of its own, so that others can share its network.
+    /// Puts a stopped container into a new pod (a group of containers with one network namespace). Containers with
+    /// `network_mode: service:NAME` can then join that pod.
     pub(super) async fn share_network(
         &self,
         cx: &mut TaskContext,
@@ -259,7 +266,7 @@ impl Client {
         finish(cx, &permit, result).map(drop)
     }
 
-    /// Stops a container with its own signal and timeout, unless it is stopped.
+    /// Stops a container, with the stop signal and timeout from its settings. Does nothing if it is already stopped.
     pub(super) async fn stop(&self, cx: &mut TaskContext, id: &str) -> Result<(), Failure> {
         let view = self.find(cx, id).await?;
         if !view.is_enabled && !view.status.state.is_alive() {
@@ -276,7 +283,7 @@ impl Client {
         finish(cx, &permit, result).map(drop)
     }
 
-    /// Renames a container, unless it has that name.
+    /// Renames a container. Does nothing if the container already has the name `name`.
     pub(super) async fn rename(
         &self,
         cx: &mut TaskContext,
@@ -296,8 +303,10 @@ impl Client {
         finish(cx, &permit, result).map(drop)
     }
 
-    /// Stops and removes a container, and keeps its volumes. With `survivor`, the removal fails unless the container
-    /// with that ID exists.
+    /// Stops and removes the container `id`, and keeps its volumes.
+    ///
+    /// During a replacement, `survivor` is the ID of the container that is to remain. The removal fails if that
+    /// container no longer exists, so that two concurrent commands cannot remove both the old and the new container.
     pub(super) async fn remove(
         &self,
         cx: &mut TaskContext,
@@ -331,7 +340,8 @@ impl Client {
     }
 }
 
-/// Ends the request that has `permit`, and returns its result.
+/// Ends a request that `Client::begin` has authorised. Records a failed change in the audit trail, and converts the
+/// handler's error into a `Failure`.
 pub(super) fn finish<T>(
     cx: &mut TaskContext,
     permit: &Permit,
@@ -343,8 +353,8 @@ pub(super) fn finish<T>(
     result.map_err(failure_of)
 }
 
-/// Turns a handler's error into the command's. A bad request is a fault of the file and not of the command line, so its
-/// verdict is not `Malformed`.
+/// Converts the error of an API handler into a failure of the shell command. HTTP 400 does not become
+/// `Verdict::Malformed`, because that verdict means a wrong command line, and here the mistake is in the Compose file.
 pub(super) fn failure_of(error: ApiError) -> Failure {
     let verdict = if error.status == StatusCode::FORBIDDEN {
         Verdict::Forbidden

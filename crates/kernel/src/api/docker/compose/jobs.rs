@@ -1,7 +1,11 @@
 //! The jobs of a Compose file: the services with the key `cron`.
 //!
-//! A job with an image gets the settings that the create handler plans for a container, but is stored as a job of
-//! `cron`. Its settings must be the same whenever the file is, because it has no label with a hash.
+//! A job runs on a schedule, either in a new container of its own image, or with `exec` as a command in the container
+//! of another service. A job with an image gets its settings from the code that handles `docker create`, but is stored
+//! as a cron job and not as a container.
+//!
+//! A changed job is detected by comparing its settings with the stored ones. So the same file must always produce the
+//! same settings, without random parts.
 
 use super::PreparedService;
 use super::client::{Client, failure_of, finish};
@@ -74,7 +78,8 @@ async fn store_exec(
     settings.spec = ContainerConfig::parse(body, &Value::Null)?.spec;
     settings.spec.project = Some(client.project.clone());
 
-    // The scheduler finds the containers of a Compose service by the service's full name.
+    // Store the target with the project's prefix, such as `shop-web` for `web`. The scheduler looks for the target's
+    // containers under that name.
     let target = client.project.qualify_within(target, NAME_BYTES_MAX);
     let mut job = job.clone();
     job.exec = Some(target.map_err(ApiError::bad_request)?.as_str().into());
@@ -105,7 +110,8 @@ async fn store_with_image(
     let (mut new, mut mounts, author) = Box::pin(containers::plan(cx, caller, None, body)).await?;
     new.settings.name = service.full_name.clone();
 
-    // Replace what the handler has chosen at random: the default host name, and the names of anonymous volumes.
+    // `containers::plan` chooses the default host name and the names of anonymous volumes at random. Remove or replace
+    // them, because the job would otherwise look changed each time the file is applied.
     let short_id = &new.record.id[..SHORT_ID_DIGITS];
     let hostname = &mut new.settings.spec.network.hostname;
     hostname.take_if(|it| it.as_str() == short_id);
@@ -140,8 +146,9 @@ async fn store_with_image(
     Ok(change)
 }
 
-/// Makes a job join its project's networks by their short names. A membership would keep `docker compose down`, which
-/// does not see the job, from removing those networks.
+/// Moves the networks of the job's own project from `memberships` to `project_networks`. The job is still in those
+/// networks, but only an entry in `memberships` prevents the removal of a network. `docker compose down` does not know
+/// about the job, and must be able to remove the project's networks.
 fn join_implicitly(project: &ProjectName, settings: &mut ContainerSettings) {
     let network = &mut settings.spec.network;
     for joined in network
@@ -164,8 +171,8 @@ fn definition_of(
     Ok(definition)
 }
 
-/// Removes the project's jobs that the file no longer has. A job whose name lacks the project's prefix comes from
-/// `cron create`, and stays.
+/// Removes the project's jobs that the file no longer has. A job whose name lacks the project's prefix is kept, because
+/// it was created with the command `cron create` and not from the file.
 pub(super) async fn remove_obsolete(
     cx: &mut TaskContext,
     client: &Client,

@@ -143,14 +143,15 @@ struct PreparedService {
     request: ServiceRequest,
     /// The name with the project's prefix, such as `shop-web`.
     full_name: Name,
-    /// The name by which a create request finds the image.
+    /// The image name to put into the create requests of the service's containers.
     image: String,
     digest: Digest,
     /// The sources of the bind mounts, as paths in the project's directory.
     bind_sources: Vec<String>,
     /// Whether another service has `network_mode: service:NAME` with this service's name.
     is_network_shared: bool,
-    /// The services that depend on this one with `restart: true`.
+    /// The services whose `depends_on` names this service with `restart: true`. Their containers are restarted when a
+    /// container of this service is replaced.
     restarted_dependents: Vec<String>,
 }
 
@@ -164,8 +165,9 @@ impl PreparedService {
         self.request.job.is_none() && self.request.replicas > 0
     }
 
-    /// Returns the numbers of the service's containers. Those that exist are kept, even if there are gaps, because
-    /// their containers may have anonymous volumes.
+    /// Returns the numbers that the service's containers are to have, such as 2 for `shop-web-2`. Existing containers
+    /// keep their numbers even if that leaves gaps, because a container with a new number would not get their anonymous
+    /// volumes. Missing containers get the lowest free numbers.
     fn numbers(&self, members: &[Member]) -> SortedSet<usize> {
         let request = &self.request;
         let own = members.iter().filter(|it| it.service == request.name);
@@ -178,7 +180,9 @@ impl PreparedService {
         numbers
     }
 
-    /// Returns the create request for a container. `members` must be ordered by their numbers.
+    /// Returns the create request for the service's container `number`. Where the file refers to another service, as in
+    /// `network_mode: service:NAME`, the request names that service's first container in `members`. So `members` must
+    /// be ordered by number.
     fn create_body(&self, number: usize, members: &[Member]) -> Value {
         self.request.create_body(number, &self.image, &|service| {
             let first = members.iter().find(|it| it.service == service)?;
@@ -203,13 +207,14 @@ impl PreparedService {
 struct Outcome<'a> {
     /// The IDs of the containers that must become ready.
     awaited: Vec<(&'a PreparedService, String)>,
-    /// The IDs of the containers that have been stopped for the replacement of a dependency.
+    /// The IDs of the containers that were stopped because a service that they depend on is being replaced.
     stopped: Vec<String>,
     failures: Vec<Failure>,
 }
 
 impl Outcome<'_> {
-    /// Starts the stopped dependents whose turn will not come, because the command has failed.
+    /// Starts the containers in `stopped` again after the command has failed. Normally each of them starts when its own
+    /// service is updated, but a failed command does not update the remaining services.
     async fn restart_stopped(&mut self, cx: &mut TaskContext, client: &Client) {
         for id in &self.stopped {
             if let Ok(view) = client.find(cx, id).await
@@ -233,12 +238,13 @@ impl Outcome<'_> {
     }
 }
 
-/// Puts `context` before the text of a failure, and keeps its verdict.
+/// Puts `context` before the text of a failure. The kind of the failure (`verdict`) stays the same.
 fn in_context(context: &str, why: &Failure) -> Failure {
     Failure::with_verdict(why.verdict, format_args!("{context}: {}", why.text))
 }
 
-/// Reads the names, bind mounts and shared networks of the services. Their images are resolved by `get_images`.
+/// Builds a `PreparedService` for each service of the file. The field `digest` stays unset until `get_images` has found
+/// the service's image.
 async fn prepare(
     cx: &mut TaskContext,
     project: &ProjectName,
@@ -251,13 +257,15 @@ async fn prepare(
         let context = format!("service {}", request.name);
         let explain = |error| in_context(&context, &failure_of(error));
 
-        // No container exists yet, so the name of a service stands in for the ID of its container.
+        // Build a create request only to read its mounts and its network mode. For `network_mode: service:NAME`, a real
+        // request has a container ID. Put the service's name there instead, to collect the services whose network
+        // namespace is shared.
         let body = request.create_body(1, &request.image, &|service| Some(service.into()));
         let mounts = MountRequests::parse(&body).map_err(explain)?.mounts;
         let mode = NetworkingRequest::parse(&body).map_err(explain)?.mode;
         network_owners.extend(network_owner(&mode).map(String::from));
 
-        // A service comes after its dependencies.
+        // `requests` is in start order, so the dependencies of this service are already in `services`.
         for (name, _) in request.depends_on.iter().filter(|(_, it)| it.restarts) {
             if let Some(dependency) = services.iter_mut().find(|it| it.request.name == *name) {
                 dependency.restarted_dependents.push(request.name.clone());
@@ -284,7 +292,8 @@ async fn prepare(
     Ok(services)
 }
 
-/// Pulls or imports the images of all services, so that no container is stopped for a replacement that has no image.
+/// Pulls or imports the images of all services. This comes before any container is stopped, so that a missing image
+/// cannot leave a service down.
 async fn get_images(
     cx: &mut TaskContext,
     client: &Client,
@@ -317,7 +326,7 @@ async fn get_images(
         result.map_err(|why| service.failure(&why))?;
     }
 
-    // The check reads the image, which a service without replicas does not need yet.
+    // Skip the services with zero replicas: `check_image` has to read the image, and they do not need it yet.
     let with_replicas = services.iter().filter(|it| it.request.replicas > 0);
     for service in with_replicas.filter(|it| it.has_image()) {
         cx.yield_now().await;
@@ -339,7 +348,8 @@ async fn resolve_image(
     let image = image_of(cx, client.subject, &client.change, text, name, pulled).await?;
     service.digest = image.digest;
 
-    // Keep the file's spelling, as Compose does, unless it is the path of a program that has just become an image.
+    // Create requests normally name the image exactly as the file does, like Compose. But `image:` may also be the path
+    // of a program file, which `image_of` has imported under another name. Use that name then.
     cx.yield_now().await;
     if images::visible(cx, &client.caller).named(text).is_none() {
         service.image = image.name;
@@ -347,7 +357,8 @@ async fn resolve_image(
     Ok(())
 }
 
-/// Fails if a create request would find another image than the resolved one, or the service's files cannot be copied.
+/// Checks that the name `service.image` leads to the image `service.digest`, because create requests look the image up
+/// by name. Also checks that the service's secrets and configs can be copied into its containers as files.
 async fn check_image(
     cx: &mut TaskContext,
     client: &Client,
@@ -367,7 +378,8 @@ async fn check_image(
     archive_of(&request.files).map(drop)
 }
 
-/// Returns the body with which to create a network or a volume that does not exist. Fails if it is external.
+/// Returns the body of the create request for a missing network or volume. Fails if the file marks the network or
+/// volume as `external`, which means that it must exist already.
 fn body_of<'a>(kind: &str, request: &'a NamedRequest) -> Result<&'a Value, Failure> {
     let NamedRequest { name, line, body } = request;
     let missing =
@@ -418,7 +430,8 @@ async fn create_volumes(
     Ok(())
 }
 
-/// Removes the orphans, and the members with the highest numbers of each service that has too many.
+/// Removes the containers of services that the file no longer has. If a service has more containers than the file asks
+/// for, also removes those with the highest numbers.
 async fn remove_obsolete(
     cx: &mut TaskContext,
     client: &Client,

@@ -4,11 +4,12 @@
 //!
 //! - *In place*, as by Compose: the new container is created under a temporary name, the old one is removed, and the
 //!   new one is renamed and started.
-//! - *Beside* the old one, for `start-first` and `rollback`: the old container is renamed, and is removed only when
-//!   the new one is ready.
+//! - *Beside* the old one, if `update_config` has `order: start-first` or `failure_action: rollback`: the old container
+//!   is *set aside*, which means renamed to `ID_old_NAME`. It is removed only when the new one is ready.
 //!
-//! An interruption can thus leave *duplicates*, two containers with the same service and number, and a container with a
-//! temporary name. The next update keeps one of the duplicates, and gives it its name.
+//! The containers of a service are numbered, as in `shop-web-2`. An interrupted update can leave *duplicates*, two
+//! containers with the same service and number. It can also leave a container with a temporary name. The next update
+//! keeps one container for each number, and gives that container the regular name.
 //!
 //! Invariant: the new container has the old one's anonymous volumes, and a duplicate is removed only while the other
 //! one exists. So some container always mounts those volumes.
@@ -61,7 +62,7 @@ struct Startup {
 }
 
 impl Startup {
-    /// Prepares and starts a container, unless it is running. Returns whether it has started the container.
+    /// Prepares and starts the container `id`. Returns `false` if the container was already running and was left alone.
     async fn maybe_start(
         &self,
         cx: &mut TaskContext,
@@ -70,7 +71,9 @@ impl Startup {
     ) -> Result<bool, Failure> {
         let mut view = client.find(cx, id).await?;
 
-        // A container cannot get a pod while it runs, and those that share its network are created after its start.
+        // Containers that share a network namespace must be in one pod, and a running container cannot join a pod. The
+        // containers that will share this one's namespace are created only after it has started. So put it into a pod
+        // now, and stop it first if necessary.
         if self.is_network_shared && view.settings.spec.placement.pod.is_none() {
             Box::pin(client.stop(cx, id)).await?;
             Box::pin(client.share_network(cx, id)).await?;
@@ -101,7 +104,8 @@ impl<'a> ServiceUpdate<'a> {
         }
     }
 
-    /// Updates the containers one at a time. An `Err` ends the command; failures that do not are added to `outcome`.
+    /// Updates the service's containers one at a time. Returning an error ends the whole command. With
+    /// `failure_action: continue`, the failure of a container is added to `outcome` instead, and the update goes on.
     pub(super) async fn run(
         mut self,
         cx: &mut TaskContext,
@@ -151,7 +155,7 @@ impl<'a> ServiceUpdate<'a> {
     ) -> Result<(), Failure> {
         for (name, dependency) in &self.service.request.depends_on {
             let goal = match dependency.condition {
-                // The services before this one have been started.
+                // Services are updated in dependency order, so the dependency has already been started.
                 StartCondition::Started => continue,
                 StartCondition::Healthy => RunGoal::Healthy,
                 StartCondition::Completed => RunGoal::Completed,
@@ -170,8 +174,9 @@ impl<'a> ServiceUpdate<'a> {
         Ok(())
     }
 
-    /// If a container will be replaced, stops the dependents with `restart: true`, and adds their IDs to `stopped`.
-    /// They start again when their own service is updated, which waits for its conditions.
+    /// If a container of this service will be replaced, stops the containers of the services that depend on it with
+    /// `restart: true`, and adds their IDs to `stopped`. Those containers start again later, when their own service is
+    /// updated and its `depends_on` conditions are met.
     async fn stop_dependents(
         &self,
         cx: &mut TaskContext,
@@ -223,8 +228,8 @@ impl<'a> ServiceUpdate<'a> {
             return Ok(id);
         };
 
-        // The container that an interrupted update has set aside is the last one that is known to work. So a rollback
-        // needs it until a current container is ready.
+        // If an interrupted update has set an old container aside, that container is the last one known to work. With
+        // `failure_action: rollback`, keep it as a fallback until a container with the new settings is ready.
         let is_fallback =
             |it: &&ContainerView| self.rolls_back() && is_set_aside(it) && !is_current(it);
         let fallback = duplicates.clone().find(is_fallback);
@@ -265,8 +270,9 @@ impl<'a> ServiceUpdate<'a> {
         Ok(kept.id.clone())
     }
 
-    /// Stops the container `from`, and starts the container `to`. With `name`, it also removes `from`, and gives `to`
-    /// that name. The service is down between these steps, so they finish even if the caller leaves.
+    /// Stops the container `from`, and starts the container `to`. If `name` is given, also removes `from` and renames
+    /// `to` to `name`. The service is down between these steps, so they run to the end even if the user interrupts the
+    /// command.
     async fn switch(
         &self,
         cx: &mut TaskContext,
@@ -340,8 +346,9 @@ impl<'a> ServiceUpdate<'a> {
         let id = client.create(cx, &temporary, &body).await?;
         Box::pin(self.switch(cx, &old.id, &id, Some(&name), self.startup())).await?;
 
-        // Nothing follows the last container, so the command waits for it only at its end. The container may need a
-        // later service of the file to become ready.
+        // Wait until the new container is ready before the next one is replaced. Do not wait for the service's last
+        // container here, because it may become ready only once a later service of the file runs. The command waits for
+        // that container after all services have been updated.
         if !is_last {
             client.wait(cx, &id, RunGoal::Ready).await?;
         }
@@ -349,7 +356,9 @@ impl<'a> ServiceUpdate<'a> {
         Ok(id)
     }
 
-    /// Starts a new container, waits until it is ready, and stops the old one. The replacement stays in `pending`.
+    /// Sets the old container aside, and starts a new one. With `starts_first`, the old container is stopped only once
+    /// the new one is ready; otherwise it is stopped first. The replacement is added to `pending`, so that the old
+    /// container can later be removed or restored.
     async fn replace_beside(
         &mut self,
         cx: &mut TaskContext,
@@ -381,7 +390,7 @@ impl<'a> ServiceUpdate<'a> {
         Ok(id)
     }
 
-    /// Completes the pending replacements.
+    /// Removes the old container of each replacement in `pending`.
     async fn remove_replaced(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         for Replacement { name, old, new } in core::mem::take(&mut self.pending) {
             self.client.remove(cx, &old.id, new.as_deref()).await?;
@@ -390,7 +399,8 @@ impl<'a> ServiceUpdate<'a> {
         Ok(())
     }
 
-    /// Undoes the pending replacements after a failure, and returns the failure with the result.
+    /// Restores the old container of each replacement in `pending`, after the failure `why`. Returns `why` with the
+    /// outcome of the rollback appended to its text.
     async fn roll_back(&mut self, cx: &mut TaskContext, mut why: Failure) -> Failure {
         let pending = core::mem::take(&mut self.pending);
         let mut is_restored = !pending.is_empty();
@@ -415,8 +425,9 @@ impl<'a> ServiceUpdate<'a> {
         let client = self.client;
         let Replacement { name, old, new } = replacement;
 
-        // A container that had ended stays down, so that a finished job does not run again. One that was found set
-        // aside has been stopped by an interrupted update.
+        // Start the old container again only if it was running before the update, so that a finished one-time task does
+        // not run twice. A container that was already set aside counts as running, because it was an earlier,
+        // interrupted update that stopped it.
         let must_run = is_running(old) || is_set_aside(old);
         if let Some(new) = new {
             if must_run {
@@ -435,8 +446,8 @@ impl<'a> ServiceUpdate<'a> {
     }
 }
 
-/// Returns how the name of a container begins while its replacement starts beside it. The name must differ from
-/// `ID_NAME`, which Compose would need for a replacement of that container.
+/// Returns the prefix, `ID_old_`, that is put before a container's name to set the container aside. A plain `ID_` would
+/// not do: `docker compose up` uses `ID_NAME` as the temporary name when it replaces that container.
 fn aside_prefix(view: &ContainerView) -> String {
     format!("{}_old_", &view.id[..SHORT_ID_DIGITS])
 }
@@ -450,7 +461,8 @@ fn is_running(view: &ContainerView) -> bool {
     view.is_enabled && matches!(view.status.state, RunState::Running | RunState::Restarting)
 }
 
-/// Whether the container holds nothing that its replacement would need at the same time.
+/// Whether the container and its replacement can run at the same time. They cannot if both would need the same volume,
+/// published port, pod or fixed address.
 fn can_run_twice(view: &ContainerView) -> bool {
     let spec = &view.settings.spec;
     let mut memberships = spec.network.memberships.iter();

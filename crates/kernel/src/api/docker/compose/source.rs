@@ -1,7 +1,8 @@
 //! Reads a Compose file and the files beside it, with the caller's rights.
 //!
-//! The files are in the directory of a project or on the exchange partition. A Compose file from the standard input has
-//! no files beside it.
+//! The files are in one of two places: a *project's directory*, which is a volume that holds the files of one Compose
+//! project, or the *exchange partition*, which is the node's FAT partition. A Compose file that is read from the
+//! standard input has no files beside it.
 
 use super::PreparedService;
 use crate::storage::commands::files;
@@ -21,8 +22,8 @@ use rayos_service::project::ProjectName;
 
 /// The maximum size of a Compose file together with the files that it names.
 const FILES_BYTES_MAX: usize = 256 << 10;
-/// The maximum size of the error messages that are shown. The HTTP API must buffer a whole error response before it
-/// chooses the status.
+/// The maximum total size of the error messages that are shown for a file. The command can also run through the HTTP
+/// API, which must buffer the whole output of a failed command before it chooses the HTTP status.
 const ERRORS_BYTES_MAX: usize = 6 << 10;
 
 pub(super) struct ComposeSource {
@@ -116,8 +117,9 @@ impl ComposeSource {
         files::read_file(cx, &path, bytes_max).await.map(Some)
     }
 
-    /// Fails if the sources of bind mounts lie beside the Compose file, where the containers would not see them. Bind
-    /// mounts always come from the project's own directory, wherever the file is.
+    /// Checks that the containers will see the sources of their bind mounts. A source such as `./html` is always taken
+    /// from the directory of the project `name`, even if the Compose file is somewhere else. So this fails if the user
+    /// seems to expect the files beside such a Compose file to be mounted.
     pub(super) async fn check_binds(
         &self,
         cx: &mut TaskContext,
@@ -146,7 +148,7 @@ impl ComposeSource {
             cx.print_line(format_args!("note: {origin}, where a missing one starts empty; scp or cargo xtask deploy copies files there"));
         } else {
             for source in sources {
-                // A path that is invalid on the exchange partition does not exist there.
+                // Ignore errors: a path that is not a valid name on the exchange partition cannot exist there.
                 if exists(cx, &self.path_beside(source)).await == Ok(true) {
                     return Err(format!("./{source} is on the exchange partition, but {origin}; copy the folder there with scp -r and apply that, or use cargo xtask deploy").into());
                 }

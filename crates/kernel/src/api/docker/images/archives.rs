@@ -51,7 +51,8 @@ async fn load_image(
     if names.is_empty() {
         let id = archived.id(cx).await?;
         lines.push(format!("Loaded image ID: {}\n", digest_text(&id)));
-        // Only the caller's own images count, because somebody else's private image may merely pretend to have this ID.
+        // Store an untagged image only if the caller does not have it yet. Ignore the images of other users here: an
+        // image ID can be forged, so their image with this ID may have different contents.
         let is_known = visible(cx, &exchange.caller)
             .with_id(id)
             .any(|it| it.is_own);

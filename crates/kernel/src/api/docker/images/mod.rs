@@ -1,4 +1,7 @@
 //! The endpoints for images.
+//!
+//! A user who is limited to certain projects has a private *namespace* of image names. The names that such a user
+//! pulls, loads or tags are stored in that namespace, so they cannot replace anybody else's images.
 
 mod archives;
 mod registry;
@@ -93,8 +96,9 @@ struct ImageAuthor {
 
 impl ImageAuthor {
     fn authorize(cx: &mut TaskContext, exchange: &Exchange) -> Result<Self, ApiError> {
-        // `authorize` needs a project from a user who is limited to certain projects. Such a user changes only private
-        // image names, which affect no project, so pass any of the user's projects.
+        // `ApiCaller::authorize` refuses a user who is limited to certain projects unless it is given one of them.
+        // Images belong to no project, and such a user changes only the private namespace, so pass any of the user's
+        // projects.
         let project = exchange
             .caller
             .scope()
@@ -108,8 +112,8 @@ impl ImageAuthor {
         })
     }
 
-    /// Returns the name under which the image table stores a name that the caller gives: in canonical form, and in the
-    /// caller's private namespace if there is one.
+    /// Converts the image name `text` from a request into the name under which the image is stored. The result is in
+    /// canonical form, and includes the caller's private namespace if the caller has one.
     fn new_name(&self, text: &str) -> Result<String, ApiError> {
         let parts = NameParts::parse(text).filter(|it| it.namespace.is_none() && !it.is_id());
         let mut parts = parts.ok_or_else(invalid_reference)?;
@@ -216,7 +220,7 @@ async fn list(cx: &mut TaskContext, exchange: &Exchange) -> Result<Value, ApiErr
     let now = cx.with(|cx, _| cx.clock.at(cx.now()));
     let mut rows = Vec::<Value>::new();
     for entry in catalog.distinct() {
-        // An image that has not reached this node is listed by its names alone.
+        // If the image's data has not been copied to this node yet, list the image without its configuration and sizes.
         let contents = ImageContents::read(cx, &entry.image.digest).await.ok();
         let mut details = describe(&catalog, entry, contents);
         let created = details.created_secs();
@@ -231,7 +235,8 @@ async fn list(cx: &mut TaskContext, exchange: &Exchange) -> Result<Value, ApiErr
     Ok(Value::Array(rows))
 }
 
-/// Returns the images for `system df`, and their size, in which each layer counts once.
+/// Returns the list of images for `docker system df`, and their total size. A layer that several images share counts
+/// once in the total.
 pub(super) async fn disk_usage(cx: &mut TaskContext, exchange: &Exchange) -> (Value, u64) {
     let catalog = visible(cx, &exchange.caller);
     let mut images = Vec::new();

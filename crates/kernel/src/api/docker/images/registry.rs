@@ -30,8 +30,8 @@ use serde_json::{Value, json};
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 fn new_client(cx: &mut TaskContext, exchange: &Exchange) -> Result<RegistryClient, Failure> {
-    // A user who is limited to certain projects lacks the capability `NET`, so connect as the kernel. The user's role
-    // has already allowed the request.
+    // A user who is limited to certain projects lacks the capability `NET`, which is needed to open connections. So
+    // connect to the registry as the kernel. This is safe, because the request itself has already been authorised.
     let subject = if exchange.caller.scope().is_limited() {
         Subject::KERNEL
     } else {
@@ -50,7 +50,7 @@ async fn find(
     let reference = cx.with(|cx, _| ImageReference::resolve(cx, text));
     let reference = reference.ok_or_else(invalid_reference)?;
     let mut client = new_client(cx, exchange)?;
-    // Do not send the password for Docker Hub to a mirror.
+    // If the pull goes to a mirror of Docker Hub, do not log in: the client's password is meant for Docker Hub only.
     if !reference.is_mirrored
         && let Some(login) =
             login_of_header(exchange.header("X-Registry-Auth").unwrap_or_default())?
@@ -94,7 +94,8 @@ pub(super) async fn pull(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
         _ => (ImagePlatform::Wasm, Vec::new()),
     };
 
-    // An image with tar layers can be for WebAssembly too, which only the image's configuration tells.
+    // A manifest with tar layers looks like a Linux image, but may hold a WebAssembly program. Only the image's
+    // configuration shows which it is, so fetch the configuration if the client has asked for a platform.
     if wanted.is_some()
         && let ManifestTarget::Linux { config, .. } = &target
     {
