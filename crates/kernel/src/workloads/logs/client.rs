@@ -26,8 +26,9 @@ pub(crate) struct LogClient {
     sources: Vec<LogSource>,
 }
 
-/// Returns the nodes that may have logs for `source`. For a service that is *bound* to this node, instead of being
-/// placed by the scheduler, that is only this node: a service of the same name on another node is unrelated.
+/// Returns the nodes that may have logs for `source`. Normally that is all nodes, because the scheduler can place a
+/// service anywhere. A *bound* service runs only on the node that it belongs to, so for such a service only this node
+/// is returned. Another node may have a bound service of the same name, but that is a different service.
 pub(super) fn nodes_of(cx: &KernelContext, source: &LogSelector) -> Vec<NodeNumber> {
     if source.is_bound == Some(true) {
         return vec![streams::local_node(cx)];
@@ -85,8 +86,9 @@ impl LogClient {
         });
     }
 
-    /// Sends the request to nodes that have joined the cluster since, and asks nodes whose stream has failed for the
-    /// lines that are missing.
+    /// Keeps `--follow` connected to all nodes. Sends the request to each node that has joined the cluster since the
+    /// request began. For each node whose stream has failed, opens a new stream that starts after the last line
+    /// received.
     pub(super) fn reconnect(&mut self, cx: &mut KernelContext) {
         self.request.query.tail = None;
         self.request.query.row_bytes = None;

@@ -29,8 +29,9 @@ use rayos_workloads::state::{NodeNumber, replica_name};
 const CTRL_C: u8 = 0x03;
 const CONTAINER_LINES: usize = 20;
 const SERVICE_LINES: usize = 100;
-/// The bytes that a line takes in a report in addition to its text, as plain text and as a table row. Counting them
-/// against the size of a page also keeps the report within its limit of cells.
+/// The bytes that each log line takes in a report, in addition to its text. `PLAIN_ROW_BYTES` applies if the lines are
+/// printed as plain text, and `TABLE_ROW_BYTES` if they are put into a table. This overhead counts towards the size of
+/// a page. It thus also limits the number of short lines, so that a report does not run out of table cells.
 const PLAIN_ROW_BYTES: usize = 15;
 const TABLE_ROW_BYTES: usize = 112;
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -98,8 +99,10 @@ fn container_logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Comman
     Ok(run(LogClient::new(cx, &[node], request), None))
 }
 
-/// Shows the logs that `source` selects, from all nodes. `words` are the command's options, as in `OPTIONS`. `unknown`
-/// is the error to return if no node has a line although no filter was given.
+/// Shows the logs that `source` selects, from all nodes. `words` are the command's options, as in `OPTIONS`.
+///
+/// If the user gave no filter option and still no node has a line, `source` probably names something that does not
+/// exist. The command then fails with the error text `unknown`, if there is one.
 pub(crate) fn show(
     cx: &mut KernelContext,
     source: LogSelector,
@@ -114,8 +117,9 @@ pub(crate) fn show(
     if since.is_none() {
         query.tail.get_or_insert(SERVICE_LINES);
     }
-    // Limit the answer to one page, except for `--follow --since` without `--tail`. There the old lines might not fit
-    // into a page, which would leave a gap between them and the new lines.
+    // Setting `row_bytes` limits each node's answer to one page. Do not set it for `--follow --since` without `--tail`.
+    // That command prints all lines since the given time, and then new lines. If the old lines were cut off after one
+    // page, the lines between that page and the new lines would be missing.
     if !request.follows || query.tail.is_some() {
         query.row_bytes = Some(TABLE_ROW_BYTES);
     }
@@ -238,8 +242,8 @@ fn replica_of(line: &LogLine) -> String {
     }
 }
 
-/// Formats a line with its time, replica and node. A container's exit is marked in the label and not in the text, so
-/// the container's own output cannot imitate it.
+/// Formats a line as `TIME REPLICA (node N): TEXT`. The line that records a container's exit has `(node N, ended)`
+/// instead. That mark comes before the text, so a container cannot fake an exit by printing something.
 fn labelled(line: &LogLine) -> String {
     let time = WallTime::from_nanos(line.time_ns).text();
     let state = if line.kind == RecordKind::Exit {
@@ -255,8 +259,8 @@ fn labelled(line: &LogLine) -> String {
     )
 }
 
-/// Log lines that are formatted only when they are printed. They take none of the report's limited memory, which the
-/// table of the same lines needs.
+/// Log lines that are formatted only when they are printed, so that their text is not stored in the report. The report
+/// also has a table of the same lines, and its limited memory could not hold the lines twice.
 struct LabelledLines(Vec<LogLine>);
 
 impl LazyLines for LabelledLines {

@@ -6,7 +6,7 @@
 //! search.
 //!
 //! Terms:
-//! - A *page* is an answer of limited size, which fits into the report of a command.
+//! - A *page* is as many log lines as fit into the output of one command, which has a limited size.
 //! - A request that *follows* also gets new lines as they are written, as with `docker logs --follow`.
 //! - A *bound* service belongs to one node, and the scheduler does not place it. Only that node has its logs.
 

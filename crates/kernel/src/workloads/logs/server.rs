@@ -18,8 +18,9 @@ use rayos_monitoring::logs::{LogFrame, LogQuery, LogReader, LogSelector, LogSnap
 use serde::{Deserialize, Serialize};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
-/// The heap that a streaming reader may hold while its client does not read: a log segment, the lines of one poll, and
-/// the frame that encodes them.
+/// The heap that a request needs if its answer has no size limit, as with `docker logs`. While the client is not
+/// reading, the node holds on to one segment of the stored log, the latest batch of lines, and the message that encodes
+/// them.
 const READER_BYTES: usize = 512 << 10;
 
 #[derive(Serialize, Deserialize)]
@@ -32,10 +33,11 @@ pub(super) enum LogRequest {
 pub(crate) struct LogRead {
     pub query: LogQuery,
     pub follows: bool,
-    /// The container's name in the container table of its node, if the request is for a single container. Following
-    /// then ends when the container ends.
+    /// If the request is for a single container, the name under which the container's node lists it. A request that
+    /// follows then ends when that container ends.
     pub container: Option<String>,
-    /// Whether following also ends when the container restarts. Docker's clients then send a new request.
+    /// Whether a request that follows also ends when the container restarts. This is for Docker's clients, which send a
+    /// new request after a restart.
     pub ends_at_restart: bool,
 }
 
@@ -138,8 +140,8 @@ pub(crate) async fn read(
     if let Some(name) = &request.container
         && request.query.source.is_bound == Some(true)
     {
-        // Add the container's number to the query. The log records of a bound container carry that number, but only
-        // this node knows it, so the client could not add it.
+        // Each bound container has a random number in its log records, which tells it apart from earlier containers of
+        // the same name. Only this node knows the number, so add it to the client's query here.
         let origin = cx.with(|cx, _| {
             cx.get::<Containers>()
                 .table

@@ -2,6 +2,9 @@
 //!
 //! A *pool* is a node's disk storage. While a volume has a snapshot, overwriting a file takes new space, and deleting a
 //! file frees none. So a service cannot make room in a full pool by itself.
+//!
+//! Cleanup may delete only the snapshots that a schedule has taken, and those of backups while no backup is running. It
+//! never deletes a snapshot that a user has taken by hand, but warns if such a snapshot takes up space in a full pool.
 
 use super::Lookup;
 use super::target::{SCHEDULE_PREFIX, object_node};
@@ -20,10 +23,12 @@ use rayos_objects::node::ObjectNode;
 use rayos_objects::volume::{SNAPSHOT_VOLUMES_MAX, VolumeRecord, VolumeSnapshot};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The pause after a cleanup pass. It is long enough for the replicas to begin freeing a deleted snapshot.
+/// The pause after each search for a snapshot to delete. It gives the nodes that stored a deleted snapshot time to
+/// begin freeing its space, before cleanup decides whether to delete another.
 const PAUSE: Duration = Duration::from_secs(8);
 /// Cleanup begins when less than 1/`FREE_DIVISOR` of a pool is free. Users who stay within their quotas never fill a
-/// pool that far. File systems can still write at that point, because `room_for_files` stops them only later.
+/// pool that far. File systems refuse new data only when less than 1/12 is free (see `room_for_files`), so cleanup
+/// begins before writes fail.
 const FREE_DIVISOR: u64 = 10;
 /// A snapshot is deleted only if that frees at least 1/`HELD_DIVISOR` of the pool.
 const HELD_DIVISOR: u64 = 1000;
@@ -50,20 +55,22 @@ fn full_pool(node: &ObjectNode, number: u8) -> Option<FullPool> {
 enum CleanupOutcome {
     /// A snapshot was deleted. The field is the line for the log.
     Deleted(String),
-    /// A snapshot holds space, but was not deleted. The field is the warning that `status` shows.
+    /// A snapshot takes up space in a full pool, but was not deleted. The field is the warning that `status` shows.
     Blocked(String),
 }
 
-/// One search for a snapshot to delete. The cluster's leader deletes at most one snapshot, together with those of other
-/// volumes that were taken at the same instant. The other nodes only look for a reason to warn.
+/// One search, or *pass*, for a snapshot to delete. Only the cluster's leader deletes. In one pass it deletes at most
+/// one snapshot, plus the snapshots of other volumes that were taken at the same instant. On the other nodes, a pass
+/// only looks for a snapshot that cleanup may not delete, in order to warn about it.
 struct CleanupPass {
     node: ObjectNode,
     is_leader: bool,
     pools: Vec<FullPool>,
-    /// The project, pod or service of each volume. A backup snapshots the volumes of such a group at one instant.
+    /// Maps each volume's name to the project, pod or service that the volume belongs to. A backup snapshots all
+    /// volumes of one such group at the same instant.
     groups: SortedMap<String, String>,
-    /// The IDs of the volumes that did not answer in this pass. They are skipped, because each further query would wait
-    /// for a timeout.
+    /// The IDs of the volumes for which measuring a snapshot has failed in this pass. Their other snapshots are
+    /// skipped, because each further attempt would wait for a timeout.
     unreachable: Vec<u64>,
 }
 
@@ -93,7 +100,8 @@ impl CleanupPass {
             };
 
             let problem = format!("the pool of node {number} is almost full");
-            // Call `may_delete` again, because a backup may have begun while the snapshot was being measured.
+            // Call `may_delete` again. A backup may have begun while the snapshot was being measured, and that backup
+            // may need the snapshot.
             if self.is_leader && self.may_delete(name) {
                 let volumes = self.taken_with(volume, name);
                 let line = format!(
@@ -146,8 +154,9 @@ impl CleanupPass {
 
         let mut bases = Vec::from([record.head]);
         if self.may_delete(&snapshot.name) {
-            // Also compare with the nearest older and the nearest newer snapshot that cleanup may not delete. Blocks
-            // that `snapshot` shares with either would not be freed.
+            // `snapshot` is compared with each of `bases`, because blocks that it shares with one of them would not be
+            // freed. The first base is the volume's current data. Add the nearest older and the nearest newer snapshot
+            // among those that cleanup may not delete.
             let kept = record
                 .snapshots
                 .iter()
@@ -198,7 +207,8 @@ impl CleanupPass {
 pub(super) struct SnapshotCleanup {
     pub warning: Option<String>,
     running: Option<Receiver<Option<CleanupOutcome>>>,
-    /// How far the full pools were below their target of free space at the last check, in total.
+    /// The total number of bytes that the almost full pools had to free at the last check, to reach 1/`FREE_DIVISOR` of
+    /// free space. While this number is falling, space is still being freed, so no further snapshot is deleted.
     missing_bytes: u64,
     check_at: Instant,
 }

@@ -1,7 +1,8 @@
-//! The `storage` commands that name snapshots, local or distributed.
+//! The `storage` commands that create, list, restore and delete snapshots.
 //!
 //! A *local* volume is stored in one node's *pool* (its disk storage), and a *distributed* volume is replicated across
-//! nodes. Each distributed volume has its own names for snapshots. As in ZFS, the full name is `VOLUME@NAME`.
+//! nodes. Several distributed volumes can each have a snapshot of the same name, so the full name of such a snapshot is
+//! `VOLUME@NAME`, as in ZFS. `project:NAME` stands for all volumes of a Compose project.
 
 use super::Lookup;
 use super::target::{
@@ -47,16 +48,16 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// The snapshots of one name, of one or more distributed volumes.
+/// One or more distributed volumes that each have a snapshot called `name`.
 struct SnapshotGroup {
     volumes: Vec<String>,
     name: String,
 }
 
 impl SnapshotGroup {
-    /// Finds the snapshots of distributed volumes that `word` names: `VOLUME@NAME`, `project:PROJECT@NAME`, or a bare
-    /// name that only one snapshot has. Returns `None` if the caller should look for `word` in the node's local pool
-    /// instead.
+    /// Finds the snapshots of distributed volumes that the user means by `word`. `word` is `VOLUME@NAME`,
+    /// `project:PROJECT@NAME`, or just `NAME` if only one volume has a snapshot of that name. Returns `None` if `word`
+    /// does not refer to such a snapshot; the caller then treats `word` as the name of a volume or of a local snapshot.
     fn find(cx: &KernelContext, word: &str) -> Result<Option<Self>, Failure> {
         let Ok(node) = object_node(cx) else {
             return Ok(None);
@@ -125,7 +126,8 @@ fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 
 fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let target = call.text(VOLUME).unwrap_or_default();
-    // `name_argument` refuses colons, so the name cannot collide with the snapshots of backups and schedules.
+    // The names of scheduled snapshots begin with `auto:`, and those of backups with `backup:`. `name_argument` refuses
+    // colons, so the user's name cannot collide with them.
     let name = name_argument(call, NAME)?;
 
     if is_local(cx, target) {
@@ -227,9 +229,10 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
     let is_project = project_of(target).is_some();
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         release_volumes(&mut cx, &volumes).await?;
-        // Attaching a volume makes this node its writer, which fences off a container that is still stopping elsewhere.
-        // That is only done for a project: a single volume may be the disk of a virtual machine on another node, which
-        // this node does not know about.
+        // A container on another node may still be stopping, and writing to a volume. Attaching the volume makes this
+        // node its only writer, which cuts that container off. Attach only the volumes of a project. A volume that the
+        // user names directly may be the disk of a virtual machine on another node. This node cannot check for that,
+        // and attaching would cut off the running machine.
         if is_project {
             cx.with(|kernel, _| check_unused(kernel, &volumes))?;
             for volume in &volumes {

@@ -1,14 +1,15 @@
 //! Snapshots of volumes and of projects, by command and on a schedule.
 //!
-//! The storage layers take the snapshots: the node's pool for local volumes, and the distributed store for replicated
-//! ones. They do not know which volumes belong to one application, or which services use them. This subsystem does, so
-//! that it can snapshot all volumes of a project at one instant, and refuse to roll back a volume that is in use.
+//! A *local* volume is stored in one node's *pool* (its disk storage). A *distributed* volume is replicated across
+//! nodes by the distributed store. The pool and the store take the snapshots, but they do not know which volumes belong
+//! to one application, or which services use a volume. This subsystem knows both. So it can snapshot all volumes of a
+//! project at one instant, and can refuse to roll back a volume that is in use.
 //!
 //! Terms:
 //! - A *target* is what the user names: a volume, or `project:NAME` for all volumes of a Compose project.
 //! - A *set* consists of the snapshots of several volumes that were taken at one instant, under one name.
 //! - A *dangling* volume is an anonymous volume whose Docker container is gone.
-//! - An *image* is the number under which the distributed store keeps a snapshot's data. Later ones are higher.
+//! - An *image* is the number that identifies a snapshot in the distributed store. Newer snapshots have higher numbers.
 
 mod cleanup;
 mod commands;

@@ -1,7 +1,8 @@
 //! Takes snapshots of distributed volumes at intervals, and deletes old ones.
 //!
-//! The names of the snapshots are the only record of what was done. So a new leader needs no handover, and every node
-//! notices a missing snapshot.
+//! A *distributed* volume is replicated across nodes. The cluster's leader takes the snapshots, and puts the time into
+//! each snapshot's name. These names are the only record of which snapshots a schedule has taken, and every node can
+//! read them. So a new leader needs no state from the previous leader, and every node can warn if a snapshot is late.
 
 use super::Lookup;
 use super::cleanup::SnapshotCleanup;
@@ -28,7 +29,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const INTERVAL_SECS_MIN: u64 = 10;
 /// How long a snapshot may be late before the node warns. It allows for a leader election and another attempt.
 const OVERDUE_AFTER: Duration = Duration::from_secs(15);
-/// The most snapshots that a schedule may keep. It leaves room on the volume for snapshots that are taken by hand.
+/// The most snapshots that a schedule may keep. A volume can have only 64 snapshots, so this leaves room for those that
+/// users take by hand.
 const KEEP_MAX: u64 = 48;
 
 const EVERY: Argument = required("TIME", ArgumentKind::Text).named("--every");
@@ -110,7 +112,8 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     Vec::new()
 }
 
-/// The snapshots of one schedule: `auto:TIME`, or `auto:PROJECT/TIME`. Their names sort by time.
+/// The snapshots of one schedule. They are named `auto:TIME` for a single volume, and `auto:PROJECT/TIME` for a
+/// project. Sorting the names sorts the snapshots by time.
 struct SnapshotSeries {
     volumes: Vec<String>,
     is_of_project: bool,
@@ -128,8 +131,8 @@ impl SnapshotSeries {
         time.is_some_and(|it| !it.contains('/'))
     }
 
-    /// Deletes the oldest snapshots beyond `keep`. A snapshot is deleted from all of its volumes, so that each snapshot
-    /// that stays can be restored completely.
+    /// Deletes the oldest snapshots until only `keep` are left. A project's snapshot spans several volumes. It counts
+    /// as one and is deleted from all of those volumes, so that no incomplete snapshot is left.
     async fn prune(&self, node: &ObjectNode) -> ObjectStoreResult<()> {
         let mut oldest_first = SortedMap::new();
         let mut sets = SortedMap::<String, Vec<String>>::new();
@@ -157,11 +160,12 @@ impl SnapshotSeries {
     }
 
     async fn take(&self, node: &ObjectNode, unix_secs: u64) -> ObjectStoreResult<()> {
-        // Prune first as well: if the volume is at its limit of snapshots, lowering `keep` must make room.
+        // Delete old snapshots before taking the new one, too. The volume may have as many snapshots as it can hold. If
+        // the user then lowers `keep`, this call makes room for the new snapshot.
         self.prune(node).await?;
         let name = self.name_at(unix_secs);
-        // Take the snapshot as a user with a quota would. The number of snapshots is limited, and this keeps the
-        // schedule from using up the part that is reserved for backups.
+        // A volume can have only a limited number of snapshots, and the last few are reserved for backups. Users with a
+        // quota cannot take those. Apply the same limits to the schedule, so that it does not use up that reserve.
         let has_quota = true;
         node.volumes()
             .snapshot(self.volumes.clone(), name, has_quota)
@@ -221,8 +225,9 @@ impl ScheduleRunner {
         let now_secs = now.as_secs();
         let node = object_node(cx)?;
 
-        // Pause while the project is down. Its snapshots would all be alike, and would displace the snapshots from
-        // before the problem for which it was taken down.
+        // Take no snapshots while the project is down, that is, while no service mounts its volumes. The data does not
+        // change then, and each new snapshot would push out an old one. The user may have taken the project down
+        // because of a problem, and may need the old snapshots to roll back.
         let found = resolver.resolve(cx, target)?;
         self.is_paused = found.is_down;
         if self.is_paused {
@@ -239,7 +244,8 @@ impl ScheduleRunner {
             keep: self.schedule.keep as usize,
         };
         let start_secs = now_secs - now_secs % interval_secs;
-        // Ignore snapshots from later intervals. Otherwise a clock that was set back would suspend the schedule.
+        // Look only for a snapshot whose time is within the current interval. If the clock was set back, there are
+        // snapshots with times in the future. Counting those would suspend the schedule until the clock had caught up.
         let current = series.name_at(start_secs)..series.name_at(start_secs + interval_secs);
         for volume in &series.volumes {
             let record = node.volumes().get(volume)?;

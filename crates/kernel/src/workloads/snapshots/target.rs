@@ -1,7 +1,8 @@
 //! What a snapshot is taken of: a distributed volume, or `project:NAME`.
 //!
 //! A *distributed* volume is replicated across nodes. `project:NAME` stands for all volumes of a Compose project. A
-//! *target* is either of the two. A project is *down* if no service mounts any of its volumes.
+//! *target* is either of the two. A project is *down* if no service mounts any of its volumes. A *dangling* volume is
+//! an anonymous volume whose container has been removed.
 
 use super::Lookup;
 use crate::cluster::objects::ObjectStore;
@@ -50,7 +51,7 @@ pub(super) struct TargetResolver {
     catalog: OnceCell<ProjectCatalog>,
 }
 
-/// What a new snapshot covers.
+/// The volumes that a new snapshot of a target includes, and those that it leaves out.
 #[derive(Default)]
 pub(super) struct TargetVolumes {
     pub volumes: Vec<String>,
@@ -60,14 +61,14 @@ pub(super) struct TargetVolumes {
     pub is_down: bool,
 }
 
-/// The volumes of a target that have a certain snapshot.
+/// Which volumes of a target have a snapshot of a given name, and which do not.
 #[derive(Default)]
 pub(super) struct SnapshotCoverage {
     pub volumes: Vec<String>,
     /// The reasons why rolling back `volumes` would restore only a part of the project, as messages for the user.
     pub gaps: Vec<String>,
-    /// The anonymous volumes of removed containers that lack the snapshot. No container will mount them again, so they
-    /// do not count as `gaps`.
+    /// The dangling volumes that do not have the snapshot. No container will mount them again, so rolling back the
+    /// project is complete without them, and they are not listed in `gaps`.
     pub dangling: Vec<String>,
 }
 
@@ -81,7 +82,8 @@ impl TargetResolver {
         let catalog = self.catalog.get_or_init(|| ProjectCatalog::current(cx));
         let mut volumes = catalog.contents(&project).volumes;
 
-        // Leave out the volumes that were only declared, because they have no data.
+        // Leave out the volumes that the project declares but that are neither mounted nor created, because they have
+        // no data.
         volumes.retain(|it| it.is_mounted || it.is_stored);
         if volumes.is_empty() {
             return Err(NO_VOLUMES.into());
@@ -89,8 +91,9 @@ impl TargetResolver {
         Ok(volumes)
     }
 
-    /// Returns the volumes that a new snapshot of `target` covers; there is at least one. Fails if the snapshot would
-    /// have to leave out a volume that the project may use again.
+    /// Returns the volumes that a new snapshot of `target` includes; there is at least one. Only dangling volumes may
+    /// be left out. So this fails if a project has a volume that is not distributed, or has too many volumes for one
+    /// snapshot.
     pub(super) fn resolve(
         &self,
         cx: &KernelContext,
@@ -118,8 +121,9 @@ impl TargetResolver {
             }
         }
 
-        // Each `compose down` leaves more anonymous volumes behind. They are included only while the project is down,
-        // because only then do some of them hold the project's latest data.
+        // Dangling volumes pile up, because each `compose down` removes containers and keeps their anonymous volumes.
+        // While the project runs, the dangling volumes hold only old data, so leave them out. While the project is
+        // down, some of them hold its latest data, so include them if they all fit into the snapshot.
         if found.is_down && found.volumes.len() + found.dangling.len() <= SNAPSHOT_VOLUMES_MAX {
             found.volumes.append(&mut found.dangling);
         }

@@ -1,4 +1,6 @@
-//! Client of the service that the setting `compile-service` names.
+//! Has a remote server compile a WebAssembly module to machine code.
+//!
+//! The boot setting `compile-service` names the server, and the key with which the server's signatures are verified.
 
 use super::program::{Program, ProgramError};
 use crate::config::CompileService;
@@ -13,8 +15,9 @@ use rayos_boot::CodeSignature;
 
 const UNSIGNED: &str = "the code has no valid signature";
 
-/// Sends a module to the compile service, and verifies the signature of the returned code. The digest of the service's
-/// compiler is added to this node's measured boot log, for attestation.
+/// Sends a module to the compile service, verifies the signature of the returned machine code, and loads that code. The
+/// signature also says which compiler the service used. That compiler's digest is added to this node's measured boot
+/// log, so that remote attestation shows it.
 pub(super) async fn compile(
     cx: &mut TaskContext,
     service: CompileService,

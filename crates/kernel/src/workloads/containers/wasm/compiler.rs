@@ -1,8 +1,8 @@
 //! The compiler: a sandboxed program that turns modules into machine code.
 //!
-//! The compiler reads a module from one file and writes machine code to another. That code becomes part of the kernel,
-//! so the compiler is installed only if it has a trusted digest: the one in the boot setting `compiler`, or the one in
-//! the RayOS update that the node runs.
+//! The compiler is itself a WebAssembly program. It reads a module from one in-memory file, and writes machine code to
+//! another. That machine code runs inside the kernel, so the compiler is installed only if its digest is trusted. The
+//! trusted digest comes from the RayOS update that the node runs, or else from the boot setting `compiler`.
 
 use super::native::Program;
 use super::program::{EngineModule, ProgramError, SliceOutcome};
@@ -19,7 +19,7 @@ use spin::Once;
 
 /// Memory limit of the compiler, enough for a large program.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
-/// The fixed part of the size limit for compiled code. The other part is `CODE_EXPANSION` times the module's size.
+/// Compiled code may be as large as `CODE_OVERHEAD_BYTES` plus `CODE_EXPANSION` times the size of the module.
 const CODE_OVERHEAD_BYTES: usize = 1 << 20;
 const CODE_EXPANSION: usize = 16;
 const MODULE_NAME: &str = "module";

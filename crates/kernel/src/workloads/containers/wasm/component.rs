@@ -163,7 +163,8 @@ impl Fiber for KernelFiber {
 
 impl Drop for KernelFiber {
     fn drop(&mut self) {
-        // Dropping an unfinished fiber unwinds its stack on this core, whose TLB must therefore be current.
+        // Dropping an unfinished fiber unwinds its stack on this core. The fiber may have run on other cores, so first
+        // flush stale mappings of program memory from this core's TLB.
         sync_tlb();
     }
 }

@@ -1,7 +1,7 @@
 //! The key that authenticates the compiled code that is cached on disk.
 //!
-//! The key is derived from the setting `disk-key`. Without that setting it is kept in the TPM, which is asked only when
-//! the key is first needed.
+//! The key is derived from the boot setting `disk-key`. Without that setting, a random key is stored in the TPM. The
+//! node reads the key from the TPM only when the key is first needed.
 //!
 //! Invariant: a key in the TPM is never replaced.
 
@@ -53,11 +53,13 @@ pub(crate) enum DiskKeyLookup {
     Unneeded,
     /// Waiting for TPM detection, or for the TPM to accept a request.
     Needed,
-    /// A TPM request is in flight; holds the new key if one is being stored.
+    /// A TPM request is in flight. The second field is the new key if the request stores one, and `None` if the request
+    /// reads the key.
     Requested(Receiver<TpmExchange>, Option<DiskKey>),
     /// The TPM has failed. The key is requested again when the TPM has recovered.
     Unavailable,
-    /// The lookup has finished. The key is `None` without a TPM, or if the TPM does not store or return it.
+    /// The lookup has finished. The key is `None` if the node has neither the setting nor a TPM, or if the TPM has
+    /// refused to store or to return the key.
     Done(Option<DiskKey>),
 }
 
@@ -97,8 +99,9 @@ impl DiskKeyLookup {
 
     fn locate(cx: &mut KernelContext) -> Self {
         if let Some(secret) = &cx.boot_view().config.disk_key {
-            // Derive the key from both the secret and its fingerprint, a slow hash. The fingerprint makes brute force
-            // slow, but is not enough alone: it is public if the same secret is also used as the node's token.
+            // Derive the key from both the secret and its fingerprint. The fingerprint is a slow hash of the secret, so
+            // it makes guessing the secret slow. But the fingerprint alone might be public: the node publishes the
+            // fingerprint of its access token, and the user may have chosen the same secret for both.
             return Self::Done(Some(DiskKey(secret.fingerprint()).derive(secret.expose())));
         }
         let measured = &cx.get::<Security>().measured;

@@ -1,10 +1,12 @@
 //! Bounds the heap that the interpreter can take for a module.
 //!
-//! wasmi cannot handle a failed allocation, and a job that panics is not unwound. So a module is first validated here,
-//! one instruction at a time, and refused as soon as its worst case exceeds the budget. That also bounds the time that
-//! loading takes. A module's *footprint* is this worst case; it does not include linear memory.
+//! The interpreter, wasmi, panics if an allocation fails, and the kernel does not unwind the stack after such a panic.
+//! So before wasmi gets a module, this file validates the module one instruction at a time, and adds up the most heap
+//! that wasmi could need for it. That sum is the module's *footprint*; it does not include linear memory. The module is
+//! refused as soon as the sum exceeds a budget, which also bounds the time that loading takes.
 //!
-//! The costs describe wasmi 2. The simulator's footprint tests compare them with its real allocations.
+//! wasmi *translates* each function to its own bytecode before running it. The byte costs in this file are those of
+//! wasmi 2. The simulator's footprint tests compare the costs with wasmi's real allocations.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -24,29 +26,30 @@ const FEATURES: WasmFeatures = WasmFeatures::WASM2
 const GROWTH: usize = 3;
 /// The memory used by an empty engine and the linker.
 const ENGINE_BYTES: usize = 64 << 10;
-/// The bytes needed for each open block, operand and local, respectively. Each figure covers both the validator and the
-/// translator.
+/// The bytes that wasmi needs while it validates and translates a function: for each block that has not ended yet
+/// (`FRAME_BYTES`), for each value on the operand stack (`OPERAND_BYTES`), and for each local (`LOCAL_BYTES`).
 const FRAME_BYTES: usize = 160;
 const OPERAND_BYTES: usize = 48;
 const LOCAL_BYTES: usize = 24;
-/// Cost of a label, or of a branch to it.
+/// The bytes that wasmi needs for each branch target and for each branch, while it translates a function.
 const LABEL_BYTES: usize = 32;
-/// Size of the instruction that copies one value.
+/// The size of the wasmi bytecode instruction that copies one value.
 const COPY_BYTES: usize = 24;
-/// Cost per byte of a constant expression.
+/// The heap bytes that wasmi needs for each byte of a constant expression, such as the initial value of a global.
 const EXPRESSION_BYTES: usize = 96;
 
-/// The part of a footprint that does not count against the container's limit. It lets an ordinary program use its whole
-/// limit as linear memory.
+/// The part of a footprint that does not count against the container's memory limit. An ordinary program's footprint is
+/// smaller than this, so the program can use the whole limit as linear memory.
 const FREE: Footprint = Footprint {
     module_bytes: 1 << 20,
     scratch_bytes: 512 << 10,
 };
-/// A module's `module_bytes` may reach this many times the container's memory limit. Only the excess counts against
-/// that limit.
+/// A further part of `Footprint::module_bytes` is not counted against the container's memory limit: this many times the
+/// limit. With a limit of 16 MiB, for example, 32 MiB are not counted, in addition to `FREE`.
 ///
-/// The allowance exists because containers share modules, and because lazy translation keeps a large program at about a
-/// fifth of its worst case.
+/// This is allowed because `module_bytes` overstates what one container costs. Containers with the same program share
+/// one module. Also, wasmi translates only the functions that are called, so a large program really takes about a fifth
+/// of `module_bytes`.
 const MODULE_OVER_LIMIT: usize = 2;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -73,7 +76,8 @@ impl Footprint {
         self.module_bytes + self.scratch_bytes
     }
 
-    /// The part of a container's limit that is not available as linear memory.
+    /// Returns how much of this footprint counts against a container's memory limit of `limit` bytes. The program can
+    /// use the rest of the limit as linear memory.
     pub const fn charged_bytes(self, limit: usize) -> usize {
         let module = self.module_bytes.saturating_sub(FREE.module_bytes);
         module.saturating_sub(limit.saturating_mul(MODULE_OVER_LIMIT))
@@ -100,7 +104,8 @@ impl From<BinaryReaderError> for ScanError {
 struct Scan {
     budget_bytes: usize,
     module_bytes: usize,
-    /// The peak size of each buffer. wasmi reuses the buffers for all functions and never shrinks them.
+    /// The peak size of each of wasmi's working buffers, in the order of `buffers` in `Scan::function`. wasmi reuses
+    /// the buffers for all functions and never shrinks them.
     buffer_bytes: [usize; 6],
 }
 
@@ -154,7 +159,8 @@ impl Scan {
             let offset = reader.original_position();
             let operator = reader.read_operator()?;
 
-            // An instruction without an arity is invalid; `validator.op` below returns the error.
+            // The arity is the number of values that the instruction pops and pushes. It is unknown only for an invalid
+            // instruction, which `validator.op` rejects below.
             let arity = operator.operator_arity(&validator.visitor(offset));
             let (inputs, outputs) = arity.unwrap_or((0, 0));
             let inputs = inputs as usize;
@@ -186,7 +192,8 @@ impl Scan {
     }
 }
 
-/// Returns the bytes of translated code, and the number of labels and branches.
+/// Returns two costs of translating one instruction: the bytes of wasmi bytecode, and the number of branch targets and
+/// branches. `inputs` and `outputs` are the numbers of values that the instruction pops and pushes.
 fn instruction_cost(operator: &Operator<'_>, inputs: usize, outputs: usize) -> (usize, usize) {
     use Operator::*;
     let copies = COPY_BYTES * inputs.max(outputs);
@@ -205,8 +212,9 @@ fn instruction_cost(operator: &Operator<'_>, inputs: usize, outputs: usize) -> (
         Call { .. } | CallIndirect { .. } | ReturnCall { .. } | ReturnCallIndirect { .. } => {
             (32 + inputs + COPY_BYTES * outputs, 0)
         }
-        // Charge for one instruction and for copying its result to the stack. Instructions with operands are charged
-        // less, because each operand was already charged for a copy that is no longer needed.
+        // Any other instruction is charged for its bytecode, and for a copy of its result to the stack. The copy is not
+        // needed if a later instruction takes the result as an operand. So an instruction with operands is charged
+        // less, to make up for the copies that were charged for those operands.
         _ if inputs == 0 => (32, 0),
         _ if inputs == 1 => (24, 0),
         _ => (16, 0),
@@ -237,7 +245,8 @@ fn section_bytes(module: &[u8], payload: &Payload<'_>) -> Result<usize, ScanErro
                 bytes += GROWTH * segment.data.len();
                 bytes += match segment.kind {
                     DataKind::Passive => 32,
-                    // An offset of a single instruction and its `end` costs nothing, because wasmi stores it inline.
+                    // The segment's offset is a constant expression. If that is just one instruction followed by `end`,
+                    // wasmi stores it without allocating. So skip two instructions.
                     DataKind::Active { offset_expr, .. } => {
                         let operators = offset_expr.get_operators_reader().into_iter();
                         EXPRESSION_BYTES * operators.skip(2).count()
@@ -251,8 +260,9 @@ fn section_bytes(module: &[u8], payload: &Payload<'_>) -> Result<usize, ScanErro
     Ok(count as usize * item_bytes + content_bytes)
 }
 
-/// Checks the type section first, because wasmparser allocates memory for a recursion group's declared size before it
-/// notices that recursion groups are disabled.
+/// Fails if the type section has anything but function types. This must run before wasmparser validates the section.
+/// For a recursion group (a list of types, from the GC proposal), wasmparser allocates memory for the declared number
+/// of types, and only then notices that the GC proposal is disabled.
 fn check_types(mut reader: BinaryReader<'_>) -> Result<(), ScanError> {
     const FUNCTION: u8 = 0x60;
     for _ in 0..reader.read_var_u32()? {

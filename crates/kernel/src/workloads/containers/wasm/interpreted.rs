@@ -1,7 +1,8 @@
 //! Interprets programs, with wasmi. A slice ends when its fuel is spent.
 //!
 //! A *slice* is a program's turn of a few milliseconds on a core. *Fuel* is wasmi's count of the instructions that the
-//! program may still run. A *host call* is a call of a WASI function.
+//! program may still run. A *host call* is a call of a WASI function. A *migration* moves a running program to another
+//! node; its state is called `transit` in the code.
 
 use super::footprint::Footprint;
 use super::migration::interpreted::WasmiState;
@@ -26,7 +27,7 @@ use wasmi::{
 
 /// The fuel for one time slice. One unit is about one instruction, so a slice lasts a few milliseconds.
 const SLICE_FUEL: u64 = 500_000;
-/// Base fuel cost of a host call. Each nanosecond spent in the call costs one more unit.
+/// The fixed amount of fuel that each host call costs. In addition, each nanosecond spent in the call costs one unit.
 const CALL_FUEL: u64 = 50;
 /// Maximum size of a program's stack, which is on the heap.
 const STACK_BYTES_MAX: usize = 1 << 20;
@@ -53,7 +54,7 @@ struct HostState {
     wasi: WasiContext,
     memory: Option<Memory>,
     limits: Limits,
-    /// The blocked host call, with its arguments.
+    /// The host call that has not completed and must be made again, with its arguments.
     waiting: Option<(HostFunction, WasiArguments)>,
     stop: Option<WasiStop>,
 }
@@ -105,8 +106,9 @@ impl Program {
         let footprint = Footprint::estimate(bytes, budget_bytes)?;
         let parse = |engine| Module::new(&engine, bytes).map_err(|error| error.to_string());
         let mut module = parse(engine())?;
-        // A module that exports `ASYNCIFY_STATE` can migrate. Translate such a module eagerly, because lazy translation
-        // could lengthen the migration's downtime.
+        // A module that exports `ASYNCIFY_STATE` was built to be able to migrate. By default, wasmi translates each
+        // function to its own bytecode at the first call. After a migration, that would happen while the program's
+        // clients are waiting for it to resume. So translate all functions of such a module now.
         if module.get_export(transit::ASYNCIFY_STATE).is_some() {
             drop(module);
             module = parse(Engine::new(
@@ -224,7 +226,8 @@ fn instance(program: Program, wasi: WasiContext, limits: Limits) -> Box<dyn Engi
 
 fn linker(program: &Module) -> Result<Linker<HostState>, Error> {
     let mut linker = Linker::new(program.engine());
-    // Each program has a linker of its own, so unused versions of WASI would cost heap.
+    // Define only the versions of WASI that the program imports. Each program has its own linker, so unused definitions
+    // would waste heap for every program.
     let is_used = |module: &str| program.imports().any(|it| it.module() == module);
     for (module, import) in rayos_wasi::imports().filter(|(module, _)| is_used(module)) {
         let function = import.function;
@@ -261,8 +264,9 @@ fn call(
     };
     let (bytes, host) = memory.data_and_store_mut(&mut caller);
 
-    // If a migration intercepts this call, pause the program and let `advance` make the call. The migration needs the
-    // whole instance, which is not available here.
+    // A migration in progress may need to copy memory or to stop the program at this host call. For that it needs the
+    // whole instance, which is not available here. So pause the program; `Instance::advance` then runs the migration's
+    // hook and makes the host call.
     if let Some(transit) = &host.wasi.transit
         && transit.intercepts_host_call()
         && !outputs.is_empty()
@@ -277,7 +281,7 @@ fn call(
     };
     outputs.fill(Val::I32(errno));
 
-    // Time in host calls counts against the slice.
+    // Charge fuel for the time spent in the host call, so that slow calls do not make the slice longer.
     let cost = host.wasi.now().since(started).as_nanos() + CALL_FUEL;
     let fuel = caller.get_fuel()?;
     caller.set_fuel(fuel.saturating_sub(cost))
@@ -340,11 +344,13 @@ impl EngineInstance for Instance {
 }
 
 impl Instance {
-    /// Calls the program's entry point, unless a migration is delaying the start.
+    /// Calls the program's entry point, `_start`. Returns `None` without calling it if a migration requires the program
+    /// to stay stopped.
     fn begin(&mut self) -> Result<Option<ResumableCall>, Error> {
         if self.instantiated.is_none() {
             let store = &mut self.store;
-            // Code that runs before the entry point cannot block, and must finish within one slice of fuel.
+            // Instantiating runs the module's start function, if it has one. That function cannot be paused, so it must
+            // finish with the fuel of one slice.
             store.set_fuel(SLICE_FUEL)?;
             let Program { linker, module, .. } = &self.program;
             let instance = linker.instantiate_and_start(&mut *store, module)?;
@@ -369,7 +375,8 @@ impl Instance {
             .map(Some)
     }
 
-    /// Runs a migration hook. Returns `false` if there is no migration.
+    /// Runs `hook` on the program's migration, and returns the hook's result. Returns `false` if the program is not
+    /// migrating.
     fn with_transit(
         &mut self,
         hook: impl FnOnce(&mut EngineMigration, &mut dyn InstanceState) -> Option<bool>,

@@ -4,8 +4,9 @@
 //! origin can be verified. Code comes from the first source that has it: the cache on disk, the compile service,
 //! another node, this node's own compiler. Without any of them, the module is interpreted.
 //!
-//! Compiled code is cached next to the module, with an authentication tag that binds it to this node, the compiler and
-//! the module. The tag's key is derived from the node's *disk key*; see `DiskKey`.
+//! Compiled code is cached on disk next to the module. The cached file ends with an authentication tag, which proves
+//! that this node wrote the file for this module and this compiler. The tag's key is derived from the *disk key*, a
+//! secret that the node gets from a boot setting or from its TPM.
 
 use super::disk_key::{DiskKey, DiskKeyLookup};
 use super::program::{Program, ProgramError, install_compiler};
@@ -38,24 +39,27 @@ pub(crate) const PROGRAM_BYTES_MAX: usize = 1 << 30;
 
 pub(super) const FOREIGN_CODE: &str = "built by another node or compiler, or without a disk key";
 
-/// The most concurrent loads. Each may hold a module, its code and one of the node's HTTP fetches.
+/// The maximum number of programs that are loaded at the same time. The limit is low because each load may keep a
+/// module and its machine code in memory, and may occupy one of the node's HTTP client connections.
 const LOADS_MAX: usize = 3;
 /// The compiler stays in memory, so it is loaded only if it takes at most 1/8 of the spare heap.
 const COMPILER_HEAP_DIVISOR: usize = 8;
 
-/// Loads the programs that containers are waiting for. Only one load reads from the disk at a time, but another can
-/// start while the earlier ones wait for a compiler or for other nodes.
+/// Loads the programs that containers are waiting for. Only one load reads from the disk at a time. A new load can
+/// start while earlier loads are being compiled or are waiting for other nodes.
 #[derive(Default)]
 pub(crate) struct ProgramLoader {
     loads: Vec<RunningLoad>,
     preloads: Vec<Weak<Preload>>,
     is_compiler_installed: bool,
-    /// A random key that replaces a missing disk key until the next boot. With it, code can still be cached, and sent
-    /// from the cache to other nodes.
+    /// A random key that is used in place of the disk key if the node has no disk key. It lets the node still cache
+    /// code, and send cached code to other nodes. The key is lost at the next boot, and the cached code then becomes
+    /// invalid.
     boot_key: Option<DiskKey>,
 }
 
-/// Keeps a program loaded for a container that does not exist yet.
+/// Keeps a program loaded for a container that does not exist yet. An update uses this to compile the new program while
+/// the old container is still running.
 pub(crate) struct Preload {
     digest: Digest,
     result: OnceCell<Result<Program, ProgramError>>,
@@ -137,8 +141,9 @@ impl ProgramLoader {
         self.loads.iter().any(|it| it.result.is_ready()) || self.next(table, key, cx).is_some()
     }
 
-    /// Returns the digest of a program whose load can start now. No load starts until the devices, the disk key and the
-    /// files that come with the kernel, such as the compiler, are ready.
+    /// Returns the digest of the next program to load, or `None` if no load can start now. No load starts until the
+    /// devices have started, the lookup of the disk key has finished, and the node has located the files that come with
+    /// the kernel, such as the compiler.
     fn next(
         &self,
         table: &ContainerTable,
@@ -223,8 +228,9 @@ impl ProgramLoader {
         }
     }
 
-    /// Returns the key that authenticates a module's cached code, or `None` if the node trusts no compiler. Code from a
-    /// compile service is not cached here, because the service has its own cache.
+    /// Returns the key that authenticates the cached machine code of `module`. Returns `None` if the node has no
+    /// compiler of its own, and then nothing is cached. Such a node may get code from a compile service, but that
+    /// service has its own cache.
     pub(super) fn cache_key(
         &mut self,
         key: &DiskKeyLookup,
@@ -282,7 +288,8 @@ impl Load {
         let mut problem = None;
         if let Some(service) = service {
             let module = self.read_module(cx).await?;
-            // Do not send a module with too many declarations: loading its compiled code would exhaust the heap.
+            // Do not send the module to the compile service if it declares too many functions, types or other items.
+            // Loading the machine code of such a module would exhaust this node's heap.
             let check = self.verified(module, |file| Ok(sections::check(file.bytes()).is_ok()));
             let (is_within_limits, module) = run_job(cx, check).await?;
             if is_within_limits {
@@ -328,9 +335,10 @@ impl Load {
     }
 
     async fn load_from_peers(&self, cx: &mut TaskContext, compiler: Digest) -> Option<Program> {
-        // Machine code runs in the kernel, so a node that supplies it could read this node's key for the notary, a
-        // ledger that must withstand dishonest nodes. So unless a boot setting says otherwise, take code from other
-        // nodes only if this node trusts them anyway.
+        // Machine code runs in the kernel, so a node that supplies the code could steal this node's signing key for the
+        // notary. The notary is the cluster's ledger, which is meant to withstand dishonest nodes. A ledger with fewer
+        // than four members cannot do that anyway, and then `trusts_members` is set. By default, accept code from other
+        // nodes only in that case. The boot setting `peer-code` overrides the default.
         let is_accepted = cx.with(|kernel, _| {
             let setting = kernel.boot_view().config.accepts_peer_code;
             setting.unwrap_or(kernel.get::<Cluster>().trusts_members)
@@ -382,7 +390,8 @@ impl Load {
         {
             Some(module) => Ok(module),
             None => {
-                // Mark the program as missing, so that the node fetches it again if somebody has deleted the file.
+                // Somebody may have deleted the file. Take the program off the list of stored programs, so that the
+                // node fetches it again.
                 cx.with(|kernel, _| {
                     kernel
                         .get_mut::<Containers>()
@@ -395,7 +404,8 @@ impl Load {
         }
     }
 
-    /// Returns a job that runs `work` if the module matches its digest, and gives the module back.
+    /// Returns a closure that checks `module` against the expected digest and then calls `work` on it. The closure
+    /// returns the result of `work` together with `module`, so that the caller can use the bytes again.
     fn verified<T, W>(
         &self,
         module: Vec<u8>,
@@ -415,7 +425,8 @@ impl Load {
         }
     }
 
-    /// Writes the code and its tag to the disk. The program can run even if that fails.
+    /// Writes the machine code and its authentication tag to the cache on disk. A failure is not returned, because the
+    /// program can run without being cached.
     async fn cache(&self, cx: &mut TaskContext, program: &Program, mut code: Vec<u8>) {
         let (Some(key), Some(digest)) = (self.key, program.code_digest()) else {
             return;
@@ -444,8 +455,10 @@ impl Load {
     }
 }
 
-/// Installs the compiler, unless it is installed already. Its digest is added to the node's measured boot log, because
-/// the boot settings do not name the compiler that comes with an update.
+/// Installs the compiler, unless it is installed already.
+///
+/// The compiler's digest is added to the measured boot log, so that remote attestation shows which compiler the node
+/// uses. The boot settings are in that log too, but they do not name a compiler that came with a RayOS update.
 async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), ProgramError> {
     if cx.with(|kernel, _| kernel.get::<Containers>().loader.is_compiler_installed) {
         return Ok(());

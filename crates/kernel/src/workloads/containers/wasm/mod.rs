@@ -1,8 +1,9 @@
 //! The WebAssembly runtime: loads programs, and runs them in time slices.
 //!
-//! A `Program` is a module or a component. `ProgramLoader` finds machine code for it, which Wasmtime runs natively.
-//! Without machine code, wasmi interprets the module. Either engine runs a program for one *slice*, a few milliseconds
-//! on a worker core, and then returns it to the control loop. Between two slices, a program can also migrate.
+//! A `Program` is a WebAssembly module or component. `ProgramLoader` tries to get machine code for the program, and
+//! Wasmtime runs that code natively. If there is no machine code, wasmi interprets the module. Both engines run a
+//! program for one *slice*, a few milliseconds on a worker core, and then hand the program back to the kernel's control
+//! loop. Between two slices, a program can also migrate to another node.
 
 mod compile_service;
 #[cfg(target_os = "none")]

@@ -37,16 +37,17 @@ use wasmtime::{
     ResourceLimiter, Store, Val, ValType,
 };
 
-/// Fiber stack size; half is available for the program's own call frames.
+/// The stack size of a fiber. The program's own call frames may use half of it; the rest is for kernel functions and
+/// interrupts.
 const STACK_BYTES: usize = 256 << 10;
-/// The fiber stack size for components and large modules. It leaves them 512 KiB, because language interpreters that
-/// are compiled to WebAssembly expect that much from other runtimes.
+/// The stack size of a fiber for components and large modules. Their own call frames may use 512 KiB of it. Language
+/// interpreters that are compiled to WebAssembly expect that much, because other runtimes provide it.
 pub(super) const LARGE_STACK_BYTES: usize = 640 << 10;
 const LARGE_CODE_BYTES: usize = 1 << 20;
 /// The compiler's stack size. It is larger because the compiler has large functions and deep call chains.
 const COMPILER_STACK_BYTES: usize = 2 << 20;
-/// The length of a slice, in ticks of the slice timer. The first tick may arrive immediately, so one would not be
-/// enough.
+/// The length of a slice, in ticks of the timer that preempts programs. The timer does not restart for each slice, so
+/// the first tick may come just after a slice has begun. With two ticks, the slice lasts at least one full interval.
 pub(crate) const SLICE_TICKS: u64 = 2;
 /// WebAssembly page size.
 pub(crate) const PAGE_BYTES: u64 = 64 << 10;
@@ -56,7 +57,8 @@ pub(super) const LOST: &str =
     "out of memory: its compressed pages no longer fit in the node's memory";
 
 static TRUSTED: Once<Vec<Digest>> = Once::new();
-/// There is one linker for each stack size, because the stack size is a setting of the linker's engine.
+/// There is one linker for each stack size. A linker belongs to one Wasmtime engine, and an engine has a fixed stack
+/// size.
 static LINKER: Once<Linker<HostState>> = Once::new();
 static LARGE_LINKER: Once<Linker<HostState>> = Once::new();
 static COMPILER_LINKER: Once<Linker<HostState>> = Once::new();
@@ -110,8 +112,8 @@ struct HostState {
 type WithCode = (Arc<dyn EngineModule>, Option<Vec<u8>>);
 
 impl Program {
-    /// Loads a WebAssembly module or trusted machine code. Returns `None` if compilation is needed but there is no
-    /// compiler.
+    /// Loads a program from a file. The file is either WebAssembly, which is compiled first, or machine code whose
+    /// digest was passed to `trust_digests`. Returns `None` if the file must be compiled but no compiler is installed.
     pub(super) fn from_file(file: HashedBytes<'_>) -> Option<Result<WithCode, ProgramError>> {
         if file.bytes().starts_with(MAGIC) {
             let loaded = trusted(file).and_then(Self::from_trusted_code);
@@ -196,14 +198,16 @@ impl Program {
     }
 }
 
-/// Starts the slice timer, syncs this core's TLB, and checks that `code` has the digest `trusted`.
+/// Prepares for loading machine code. Starts the timer that preempts programs, flushes stale mappings of program memory
+/// from this core's TLB, and checks that `code` has the digest `trusted`.
 fn prepare<'a>(code: HashedBytes<'a>, trusted: &Digest) -> wasmtime::Result<TrustedCode<'a>> {
     slices::start_timer().map_err(|error| Error::msg(error.to_string()))?;
     sync_tlb();
     TrustedCode::new(code, trusted)
 }
 
-/// Address range of a program's functions. They are contiguous, and precede the engine's trampolines.
+/// Returns the address range of a program's own functions within its machine code, `text`. The functions are
+/// contiguous, and come first. The range leaves out the trampolines that Wasmtime adds after them.
 pub(super) fn function_range(
     text: &[u8],
     functions: impl Iterator<Item = ModuleFunction>,
@@ -485,7 +489,8 @@ impl EngineInstance for Instance {
     }
 
     fn renew(mut self: Box<Self>) -> Box<dyn EngineInstance> {
-        // Sync the TLB, because dropping an unfinished fiber unwinds it on this core.
+        // Dropping an unfinished fiber unwinds its stack on this core. The fiber may have run on other cores, so first
+        // flush stale mappings of program memory from this core's TLB.
         sync_tlb();
         self.call = None;
         self.has_begun = false;
@@ -496,7 +501,8 @@ impl EngineInstance for Instance {
 
 impl Drop for Instance {
     fn drop(&mut self) {
-        // Sync the TLB, because dropping an unfinished fiber unwinds it on this core.
+        // Dropping an unfinished fiber unwinds its stack on this core. The fiber may have run on other cores, so first
+        // flush stale mappings of program memory from this core's TLB.
         sync_tlb();
     }
 }

@@ -1,11 +1,13 @@
 //! Shares machine code among the nodes that have the same compiler.
 //!
-//! Before a node compiles a WebAssembly module, it asks each other node in turn for the machine code, and waits for a
-//! node that is loading the same module. If several nodes ask at once, the one with the lowest number compiles.
+//! Before a node compiles a WebAssembly module, it asks each other node in turn for the machine code. If the other node
+//! is still loading the same module, the asking node waits for it. If several nodes ask for the same module at once,
+//! the node with the lowest node number compiles the module, and the others wait.
 //!
-//! Limits: each upload holds the code of one module in memory.
-//! Invariant: a node verifies the authentication tag of cached code before it sends the code, so write access to one
-//! disk gives no access to other nodes.
+//! Limits: a node keeps a module's whole machine code in memory while it sends that code.
+//!
+//! Invariant: a node verifies the authentication tag of code from its disk cache before it sends the code. So an
+//! attacker who can write to one node's disk cannot make other nodes run forged code.
 
 use super::disk_key::DiskKey;
 use super::loader::{FOREIGN_CODE, LoadStage, read_cached};
@@ -104,8 +106,8 @@ pub(crate) async fn fetch(
     let request = FetchRequest::Code { compiler, module };
     let all_nodes = cx.with(|kernel, _| kernel.get::<Cluster>().joined_nodes());
     let own = cx.with(|kernel, _| kernel.config.current().node());
-    // Ask the nodes with lower numbers a second time: one of them may have begun to compile meanwhile, without waiting
-    // for this node.
+    // Ask all nodes, and then ask the nodes with lower numbers again. If such a node has asked for the same module in
+    // the meantime, this node told it not to wait. So that node may now be compiling the module.
     let lower_nodes = Vec::from_iter(all_nodes.iter().copied().filter(|node| *node < own));
     for nodes in [all_nodes, lower_nodes] {
         let mut fetch = Fetch::new(request, nodes, PEER_TIMEOUT);
@@ -131,7 +133,8 @@ async fn read_code(cx: &mut TaskContext, mut download: Download) -> Option<Vec<u
         return None;
     }
     let mut code = Vec::new();
-    // Reserve room for the authentication tag, so that the code can be cached without being copied.
+    // Reserve room for the authentication tag too. The tag is appended before the code is written to the disk cache,
+    // and growing the vector then would copy all of the code.
     code.try_grow_exact(download.size + TAG_BYTES).ok()?;
     loop {
         let chunk = download.read(cx).await.ok()?;

@@ -3,9 +3,10 @@
 //! A `Program` is a loaded module or component, and an `Instance` is one execution of it. A *slice* is a turn of a few
 //! milliseconds on a worker core. Between slices the kernel holds the instance, and serves its input and output.
 //!
-//! There are two engines: an interpreter, which starts at once, and a native engine, which runs the compiler's output.
-//! `EngineModule` and `EngineInstance` hide the difference. A Linux image implements them too, so that all containers
-//! share one life cycle, but it runs in a virtual machine instead of in slices.
+//! There are two engines: an interpreter, which starts at once, and a native engine, which runs compiled machine code.
+//! The traits `EngineModule` and `EngineInstance` hide the difference. The image of a Linux container is also wrapped
+//! in a `Program`, so that all containers share one life cycle. But a Linux container runs in a virtual machine, not in
+//! slices.
 
 pub use super::footprint::Footprint;
 use super::handler::HttpHandler;
@@ -52,7 +53,7 @@ enum Kind {
 pub(crate) trait EngineModule: Send + Sync {
     /// The digest of the program's machine code, if the program was compiled.
     fn code(&self) -> Option<Digest>;
-    /// Initial size of the linear memory.
+    /// The memory that an instance needs to start. For a module, that is the initial size of its linear memory.
     fn memory_bytes(&self) -> usize;
     /// Returns the heap memory that the interpreter needs for the program. The default, zero, suits compiled programs.
     fn footprint(&self) -> Footprint {
@@ -81,26 +82,30 @@ pub(crate) trait EngineInstance: Send {
     fn wasi_mut(&mut self) -> &mut WasiContext;
     fn memory_bytes(&self) -> usize;
     fn run(&mut self) -> SliceOutcome;
-    /// Ends the instance, and moves its WASI context to a fresh one.
+    /// Ends this instance, and returns a new instance of the same program that takes over the WASI context. An HTTP
+    /// handler uses this to get a fresh instance for each request.
     fn renew(self: Box<Self>) -> Box<dyn EngineInstance>;
 }
 
 impl Program {
-    /// Validates a program for a node without a compiler. The interpreter gets at most `budget_bytes` of the heap.
+    /// Checks that this node can load the program in `bytes`. The interpreter may use at most `budget_bytes` of the
+    /// heap for the check.
     pub fn validate(bytes: &[u8], budget_bytes: usize) -> Result<(), ProgramError> {
         if interpreted::Program::new(bytes, budget_bytes).is_ok() {
             return Ok(());
         }
-        // The interpreter has rejected the file, but it may be precompiled machine code.
+        // The interpreter has rejected the file. The file may still be valid as precompiled machine code.
         Self::load(HashedBytes::new(bytes), budget_bytes).map(drop)
     }
 
-    /// Whether the file is a complete module or component. A compiler checks the rest when the program first starts.
+    /// A quick check that the file is a module or a component, is not cut off, and does not declare too many items.
+    /// Full validation is left to the compiler, when the program first starts.
     pub(crate) fn can_be_compiled(bytes: &[u8]) -> bool {
         super::sections::check(bytes).is_ok()
     }
 
-    /// Loads a program in a host build, with the heap budget of a small node.
+    /// Loads a program with the heap budget of a small node. This exists only in builds for an ordinary operating
+    /// system, such as the simulator and tests.
     #[cfg(not(target_os = "none"))]
     pub fn new(bytes: &[u8]) -> Result<Self, ProgramError> {
         Self::load(HashedBytes::new(bytes), 32 << 20).map(|(program, _)| program)
@@ -156,8 +161,8 @@ impl Program {
         }
     }
 
-    /// Whether the program is compiled or is a Linux image. The memory of such a program is in dedicated pages; that of
-    /// an interpreted program is on the heap.
+    /// Whether the program is compiled or is a Linux image. Such a program gets memory pages of its own, whereas an
+    /// interpreted program's memory is allocated on the kernel's heap.
     pub fn is_compiled(&self) -> bool {
         self.linux_image().is_some() || self.code_digest().is_some()
     }
@@ -198,7 +203,8 @@ impl Program {
         Ok(Instance(Kind::Plain(self.0.start(wasi, memory_bytes)?)))
     }
 
-    /// Creates an HTTP server on the context's ports that runs the program once per request.
+    /// Creates an HTTP server that listens on the ports of `wasi`, and runs the program once for each request, as in
+    /// CGI.
     pub fn instantiate_http_handler(
         &self,
         wasi: WasiContext,
@@ -263,7 +269,8 @@ pub(crate) fn end_slices() {
     super::slices::end_all();
 }
 
-/// Tells the slice timer whether only one program is competing for the worker cores.
+/// Tells the timer that preempts compiled programs whether one program has the worker cores to itself. Such a program
+/// gets longer slices.
 pub(crate) fn set_alone(is_alone: bool) {
     #[cfg(target_os = "none")]
     super::slices::set_alone(is_alone);
@@ -279,7 +286,8 @@ pub(crate) fn slice() -> Duration {
     SLICE
 }
 
-/// Installs the compiler if its digest equals `trusted`. It is used for programs that are loaded afterwards.
+/// Installs the compiler if its digest equals `trusted`. Programs that are loaded afterwards are compiled instead of
+/// interpreted.
 pub fn install_compiler(code: &[u8], trusted: &Digest) -> Result<(), ProgramError> {
     #[cfg(target_os = "none")]
     return super::compiler::install(code, trusted);
@@ -291,7 +299,8 @@ pub fn install_compiler(code: &[u8], trusted: &Digest) -> Result<(), ProgramErro
     ))
 }
 
-/// Runs a host call and returns its errno; `Err` if the program blocks or exits.
+/// Runs a WASI function that the program has called, and returns the function's errno. Returns `Err` if the program
+/// blocks or exits in the call.
 pub(super) fn call_host(
     wasi: &mut WasiContext,
     memory: &mut [u8],

@@ -1,4 +1,4 @@
-//! Checks a program's declaration counts before memory is allocated for it.
+//! Limits how many functions, types and other items a module may declare.
 
 use super::program::ProgramError;
 use alloc::format;
@@ -9,10 +9,11 @@ const COMPONENT_HEADER: &[u8] = b"\0asm\x0d\0\x01\0";
 const TRUNCATED: &str = "the WebAssembly module is truncated or damaged; copy it again";
 const FUNCTIONS: u8 = 3;
 const DATA: u8 = 11;
-/// A module may have more functions or data segments than `COUNT_LIMITS` allows if its file has at least this many
-/// bytes for each of them. Go programs can have 100,000 segments.
+/// A large module may exceed the limits for functions and data segments in `COUNT_LIMITS`. It may declare one of each
+/// for every `BYTES_PER_ITEM` bytes of its file. Go programs need this: they can have 100,000 data segments.
 const BYTES_PER_ITEM: usize = 32;
-/// Section ID, maximum declaration count and name. Ordinary programs stay far below these limits.
+/// Each entry holds a section's ID, the maximum number of items in that section, and the name of the items for the
+/// error message. Ordinary programs stay far below these limits.
 const COUNT_LIMITS: [(u8, u32, &str); 8] = [
     (1, 10_000, "types"),
     (2, 1_000, "imports"),
@@ -40,8 +41,8 @@ pub(crate) fn check(bytes: &[u8]) -> Result<(), ProgramError> {
         let size = reader.read_var_u32().map_err(|_| TRUNCATED)?;
         let section = reader.read_bytes(size as usize);
         let section = section.map_err(|_| TRUNCATED)?;
-        // Components are not checked here, because instantiation can multiply their items. `instance_heap_bytes` limits
-        // the result instead.
+        // The limits apply only to modules. A component can instantiate a nested module many times, so the counts in
+        // its file do not bound its memory. `instance_heap_bytes` checks a component after it has been compiled.
         if !is_component(bytes)
             && let Some((_, max, what)) = COUNT_LIMITS.iter().find(|(other, ..)| other == id)
             && let Ok(count) = BinaryReader::new(section, 0).read_var_u32()

@@ -3,19 +3,19 @@
 use core::num::NonZeroU32;
 use wasmparser::{BinaryReader, MemorySectionReader};
 
-/// A module of at least this size gets a default memory limit of its own, because it probably contains a language
-/// runtime, such as QuickJS.
+/// For a module of at least this size, the default memory limit is computed from the module's size. Such a module
+/// probably contains a language runtime, such as QuickJS, and needs more memory than a small program.
 const LARGE_MODULE_BYTES: usize = 512 << 10;
 const GROWTH_BYTES_MIN: usize = 16 << 20;
 const GROWTH_BYTES_MAX: usize = 128 << 20;
-/// How many more instances an HTTP component's default limit has room for. Each concurrent request has its own
-/// instance.
+/// A component that serves HTTP gets a separate instance for each concurrent request. Its default memory limit has room
+/// for this many instances in addition to the first.
 const EXTRA_INSTANCES: usize = 3;
 const PAGE_BYTES: usize = 64 << 10;
 const NESTING_MAX: usize = 8;
 const HANDLER_EXPORT: &[u8] = b"wasi:http/incoming-handler";
 
-/// What the default memory limit of a program depends on.
+/// The properties of a program from which its default memory limit is computed.
 #[derive(Default)]
 pub struct ProgramShape {
     pub(crate) size_bytes: usize,
@@ -25,8 +25,8 @@ pub struct ProgramShape {
 }
 
 impl ProgramShape {
-    /// Reads the shape from the file of a module or a component, because the scheduler needs a memory limit before any
-    /// node has compiled the program.
+    /// Reads the properties from the WebAssembly file of a module or a component. They cannot be taken from the loaded
+    /// program, because the scheduler needs a memory limit before any node has compiled the program.
     pub fn parse(file: &[u8]) -> Option<Self> {
         let mut shape = Self::default();
         shape.add(file, 0)?;
@@ -69,7 +69,8 @@ impl ProgramShape {
         Some(())
     }
 
-    /// Returns the default limit, or `None` for a small module.
+    /// Returns the default memory limit. Returns `None` for a small module, which gets the ordinary default for
+    /// containers.
     pub fn default_memory_bytes(&self) -> Option<usize> {
         if !self.is_component && self.size_bytes < LARGE_MODULE_BYTES {
             return None;

@@ -14,8 +14,8 @@ use rayos_platform::arch::{clock, fiber};
 use rayos_platform::limits::STACK_BYTES;
 use spin::Once;
 
-/// The slice length for a program that runs alone. It is longer than usual, because every preemption costs one tick of
-/// the control loop.
+/// The slice length while no other work competes for the worker cores. It is longer than `SLICE` to save overhead:
+/// after each preemption, the program must wait for the kernel's control loop to start its next slice.
 const SLICE_ALONE: Duration = Duration::from_millis(32);
 
 static RUNNING: AtomicUsize = AtomicUsize::new(0);
@@ -51,7 +51,8 @@ pub(crate) fn end_slice() {
     RUNNING.fetch_sub(1, SeqCst);
 }
 
-/// The tick interval, which is the minimum slice length.
+/// Returns the interval between two ticks of the timer. A program that does not block normally runs for between one and
+/// two such intervals.
 pub(crate) fn length() -> Duration {
     if IS_ALONE.load(SeqCst) {
         SLICE_ALONE
@@ -60,7 +61,8 @@ pub(crate) fn length() -> Duration {
     }
 }
 
-/// Selects long or short slices. Switching to short ones also shortens a slice in progress.
+/// Selects long slices if `is_alone` says that no other work competes for the worker cores, and otherwise short slices.
+/// Switching to short slices also shortens a slice that is in progress.
 pub(crate) fn set_alone(is_alone: bool) {
     let was_alone = IS_ALONE.swap(is_alone, SeqCst);
     if was_alone
@@ -85,7 +87,8 @@ fn run(_: usize) {
             fiber::advance_ticks(1);
         }
         IS_TICKING.store(false, SeqCst);
-        // Check again before parking: a slice that began just before the store did not wake this thread.
+        // Check `RUNNING` again before parking. A slice may have begun just before `IS_TICKING` was cleared. In that
+        // case `begin_slice` saw the flag still set, and did not wake this thread.
         if RUNNING.load(SeqCst) == 0 || IS_TICKING.swap(true, SeqCst) {
             park();
         }

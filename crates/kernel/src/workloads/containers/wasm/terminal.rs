@@ -1,6 +1,7 @@
 //! The terminal of a WebAssembly program.
 //!
-//! WASI has no way to change a terminal's modes, so it always echoes, and passes whole lines.
+//! WASI gives a program no way to change a terminal's modes. So the terminal always echoes the keys, and passes input
+//! to the program in whole lines.
 
 use alloc::vec::Vec;
 

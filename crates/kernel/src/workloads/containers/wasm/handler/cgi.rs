@@ -8,7 +8,8 @@ use rayos_base::heap::TryGrow;
 use rayos_http::limits::HTTP_HEADERS_MAX;
 use rayos_http::{HttpError, RequestHead, ServerConnection, StatusCode, percent_decode};
 
-/// Framing headers, which are stripped in both directions because the node frames messages itself.
+/// The headers that say where a message ends and whether the connection stays open. The node handles both itself, so it
+/// passes these headers neither from the client to the program nor from the program to the client.
 const FRAMING: [&str; 4] = [
     "connection",
     "content-length",
@@ -65,8 +66,9 @@ pub fn request_variables(
 }
 
 fn add_header(all: &mut Vec<String>, name: &str, value: &str) {
-    // Skip unsafe headers. `X_User` maps to the same variable as `X-User`, and `Proxy` becomes `HTTP_PROXY`, which
-    // libraries use as their proxy setting (CVE-2016-5385).
+    // Skip headers that a client could abuse. A name with an underscore could impersonate another header: `X_User` and
+    // `X-User` both become `HTTP_X_USER`. `Proxy` becomes `HTTP_PROXY`, which libraries use as their proxy setting
+    // (CVE-2016-5385).
     if name.contains('_') || name.eq_ignore_ascii_case("proxy") || is_framing(name) {
         return;
     }
@@ -88,7 +90,8 @@ fn add_header(all: &mut Vec<String>, name: &str, value: &str) {
     }
 }
 
-/// Percent-decodes a path. Rejects `..`, because programs append the path to a directory name.
+/// Percent-decodes a path. Rejects a path with a `..` segment, because a program that appends the path to a directory
+/// name would then reach files outside that directory.
 fn decode(path: &str) -> Option<String> {
     let path = String::from_utf8(percent_decode(path)).ok()?;
     if path.contains('\0') || path.split('/').any(|segment| segment == "..") {
@@ -97,7 +100,8 @@ fn decode(path: &str) -> Option<String> {
     Some(path)
 }
 
-/// Builds a response from a program's output. `date` is a header line, or empty.
+/// Builds an HTTP response from a program's output. `date` is a complete `Date` header line, or is empty. It is added
+/// if the program has not written a `Date` header.
 pub fn build_response(
     output: &[u8],
     http: &mut ServerConnection,
@@ -142,7 +146,8 @@ pub fn build_response(
         .iter()
         .fold(0u16, |number, digit| number * 10 + u16::from(digit - b'0'));
     let body = &output[end..];
-    // If the program omits the body for HEAD, the length is unknown.
+    // For a HEAD request, the length must be that of the body that GET would return. If the program has written no
+    // body, that length is unknown, so the response states no length.
     let has_length = !http.is_head() || !body.is_empty();
     http.end_head(
         status,

@@ -1,12 +1,15 @@
 //! HTTP handlers: a new instance of the program answers each request.
 //!
-//! A *handler* is a CGI program: the node speaks HTTP, passes a request in environment variables and standard input,
-//! and turns the standard output into the response. To the rest of the subsystem, a handler is a server like any other.
-//! Only one instance runs at a time, so the container's limits apply unchanged. Requests and responses are buffered
-//! whole, so no instance waits for a slow client.
+//! A *handler* is a container that runs a CGI program. The node speaks HTTP with the client, passes the request to the
+//! program in environment variables and standard input, and turns the program's standard output into the response. To
+//! the rest of the kernel, a handler looks like any other container that listens on a port.
 //!
-//! Limits: `RUN_TIME_MAX` for an instance; `HttpHandler::buffer_bytes` for all requests and responses together;
-//! `body_bytes_max` for one request's body; `TIMEOUT` for its headers, and for each chunk of a body or response.
+//! A handler runs only one instance of its program at a time, so the container's resource limits need not be divided
+//! among instances. Requests and responses are buffered whole, so no instance waits for a slow client. The *buffer
+//! budget* is the memory that a handler may use for these buffers.
+//!
+//! Limits: an instance may run for `RUN_TIME_MAX`. One request's body may take half of the buffer budget. A client has
+//! `TIMEOUT` to send its headers, and may stall for at most `TIMEOUT` during a body or a response.
 
 pub mod cgi;
 
@@ -44,8 +47,8 @@ const TIMED_OUT: HttpError = HttpError {
 };
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The milliseconds added to the deadline for each byte of a body. A client must therefore transfer 250 bytes per
-/// second to keep its connection.
+/// Each byte of a request body that arrives extends the client's deadline by this many milliseconds. A client must
+/// therefore send at least 250 bytes per second to keep its connection.
 const BODY_BYTE_MS: u64 = 4;
 
 const TOO_LARGE: HttpError = HttpError {
@@ -62,15 +65,16 @@ pub type HandlerClients = VecDeque<HandlerConnection>;
 pub struct HttpHandler {
     /// The program's instance. It is `None` only while it is being replaced.
     instance: Option<Box<dyn EngineInstance>>,
-    /// The descriptors that each instance starts with.
+    /// The file descriptors that each new instance starts with.
     descriptors: DescriptorTable,
-    /// Number of environment variables that belong to the container, not the request.
+    /// The number of the container's own environment variables. A request's CGI variables are appended after them, and
+    /// are removed again when the request has been answered.
     variables: usize,
     /// The handler's clients, which are served round-robin.
     pub clients: HandlerClients,
-    /// Whether new requests are held back because a migration is pending.
+    /// Whether the handler starts no further requests, because its container is migrating between two nodes.
     pub is_held: bool,
-    /// The client whose request is running, and its deadline.
+    /// The client whose request is running, and the time by which the program must have finished that request.
     current: Option<(HandlerConnection, Instant)>,
     date: DateHeader,
     buffer_bytes: usize,
@@ -85,7 +89,8 @@ fn waiting_bytes(clients: &VecDeque<HandlerConnection>) -> usize {
 }
 
 impl HttpHandler {
-    /// Returns the buffer budget. `spare_bytes` is the memory that the program does not need at start-up.
+    /// Returns the buffer budget. `spare_bytes` is the container's memory limit minus the memory that the program needs
+    /// to start.
     pub fn buffer_budget(spare_bytes: usize) -> usize {
         (spare_bytes / 2).clamp(BUFFERED_BYTES_MIN, BUFFERED_BYTES_MAX)
     }
@@ -119,7 +124,8 @@ impl HttpHandler {
         }
     }
 
-    /// Serves each client in turn, and stops as soon as one has a request that can start.
+    /// Sends and receives data for each client in turn. If no request is running, stops at the first client whose
+    /// request has arrived completely, and makes that request the current one.
     fn serve(&mut self, now: Instant) {
         let wasi = expect_instance(&mut self.instance).wasi_mut();
         let exchange = &wasi.exchange;
@@ -155,7 +161,8 @@ impl HttpHandler {
         }
     }
 
-    /// Runs the current request. Returns `None` once the request has been answered.
+    /// Runs the program on the current request for one time slice. The request fails if the time `until` has been
+    /// reached. Returns `None` if the request has been answered, and otherwise the reason why the program has paused.
     fn run_request(&mut self, now: Instant, until: Instant) -> Option<SliceOutcome> {
         if now >= until {
             self.finish(now, Err((TIMED_OUT, TIMED_OUT.message)));
@@ -251,7 +258,7 @@ impl HttpHandler {
         self.is_held && self.current.is_none()
     }
 
-    /// Takes over the clients of a handler that has migrated here.
+    /// Takes over the clients that the handler had on another node, after its container has migrated to this node.
     pub fn adopt_clients(&mut self, now: Instant, clients: HandlerClients) {
         self.clients = clients;
         // Restart the timeouts, since the nodes' clocks differ.
@@ -297,7 +304,7 @@ impl HttpHandler {
 
 #[derive(Serialize, Deserialize)]
 pub struct HandlerConnection {
-    /// Slot in the WASI connection table.
+    /// The connection's index in the WASI context's table of connections.
     pub slot: usize,
     http: ServerConnection,
     stage: Stage,
@@ -356,7 +363,8 @@ impl HandlerConnection {
         }
 
         if self.deadline().is_some_and(|deadline| now >= deadline) {
-            // Mark the connection as broken. Otherwise a client that never reads would keep its slot.
+            // The client has timed out. Mark the connection as broken, instead of only closing it. Otherwise a client
+            // that never reads its response would keep its place in the table of connections.
             connection.is_broken = true;
         }
         if connection.is_broken || (connection.is_ended && self.is_receiving()) {
@@ -432,7 +440,8 @@ impl HandlerConnection {
         };
 
         let expects_continue = self.http.take_continue();
-        // Best effort: without 100 Continue, the client sends its body a moment later anyway.
+        // Send `100 Continue` only if the send buffer has room for it. A client that does not get it sends its body a
+        // moment later anyway.
         if expects_continue && connection.sent.free_space() >= CONTINUE.len() {
             connection.sent.push_partial(CONTINUE);
         }

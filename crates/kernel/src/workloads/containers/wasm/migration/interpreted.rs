@@ -3,7 +3,7 @@
 use rayos_wasi::transit::InstanceState;
 use wasmi::{AsContextMut, Instance, Val};
 
-/// An instance with its store.
+/// A wasmi instance, and the wasmi `Store` that holds the instance's memory and globals.
 pub(crate) struct WasmiState<Store> {
     pub instance: Instance,
     pub store: Store,

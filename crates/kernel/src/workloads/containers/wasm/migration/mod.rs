@@ -57,7 +57,7 @@ const TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum time without progress while the program is stopped and clients wait.
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The scheduler's description of a migration, for one node.
+/// What the scheduler tells one of the two nodes about a migration.
 pub struct MigrationTicket {
     pub number: u32,
     pub container: String,
@@ -81,7 +81,8 @@ struct Transfer {
     ticket: MigrationTicket,
     wire: MigrationStream,
     progress_at: Instant,
-    /// The container's probes, while they are suspended.
+    /// The container's health probes. They are moved here while the program is stopped, so that they do not run and
+    /// fail.
     probes: Option<Probes>,
     failure: Option<ProgramError>,
     outcome: Option<MigrationOutcome>,
@@ -97,7 +98,8 @@ impl MigrationSlot {
         self.0.is_none()
     }
 
-    /// Begins a migration. At the destination, the container must have been added in this tick.
+    /// Begins a migration. At the destination, call this in the same iteration of the control loop that adds the
+    /// container. Otherwise the program could start from its beginning before the migration holds it back.
     pub fn begin(&mut self, now: Instant, ticket: MigrationTicket) {
         let side = if ticket.is_source {
             Side::Source(MigrationSource::default())
@@ -116,7 +118,8 @@ impl MigrationSlot {
         self.0 = Some(Box::new(Migration { side, transfer }));
     }
 
-    /// Requests that the migration be cancelled. The outcome shows whether the cancellation succeeded.
+    /// Asks to cancel the migration. It may be too late for that; `take_outcome` later tells which node has the
+    /// container.
     pub fn cancel(&mut self, why: String) {
         if let Some(migration) = &mut self.0 {
             migration.transfer.failure.get_or_insert(why);
@@ -158,21 +161,23 @@ impl MigrationSlot {
 }
 
 impl Container {
-    /// Whether the container's state can be saved.
+    /// Whether the container can migrate. It must be an HTTP handler, or its program must have been built with
+    /// Asyncify, which lets the program save its own call stack.
     pub fn can_migrate(&self) -> bool {
         let is_prepared = self
             .program
             .as_ref()
             .is_some_and(|it| it.exports(rayos_wasi::transit::ASYNCIFY_STATE));
-        // A container cannot migrate if it has volumes or is in a virtual network, where its address belongs to one
-        // node.
+        // A container cannot migrate if it has volumes. Nor can it migrate if it is in a virtual network, because its
+        // address in that network belongs to one node.
         let needs_its_node =
             !self.volumes.is_empty() || self.settings.spec.network.virtual_network.is_some();
         !needs_its_node && (self.settings.spec.process.is_handler || is_prepared)
     }
 
-    /// Returns the container's floating address if the peer `to` can reach that address. Connections from a floating
-    /// address survive a migration.
+    /// Chooses the source address for a connection that the container opens to `to`. Returns the container's floating
+    /// address, so that the connection survives a migration. Returns `None` if `to` has no route back to that address,
+    /// or if the container has no floating address on this node.
     pub(crate) fn floating_source(&self, to: IpAddr, cx: &KernelContext) -> Option<IpAddr> {
         let network = cx.get::<Network>();
         let is_node = network.stack().is_local_address(to)
@@ -255,8 +260,8 @@ impl Transfer {
         }
     }
 
-    /// Routes the container's address to the destination node. The other nodes learn the route from the scheduler's
-    /// next plan.
+    /// Updates this node's routes, so that packets for the container's floating address go to the destination node. The
+    /// rest of the cluster learns the new route later, from the scheduler.
     fn move_address(&self, container: &Container, cx: &mut KernelContext) {
         let route = container.address.map(|it| (it, self.ticket.destination));
         cx.get_mut::<Network>()
@@ -271,7 +276,7 @@ enum Stage {
     Offered,
     Greeted,
     Copying,
-    /// Waiting for the destination to acknowledge the pass.
+    /// A pass has been sent. The source is waiting for the destination to acknowledge all of its bytes.
     Copied,
     /// Waiting for the program's next system call, or the end of a handler's request.
     Stopping,
@@ -312,8 +317,9 @@ impl MigrationSource {
                     connections: self.links.used.len(),
                 })));
             }
-            // While the container is in state `Running`, remove it only after the downtime is over. In any other state,
-            // remove it now, because it could be restarted here.
+            // The destination now owns the container, but has not yet reported that the program runs. If the copy on
+            // this node is still in state `Running`, its program is frozen, and removing it can wait until that report.
+            // In any other state, this node might restart the copy, so remove it now.
             (Stage::HandedOver, None, frozen) => transfer.must_remove = frozen.is_none(),
             (_, _, None) => return Err(ENDED.into()),
             (
@@ -360,7 +366,8 @@ impl MigrationSource {
         cx: &mut KernelContext,
     ) -> Result<bool, ProgramError> {
         let now = cx.now();
-        // Wait for a running probe, because migrating would break its connection.
+        // `pipes` are the container's connections within this node, such as that of a health probe in progress. They
+        // cannot migrate, so give them up to `STOPPED_TIMEOUT` to finish before the program is stopped.
         let is_probed =
             !container.links.pipes.is_empty() && now.since(transfer.progress_at) < STOPPED_TIMEOUT;
         let Some(instance) = container.instance() else {
@@ -417,8 +424,8 @@ impl MigrationSource {
         Ok(true)
     }
 
-    /// Sends the pages that the engine has collected, and requests the next batch. Returns whether the pass is
-    /// complete.
+    /// Sends the batch of changed pages that the WebAssembly engine has collected, and asks the engine for the next
+    /// batch. Returns whether the pass is complete.
     fn maybe_end_pass(
         &mut self,
         transfer: &mut Transfer,
@@ -488,7 +495,8 @@ pub enum MigrationDestination {
     Starting,
     Receiving,
     Complete(Box<SavedContainer>),
-    /// Waiting for the program to re-enter its system call.
+    /// The state has been restored. The program is rebuilding its call stack, up to the system call at which the source
+    /// stopped it. `broken` is the number of connections that were lost.
     Resuming {
         broken: usize,
     },
@@ -557,7 +565,8 @@ impl MigrationDestination {
         Ok(())
     }
 
-    /// Handles the next message once the engine has applied the previous pages. Returns whether a message was handled.
+    /// Handles the next message from the source, and returns whether it did. No message is handled until the
+    /// WebAssembly engine has written the previous batch of pages to the program's memory.
     fn maybe_receive(
         &mut self,
         transfer: &mut Transfer,
@@ -590,8 +599,8 @@ impl MigrationDestination {
                     container.adopt_credential(&secret, cx);
                 }
                 *self = Self::Complete(saved);
-                // Start buffering the TCP segments for the container now, because packets forwarded by the source may
-                // arrive before `Commit`.
+                // Start buffering the TCP segments for the container now. Segments that the source forwards may arrive
+                // before `Commit`, and this node restores the container's connections only at `Commit`.
                 cx.get_mut::<Network>()
                     .hold_segments(container.address.ok_or(ENDED)?);
                 transfer.wire.send(&MigrationMessage::Complete, &[]);

@@ -3,7 +3,7 @@
 use rayos_wasi::transit::InstanceState;
 use wasmtime::{AsContextMut, Instance, Val};
 
-/// An instance with its store.
+/// A Wasmtime instance, and the Wasmtime `Store` that holds the instance's memory and globals.
 pub(crate) struct WasmtimeState<Store> {
     pub instance: Instance,
     pub store: Store,

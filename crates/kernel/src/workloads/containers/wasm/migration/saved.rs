@@ -1,4 +1,8 @@
-//! Serialisable state of a stopped container, except its memory.
+//! Saves and restores a container's state for a live migration.
+//!
+//! The source node stops the program and saves the state, and the destination node restores it. The state includes the
+//! TCP connections, but not the program's memory, which is copied separately. The *downtime* is the time for which the
+//! program is stopped.
 
 use super::wire::{STATE_COPIES, encode};
 use crate::net::network::Network;
@@ -41,13 +45,15 @@ pub struct SavedMetadata {
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct SavedLinks {
-    /// The saved TCP connections. Each entry holds the `slot` and the `port` of the connection's `Link`, and its state.
+    /// The saved TCP connections. Each entry holds the connection's index in the program's WASI connection table, the
+    /// server's port, and the TCP state.
     pub used: Vec<(usize, u16, SavedConnection)>,
     ports: Vec<SavedPort>,
 }
 
 impl ConnectionLinks {
-    /// Removes the connections with the local address `address` from TCP, and returns their saved state.
+    /// Removes the connections whose local address is `address` from the node's TCP stack, and returns their saved
+    /// state.
     fn save(&mut self, now: Instant, address: IpAddr, ports: &[u16], tcp: &mut Tcp) -> SavedLinks {
         let mut used = Vec::new();
         self.streams.retain(|link| {
@@ -73,7 +79,8 @@ impl ConnectionLinks {
         }
     }
 
-    /// Restores the saved connections, and returns the number that did not fit.
+    /// Adds the saved connections to the node's TCP stack. Returns the number of connections for which the stack had no
+    /// room; the program sees those as closed.
     pub(super) fn restore(&mut self, now: Instant, saved: &SavedLinks, tcp: &mut Tcp) -> usize {
         let before = self.streams.len();
         for &(slot, port, ref connection) in &saved.used {
@@ -89,7 +96,8 @@ impl ConnectionLinks {
         saved.used.len() - restored
     }
 
-    /// Makes the connection appear closed by the peer.
+    /// Makes the program see its connection with the index `slot` as closed by the peer. The connection is replaced
+    /// with a pipe whose other end is dropped at once.
     fn add_broken(&mut self, slot: usize) {
         self.pipes.push((slot, Pipe::pair().0));
     }
@@ -130,8 +138,10 @@ impl Container {
         self.run_now(now);
     }
 
-    /// Saves the container. From now on, the node buffers the TCP segments for the container's address, and its
-    /// connections exist only in the returned state.
+    /// Saves the container's state. Returns the encoded state, and the saved TCP connections.
+    ///
+    /// The connections are removed from the node's TCP stack, so the caller must restore them if the migration fails.
+    /// From now on, the node buffers the TCP segments that arrive for the container's address.
     pub(super) fn save(
         &mut self,
         is_ready: bool,
@@ -144,7 +154,8 @@ impl Container {
             return Err(super::ENDED.into());
         };
 
-        // Check the heap first, while the connections are still in TCP and nothing has to be undone.
+        // Check that the heap has room for the encoded state before removing any connection from the TCP stack. Then
+        // nothing has to be undone if the check fails.
         let network = cx.get_mut::<Network>();
         let connections = network
             .tcp()

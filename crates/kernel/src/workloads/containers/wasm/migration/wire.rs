@@ -13,7 +13,7 @@ use rayos_wasi::transit::PageBatch;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The protocol version. Increment it whenever a saved type changes.
+/// The protocol version. Increment it whenever a type changes that is sent between the nodes, such as `SavedContainer`.
 pub const VERSION: u32 = 3;
 /// Size of each message's length prefix.
 const LENGTH_BYTES: usize = 4;
@@ -25,17 +25,18 @@ pub const UNEXPECTED_MESSAGE: &str =
 /// Messages, in protocol order.
 #[derive(Serialize, Deserialize)]
 pub enum MigrationMessage {
-    /// Announces that the destination has an instance ready for `migration`.
+    /// Sent by the destination when it has created an instance of the program, and is ready to receive the program's
+    /// memory. `migration` is the number that the scheduler has given to this migration.
     Hello {
         version: u32,
         migration: u32,
     },
     Pages(PageBatch),
-    /// The payload is all state except the memory.
+    /// Sent by the source. The bytes that follow this message hold all of the container's state except its memory.
     State,
     /// The destination has received all of the container's state.
     Complete,
-    /// The source will never run the container again.
+    /// The source promises never to run the container again, so the destination may now run it.
     Commit,
     Running,
     Failed(String),
@@ -99,7 +100,8 @@ impl MigrationStream {
 
     /// Writes buffered messages to the stream, and returns whether anything was written.
     ///
-    /// Stream errors are reported by `receive`, after it has returned the peer's last messages.
+    /// A stream error is ignored here. `receive` reports the error later, after it has returned the messages that the
+    /// other node sent before the error.
     pub fn flush(&mut self, cx: &mut KernelContext) -> bool {
         let WireBuffer { bytes, position } = &mut self.outgoing;
         let count = match (self.stream, bulk_streams(cx)) {
@@ -150,8 +152,8 @@ impl MigrationStream {
     fn fill(&mut self, wanted: usize, cx: &mut KernelContext) -> Result<bool, ProgramError> {
         let WireBuffer { bytes, position } = &mut self.incoming;
         if bytes.len() < wanted {
-            // Short messages skip the memory check: they decide which node runs the container, so they must not be
-            // refused.
+            // Check the free heap only for long messages. Short messages, such as `Commit`, decide which node runs the
+            // container, so they must not be refused for lack of memory.
             if wanted > 1024 && STATE_COPIES * wanted > cx.spare_heap_bytes() {
                 return Err("the destination is short of memory".into());
             }
