@@ -304,9 +304,9 @@ impl SharedMachine {
         self.members.iter().any(|it| !it.is_abandoned())
     }
 
-    /// Whether the machine must keep running, because a member is still in use, or a disk has yet to be unmounted
-    /// cleanly. If neither is true, the caller ends the machine, which is the fastest way to kill any remaining
-    /// processes.
+    /// Whether the machine must keep running: a container or task still holds the `Member` that it created, or a volume
+    /// or retained root disk is still attached and must be unmounted cleanly. Otherwise the caller ends the machine,
+    /// which is the fastest way to kill any processes that the dropped members have left running.
     fn is_needed(&self) -> bool {
         self.has_holders() || self.disks.borrow().iter().any(AttachedDisk::is_kept)
     }
