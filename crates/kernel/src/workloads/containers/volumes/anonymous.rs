@@ -63,6 +63,8 @@ fn mount(
             subpath: subpath_for(&path),
             path,
             is_private: true,
+            // Nobody has checked that the user may read the node's directory with the volume's name.
+            is_noimport: true,
             ..VolumeMount::default()
         });
     }
@@ -156,7 +158,7 @@ mod tests {
         }
         let mut definition = parse("--project p");
         mount(&config, &mut definition, &image).unwrap();
-        let expected = parse("--project p -v p-__db/var%2Fdb:/var/db:private");
+        let expected = parse("--project p -v p-__db/var%2Fdb:/var/db:noimport,private");
         assert_eq!(definition.template(0), expected.template(0));
     }
 }
