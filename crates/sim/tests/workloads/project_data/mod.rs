@@ -289,6 +289,8 @@ fn a_project_with_too_many_named_volumes_gets_no_partial_snapshot_but_can_be_del
 #[test]
 fn the_bind_mount_of_a_limited_users_job_imports_nothing() {
     let mut site = Site::new();
+    // The user may use only an image that the project already has.
+    site.deploy(&[]).unwrap();
     let file = "services: {dump: {image: 'app:1', command: x, mem_limit: 64M, cap_drop: [ALL], cron: '@yearly', volumes: ['./site:/bind']}}";
     let line = "schedule apply - --detach --name shop";
     run_as(&mut site.world, &site.user_token, line, file).unwrap();
