@@ -1,4 +1,4 @@
-//! What a client has asked for in create, beyond the container's specification.
+//! What a create request asks for beyond the container's specification.
 //!
 //! A `ServiceSpec` says how a container runs, but not how its client has put that: which host ports the client has left
 //! open, for example, or which volumes it has mounted by name. Clients such as Compose and Ansible also compare the

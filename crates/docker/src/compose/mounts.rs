@@ -160,7 +160,7 @@ pub fn inherit_volumes(body: &mut Value, old_mounts: &Value, image_volumes: &[St
     }
 }
 
-/// Docker's client sends `../x` as a path on its own computer, such as `/home/al/x`. The API then mounts the data of
+/// Docker's client sends `../x` as an absolute path on its own computer. The API then mounts the data of
 /// the spelling `../x` if there is any, and otherwise that of the path. Only the old container still knows the path, so
 /// the new container asks for the same path, with the spelling in a label.
 fn inherit_bind(body: &mut Value, index: usize, target: &str, old_source: &str) {

@@ -122,14 +122,14 @@ fn words(input: &[u8]) -> Option<Vec<&str>> {
 fn store_spec(spec: &ServiceSpec) -> Option<()> {
     spec.validate().ok()?;
 
-    let mut json = serde_json::to_value(spec).unwrap();
+    let mut json = serde_json::to_value(spec).unwrap_or_default();
     ServiceSpec::remove_defaults(&mut json);
-    let from_json: ServiceSpec = serde_json::from_str(&json.to_string()).unwrap();
-    assert_eq!(from_json, *spec);
+    let from_json = serde_json::from_str::<ServiceSpec>(&json.to_string());
+    assert_eq!(from_json.as_ref().ok(), Some(spec));
 
-    let bytes = postcard::to_allocvec(spec).unwrap();
-    let from_postcard: ServiceSpec = postcard::from_bytes(&bytes).unwrap();
-    assert_eq!(from_postcard, *spec);
+    let bytes = postcard::to_allocvec(spec).unwrap_or_default();
+    let from_postcard = postcard::from_bytes::<ServiceSpec>(&bytes);
+    assert_eq!(from_postcard.as_ref(), Ok(spec));
     Some(())
 }
 

@@ -1,4 +1,4 @@
-//! Records the requests of `docker-compose create`, and compares them with ours.
+//! Compares the requests of `docker-compose create` with ours.
 //!
 //! What counts is not the JSON, but what the API's parsers make of it. That is written as a set of *facts*, one line
 //! each. Compose sends variables, mounts, limits, hosts and links in a random order, so their order is no fact.
@@ -114,7 +114,7 @@ fn creations(requests: &ComposeRequests) -> Vec<Creation> {
 /// Returns the pinned Compose that `cargo xtask doctor` installs, or else that of the host.
 fn compose_program() -> PathBuf {
     let target = env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into());
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let root = env::current_dir().unwrap().join("../..");
     let pinned = root
         .join(target)
         .join("xtask/docker-compose/bin/docker-compose");

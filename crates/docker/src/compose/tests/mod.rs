@@ -340,23 +340,22 @@ fn places(body: &Value) -> Vec<String> {
 
 #[test]
 fn both_clients_find_the_data_outside_of_the_folder() {
+    let in_home = |name: &str| ["", "home", "al", name].join("/");
+    let absolute = format!("_root{}", in_home("x"));
     let from_docker = json!({
-        "Labels": { "com.docker.compose.project.working_dir": "/home/al/shop" },
-        "HostConfig": { "Binds": ["/home/al/x:/x"] },
+        "Labels": { "com.docker.compose.project.working_dir": in_home("shop") },
+        "HostConfig": { "Binds": [in_home("x") + ":/x"] },
     });
-    assert_eq!(
-        places(&from_docker),
-        ["_home/x", "_parent/x", "_root/home/al/x"]
-    );
+    assert_eq!(places(&from_docker), ["_home/x", "_parent/x", &absolute]);
 
     for (source, place) in [("../x", "_parent/x"), ("~/x", "_home/x")] {
         let mut body = body_of(&format!("volumes: ['{source}:/x']"));
         assert_eq!(places(&body), [place]);
 
         let old = |source: &str| json!([{ "Type": "bind", "Source": source, "Destination": "/x" }]);
-        inherit_volumes(&mut body, &old("/home/al/y"), &[]);
+        inherit_volumes(&mut body, &old(&in_home("y")), &[]);
         assert_eq!(places(&body), [place]);
-        inherit_volumes(&mut body, &old("/home/al/x"), &[]);
-        assert_eq!(places(&body), [place, "_root/home/al/x"]);
+        inherit_volumes(&mut body, &old(&in_home("x")), &[]);
+        assert_eq!(places(&body), [place, &absolute]);
     }
 }

@@ -154,7 +154,7 @@ impl MountPlan {
     /// Makes bind mounts find the data of containers that `schedule apply` has deployed.
     ///
     /// That command stores a source as the Compose file spells it, such as `~/data` or `../data`. Docker Compose sends
-    /// an absolute path instead, such as `/home/ann/data`, which maps to a different subpath of the project's
+    /// an absolute path on the client's computer instead, which maps to a different subpath of the project's
     /// directory. So if data exists under one of the file's possible spellings, the request is changed to mount that
     /// data.
     async fn adopt_sources(

@@ -12,7 +12,6 @@ use crate::storage::chunks::Chunks;
 use crate::subsystem::{
     ConfigDisk, Failure, KernelContext, Subsystem, SubsystemEntry, TaskContext, uses,
 };
-use crate::workloads::schedule::inventory::identify_container;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
@@ -20,8 +19,10 @@ pub(crate) use commands::show;
 use core::cell::RefCell;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
+use rayos_timeline::{
+    ContainerIdentity, TimelineRequest, TimelineScan, TimelineWriter, revision_events,
+};
 pub use rayos_timeline::{EventKind, TimelineEvent, TimelineQuery};
-use rayos_timeline::{TimelineRequest, TimelineScan, TimelineWriter, revision_events};
 
 uses!(Timeline: Chunks, Cluster, NodeStreams);
 
@@ -43,8 +44,13 @@ const PUSH_ATTEMPTS_MAX: u32 = 5;
 /// How long the event of a boot waits for the clock to be set.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Identifies a container of Docker Compose by its service, its project and its name.
+type IdentifyContainer = fn(&KernelContext, &str, Option<&str>, &str) -> ContainerIdentity;
+
 #[derive(Default)]
 pub struct Timeline {
+    /// Set by the scheduler, which knows the containers.
+    identify_container: Option<IdentifyContainer>,
     /// Each step empties it.
     new_events: RefCell<Vec<TimelineEvent>>,
     booted_at: Instant,
@@ -72,6 +78,11 @@ struct PushProgress {
     /// The push that is under way, and the value of `delivered` after it.
     in_flight: Option<(NodeStream<Vec<u8>>, usize)>,
     failures: u32,
+}
+
+/// Tells the timeline how to identify containers. The caller must come after `Timeline` in the registry.
+pub(crate) fn identify_containers_with(cx: &mut KernelContext, identify: IdentifyContainer) {
+    cx.get_mut::<Timeline>().identify_container = Some(identify);
 }
 
 /// Adds an event that has just happened. The caller must come after `Timeline` in the registry.
@@ -225,13 +236,15 @@ impl Subsystem for Timeline {
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         self.advance_boot(cx);
-        for revision in core::mem::take(&mut cx.config.new_revisions) {
-            let events =
-                revision_events(&revision, cx.config.schemas(), &|service, project, name| {
-                    identify_container(cx, service, project, name)
-                });
-            for event in events {
-                self.add(cx, now, event);
+        if let Some(identify) = self.identify_container {
+            for revision in core::mem::take(&mut cx.config.new_revisions) {
+                let events =
+                    revision_events(&revision, cx.config.schemas(), &|service, project, name| {
+                        identify(cx, service, project, name)
+                    });
+                for event in events {
+                    self.add(cx, now, event);
+                }
             }
         }
         for event in self.new_events.take() {

@@ -242,7 +242,7 @@ pub(crate) async fn find(
 /// While Compose replaces a container, the old and the new one both exist, and their names differ only by such a
 /// prefix. Each is then the other's *twin*. The result has the name under which the events appear, and the time at
 /// which the twin was created, if there is a twin.
-pub(crate) fn identify_container(
+pub(super) fn identify_container(
     cx: &KernelContext,
     service: &str,
     project: Option<&str>,

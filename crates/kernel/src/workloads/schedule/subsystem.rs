@@ -22,7 +22,7 @@ use super::cron::{self, CronAgent};
 use super::directory::server::DirectoryServer;
 use super::gauge::{ResourceGauge, linux_memory};
 use super::images::{ImageReplicator, reported_images, reported_unpacked};
-use super::inventory::Inventory;
+use super::inventory::{Inventory, identify_container};
 use super::leftovers::LeftoverCollector;
 use super::machines::{MachineAgent, MachineMover};
 use super::reconciler::{ContainerMover, ReconcileOutcome, Reconciler, savable_replicas};
@@ -85,6 +85,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::remote::listen(cx);
         super::directory::forward::listen(cx);
         crate::workloads::logs::listen(cx);
+        timeline::identify_containers_with(cx, identify_container);
         Box::<Scheduler>::default()
     })
 };

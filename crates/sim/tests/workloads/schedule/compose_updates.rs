@@ -107,7 +107,7 @@ fn create_body(service: &str, old: Option<&Value>) -> Value {
         "Env": ["A=0"],
         "Labels": {
             "com.docker.compose.project": "shop",
-            "com.docker.compose.project.working_dir": "/home/ann/shop",
+            "com.docker.compose.project.working_dir": "/srv/shop",
             "com.docker.compose.service": service,
             "com.docker.compose.container-number": "1",
             "com.docker.compose.oneoff": "False",
