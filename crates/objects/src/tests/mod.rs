@@ -12,6 +12,7 @@ mod removal;
 mod runs;
 mod shares;
 pub(crate) mod simulation;
+mod slow_disks;
 mod volumes;
 
 use super::*;

@@ -30,6 +30,8 @@ pub(crate) struct Pool {
     pub(super) images: BTreeMap<u64, Image>,
     pub(super) durable: BTreeMap<u64, Image>,
     generation: u64,
+    /// Whether blocks have been written since the last commit.
+    pub(super) is_dirty: bool,
     pub read_blocks: u64,
     pub written_blocks: u64,
     pub flush_count: u64,
@@ -43,6 +45,7 @@ impl Pool {
     pub(super) fn commit(&mut self) {
         self.durable = self.images.clone();
         self.generation += 1;
+        self.is_dirty = false;
     }
 
     pub(super) fn used_blocks(&self) -> usize {
@@ -94,6 +97,7 @@ impl Pool {
                     return Err(VolumeFault::Full);
                 }
 
+                self.is_dirty = true;
                 self.written_blocks += blocks.end - blocks.start;
                 let written = io.data.chunks(BLOCK_BYTES).map(|it| block(Some(it.into())));
                 self.image(io.image)?.extend(blocks.zip(written));

@@ -60,6 +60,10 @@ pub(crate) struct Host {
     pub disk_reads: u64,
     pub is_full: bool,
     pub is_disk_stuck: bool,
+    /// The extra time for each request that makes the pool write to its disk.
+    pub write_delay: Duration,
+    /// The time that such a request takes on top of that if it commits the pool.
+    pub commit_delay: Duration,
     /// All written blocks fail to read, but are intact.
     pub has_read_fault: bool,
     catalog: CatalogTable,
@@ -77,6 +81,17 @@ impl Host {
         Self {
             disk: 1,
             ..Self::default()
+        }
+    }
+
+    fn delay_of(&self, io: &ImageIo) -> Duration {
+        let commit_delay = self.write_delay.saturating_add(self.commit_delay);
+        match io.operation {
+            ImageOperation::Read(_) | ImageOperation::ListChanges(..) => Duration::ZERO,
+            ImageOperation::Commit if self.pool.is_dirty => commit_delay,
+            ImageOperation::Commit => Duration::ZERO,
+            ImageOperation::Create { .. } => commit_delay,
+            _ => self.write_delay,
         }
     }
 
@@ -288,7 +303,17 @@ impl Simulation {
     }
 
     fn schedule(&mut self, host: usize, millis_max: u64, event: impl FnOnce(&mut Self) + 'static) {
-        let at = self.now + Duration::from_micros(1 + self.prng.below(1000 * millis_max));
+        self.schedule_from(self.now, host, millis_max, event);
+    }
+
+    fn schedule_from(
+        &mut self,
+        earliest: Instant,
+        host: usize,
+        millis_max: u64,
+        event: impl FnOnce(&mut Self) + 'static,
+    ) {
+        let at = earliest + Duration::from_micros(1 + self.prng.below(1000 * millis_max));
         self.events.insert(
             (at, self.prng.next_u64()),
             (host, self.hosts[host].boots, Box::new(event)),
@@ -350,7 +375,8 @@ impl Simulation {
                 continue;
             }
             let millis_max = self.disk_millis(host);
-            self.schedule(host, millis_max, move |sim| {
+            let earliest = self.now + self.hosts[host].delay_of(&io);
+            self.schedule_from(earliest, host, millis_max, move |sim| {
                 reply.send(sim.use_pool(host, io))
             });
         }

@@ -156,6 +156,7 @@ impl VolumeClient<'_> {
             pending_image: None,
             snapshot_sets: Vec::new(),
             stranded_blocks: Vec::new(),
+            slow_members: Vec::new(),
         })
     }
 

@@ -157,7 +157,8 @@ impl Session {
         match action {
             WalkAction::Reconcile => self.copy_blocks(image, blocks, &holders, &holders).await,
             WalkAction::CopyTo(target) | WalkAction::TrimOn(target) => {
-                if self.links().iter().all(|it| it.token != target.token) {
+                let is_evicted = self.links().iter().all(|it| it.token != target.token);
+                if is_evicted || self.has_quicker_start(target)? {
                     return Err(ObjectStoreError::NoQuorum);
                 }
                 self.copy_blocks(image, blocks, &holders, &[target]).await

@@ -96,6 +96,8 @@ pub enum VolumeCall {
     Freeze(u64),
     /// Lets writes go on. Fails if they have already.
     Thaw(u64),
+    /// Asks how long the disk with this ID takes for a small durable write.
+    Probe(u32),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -121,6 +123,8 @@ pub struct VolumeReply {
     pub term: u64,
     /// From `Freeze`: the replicas that have made the clone.
     pub holders: Vec<ShardMember>,
+    /// From `Image` and `Probe`: how long the replica has waited for its pool.
+    pub disk_micros: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]

@@ -7,6 +7,7 @@
 //! - `client`: reads, writes and flushes, which `primary` orders and retries
 //! - `session`: a primary's term, in which it sends each write to all replicas and evicts those that fail
 //! - `resync` and `copy`: how a session begins, and how replicas catch up
+//! - `slow`: when a replica with a slow disk is left out, and when it returns
 //! - `salvage`: what happens to a block that no replica in sync can read
 //! - `replica`: the other side, which fences old primaries
 //!
@@ -24,6 +25,7 @@ mod replica;
 mod resync;
 mod salvage;
 mod session;
+mod slow;
 mod snapshot;
 
 pub use message::{
@@ -83,6 +85,7 @@ pub struct VolumeNodeState {
     /// The reads of other nodes may wait long, so they must leave slots to the requests of primaries.
     forwarded: LocalSemaphore<{ DISTSTORE_SERVED_MAX / 4 }>,
     snapshotting: LocalSemaphore<1>,
+    probe: slow::DiskProbe,
     started_at: Instant,
 }
 

@@ -82,7 +82,7 @@ impl SpaceShortage {
     fn before(node: &ObjectNode, repair: Repair) -> Option<Self> {
         let member = match repair {
             Repair::Join(member) | Repair::CopySnapshot(Link { member, .. }, _) => member,
-            Repair::ForgetImage(..) | Repair::DropSurplus => return None,
+            Repair::ForgetImage(..) | Repair::Probe(_) | Repair::DropSurplus => return None,
         };
         let disk = node.heartbeat_of(member.node)?.disk?;
         Some(Self {

@@ -58,6 +58,9 @@ pub struct VolumeRecord {
     /// That replica has the block's last flushed write for as long as the entry exists.
     #[serde(deserialize_with = "or_default")]
     pub(crate) stranded_blocks: Vec<(u64, ShardMember)>,
+    /// The members that are out of sync because their disks are slow. They stay out while the others suffice.
+    #[serde(deserialize_with = "or_default")]
+    pub(crate) slow_members: Vec<ShardMember>,
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -216,7 +219,7 @@ impl VolumeRecord {
     }
 
     /// Whether `member` is in sync and has all snapshots.
-    fn is_whole_on(&self, member: ShardMember) -> bool {
+    pub(super) fn is_whole_on(&self, member: ShardMember) -> bool {
         self.in_sync().any(|it| it == member)
             && self.snapshots.iter().all(|it| it.holders.contains(&member))
     }

@@ -66,6 +66,7 @@ impl VolumeClient<'_> {
             }
             VolumeCall::Freeze(image) => Ok(self.freeze(volume, image).await?),
             VolumeCall::Thaw(image) => Ok(self.thaw(volume, image)?),
+            VolumeCall::Probe(disk) => self.probe_disk(disk).await,
         }
     }
 
@@ -169,6 +170,7 @@ impl VolumeClient<'_> {
         operation: ImageOperation,
         data: Rc<Vec<u8>>,
     ) -> VolumeResponse {
+        let started_at = self.node.now();
         let receiver = self.submit(ImageIo {
             disk,
             image,
@@ -179,7 +181,10 @@ impl VolumeClient<'_> {
         if let Some(Err(VolumeFault::Damaged)) = response {
             self.node.state().counters.damaged += 1;
         }
-        response.ok_or(VolumeFault::Unavailable)?
+
+        let mut reply = response.ok_or(VolumeFault::Unavailable)??;
+        reply.disk_micros = self.node.now().since(started_at).as_micros();
+        Ok(reply)
     }
 
     /// Deletes the images of deleted volumes and snapshots, and of replicas that have moved away.

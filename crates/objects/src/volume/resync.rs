@@ -19,6 +19,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::mem::take;
 use core::ops::Range;
+use rayos_base::sort::IndirectSort;
 use rayos_base::time::Instant;
 
 /// One step towards a settled volume.
@@ -27,6 +28,8 @@ pub(super) enum Repair {
     /// Takes a replica off the holders of a snapshot.
     ForgetImage(Link, u64),
     Join(ShardMember),
+    /// Finds out whether a slow replica may join.
+    Probe(ShardMember),
     CopySnapshot(Link, u64),
     DropSurplus,
 }
@@ -45,6 +48,7 @@ impl Session {
     /// Links a majority of equal replicas.
     pub(super) async fn gather(&self) -> ObjectStoreResult<()> {
         let record = self.record()?;
+        self.state().initial_working_count = self.node.volumes().working_count(&record);
         let mut failure = ObjectStoreError::NoQuorum;
         let mut opened = Vec::new();
         let responses = self.open_links(record.in_sync().collect(), true).await;
@@ -74,7 +78,9 @@ impl Session {
             .links
             .sort_unstable_by_key(|it| self.distance(it));
 
-        for member in self.absent_members(&record) {
+        let mut absent = self.absent_members(&record);
+        absent.sort_indirect_by_key(|it| record.slow_members.contains(it));
+        for member in absent {
             if !self.has_quorum()? && !self.links().is_empty() {
                 failure = self.join(member).await.err().unwrap_or(failure);
             }
@@ -194,7 +200,13 @@ impl Session {
         // A surplus replica joins only so that a scrub can repair lost blocks from it.
         let mut absent = self.absent_members(record);
         absent.retain(|it| record.has_lost_blocks || !surplus.contains(it));
-        repairs.extend(absent.into_iter().map(Repair::Join));
+        for member in absent {
+            if !self.is_left_out(record, member) {
+                repairs.push(Repair::Join(member));
+            } else if !self.deferred_members().contains(&member) {
+                repairs.push(Repair::Probe(member));
+            }
+        }
 
         // Newest first, because each is built from its successor.
         for link in links {
@@ -217,6 +229,7 @@ impl Session {
                 self.data.shared.unreadable.take();
                 self.save().await
             }
+            Repair::Probe(member) => self.probe(member).await,
             Repair::CopySnapshot(link, image) => {
                 let copied = self.copy_snapshot(link, image).await;
                 self.make_room(link.member, copied).await

@@ -6,6 +6,7 @@
 use super::range_lock::{LockMode, RangeLock, RangeTicket};
 use super::record::{Checkpoint, ConsistentImage, HeadContents, ReplicaRecord};
 use super::replica::LEASE_TIME;
+use super::slow::Lateness;
 use super::{
     ALL_BLOCKS, ChangeBase, ImageOperation, SessionToken, VolumeCall, VolumeFault, VolumeRecord,
     VolumeReply, VolumeRequest, VolumeResponse, WriteKind,
@@ -18,6 +19,7 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell, RefMut};
 use core::ops::Range;
+use rayos_base::sorted::SortedMap;
 use rayos_base::task::LocalSemaphore;
 use rayos_base::time::{Duration, Instant};
 
@@ -51,7 +53,9 @@ pub(super) struct SessionState {
     pub links: Vec<Link>,
     /// The last link that had no room for a write while it was catching up.
     pub full_target: Option<SessionToken>,
-    /// Counts the changes of who is in sync.
+    /// How many of the replicas in sync had a working disk when the session began to open.
+    pub initial_working_count: usize,
+    /// Counts the changes of who is in sync, and of who is slow.
     pub version: u64,
     /// The surplus replicas that a scrub has just shown to have nothing that the others lack.
     pub redundant: Vec<ShardMember>,
@@ -74,6 +78,7 @@ pub(super) struct SessionShared {
     pub bad_images: RefCell<Vec<(ShardMember, u64)>>,
     /// The first block that the last scrub could not read. Only a change there is worth another scrub.
     pub unreadable: Cell<Option<UnreadableBlock>>,
+    pub lateness: RefCell<SortedMap<ShardMember, Lateness>>,
 }
 
 #[derive(Clone, Copy)]
@@ -265,6 +270,7 @@ impl Session {
 
         let mut replies = Vec::new();
         let mut full = Vec::new();
+        let mut unanswered = Vec::new();
         for (link, response) in links.into_iter().zip(responses) {
             match response {
                 Ok(reply) => replies.push((link, reply)),
@@ -273,6 +279,8 @@ impl Session {
                     self.state().full_target = Some(link.token);
                     self.evict(link);
                 }
+                // `call_each` has evicted the link.
+                Err(VolumeFault::Unavailable) => unanswered.push(link),
                 Err(_) => self.evict(link),
             }
         }
@@ -288,6 +296,7 @@ impl Session {
         }
 
         full.into_iter().for_each(|it| self.evict(it));
+        self.evict_slow(operation, sent_at, &replies, &unanswered)?;
         self.confirm(sent_at).await?;
         Ok(replies)
     }
@@ -486,10 +495,13 @@ impl Session {
         let mut checkpoint = self.state().checkpoint.clone();
         checkpoint.retain(|member, _| in_sync.iter().any(|it| it.member == *member));
 
+        let slow = self.deferred_members();
         let node = self.node.clone();
         let saved = self.edit(move |edit, record| {
             record.contents = HeadContents::Stored;
             record.used_bytes = used_bytes;
+            record.slow_members.retain(|it| !slow.contains(it));
+            record.slow_members.extend(&slow);
             set_in_sync(&node, edit, record, &checkpoint)
         });
         match saved.await {
@@ -536,9 +548,9 @@ fn set_in_sync(
     }
 
     let members: Vec<_> = record.members(&node.map()).collect();
-    record
-        .resyncs
-        .retain(|member, _| members.contains(member) && !checkpoint.contains_key(member));
+    let is_behind = |it: &ShardMember| members.contains(it) && !checkpoint.contains_key(it);
+    record.resyncs.retain(|member, _| is_behind(member));
+    record.slow_members.retain(is_behind);
 
     for replica in &mut record.replicas {
         replica.is_in_sync = checkpoint.contains_key(&replica.member);
