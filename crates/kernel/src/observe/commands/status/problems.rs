@@ -53,6 +53,7 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem
     found.check_fencing(cx);
     found.check_peer_versions(cx);
     found.check_nodes(cx, cluster);
+    found.check_slow_disks(cx);
     found.check_replicated_data(cx, cluster);
     found.check_container_network(cx);
     found.check_workloads(cluster);
@@ -274,6 +275,17 @@ impl Problems {
                 "no cluster yet; create it on one node only",
                 "cluster create",
             );
+        }
+    }
+
+    fn check_slow_disks(&mut self, cx: &KernelContext) {
+        let Some(node) = cx.get::<ObjectStore>().node() else {
+            return;
+        };
+        for (number, count) in &node.volumes().slow_nodes() {
+            let text =
+                format!("node {number} has a slow disk, and is left out of {count} of the volumes");
+            self.add(Warning, text, "diststore volumes");
         }
     }
 
