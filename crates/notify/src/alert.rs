@@ -1,5 +1,6 @@
 //! Alerts as nodes exchange them.
 
+use alloc::format;
 use alloc::string::String;
 use core::fmt;
 use rayos_base::report::{Report, Value};
@@ -34,6 +35,12 @@ impl fmt::Display for AlertKey {
             None => Ok(()),
         }
     }
+}
+
+/// The labels of an alert about a receiver's failure. All other receivers get that alert. The receiver itself does not:
+/// if it refuses a part of each message, every such alert would cause the next one.
+pub fn receiver_label(name: &str) -> String {
+    format!("receiver={name}")
 }
 
 /// An alert that is pending or firing.

@@ -6,7 +6,7 @@
 //! so that retries and slow servers cause no duplicates. Nothing needs a majority, or the wall clock.
 
 use crate::ALERT_NOTIFICATIONS_MAX;
-use crate::alert::{ActiveAlert, AlertChange, AlertKey};
+use crate::alert::{ActiveAlert, AlertChange, AlertKey, receiver_label};
 use crate::error::{DeliveryError, DeliveryResult};
 use crate::log::NotificationLog;
 use alloc::format;
@@ -172,8 +172,9 @@ impl Dispatcher {
         receiver.phase = SendPhase::Waiting;
 
         if changes.is_empty() {
-            receiver.due_rounds = 0;
-            if now >= receiver.retry_at + PROBLEM_LIFETIME {
+            // If something was due, another node has sent it, and this node's failure no longer matters.
+            let is_relieved = core::mem::take(&mut receiver.due_rounds) > 0;
+            if is_relieved || now >= receiver.retry_at + PROBLEM_LIFETIME {
                 *receiver = ReceiverState::default();
             }
             return None;
@@ -322,8 +323,14 @@ impl Dispatcher {
         let sees_cluster = self.own.is_settled && !self.roster.is_leaderless;
         let mut quota = AlertQuota::default();
         log.open().for_each(|(key, _)| quota.add(key));
+        let own_failure = receiver_label(name);
         let mut owed = Vec::new();
-        for alert in &self.own.alerts {
+        for alert in self
+            .own
+            .alerts
+            .iter()
+            .filter(|it| it.key.labels != own_failure)
+        {
             let key = &alert.key;
             let is_wanted = alert.is_firing && !alert.is_muted && alert.severity >= severity_min;
             let is_credible = key.node.is_some() || sees_cluster;
@@ -370,10 +377,11 @@ impl Dispatcher {
             return Vec::new();
         };
 
+        let own_failure = receiver_label(name);
         let mut active = SortedSet::new();
         let mut firing = SortedMap::new();
         for node in self.nodes() {
-            for alert in &node.alerts {
+            for alert in node.alerts.iter().filter(|it| it.key.labels != own_failure) {
                 active.insert(&alert.key);
                 let is_premature = alert.key.node.is_none() && !node.is_settled;
                 let is_withheld = name != TIMELINE && (alert.is_muted || is_premature);

@@ -1,6 +1,7 @@
 //! Sends alerts to people, once for a cluster.
 //!
 //! [`Dispatcher`] decides which node tells a receiver what, [`Notification`] words it, and [`smtp`] submits mail.
+//! [`ProblemTracker`] turns the problems of `status` into alerts.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
@@ -14,15 +15,17 @@ mod dispatch;
 mod error;
 mod log;
 mod message;
+mod problems;
 mod receiver;
 pub mod smtp;
 #[cfg(test)]
 mod tests;
 
-pub use alert::{ActiveAlert, AlertChange, AlertKey, report_alerts};
+pub use alert::{ActiveAlert, AlertChange, AlertKey, receiver_label, report_alerts};
 pub use dispatch::{AlertAnswer, AlertRequest, Dispatcher, NodeAlerts, Roster, TIMELINE};
 pub use error::{DeliveryError, DeliveryResult};
 pub use message::Notification;
+pub use problems::{FoundProblem, PROBLEM_PREFIX, ProblemTracker};
 pub use receiver::{
     AlertReceiver, ReceiverConfig, ReceiverKind, ReceiverSecrets, check_receivers, load_receivers,
 };

@@ -123,6 +123,16 @@ fn alerts_are_grouped_filtered_and_escalated() {
 }
 
 #[test]
+fn a_receiver_is_not_told_of_its_own_failure_which_ends_when_another_node_gets_through() {
+    let mut cluster = Cluster::new();
+    cluster.nodes[0].is_blocked = true;
+    cluster.nodes[0].alerts = vec![alert("a", 0), alert("failure", 0)];
+    cluster.nodes[0].alerts[1].key.labels = receiver_label(NAME);
+    assert_eq!(cluster.run(60), ["warning: a on node 0"]);
+    assert_eq!(cluster.nodes[0].dispatcher.problem(NAME), None);
+}
+
+#[test]
 fn death_and_reboot_neither_resolve_nor_repeat_an_alert() {
     let mut cluster = Cluster::new();
     cluster.nodes[0].alerts = vec![alert("a", 0)];
