@@ -18,7 +18,7 @@ const SYNCING: &str = "distributed storage is syncing";
 /// The node repairs itself, but no simulated fault can get past the checksums and cause this.
 const DIVERGED: &str = "data has differed from that of other nodes";
 /// Parts of the warnings that recall an event, and outlast it by minutes or until the next attempt.
-const PAST_EVENTS: [&str; 10] = [
+const PAST_EVENTS: [&str; 11] = [
     DIVERGED,
     "a disk reports errors",
     ": limit of ",
@@ -26,6 +26,7 @@ const PAST_EVENTS: [&str; 10] = [
     "has failed or missed a run",
     "the backup to ",
     "the snapshot of ",
+    "snapshots were deleted to make room",
     " is rolled back",
     "the last update was rolled back",
     "the cluster's update to ",

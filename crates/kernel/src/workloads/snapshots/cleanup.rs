@@ -26,6 +26,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after each search for a snapshot to delete. It gives the nodes that stored a deleted snapshot time to
 /// begin freeing its space, before cleanup decides whether to delete another.
 const PAUSE: Duration = Duration::from_secs(8);
+/// How long `status` warns of a deletion. This is long enough for the warning to reach the receivers of alerts.
+const DELETION_WARNING_TIME: Duration = Duration::from_secs(600);
 /// Cleanup begins when less than 1/`FREE_DIVISOR` of a pool is free. Users who stay within their quotas never fill a
 /// pool that far. File systems refuse new data only when less than 1/12 is free (see `room_for_files`), so cleanup
 /// begins before writes fail.
@@ -206,6 +208,8 @@ impl CleanupPass {
 #[derive(Default)]
 pub(super) struct SnapshotCleanup {
     pub warning: Option<String>,
+    /// The log's line about the latest deletion, and when `status` stops showing it.
+    pub deletion: Option<(String, Instant)>,
     running: Option<Receiver<Option<CleanupOutcome>>>,
     /// The total number of bytes that the almost full pools had to free at the last check, to reach 1/`FREE_DIVISOR` of
     /// free space. While this number is falling, space is still being freed, so no further snapshot is deleted.
@@ -219,12 +223,14 @@ impl SnapshotCleanup {
             return;
         }
         self.check_at = cx.now() + CHECK_INTERVAL;
+        self.deletion.take_if(|(_, until)| cx.now() >= *until);
         if let Some(finished) = self.running.take_if(|it| it.is_ready()) {
             self.check_at = cx.now() + PAUSE;
             self.warning = None;
             match finished.try_recv() {
                 Some(Ok(Some(CleanupOutcome::Deleted(line)))) => {
                     cx.write_log(Level::Warn, "storage", format_args!("{line}"));
+                    self.deletion = Some((line, cx.now() + DELETION_WARNING_TIME));
                 }
                 Some(Ok(Some(CleanupOutcome::Blocked(warning)))) => self.warning = Some(warning),
                 _ => {}

@@ -305,6 +305,10 @@ impl Subsystem for Snapshots {
         if let Some(warning) = &self.cleanup.warning {
             visit("storage snapshots", format_args!("{warning}"));
         }
+        if let Some((line, _)) = &self.cleanup.deletion {
+            let text = format_args!("snapshots were deleted to make room: {line}");
+            visit("storage snapshots", text);
+        }
         for (target, runner) in &self.schedules {
             if let Some(problem) = runner.problem() {
                 let text = format_args!("the snapshot of {target} is {problem}");
