@@ -520,6 +520,8 @@ pub struct Hardware {
     pub labels: Vec<&'static str>,
     /// Number of device resets; the drill decides their effect.
     pub resets: u64,
+    /// The wear that each listed device reports, as an NVMe drive does.
+    pub wear_percent: Option<u8>,
 }
 
 impl Hardware {
@@ -549,7 +551,7 @@ impl Hardware {
                 errors: 0,
                 last_error: "",
                 queues: Default::default(),
-                wear_percent: None,
+                wear_percent: self.wear_percent,
             });
         }
     }

@@ -581,6 +581,29 @@ impl ScheduleState {
         capacity
     }
 
+    /// Returns a node whose containers use more memory than all other nodes have unused, so that they would not fit
+    /// there if the node failed. This goes by measured use, because many containers reserve far less than they use.
+    pub fn node_without_spare_room(&self) -> Option<NodeNumber> {
+        let mut unused = SortedMap::new();
+        for (node, report) in &self.reports {
+            if !self.gone.contains(node) && !self.desired.drained.contains(node) {
+                let capacity = self.container_capacity(report).memory_bytes;
+                unused.insert(*node, capacity.saturating_sub(report.load.memory_bytes));
+            }
+        }
+
+        let total = unused.values().copied().fold(0, u64::saturating_add);
+        let mut present = self
+            .reports
+            .iter()
+            .filter(|(node, _)| !self.gone.contains(*node));
+        let (node, _) = present.find(|(node, report)| {
+            let elsewhere = total - unused.get(*node).copied().unwrap_or(0);
+            report.load.memory_bytes > elsewhere
+        })?;
+        Some(*node)
+    }
+
     /// Whether the image of this version of a service is for Linux.
     pub fn is_linux(&self, revision: u32) -> bool {
         self.desired.linux_revisions.contains(&revision)
@@ -871,5 +894,26 @@ impl ScheduleReader {
         }
         let (id, request) = migrations.iter().find(|(id, _)| is_gone(id))?;
         Some(DesiredEntry::Migrate(*id, *request).to_deletion())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spare_room_is_the_unused_memory_of_the_other_available_nodes() {
+        let mut state = ScheduleState::default();
+        for (node, used) in [(1, 10), (2, 80), (3, 50)] {
+            let mut report = NodeReport::default();
+            report.capacity.memory_bytes = 100;
+            report.load.memory_bytes = used;
+            state.reports.insert(node, report);
+        }
+        assert_eq!(state.node_without_spare_room(), None);
+        state.desired.drained.insert(1);
+        assert_eq!(state.node_without_spare_room(), Some(2));
+        state.gone.insert(2);
+        assert_eq!(state.node_without_spare_room(), Some(3));
     }
 }

@@ -265,6 +265,11 @@ fn record_result(
 }
 
 impl Backups {
+    pub(crate) fn has_schedule(&self) -> bool {
+        let mut targets = self.targets.values();
+        targets.any(|it| it.target.interval_secs().is_some())
+    }
+
     /// Starts an operation. It continues if the receiver of its answer is dropped.
     fn start(
         &mut self,

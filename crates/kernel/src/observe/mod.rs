@@ -14,6 +14,8 @@ pub(crate) mod rejections;
 mod subsystem;
 mod tracing;
 
+use crate::backup::Backups;
+use crate::clients::NetClients;
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::cluster::notary::Notary;
@@ -30,7 +32,7 @@ use panel::PanelWriter;
 use rayos_drivers::input_queue::InputQueue;
 use rejections::RejectionTracker;
 
-uses!(Observer: Security, Storage, Chunks, Network, Cluster, Database, Notary, ObjectStore, Exporter);
+uses!(Observer: Security, Storage, Chunks, Network, NetClients, Cluster, Database, Notary, ObjectStore, Backups, Exporter);
 
 #[derive(Default)]
 pub struct Observer {

@@ -236,7 +236,6 @@ fn a_run_that_goes_wrong_is_an_alert() {
 
     for (job, _, result) in cases {
         assert_eq!(total(world, job, result), 1, "{job}");
-        assert_contains(&world.exec_ok(0, "monitor alerts | match job-failed"), job);
         assert_contains(
             &world.exec(0, "status all").text,
             &format!("job {job} has failed"),

@@ -274,7 +274,7 @@ fn a_mirror_is_encrypted_too_and_plain_disks_never_mix_with_it() {
     node.reboot(|_| {});
     node.0.exec_ok(0, "storage degraded");
     node.wait(7);
-    node.expect("monitor alerts", "pool-degraded");
+    node.expect("status problems", "missing or out of date");
     node.expect_open();
     node.expect("kv get name", "treasure");
 }

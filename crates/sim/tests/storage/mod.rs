@@ -9,7 +9,7 @@ pub mod log;
 mod power_cut;
 mod replicas;
 mod schedulers;
-mod snapshots;
+pub(crate) mod snapshots;
 mod versions;
 mod volume_client;
 mod waits;

@@ -157,7 +157,7 @@ fn a_schedule_outlives_the_leader_and_status_notices_its_failure() {
 }
 
 /// Adds local volumes until the pool is just over 90 % full.
-fn fill_pool(world: &mut World, node: usize) {
+pub(crate) fn fill_pool(world: &mut World, node: usize) {
     loop {
         let pool = world.kernel(node).cx().get::<Storage>().volumes.view();
         if pool.free_bytes < pool.size_bytes / 11 {
@@ -239,7 +239,7 @@ fn full_volumes_and_a_full_pool_raise_alerts() {
     }
     fill_pool(world, 0);
     world.run_for(Duration::from_secs(80));
-    for alert in ["pool-full", "volume=db", "volume=own"] {
+    for alert in ["problem-storage-volumes", "volume=db", "volume=own"] {
         let row = world.exec_ok(0, &format!("monitor alerts | match {alert}"));
         assert_contains(&row, "firing");
     }

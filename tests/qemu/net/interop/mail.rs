@@ -181,6 +181,10 @@ fn a_dead_node_gives_one_mail_and_its_return_another() -> anyhow::Result<()> {
         cluster,
         "monitor silence disk-slow 1h; monitor silence ticks-slow 1h",
     )?;
+    run(
+        cluster,
+        "monitor silence problem-io 1h; monitor silence problem-health-predict 1h",
+    )?;
     set_receiver(cluster, &server.starttls_url, PASSWORD)?;
     let mails = [
         "[RayOS] warning: node-lost node=1",

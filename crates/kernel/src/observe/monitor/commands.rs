@@ -21,7 +21,7 @@ use rayos_base::time::Duration;
 use rayos_chunks::TimeRange;
 use rayos_monitoring::alert::rule::AlertRule;
 use rayos_monitoring::alert::{AlertReading, RuleOrigin};
-use rayos_notify::{ActiveAlert, AlertAnswer, AlertRequest, report_alerts};
+use rayos_notify::{ActiveAlert, AlertAnswer, AlertRequest, PROBLEM_PREFIX, report_alerts};
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 const COUNT: Argument = optional(
@@ -220,7 +220,10 @@ fn silence(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
         Failure::malformed(format_args!("invalid TIME \"{}\"; {usage}", excerpt(word)))
     })?;
     configure(call, cx, move |config, cx| {
-        check_known(&name, cx)?;
+        // A problem has no rule, and may be known only to another node.
+        if !name.starts_with(PROBLEM_PREFIX) {
+            check_known(&name, cx)?;
+        }
         if time == Duration::ZERO {
             config.remove::<SilenceConfig>(&name);
             return Ok(format!("{name} is no longer silenced"));

@@ -40,15 +40,16 @@ impl Monitor {
             node: streams::local_node(cx),
             live: cx.get::<Cluster>().joined_nodes(),
             members: streams::member_nodes(cx),
-            is_leaderless: self
-                .watcher
-                .alerts()
-                .any(|(it, _)| it.rule.name.as_str() == "leader-lost"),
+            is_leaderless: self.is_leaderless(),
             is_loading_store: cx.get::<Database>().load().is_some(),
         };
 
+        self.track_problems(cx);
+        let mut alerts = active_alerts(&self.watcher, cx);
+        alerts.extend(self.problem_alerts(cx));
+
         let dispatcher = &mut self.dispatcher;
-        dispatcher.begin_round(now, roster, active_alerts(&self.watcher, cx));
+        dispatcher.begin_round(now, roster, alerts);
         let needs_exchange = dispatcher.needs_exchange();
 
         if let Some(changes) = dispatcher.poll(now, TIMELINE, Severity::Info) {
@@ -140,10 +141,16 @@ impl Monitor {
             }
             AlertRequest::Acknowledge(rule) => {
                 self.watcher.acknowledge(&rule);
+                self.problems.acknowledge(&rule);
             }
             AlertRequest::List => {}
         }
-        AlertAnswer::Alerts(active_alerts(&self.watcher, cx))
+
+        // Most pending problems are effects of another alert, and `status` shows them anyway.
+        let mut alerts = self.problem_alerts(cx);
+        alerts.retain(|it| it.is_firing);
+        alerts.extend(active_alerts(&self.watcher, cx));
+        AlertAnswer::Alerts(alerts)
     }
 }
 

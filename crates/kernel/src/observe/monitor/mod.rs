@@ -1,10 +1,12 @@
 //! Monitoring: alert rules over metrics, and alert delivery.
 //!
-//! `rayos_monitoring` evaluates rules, `dispatch` delivers alerts, and `resources` follows the configuration.
+//! `rayos_monitoring` evaluates rules, `problems` adds the problems of `status`, `dispatch` delivers alerts, and
+//! `resources` follows the configuration.
 
 mod commands;
 mod delivery;
 mod dispatch;
+mod problems;
 mod receiver_commands;
 mod resources;
 mod shipped;
@@ -32,7 +34,7 @@ use rayos_base::time::Instant;
 use rayos_base::wall_time::WallTime;
 use rayos_monitoring::alert::rule::{AlertRule, Severity};
 use rayos_monitoring::alert::{AlertEvaluator, AlertEvent, AlertTransition, RuleMetrics};
-use rayos_notify::{AlertReceiver, Dispatcher};
+use rayos_notify::{AlertReceiver, Dispatcher, ProblemTracker, ReceiverKind};
 
 uses!(Monitor: Network, NetClients, Cluster, Database, Updates);
 
@@ -55,6 +57,7 @@ counters! {
 #[derive(Default)]
 pub(crate) struct Monitor {
     watcher: AlertEvaluator,
+    problems: ProblemTracker,
     counters: AlertCounters,
     dispatcher: Dispatcher,
     receivers: Vec<AlertReceiver>,
@@ -83,6 +86,12 @@ impl Monitor {
             Some(now + Duration::from_nanos(end.as_nanos().checked_sub(time.as_nanos())?))
         });
     }
+}
+
+/// Whether alerts reach anybody. A heartbeat carries none.
+pub(crate) fn has_receiver(cx: &KernelContext) -> bool {
+    let mut receivers = cx.get::<Monitor>().receivers.iter();
+    receivers.any(|it| it.kind != ReceiverKind::Heartbeat)
 }
 
 /// Counts and logs an event of this node. Consoles show warnings and errors immediately.

@@ -2,7 +2,8 @@
 
 use rayos_monitoring::alert::rule::AlertRule;
 
-/// The built-in rules, each with what is wrong and the command that shows more.
+/// The built-in rules, each with what is wrong and the command that shows more. What `status` finds by itself needs
+/// no rule.
 #[rustfmt::skip]
 const RULES: &[(&str, &str, &str)] = &[
     ("memory-low memory_free_bytes < 5% of memory_total_bytes for 1m until 8% critical after 10m",
@@ -17,36 +18,20 @@ const RULES: &[(&str, &str, &str)] = &[
         "packets arrive faster than this node reads them", "net interfaces"),
     ("ticks-slow ticks_slow > 1/s for 1m",
         "this node is overloaded and responds slowly", "threads"),
-    ("table-full limit_refused > 0/s quiet 5m info",
-        "a full table has refused something", "limits"),
     ("files-full files_free_bytes < 5% of files_total_bytes for 15s",
         "the exchange partition is almost full", "df"),
-    ("pool-full pool_used_bytes > 90% of pool_size_bytes for 1m until 85%",
-        "the pool is almost full", "storage volumes"),
-    ("pool-degraded pool_is_degraded > 0 for 1m",
-        "a disk of the pool is missing or out of date", "storage status"),
-    ("pool-failed pool_has_failed > 0 for 1m critical",
-        "the pool cannot be used", "storage status"),
     ("volume-full volume_used_percent > 85 for 1m until 80",
         "a volume is almost full", "storage volumes"),
     ("local-volume-full local_volume_used_percent > 85 for 1m until 80",
         "a local volume is almost full", "storage volumes"),
     ("filling-up predict_full_in < 7d for 1m until 10d",
         "the pool or a volume will be full within days", "predict space"),
-    ("backup-failed backup_has_failed > 0",
-        "a backup has failed or is incomplete", "backup status"),
-    ("backup-overdue backup_is_overdue > 0 for 10m",
-        "no backup has succeeded for two intervals", "backup status"),
     ("crash-loop container_restart_streak > 2 for 2m",
         "a container keeps ending soon after its start", "containers list"),
-    ("certificate-failed tls_order_has_failed > 0 for 1h",
-        "a certificate cannot be obtained or renewed", "tls status"),
     ("certificate-expiry tls_import_expires_in < 14d",
         "an imported certificate expires soon or has expired", "tls certificates"),
     ("store-full store_used_bytes > 90% of store_limit_bytes until 85%",
         "the store is almost full and will refuse writes", "df"),
-    ("store-stopped store_replicas_stopped > 0 critical",
-        "the store has stopped on this node", "status all"),
     ("store-diverged store_digest_mismatches > 0/s quiet 10m",
         "this node's data has differed from that of other nodes", "log error"),
     ("clock-skew store_clock_skew > 5s for 30s",
@@ -61,8 +46,6 @@ const RULES: &[(&str, &str, &str)] = &[
         "log records do not reach the syslog server", "log status"),
     ("service-down schedule_replicas_ready < 1 for 1m quiet 10s critical",
         "a service has no ready replica", "schedule status"),
-    ("job-failed cron_job_failing > 0",
-        "a job has failed or missed a run", "cron list"),
     ("tpm-failed tpm_has_failed > 0 for 15s critical",
         "the TPM has failed; secrets may be unavailable", "tpm status"),
     ("audit-broken audit_is_broken > 0 critical",

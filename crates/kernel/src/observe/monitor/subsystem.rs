@@ -1,5 +1,6 @@
 //! The monitor's subsystem and its registry entry.
 
+use super::problems::RECEIVER_COMMAND;
 use super::{Monitor, commands, dispatch, log_event, look_up_metrics, resources};
 use crate::cluster::streams::{self, StreamService};
 use crate::subsystem::{KernelContext, SampleSchedule, SavedSettings, Subsystem, SubsystemEntry};
@@ -88,13 +89,8 @@ impl Subsystem for Monitor {
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
-        for name in self.receivers.iter().map(|it| &it.name) {
-            if let Some(problem) = self.dispatcher.problem(name) {
-                visit(
-                    "monitor test",
-                    format_args!("cannot send to receiver {name}: {problem}"),
-                );
-            }
+        for (_, text) in self.receiver_failures() {
+            visit(RECEIVER_COMMAND, format_args!("{text}"));
         }
     }
 

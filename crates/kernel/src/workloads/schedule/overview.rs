@@ -156,6 +156,11 @@ pub(crate) fn allocatable(cx: &KernelContext) -> Vec<Resources> {
         .collect()
 }
 
+/// See `ScheduleState::node_without_spare_room`.
+pub(crate) fn node_without_spare_room(cx: &KernelContext) -> Option<NodeNumber> {
+    cx.get::<Scheduler>().state.node_without_spare_room()
+}
+
 fn nodes(cx: &KernelContext, own: NodeNumber) -> Vec<NodeSummary> {
     let members = SortedMap::from_iter(cx.get::<Database>().member_roles());
     let peers = SortedMap::from_iter(cx.get::<Cluster>().peers().map(|it| (it.node, it)));

@@ -19,6 +19,8 @@ const PROBLEM_PAGES = {
   diststore: "storage", monitor: "alerts", cron: "jobs", project: "projects",
 };
 
+const PROBLEM_CLASSES = { critical: "bad", warning: "warn", info: "advice" };
+
 const alertsReport = () => report("monitor alerts", CLUSTER_MS);
 const alerts = () => rowsOf(alertsReport(), "alerts");
 
@@ -52,7 +54,7 @@ function problemItem({ severity, nodes: list, next, problem }) {
   const fallback = node === ownNode() ? ["terminal", next] : ["nodes", node];
   const target = noun in PROBLEM_PAGES ? [PROBLEM_PAGES[noun], verb === "show" ? name : ""] : fallback;
   const origin = members().length > 1 && make("small", {}, ` reported by node ${reporters.join(", ")}`);
-  return make("li", { class: severity === "critical" ? "bad" : "warn" }, link(...target, [sentence(problem), origin], { node }));
+  return make("li", { class: PROBLEM_CLASSES[severity] }, link(...target, [sentence(problem), origin], { node }));
 }
 
 const tile = (page, title, value, note) =>
@@ -61,11 +63,11 @@ const share = (part, total) => (total ? `${part} of ${total}` : "0");
 
 export function overviewPage() {
   const overview = report("cluster overview", CLUSTER_MS);
-  const found = rowsOf(overview, "problems").filter((it) => it.severity !== "info");
+  const found = rowsOf(overview, "problems");
   const totals = fieldsOf(overview, "totals");
   const { pool_used_bytes: used, pool_size_bytes: size } = totals;
   const isKnown = live.state !== "lost" && overview.ok;
-  const isHealthy = !found.length && !rowsOf(overview, "unanswered").length;
+  const isHealthy = found.every((it) => it.severity === "info") && !rowsOf(overview, "unanswered").length;
   return [
     heading("Overview", !isKnown ? "unknown" : isHealthy && "healthy", applyButton()),
     found.length > 0 && make("ul", { class: "problems", "aria-label": "problems" }, found.map(problemItem)),

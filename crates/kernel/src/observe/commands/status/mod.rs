@@ -3,7 +3,8 @@
 //! Invariant: the summary takes at most ten lines of 60 columns: three for the worst problem, one for each other field.
 
 mod all;
-mod problems;
+mod lacks;
+pub(crate) mod problems;
 
 use crate::cluster::kv::Database;
 use crate::observe::Lookup;
@@ -43,11 +44,17 @@ fn run(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         return Ok(());
     }
     let cluster = ClusterOverview::new(cx);
-    let problems = problems::find(cx, &cluster);
+    let mut problems = problems::find(cx, &cluster);
+    let mut lacking = Vec::new();
+    for lack in lacks::find(cx, &cluster) {
+        lacking.push(lack.name);
+        problems.push(lack.note);
+    }
+
     if call.text(0) == Some("problems") {
         add_problems(&problems, report.table("problems", PROBLEM_COLUMNS));
     } else {
-        add_summary(cx, &cluster, &problems, report);
+        add_summary(cx, &cluster, &problems, &lacking, report);
         add_counts(cx, &cluster, report);
         add_problems(&problems, report.data_table("problems", PROBLEM_COLUMNS));
     }
@@ -58,6 +65,7 @@ fn add_summary(
     cx: &KernelContext,
     cluster: &ClusterOverview,
     problems: &[Problem],
+    lacking: &[&str],
     report: &mut Report,
 ) {
     let mut serious = problems.iter().filter(|it| it.severity > Severity::Info);
@@ -71,6 +79,10 @@ fn add_summary(
         ("alerts", alerts(cx)),
     ] {
         fields.text(key, &truncate(&text, VALUE_WIDTH));
+    }
+    // Beside a problem, the summary has no line left for this.
+    if worst.is_none() && !lacking.is_empty() {
+        fields.text("lacks", &lacking.join(", "));
     }
 
     let Some(first) = problems.first() else {

@@ -26,27 +26,63 @@ use rayos_raft::MemberRole;
 
 /// How long a full table or log buffer counts as a problem after it last refused something.
 const REJECTION_AGE_MAX: Duration = Duration::from_secs(300);
-/// Alerts for what `find` sees by itself, sooner and in more detail.
-const CHECKED_ALERTS: &[&str] = &[
-    "backup-failed",
-    "backup-overdue",
-    "certificate-failed",
-    "job-failed",
-    "pool-degraded",
-    "pool-failed",
-    "pool-full",
-];
 
-pub(super) struct Problem {
-    /// `Info` is advice, and leaves the verdict at "ok".
+pub(crate) struct Problem {
+    /// `Info` is advice, and leaves the verdict at "ok". Any other problem becomes an alert if it lasts.
     pub severity: Severity,
     pub text: String,
     /// The command to type next. It never destroys data.
     pub next: String,
+    /// Identifies the problem's alert, if the first clause of `text` changes while the problem lasts.
+    pub subject: Option<&'static str>,
+    pub cover: Option<Cover>,
+}
+
+/// The alert of a rule that tells of a problem or of its cause. While that alert is active, the problem is not sent.
+pub(crate) struct Cover {
+    pub rule: &'static str,
+    /// Empty if any alert of the rule covers the problem.
+    pub labels: String,
+}
+
+impl Cover {
+    const fn any_of(rule: &'static str) -> Self {
+        Self {
+            rule,
+            labels: String::new(),
+        }
+    }
+}
+
+impl Problem {
+    pub(super) fn new(severity: Severity, text: impl Into<String>, next: &str) -> Self {
+        Self {
+            severity,
+            text: text.into(),
+            next: next.into(),
+            subject: None,
+            cover: None,
+        }
+    }
 }
 
 /// Returns all problems, worst first. Among equals, causes come before their likely effects.
 pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem> {
+    let mut found = find_without_rules(cx, cluster);
+    for alert in firing_alerts(cx) {
+        found.push(Problem::new(
+            alert.severity,
+            alert.summary.text,
+            alert.summary.see,
+        ));
+    }
+    found.sort_indirect_by_key(|it| Reverse(it.severity));
+    found
+}
+
+/// Like `find`, but without the alerts of rules. The monitor calls this while it runs, so it must not look the
+/// monitor up.
+pub(crate) fn find_without_rules(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem> {
     let mut found = Problems(Vec::new());
     found.check_disks(cx);
     found.check_pool(cx.get::<Storage>());
@@ -66,24 +102,34 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem
     visit_warnings(cx, &mut |see, text| {
         found.add(Warning, format!("{text}"), see)
     });
-    for alert in firing_alerts(cx).filter(|it| !CHECKED_ALERTS.contains(&it.name)) {
-        found.add(alert.severity, alert.summary.text, alert.summary.see);
+
+    // Nearly everything fails on a node that is cut off, and the node would report all that on its return.
+    if missing_quorum(cx, cluster).is_some() {
+        for problem in &mut found.0 {
+            problem.cover = Some(Cover::any_of("leader-lost"));
+        }
     }
     found.0.sort_indirect_by_key(|it| Reverse(it.severity));
     found.0
+}
+
+/// Returns how many voters are up and how many there are, if too few are up to elect a leader.
+fn missing_quorum(cx: &KernelContext, cluster: &ClusterOverview) -> Option<(usize, usize)> {
+    let voters = cluster
+        .nodes
+        .iter()
+        .filter(|it| it.role == Some(MemberRole::Voter));
+    let all = voters.clone().count();
+    let up = voters.filter(|it| it.is_up).count();
+    let is_missing = all > 0 && up <= all / 2 && !cx.get::<Database>().has_leader();
+    is_missing.then_some((up, all))
 }
 
 struct Problems(Vec<Problem>);
 
 impl Problems {
     fn add(&mut self, severity: Severity, text: impl Into<String>, next: &str) {
-        let text = text.into();
-        let next = next.into();
-        self.0.push(Problem {
-            severity,
-            text,
-            next,
-        });
+        self.0.push(Problem::new(severity, text, next));
     }
 
     fn check_disks(&mut self, cx: &KernelContext) {
@@ -203,14 +249,9 @@ impl Problems {
     fn check_nodes(&mut self, cx: &KernelContext, cluster: &ClusterOverview) {
         let next = "cluster nodes";
         let database = cx.get::<Database>();
-        let voters = cluster
-            .nodes
-            .iter()
-            .filter(|it| it.role == Some(MemberRole::Voter));
-        let all = voters.clone().count();
-        let up = voters.filter(|it| it.is_up).count();
-        let lacks_quorum = all > 0 && up <= all / 2 && !database.has_leader();
-        if lacks_quorum && !cx.get::<Cluster>().is_fenced() {
+        if let Some((up, all)) = missing_quorum(cx, cluster)
+            && !cx.get::<Cluster>().is_fenced()
+        {
             let text = format!(
                 "no quorum: {up} of {all} voters up; start the others, or see cluster rescue if they are gone"
             );
@@ -230,7 +271,10 @@ impl Problems {
                     );
                 }
             }
-            self.add(Warning, text, next);
+            self.0.push(Problem {
+                cover: Some(Cover::any_of("node-lost")),
+                ..Problem::new(Warning, text, next)
+            });
         }
 
         for node in cluster.nodes.iter().filter(|it| it.is_up && it.is_drained) {
@@ -310,7 +354,11 @@ impl Problems {
                 StorageHealth::Damaged | StorageHealth::Unavailable => Critical,
             };
             let text = format!("distributed storage is {}", health.name());
-            self.add(severity, text, "diststore status");
+            self.0.push(Problem {
+                subject: Some("the health of distributed storage"),
+                cover: (health == StorageHealth::Degraded).then(|| Cover::any_of("node-lost")),
+                ..Problem::new(severity, text, "diststore status")
+            });
         }
     }
 
@@ -328,7 +376,13 @@ impl Problems {
             };
             let state = service.state.name();
             let text = format!("service {name} is {state}: {ready} of {wanted} replicas ready");
-            self.add(severity, text, &format!("schedule show {name}"));
+            self.0.push(Problem {
+                cover: Some(Cover {
+                    rule: "service-down",
+                    labels: format!("service={name}"),
+                }),
+                ..Problem::new(severity, text, &format!("schedule show {name}"))
+            });
         }
 
         // A failed replica has been reported with its service.

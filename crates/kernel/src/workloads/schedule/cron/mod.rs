@@ -12,6 +12,7 @@ use super::Lookup;
 use crate::cluster::kv::{Database, SystemResult};
 use crate::cluster::timeline::{self, EventKind, TimelineEvent};
 use crate::subsystem::KernelContext;
+use alloc::format;
 use alloc::string::String;
 pub(super) use commands::COMMANDS;
 pub(crate) use commands::report_jobs;
@@ -112,7 +113,7 @@ impl CronAgent {
             .filter(|it| self.table.is_failing(it))
         {
             visit(
-                "cron list",
+                &format!("cron show {name}"),
                 format_args!("job {name} has failed or missed a run"),
             );
         }
