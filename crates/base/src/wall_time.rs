@@ -45,6 +45,12 @@ impl WallTime {
         self.0 / NANOS_PER_SECOND
     }
 
+    /// The nanoseconds from `other` to this time, which are negative if `other` is later. The result saturates.
+    pub fn nanos_after(self, other: Self) -> i64 {
+        let distance = i64::try_from(self.0.abs_diff(other.0)).unwrap_or(i64::MAX);
+        if self < other { -distance } else { distance }
+    }
+
     /// Converts a calendar time. Returns `None` if it is invalid or before 1970.
     pub fn from_calendar(calendar: &CalendarTime) -> Option<Self> {
         let CalendarTime {

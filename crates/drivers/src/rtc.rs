@@ -1,4 +1,4 @@
-//! The real-time clock of a PC (MC146818), read once at boot.
+//! The real-time clock of a PC (MC146818).
 //!
 //! The clock is assumed to be in UTC, as QEMU and Linux set it.
 
@@ -12,7 +12,13 @@ const HOURS: u8 = 0x04;
 const TIME: [u8; 6] = [SECONDS, 0x02, HOURS, 0x07, 0x08, 0x09];
 const STATUS_A: u8 = 0x0a;
 const STATUS_B: u8 = 0x0b;
+#[cfg(target_os = "none")]
+const REGISTER_PORT: u16 = 0x70;
+#[cfg(target_os = "none")]
+const DATA_PORT: u16 = 0x71;
 const UPDATING: u8 = 1 << 7;
+/// Stops the updates while the time is written.
+const SET: u8 = 1 << 7;
 const IS_24_HOURS: u8 = 1 << 1;
 const IS_BINARY: u8 = 1 << 2;
 const IS_PM: u8 = 1 << 7;
@@ -36,10 +42,51 @@ pub fn measure_tsc() -> Option<u64> {
 
 #[cfg(target_os = "none")]
 fn cmos_register(register: u8) -> u8 {
-    const REGISTER: u16 = 0x70;
-    const DATA: u16 = 0x71;
-    port::write_u8(REGISTER, register);
-    port::read_u8(DATA)
+    port::write_u8(REGISTER_PORT, register);
+    port::read_u8(DATA_PORT)
+}
+
+/// Sets this machine's clock through the CMOS ports.
+#[cfg(target_os = "none")]
+pub fn write_cmos(century: Option<u8>, time: WallTime) {
+    let format = cmos_register(STATUS_B);
+    write(century, format, time, &mut |register, value| {
+        port::write_u8(REGISTER_PORT, register);
+        port::write_u8(DATA_PORT, value);
+    });
+}
+
+/// Writes the time in the `format` that status register B shows, which the firmware expects to find again.
+pub fn write(century: Option<u8>, format: u8, time: WallTime, set: &mut dyn FnMut(u8, u8)) {
+    const ABSENT: u8 = 0xff;
+    if format == ABSENT {
+        return;
+    }
+
+    let encode = |number: u8| match format & IS_BINARY {
+        0 => ((number / 10) << 4) | (number % 10),
+        _ => number,
+    };
+    let at = time.to_calendar();
+    let hours = match format & IS_24_HOURS {
+        0 => encode((at.hour + 11) % 12 + 1) | if at.hour >= 12 { IS_PM } else { 0 },
+        _ => encode(at.hour),
+    };
+    let fields = [
+        encode(at.second),
+        encode(at.minute),
+        hours,
+        encode(at.day),
+        encode(at.month),
+        encode((at.year % 100) as u8),
+        encode((at.year / 100) as u8),
+    ];
+
+    set(STATUS_B, format | SET);
+    for (register, value) in TIME.into_iter().chain(century).zip(fields) {
+        set(register, value);
+    }
+    set(STATUS_B, format & !SET);
 }
 
 /// Counts the `ticks` in one second of the clock; `None` if the clock is absent or stopped.
@@ -190,6 +237,22 @@ mod tests {
         }
         let midnight = read_from([0, 0, 0x12, 0x18, 0x12, 0x26], 0, 0x20);
         assert_eq!(midnight.as_deref(), Some("2026-12-18T00:00:00Z"));
+    }
+
+    #[test]
+    fn what_is_written_is_read_back_in_every_format() {
+        for format in [0, IS_BINARY, IS_24_HOURS, IS_24_HOURS | IS_BINARY] {
+            for hour in 0..24 {
+                let time = WallTime::from_secs(1_800_000_754 + hour * 3_600);
+                let mut cmos = [0; 128];
+                write(Some(0x32), format, time, &mut |register, value| {
+                    cmos[usize::from(register)] = value;
+                });
+                assert_eq!(cmos[usize::from(STATUS_B)], format);
+                let read = read(Some(0x32), &mut |register| cmos[usize::from(register)]);
+                assert_eq!(read, Some(time));
+            }
+        }
     }
 
     #[test]

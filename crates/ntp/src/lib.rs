@@ -1,4 +1,4 @@
-//! The wall clock, and the SNTP client that sets it (RFC 4330).
+//! An SNTP client (RFC 4330), and the rules by which the wall clock is set.
 //!
 //! Limits: one request at a time, with a timeout of `REPLY_TIMEOUT`.
 //! Invariants: a server that denies access is not queried again; failures back off exponentially, up to `INTERVAL_MAX`
@@ -11,18 +11,19 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
+mod keeper;
 mod key;
 pub mod message;
 
+pub use keeper::{ClockRank, PeerClock, PeerClocks, TimeKeeper};
 pub use key::NtpKey;
 
 use core::fmt;
-use core::net::{IpAddr, Ipv4Addr};
-use message::NtpError;
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use message::{NtpError, NtpReply};
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_base::wall_clock::{ClockAdjustment, TimeSource, WallClock};
 use rayos_base::wall_time::WallTime;
 use rayos_dhcp::limits::LEASE_ADDRESSES_MAX;
 use rayos_dns::{DnsAnswer, DnsError, DnsRecordType, DomainName, LookupId, Resolver};
@@ -35,69 +36,48 @@ limits! {
     TIME_SERVER_NAME_MAX = 64;
 }
 
+/// The default server: an anycast service that is free for everyone and does not smear leap seconds. The NTP Pool
+/// forbids its names as a product's default, unless the product has a vendor zone.
+const PUBLIC_SERVER: &str = "time.cloudflare.com";
 const PORT: u16 = 123;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The retry delay when a request cannot be sent because the node has no address or is resolving a neighbour.
 const SEND_RETRY_DELAY: Duration = Duration::from_secs(1);
 const INTERVAL_MIN: Duration = Duration::from_secs(16);
 const INTERVAL_MAX: Duration = Duration::from_secs(1024);
+/// The interval after the first reply. It doubles up to `INTERVAL_MAX` as the clock's rate becomes known.
+const POLL_INTERVAL_MIN: Duration = Duration::from_secs(64);
+/// How much longer than the previous reply a reply may have travelled. A longer delay is a queue in one direction, and
+/// would become an error of the clock.
+const DELAY_GROWTH_MAX: Duration = Duration::from_millis(20);
 /// The maximum number of replies examined per step. It limits the time spent on forged replies.
 const REPLIES_PER_STEP: usize = 16;
 
-/// Names or addresses of time servers; `None` leaves the choice to the DHCP server.
+/// Names or addresses of time servers; `None` selects those from DHCP, or else `PUBLIC_SERVER`.
 pub type TimeServers = Option<Vec<Text<TIME_SERVER_NAME_MAX>, LEASE_ADDRESSES_MAX>>;
-
-pub struct TimeKeeper {
-    pub clock: WallClock,
-    pub client: NtpClient,
-    /// The latest clock adjustment that has not been reported yet.
-    adjustment: Option<ClockAdjustment>,
-}
-
-impl TimeKeeper {
-    /// Creates the wall clock and its SNTP client. The initial time comes from the real-time clock, if there is one.
-    /// `seed` must be unpredictable.
-    pub fn new(
-        seed: u64,
-        servers: TimeServers,
-        key: Option<NtpKey>,
-        rtc: Option<(Instant, WallTime)>,
-    ) -> Self {
-        let mut clock = WallClock::default();
-        let mut client = NtpClient::new(seed, servers);
-        client.key = key;
-        let mut adjustment = None;
-        if let Some((at, time)) = rtc {
-            adjustment = Some(clock.set(at, time, TimeSource::Rtc));
-        }
-        Self {
-            adjustment,
-            clock,
-            client,
-        }
-    }
-
-    pub fn step(&mut self, cx: &mut NtpContext<'_>) {
-        if let Some(sample) = self.client.step(cx) {
-            let source = TimeSource::Ntp(sample.server);
-            self.adjustment = Some(self.clock.set(cx.now, sample.time, source));
-        }
-    }
-
-    /// Takes the latest unreported clock adjustment.
-    pub const fn take_adjustment(&mut self) -> Option<ClockAdjustment> {
-        self.adjustment.take()
-    }
-}
 
 /// The resources that the client borrows for a step.
 pub struct NtpContext<'a> {
     pub now: Instant,
     /// Servers from DHCP leases, used if none is configured.
     pub leased: &'a [Ipv4Addr],
+    pub name_servers: &'a [IpAddr],
     pub resolver: &'a mut Resolver,
     pub datagrams: &'a mut dyn DatagramSockets,
     pub streams: &'a mut dyn Streams,
+}
+
+impl NtpContext<'_> {
+    /// Whether `PUBLIC_SERVER` may be used. It needs a name server. It is not used on QEMU's user network, where the
+    /// many short-lived machines of tests and trials would load it.
+    fn allows_public_server(&self) -> bool {
+        const QEMU_NAME_SERVERS: [IpAddr; 2] = [
+            IpAddr::V4(Ipv4Addr::new(10, 0, 2, 3)),
+            IpAddr::V6(Ipv6Addr::new(0xfec0, 0, 0, 0, 0, 0, 0, 3)),
+        ];
+        let is_qemu = |server| QEMU_NAME_SERVERS.contains(server);
+        !self.name_servers.is_empty() && !self.name_servers.iter().any(is_qemu)
+    }
 }
 
 /// The server's time at the moment its reply arrived.
@@ -164,7 +144,12 @@ pub struct NtpClient {
     /// The index of the next server, modulo the number of servers.
     server_index: usize,
     next: Instant,
+    /// The interval after the next failure.
     interval: Duration,
+    /// The interval after the next success.
+    poll_interval: Duration,
+    /// The longest one-way delay with which the next reply is used.
+    delay_max: Option<Duration>,
     denied: Vec<IpAddr, LEASE_ADDRESSES_MAX>,
     prng: Prng,
 }
@@ -181,6 +166,8 @@ impl NtpClient {
             server_index: 0,
             next: Instant::ZERO,
             interval: INTERVAL_MIN,
+            poll_interval: POLL_INTERVAL_MIN,
+            delay_max: None,
             denied: Vec::new(),
             prng: Prng::new(seed),
         }
@@ -219,6 +206,10 @@ impl NtpClient {
             let server = self.pick(result);
             cx.resolver.release(lookup, cx.datagrams, cx.streams);
             match server {
+                // A lease has arrived during the lookup.
+                Ok(_) if self.configured.is_none() && !cx.allows_public_server() => {
+                    self.idle_for(cx.now, SEND_RETRY_DELAY, NtpStatus::Querying);
+                }
                 Ok(server) => self.send_request(server, cx),
                 // Without a name server nothing was sent, so do not back off.
                 Err(DnsError::NoServer) => self.idle_for(
@@ -235,6 +226,10 @@ impl NtpClient {
     fn maybe_begin(&mut self, cx: &mut NtpContext<'_>) {
         let count = match &self.configured {
             Some(configured) => configured.len(),
+            // The public server has no key.
+            None if cx.leased.is_empty() => {
+                usize::from(self.key.is_none() && cx.allows_public_server())
+            }
             None => cx.leased.len(),
         };
         self.has_server = count > 0;
@@ -242,10 +237,11 @@ impl NtpClient {
             return;
         }
         let index = self.server_index % count;
-        let Some(configured) = &self.configured else {
-            return self.send_request(cx.leased[index].into(), cx);
+        let name = match &self.configured {
+            Some(configured) => configured[index].as_str(),
+            None if cx.leased.is_empty() => PUBLIC_SERVER,
+            None => return self.send_request(cx.leased[index].into(), cx),
         };
-        let name = configured[index].as_str();
         if let Ok(address) = name.parse() {
             return self.send_request(address, cx);
         }
@@ -324,19 +320,7 @@ impl NtpClient {
         cx.datagrams.close(socket);
         match reply {
             Ok(reply) => {
-                self.interval = INTERVAL_MIN;
-                let status = match self.key {
-                    Some(_) => NtpStatus::Authenticated,
-                    None => NtpStatus::Synchronized,
-                };
-                self.idle_for(cx.now, INTERVAL_MAX, status);
-
-                // Assume a symmetric path delay.
-                let round_trip = cx.now.since(since).as_nanos();
-                let server_delay = reply.sent.as_nanos() - reply.received.as_nanos();
-                let one_way_delay =
-                    Duration::from_nanos(round_trip.saturating_sub(server_delay) / 2);
-                let time = reply.sent + one_way_delay;
+                let time = self.on_reply(cx.now, since, &reply)?;
                 return Some(NtpSample { server, time });
             }
             Err(NtpError::Mismatched) if self.has_forgery => self.fail(
@@ -356,6 +340,31 @@ impl NtpClient {
             }
         }
         None
+    }
+
+    /// Schedules the next request. Returns the server's time at `now`, unless the reply was delayed too long.
+    fn on_reply(&mut self, now: Instant, sent: Instant, reply: &NtpReply) -> Option<WallTime> {
+        self.interval = INTERVAL_MIN;
+        let status = match self.key {
+            Some(_) => NtpStatus::Authenticated,
+            None => NtpStatus::Synchronized,
+        };
+
+        // Assume a symmetric path delay.
+        let round_trip = now.since(sent).as_nanos();
+        let server_delay = reply.sent.as_nanos() - reply.received.as_nanos();
+        let delay = Duration::from_nanos(round_trip.saturating_sub(server_delay) / 2);
+        if let Some(delay_max) = self.delay_max.filter(|it| delay > *it) {
+            // The path may have become slower for good.
+            self.delay_max = Some(delay_max.doubled(1));
+            self.idle_for(now, POLL_INTERVAL_MIN, status);
+            return None;
+        }
+
+        self.delay_max = Some(delay.saturating_add(DELAY_GROWTH_MAX));
+        self.idle_for(now, self.poll_interval, status);
+        self.poll_interval = self.poll_interval.doubled(1).min(INTERVAL_MAX);
+        Some(reply.sent + delay)
     }
 
     /// Moves on to the next server, with exponential back-off.

@@ -22,6 +22,7 @@ struct Rig {
     now: Instant,
     client: NtpClient,
     leased: Vec<Ipv4Addr>,
+    name_servers: Vec<IpAddr>,
     resolver: Resolver,
     wire: MemoryDatagrams,
     streams: MemoryStreams,
@@ -36,6 +37,7 @@ impl Rig {
             now: Instant::ZERO,
             client: NtpClient::new(1, configured),
             leased: leased.into(),
+            name_servers: Vec::new(),
             resolver: Resolver::new(1),
             wire: MemoryDatagrams::default(),
             streams: MemoryStreams::default(),
@@ -46,6 +48,7 @@ impl Rig {
         self.client.step(&mut NtpContext {
             now: self.now,
             leased: &self.leased,
+            name_servers: &self.name_servers,
             resolver: &mut self.resolver,
             datagrams: &mut self.wire,
             streams: &mut self.streams,
@@ -88,7 +91,41 @@ fn the_sample_adds_half_the_round_trip() {
     assert_eq!(sample, Some(NtpSample { server, time }));
     assert_eq!(rig.client.status(), NtpStatus::Synchronized);
     assert_eq!(rig.wire.socket_count(), 0);
-    assert_eq!(rig.next_request().1, Duration::from_secs(1_024));
+}
+
+#[test]
+fn the_interval_grows_and_a_delayed_reply_is_not_used() {
+    let mut rig = Rig::new(None, &[FIRST]);
+    let mut gaps = Vec::new();
+    for round in 0..8 {
+        let (request, gap) = rig.next_request();
+        gaps.push(gap.as_millis() / 1_000);
+        let is_delayed = round == 6;
+        rig.now = rig.now + Duration::from_millis(if is_delayed { 1_300 } else { 1_010 });
+        let sample = rig.answer(request, &reply(request.2, TIME));
+        assert_eq!(sample.is_none(), is_delayed);
+    }
+    assert_eq!(gaps, [0, 64, 128, 256, 512, 1_024, 1_024, 64]);
+}
+
+#[test]
+fn the_public_server_is_the_last_resort_and_not_used_under_qemu() {
+    let looks_up = |mut rig: Rig, name_server: &str| {
+        rig.name_servers.push(name_server.parse().unwrap());
+        rig.step();
+        let wire = &mut rig.wire;
+        let streams = &mut rig.streams;
+        rig.resolver.step(rig.now, &rig.name_servers, wire, streams);
+        let mut windows = wire.sent.iter().flat_map(|sent| sent.2.windows(10));
+        windows.any(|it| it.eq_ignore_ascii_case(b"cloudflare"))
+    };
+    let router = "192.168.1.1";
+    assert!(looks_up(Rig::new(None, &[]), router));
+    assert!(!looks_up(Rig::new(None, &[]), "10.0.2.3"));
+    assert!(!looks_up(Rig::new(None, &[]), "fec0::3"));
+    assert!(!looks_up(Rig::new(None, &[FIRST]), router));
+    let off = Some(rayos_base::fixed::Vec::new());
+    assert!(!looks_up(Rig::new(off, &[]), router));
 }
 
 #[test]

@@ -62,6 +62,8 @@ pub struct Settings {
     pub rtc: Option<WallTime>,
     /// The rate of the kernel's clock, in percent of the true rate.
     pub clock_percent: u64,
+    /// Added to `clock_percent`, in parts per million.
+    pub clock_drift_ppm: i64,
     /// A hook that runs while the kernel applies a log entry. It may panic, to simulate a crash there.
     pub failpoint: Option<fn(&[u8])>,
     /// The width of the screen in columns, or `None` if the machine has no screen.
@@ -110,6 +112,7 @@ impl Default for Settings {
             has_boot_loader: false,
             rtc: Some(WallTime::EARLIEST_PLAUSIBLE),
             clock_percent: 100,
+            clock_drift_ppm: 0,
             failpoint: None,
             screen_columns: None,
             segments: Vec::new(),
@@ -157,6 +160,7 @@ impl SimMachine {
             is_config_signed: settings.is_config_signed,
             framebuffer: None,
             rtc: settings.rtc.map(|time| (Instant::ZERO, time)),
+            rtc_century: None,
             last_panic: None,
             missing: missing(&settings),
         };
@@ -210,8 +214,7 @@ impl SimMachine {
     /// Advances the clock and the devices.
     pub fn advance_to(&mut self, now: Instant) {
         self.now = self.now.max(now);
-        let reading =
-            u128::from(self.now.as_nanos()) * u128::from(self.settings.clock_percent) / 100;
+        let reading = u128::from(self.now.as_nanos()) * self.clock_ppm() / 1_000_000;
         self.shared_now.store(reading as u64, Relaxed);
         self.serial.advance(self.now);
         for disk in &mut self.disks {
@@ -225,10 +228,16 @@ impl SimMachine {
         }
     }
 
+    /// The rate of the kernel's clock, in millionths of the true rate.
+    fn clock_ppm(&self) -> u128 {
+        let ppm = self.settings.clock_percent * 10_000;
+        ppm.saturating_add_signed(self.settings.clock_drift_ppm)
+            .into()
+    }
+
     /// The true time at which the kernel's clock reaches `reading`.
     pub fn true_time(&self, reading: Instant) -> Instant {
-        let nanos =
-            (u128::from(reading.as_nanos()) * 100).div_ceil(self.settings.clock_percent.into());
+        let nanos = (u128::from(reading.as_nanos()) * 1_000_000).div_ceil(self.clock_ppm());
         Instant::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
@@ -304,6 +313,15 @@ impl Machine for SimMachine {
     fn clock_handle(&self) -> Clock {
         let now = self.shared_now.clone();
         Box::new(move || Instant::from_nanos(now.load(Relaxed)))
+    }
+
+    fn set_rtc(&mut self, time: WallTime) {
+        let origin_ns = time
+            .as_nanos()
+            .saturating_sub(self.shared_now.load(Relaxed));
+        if let Some(origin) = &mut self.settings.rtc {
+            *origin = WallTime::from_nanos(origin_ns);
+        }
     }
 
     fn entropy(&mut self, source: SeedSource) -> Option<Seed> {

@@ -187,7 +187,7 @@ impl Testbed {
         let machine = |node: u64| Settings {
             seed: 2 * seed + node,
             command_line: format!(
-                "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123 founders=2 dns={NODE} token={TOKEN} \
+                "shell=framed ip=off node={node} cluster-key=scenario-key-0123456789abcdef0123 founders=2 dns={NODE} ntp=off token={TOKEN} \
                  store-password={PASSWORD} ssh-key={SSH_KEY}"
             ),
             disks: vec![DiskSettings::ssd(512)],

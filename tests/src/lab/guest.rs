@@ -24,9 +24,13 @@ pub struct Guest {
 impl Guest {
     /// Boots with the lab's static address and the echo, discard and chargen services.
     pub fn boot(config: &QemuConfig) -> anyhow::Result<Guest> {
-        let config = config.clone().setting(&format!(
+        let mut config = config.clone().setting(&format!(
             "ip={GUEST}/{PREFIX_LEN} gateway={HOST} dns={HOST} services=echo,discard,chargen"
         ));
+        // Lookups of the public time server would disturb the tests that watch the wire.
+        if !config.has_setting("ntp") {
+            config = config.setting("ntp=off");
+        }
         Guest::boot_plain(&config)
     }
 

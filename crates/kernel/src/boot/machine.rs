@@ -34,9 +34,11 @@ use rayos_base::token::{self, Token};
 use rayos_base::tpm::TpmPort;
 use rayos_base::trace::TraceRing;
 use rayos_base::virtual_processor::VirtualProcessor;
+use rayos_base::wall_time::WallTime;
 use rayos_drivers::devices::entry::DevicesView;
 use rayos_drivers::devices::{Devices, DevicesSetup, ResetError};
 use rayos_drivers::pci::config::PciAddress;
+use rayos_drivers::rtc;
 use rayos_drivers::serial::{self, SerialConsole};
 use rayos_partition::UefiVariables;
 use rayos_platform::arch::uefi::UefiRuntime;
@@ -129,6 +131,10 @@ impl Machine for Metal {
 
     fn clock_handle(&self) -> Clock {
         Box::new(clock::now)
+    }
+
+    fn set_rtc(&mut self, time: WallTime) {
+        rtc::write_cmos(self.boot.rtc_century, time);
     }
 
     fn entropy(&mut self, source: SeedSource) -> Option<Seed> {

@@ -227,6 +227,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         is_config_signed: state.description.is_config_signed,
         framebuffer: screen,
         rtc: read_clock(&acpi, &mut state.missing),
+        rtc_century: acpi.century,
         last_panic: state.last_panic,
         missing: state.missing,
     };
@@ -326,7 +327,7 @@ fn acpi_or_default(state: &mut EarlyBootState) -> Acpi {
 fn read_clock(acpi: &Acpi, missing: &mut MissingDevices) -> Option<(Instant, WallTime)> {
     let time = rtc::read_cmos(acpi.century);
     if time.is_none() {
-        let reason = "the real-time clock was never set; ntp=SERVER asks a time server";
+        let reason = "the real-time clock was not set at boot; see date";
         note_missing(missing, "date and time", reason);
     }
     Some((clock::now(), time?))

@@ -211,6 +211,7 @@ impl NetClients {
         self.time.step(&mut NtpContext {
             now,
             leased: time_servers,
+            name_servers,
             resolver: &mut self.resolver,
             datagrams,
             streams,

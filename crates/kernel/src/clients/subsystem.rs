@@ -57,10 +57,7 @@ impl Subsystem for NetClients {
                 self.has_more |= pending.fetch.review(|server| filter(cx, server));
             }
         }
-        cx.clock = self.time.clock;
-        if let Some(setting) = self.time.take_adjustment() {
-            on_clock_set(cx, &setting);
-        }
+        self.publish_time(cx);
     }
 
     fn send(&mut self, cx: &mut KernelContext) {
@@ -98,6 +95,20 @@ impl Subsystem for NetClients {
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.resolver().counters.visit(&[], visit);
+    }
+}
+
+impl NetClients {
+    /// Passes a change of `time` on to the other subsystems, the real-time clock and the log.
+    pub(crate) fn publish_time(&mut self, cx: &mut KernelContext) {
+        cx.clock = self.time.clock;
+        let Some(adjustment) = self.time.take_adjustment() else {
+            return;
+        };
+        if self.time.maybe_claim_rtc_write(&adjustment) {
+            cx.machine.set_rtc(adjustment.time);
+        }
+        on_clock_set(cx, &adjustment);
     }
 }
 

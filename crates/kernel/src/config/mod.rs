@@ -415,6 +415,8 @@ pub struct BootView {
     pub framebuffer: Option<(usize, usize, usize)>,
     /// A reading of the real-time clock, and when it was taken.
     pub rtc: Option<(Instant, WallTime)>,
+    /// The real-time clock's century register, from the ACPI tables.
+    pub rtc_century: Option<u8>,
     /// The panic that ended the previous boot, if any. The record does not survive a power loss.
     pub last_panic: Option<LastPanic>,
     /// Devices and services that are missing, each with the reason.

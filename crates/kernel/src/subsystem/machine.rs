@@ -27,6 +27,7 @@ use rayos_base::time::{Clock, Instant};
 use rayos_base::tpm::TpmPort;
 use rayos_base::trace::TraceRing;
 use rayos_base::virtual_processor::VirtualProcessor;
+use rayos_base::wall_time::WallTime;
 use rayos_drivers::devices::ResetError;
 use rayos_drivers::devices::entry::DevicesView;
 use rayos_drivers::pci::config::PciAddress;
@@ -41,6 +42,8 @@ pub trait Machine: Any {
     fn now(&self) -> Instant;
     /// Returns a handle to the machine's clock that another core can use.
     fn clock_handle(&self) -> Clock;
+    /// Sets the real-time clock, if there is one.
+    fn set_rtc(&mut self, time: WallTime);
     /// Returns raw entropy for seeding the RNG, if `source` has any. Other code uses `KernelContext::random_bytes`.
     fn entropy(&mut self, source: SeedSource) -> Option<Seed>;
     /// Returns the console at `index`, or `None` if it is unplugged.

@@ -141,18 +141,18 @@ fn a_clock_that_steps_changes_no_ttl_in_a_shard() {
 }
 
 #[test]
-fn a_node_that_boots_an_hour_ahead_and_leads_expires_nothing_and_raises_an_alert() {
+fn a_node_that_boots_an_hour_ahead_and_leads_expires_nothing_and_a_later_jump_raises_an_alert() {
     let mut world = cluster(3);
     assert_lock_lasts(&mut world, 3, |world| {
         power_cycle(world, &[HOUR]);
         make_leader(world, 0);
     });
+    // The node has taken the time of the others. From now on, it only slews towards them.
+    wait(&mut world, 3);
+    set_skew(&mut world, 0, HOUR);
     wait(&mut world, 45);
     let clocks = world.exec_ok(1, "raft clocks | json");
-    assert!(
-        clocks.contains("36000") || clocks.contains("35999"),
-        "{clocks}"
-    );
+    assert!(clocks.contains("3599"), "{clocks}");
     assert!(world.exec_ok(0, "status all").contains("clock-skew"));
     assert!(!world.exec_ok(1, "status all").contains("clock-skew"));
 }

@@ -27,6 +27,7 @@ impl Lab {
         let segment = Segment::new(seed);
         let machines = (0..machines).map(|number| Settings {
             seed: seed + number,
+            command_line: "shell=framed ntp=off".into(),
             segments: vec![segment.clone()],
             ..Settings::default()
         });

@@ -60,9 +60,9 @@ fn a_machine_without_a_clock_does_not_know_the_time_until_a_server_says_it() {
     );
     let output = lines(&mut world, "log | match clock");
     assert!(output.contains("set to 2025-01-02T00:00:0"), "{output}");
-    // After one NTP exchange, the kernel sends no more requests for a while.
+    // The next requests follow after 64, 128 and 256 s.
     host.run_for(&mut world, Duration::from_secs(600));
-    assert_eq!(host.ntp_requests, 1);
+    assert_eq!(host.ntp_requests, 4);
 }
 
 #[test]
@@ -79,6 +79,75 @@ fn a_clock_that_is_a_little_off_is_slewed() {
     assert!(
         lines(&mut world, "log | match clock").ends_with("set to 2025-01-01T00:00:00Z from rtc")
     );
+}
+
+/// How far a node's wall clock is from a true clock that showed `origin` when the world began.
+fn error_ms(world: &mut World, node: usize, origin: WallTime) -> i64 {
+    let now = world.now();
+    world.machine(node).advance_to(now);
+    let cx = world.kernel(node).cx();
+    let time = cx.clock.at(cx.now()).unwrap();
+    time.nanos_after(origin + Duration::from_nanos(now.as_nanos())) / 1_000_000
+}
+
+const ORIGIN: WallTime = WallTime::from_secs(1_900_000_000);
+const YEAR: i64 = 365 * 86_400;
+
+fn off_by(secs: i64) -> WallTime {
+    WallTime::from_secs(ORIGIN.as_secs().saturating_add_signed(secs))
+}
+
+#[test]
+fn a_wrong_and_drifting_clock_follows_the_server_and_the_rtc_is_corrected() {
+    let machine = Settings {
+        clock_drift_ppm: 200,
+        ..settings(Some(off_by(-3 * YEAR)), "")
+    };
+    let (mut world, mut host) = with_server(machine, ORIGIN);
+    for _ in 0..20 {
+        host.run_for(&mut world, Duration::from_secs(100));
+        assert!(error_ms(&mut world, 0, ORIGIN).abs() < 100);
+    }
+    // The real-time clock and the server have each set the clock once.
+    assert_eq!(
+        lines(&mut world, "log | match clock")
+            .matches("set to 20")
+            .count(),
+        2
+    );
+
+    world.power_cycle(0);
+    world.run_for(Duration::from_secs(1));
+    assert!(error_ms(&mut world, 0, ORIGIN).abs() < 1_000);
+}
+
+#[test]
+fn without_a_server_the_nodes_agree_and_an_admin_sets_them_all() {
+    let mut machines = Settings::founding_nodes(&Segment::new(0), 3, "");
+    let clocks = [(9 * YEAR, 200), (0, -200), (-5 * 3600, 200)];
+    for (machine, (rtc_error, drift_ppm)) in machines.iter_mut().zip(clocks) {
+        machine.rtc = Some(off_by(rtc_error));
+        machine.clock_drift_ppm = drift_ppm;
+    }
+    let world = &mut World::with_formatted_disks(machines, Duration::from_secs(10));
+    let agreed_error_ms = |world: &mut World| {
+        let errors = [0, 1, 2].map(|node| error_ms(world, node, ORIGIN));
+        let spread = errors.iter().max().unwrap() - errors.iter().min().unwrap();
+        assert!(spread < 100, "{errors:?}");
+        errors[0]
+    };
+    // Left alone, the clocks would drift 120 ms apart.
+    for _ in 0..10 {
+        world.run_for(Duration::from_secs(30));
+        assert!(agreed_error_ms(world).abs() < 1_000);
+    }
+
+    world.exec_ok(1, &format!("date set {}", off_by(-YEAR)));
+    world.run_for(Duration::from_secs(5));
+    assert!(agreed_error_ms(world) < -YEAR * 1_000);
+    (0..3).for_each(|node| world.power_cycle(node));
+    world.run_for(Duration::from_secs(10));
+    assert!(agreed_error_ms(world) < -YEAR * 1_000);
 }
 
 #[test]

@@ -4,18 +4,24 @@
 //! and wall clocks, and follows only what a quorum reports. While the whole cluster is starting, wall clocks may step
 //! the store clock forward to account for the downtime. After that they only slew it, so TTLs keep their length.
 //!
+//! The same polls tell the node's `TimeKeeper` the voters' wall clocks, which it follows if it has no time server.
+//!
 //! Invariant: the store clock is never behind the time of an entry that any shard is known to have committed.
 
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
+use rayos_base::wall_time::WallTime;
+use rayos_ntp::{ClockRank, PeerClock, PeerClocks};
 use rayos_raft::{Membership, NodeId};
 
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// The interval between clock adjustments. Voters are also polled at this interval until a quorum has replied.
 const ADJUST_PERIOD: Duration = Duration::from_millis(100);
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(3);
+/// A slower reply says too little about when the voter read its wall clock.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(100);
 /// How long requests wait for a quorum of voters to report their clocks.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The length of the start-up phase. It is long enough for NTP to correct the real-time clocks.
@@ -30,6 +36,7 @@ const SLEW_MS_MAX: i64 = 100;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ClockReading {
     wall_ms: Option<i64>,
+    wall_rank: ClockRank,
     /// The node's store clock, or `None` until a quorum has replied to it.
     store_ms: Option<i64>,
     /// The highest timestamp of any committed entry.
@@ -43,6 +50,23 @@ struct Sample {
     sent: Instant,
     received: Instant,
     reading: ClockReading,
+}
+
+impl Sample {
+    /// The voter's wall clock at `now`, or `None` if the sample is too old or too imprecise.
+    fn wall_clock(&self, now: Instant) -> Option<PeerClock> {
+        let is_recent = (self.sent..self.sent + SAMPLE_AGE_MAX).contains(&now);
+        if !is_recent || self.received.since(self.sent) > ROUND_TRIP_MAX {
+            return None;
+        }
+
+        let age_ms = millis(now) - millis(self.sent).midpoint(millis(self.received));
+        let wall_ms = self.reading.wall_ms.map(|it| (it + age_ms).max(0) as u64);
+        Some(PeerClock {
+            time: wall_ms.map(|it| WallTime::from_nanos(it.saturating_mul(1_000_000))),
+            rank: self.reading.wall_rank,
+        })
+    }
 }
 
 #[derive(Default)]
@@ -71,6 +95,7 @@ pub(super) struct ClockInputs<'a> {
     pub members: &'a Membership,
     pub has_leader: bool,
     pub wall_ms: Option<u64>,
+    pub wall_rank: ClockRank,
     pub committed_ms: u64,
 }
 
@@ -114,6 +139,22 @@ impl StoreClock {
         Some(self.own.wall_ms? - self.own.store_ms?)
     }
 
+    /// The wall clocks of the other voters at `now`, as seen by the node `local`.
+    pub(super) fn peer_clocks(
+        &self,
+        now: Instant,
+        local: NodeId,
+        members: &Membership,
+    ) -> PeerClocks {
+        let others = members.voters().filter(|it| it.node != local);
+        let samples = others.filter_map(|it| self.samples.get(&it.node));
+        PeerClocks {
+            others: samples.filter_map(|it| it.wall_clock(now)).collect(),
+            voter_count: members.voters().count(),
+            is_voter: members.voters().any(|it| it.node == local),
+        }
+    }
+
     pub(super) fn next_poll(&self) -> Instant {
         let period = if self.has_quorum {
             POLL_PERIOD
@@ -145,6 +186,7 @@ impl StoreClock {
 
     pub(super) fn update(&mut self, now: Instant, local: &ClockInputs<'_>) {
         self.own.wall_ms = local.wall_ms.map(|it| it as i64);
+        self.own.wall_rank = local.wall_rank;
         self.own.committed_ms = self.own.committed_ms.max(local.committed_ms as i64);
         if !self.has_quorum || self.adjusted.is_none_or(|at| now >= at + ADJUST_PERIOD) {
             self.adjust(now, local);
@@ -246,6 +288,8 @@ impl ClockReading {
             out.u64(time.map_or(Self::UNKNOWN, |time| time as u64));
         }
         out.u8(self.is_past_startup.into())
+            .u8(self.wall_rank.has_server.into())
+            .u32(self.wall_rank.generation)
     }
 
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
@@ -259,6 +303,10 @@ impl ClockReading {
             store_ms: time()?,
             committed_ms: time()?.ok_or(DecodeError::Malformed)?,
             is_past_startup: reader.flag()?,
+            wall_rank: ClockRank {
+                has_server: reader.flag()?,
+                generation: reader.u32()?,
+            },
         })
     }
 }

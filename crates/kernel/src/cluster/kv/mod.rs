@@ -50,6 +50,7 @@ pub use subsystem::ENTRY;
 pub(crate) use system::to_failure;
 pub use system::update;
 
+use crate::clients::NetClients;
 use crate::cluster::Cluster;
 use crate::net::Network;
 use crate::security::Security;
@@ -72,6 +73,7 @@ use rayos_base::span::TraceContext;
 use rayos_base::time::Instant;
 use rayos_base::token::Token;
 use rayos_base::wall_time::WallTime;
+use rayos_ntp::{ClockRank, PeerClocks};
 use rayos_peer::CLUSTER_JOINS_MAX;
 use rayos_raft::{Member, MemberRole, NodeId, RaftRole};
 use rayos_redis::clients::RedisClients;
@@ -85,7 +87,7 @@ use server::RedisServer;
 use shards::RecoveredReplicas;
 use snapshot_volume::SnapshotVolume;
 
-uses!(Database: Security, Storage, Network, Cluster);
+uses!(Database: Security, Storage, Network, NetClients, Cluster);
 
 limits! {
     /// Bytes of data in the store. The limit follows the memory and disk of the smallest node, or `store-memory=`.
@@ -129,6 +131,7 @@ pub struct Database {
     logged_stops: Vec<(ShardId, ApplyError)>,
     member_observer: rayos_timeline::MemberObserver,
     observe_members_at: Instant,
+    follow_clocks_at: Instant,
     pause_cursor: PauseCursor,
     prng: Prng,
 }
@@ -183,6 +186,17 @@ impl Database {
     pub(crate) fn quorum_wall_time(&self, now: Instant) -> Option<WallTime> {
         let unix_ms = self.running().ok()?.clock.quorum_wall_ms(now)?;
         Some(WallTime::from_nanos(unix_ms.saturating_mul(1_000_000)))
+    }
+
+    /// The voters' wall clocks, or `None` if this node knows of no other voter.
+    pub(crate) fn peer_clocks(&self, now: Instant) -> Option<PeerClocks> {
+        let Stage::Running(running) = &self.stage else {
+            return None;
+        };
+        let raft = &running.replica.raft;
+        let local = raft.local_member().node;
+        let peers = running.clock.peer_clocks(now, local, raft.membership());
+        (peers.voter_count > usize::from(peers.is_voter)).then_some(peers)
     }
 
     /// What this node has to load before it can serve its clients.
@@ -402,6 +416,7 @@ struct NodeInfo {
     /// The time on the store's clock, in milliseconds since 1970.
     now_ms: u64,
     wall_ms: Option<u64>,
+    wall_rank: ClockRank,
     crash_guard: &'static CrashGuard,
     number: u8,
     /// The store's address on the cluster network.

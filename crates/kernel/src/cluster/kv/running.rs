@@ -330,6 +330,7 @@ impl RunningStore {
             members: raft.membership(),
             has_leader: raft.leader_node().is_some(),
             wall_ms: info.wall_ms,
+            wall_rank: info.wall_rank,
             committed_ms: committed.max().unwrap_or(0),
         };
         self.clock.update(info.now, &local);

@@ -8,6 +8,7 @@ use super::server::{REDIS_PORT, REDIS_TLS_PORT, RedisServer};
 use super::shards::{self, RecoveredReplicas};
 use super::snapshot_volume::SnapshotVolume;
 use super::{Database, Lookup, NodeInfo, Stage};
+use crate::clients::NetClients;
 use crate::cluster::{Cluster, is_enrollable, timeline};
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
@@ -27,6 +28,7 @@ use rayos_base::metric::Usage;
 use rayos_base::pause::PauseCursor;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
+use rayos_ntp::ClockRank;
 use rayos_redis::STORE_PREFIXES_MAX;
 use rayos_redis::clients::RedisClients;
 use rayos_socket::stream::Alpn;
@@ -37,6 +39,7 @@ use rayos_wal::{Log, LogArea, Lsn};
 /// The log area for Raft's terms, votes, entries and small snapshots.
 const LOG: LogArea = LogArea::STORE;
 const OBSERVE_MEMBERS_INTERVAL: Duration = Duration::from_millis(250);
+const FOLLOW_CLOCKS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
@@ -79,6 +82,7 @@ impl Database {
                 now: Instant::ZERO,
                 now_ms: 0,
                 wall_ms: None,
+                wall_rank: ClockRank::default(),
                 crash_guard: cx.machine.crash_guard(),
                 // A standalone machine is node 1.
                 number: node.unwrap_or(1),
@@ -114,6 +118,7 @@ impl Database {
             logged_stops: Vec::new(),
             member_observer: MemberObserver::default(),
             observe_members_at: Instant::ZERO,
+            follow_clocks_at: Instant::ZERO,
             pause_cursor: PauseCursor::default(),
             prng: Prng::new(seed),
         }
@@ -309,6 +314,22 @@ impl Database {
         }
     }
 
+    /// Shows the voters' wall clocks to this node's time keeper.
+    fn follow_clocks(&mut self, cx: &mut KernelContext) {
+        let now = self.info.now;
+        if now < self.follow_clocks_at {
+            return;
+        }
+        self.follow_clocks_at = now + FOLLOW_CLOCKS_INTERVAL;
+
+        if let Some(peers) = self.peer_clocks(now) {
+            cx.with(|clients: &mut NetClients, cx| {
+                clients.time.follow_peers(now, peers);
+                clients.publish_time(cx);
+            });
+        }
+    }
+
     fn update_health(&mut self, cx: &KernelContext) {
         let now = self.info.now;
         let fault = self.server.fault.take();
@@ -420,6 +441,7 @@ impl Subsystem for Database {
         self.init_memory_budget(cx);
         self.follow_accounts(&cx.get::<Security>().accounts);
         self.info.wall_ms = clock.map(|time| time.as_nanos() / 1_000_000);
+        self.info.wall_rank = cx.get::<NetClients>().time.rank(now);
 
         cx.with(|storage: &mut Storage, cx| {
             self.volume.collect(&mut storage.volumes);
@@ -455,6 +477,7 @@ impl Subsystem for Database {
 
         self.log_stops(cx);
         self.observe_members(cx);
+        self.follow_clocks(cx);
         self.update_health(cx);
         self.maintain_keys(cx);
         cx.evidence.take_from(&mut self.clients.offenders.evidence);

@@ -46,7 +46,9 @@ impl Site {
             let cluster = if is_cluster { &cluster } else { "" };
             Settings {
                 seed: node,
-                command_line: format!("shell=framed ip=192.0.2.{node}/24 dns=192.0.2.99 {cluster}"),
+                command_line: format!(
+                    "shell=framed ip=192.0.2.{node}/24 dns=192.0.2.99 ntp=off {cluster}"
+                ),
                 segments: cards.iter().map(|it| segments[*it].clone()).collect(),
                 disks: vec![DiskSettings::ssd(24)],
                 ..Settings::default()

@@ -62,7 +62,7 @@ fn a_container_reaches_its_peers_and_the_outside_but_nothing_else() -> Result<()
     const REFUSED: &str = "Connection refused";
     let mut plan = ClusterConfig::new(1);
     // The mesh stands in for a name server.
-    plan.machine = plan.machine.setting("dns=10.0.2.15");
+    plan.machine = plan.machine.setting("dns=10.0.2.15 ntp=off");
     let mut site = RegistrySite::boot_with(plan, 768)?;
 
     for options in LINUX {
