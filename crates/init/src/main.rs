@@ -29,7 +29,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
 use rayos_oci::{Event, GuestRequest, HostRequest, INIT_FAILED, OPEN_FILES_MAX, VERSION};
@@ -46,6 +46,8 @@ const POWER_BUTTON_GRACE_MAX: Duration = Duration::from_secs(20);
 /// A hostile layer gets an error before the node kills the machine, which runs nothing else.
 const UNPACK_HEAP_BYTES_MAX: u64 = 192 << 20;
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// A larger error of the clock is stepped, because Linux slews by only 0.5 ms a second.
+const SLEW_MICROS_MAX: u64 = 60_000;
 
 fn main() {
     if let Err(error) = run() {
@@ -98,6 +100,16 @@ fn resume(stream: &NodeStream) -> Result<()> {
 fn set_time(time_ns: u64) -> Result<()> {
     let time = Duration::from_nanos(time_ns).try_into()?;
     clock_settime(ClockId::Realtime, time).context("cannot set the clock")
+}
+
+/// Slews the clock if it is nearly right, so that programs do not see the time run backwards.
+fn correct_time(time_ns: u64) -> Result<()> {
+    let own_micros = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as i64;
+    let error_micros = (time_ns / 1_000) as i64 - own_micros;
+    if error_micros.unsigned_abs() > SLEW_MICROS_MAX {
+        return set_time(time_ns);
+    }
+    sys::slew_clock(error_micros).context("cannot slew the clock")
 }
 
 /// Runs once, in the template. Whatever is the same for all containers belongs here.
@@ -163,7 +175,7 @@ fn answer(stream: &NodeStream) -> Result<()> {
         HostRequest::ServeFiles { slot } => files::serve(stream, slot),
         HostRequest::Archive(spec) => archive::serve(stream, &spec),
         HostRequest::LimitCaches => memory::limit_caches(stream),
-        HostRequest::SetTime(time_ns) => set_time(time_ns),
+        HostRequest::SetTime(time_ns) => correct_time(time_ns),
         HostRequest::Resume { .. } => bail!("the machine has resumed already"),
     }
 }

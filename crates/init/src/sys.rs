@@ -65,6 +65,16 @@ fn vsock(call: AddressCall, cid: u32) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
+/// Moves the wall clock gradually, by less than a second. This replaces what is left of an earlier call.
+pub fn slew_clock(micros: i64) -> io::Result<()> {
+    let delta = libc::timeval {
+        tv_sec: 0,
+        tv_usec: micros,
+    };
+    // SAFETY: the call only reads `delta`, and accepts a null pointer for its result.
+    check(unsafe { libc::adjtime(&raw const delta, std::ptr::null_mut()) }).map(drop)
+}
+
 pub fn listen_vsock() -> io::Result<OwnedFd> {
     let socket = vsock(libc::bind, libc::VMADDR_CID_ANY)?;
     listen(&socket, libc::SOMAXCONN)?;

@@ -85,7 +85,7 @@ pub enum HostRequest {
     ListProcesses { container: u32 },
     /// Asks for a container's resource usage. Answered by `Usage`.
     MeasureUsage { container: u32 },
-    /// Sets the wall clock, in nanoseconds since 1970. This is not answered.
+    /// Sets the wall clock, in nanoseconds since 1970. A small error is slewed. This is not answered.
     SetTime(u64),
     /// Grows each volume's file system to the volume's size, and limits the file system's free space to what the node
     /// can still store. Answered by `Exited(0)`.

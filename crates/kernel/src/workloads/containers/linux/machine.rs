@@ -37,10 +37,13 @@ use core::cell::RefCell;
 use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
+use rayos_base::wall_time::WallTime;
 use rayos_oci::{Event, HostRequest};
 use rayos_vmm::devices::vsock::VsockStream;
 
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
+/// A machine gets the time at once if the node has corrected its own clock by this much since the last `SetTime`.
+const CLOCK_CORRECTION_MAX: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
 pub(crate) struct SharedMachines {
@@ -66,6 +69,8 @@ struct SharedMachine {
     space: SpaceNotifier,
     busy: Duration,
     set_clock_at: Instant,
+    /// `clock_origin_ns` at the last `SetTime`.
+    sent_origin_ns: u64,
     /// The stream of the last request to set the machine's clock. It is kept because dropping a stream discards a
     /// request that is not delivered yet.
     clock_request: Option<VsockStream>,
@@ -226,6 +231,7 @@ impl SharedMachine {
             space: SpaceNotifier::default(),
             busy: Duration::ZERO,
             set_clock_at: cx.now() + CLOCK_INTERVAL,
+            sent_origin_ns: clock_origin_ns(cx),
             clock_request: None,
             syncs: Rc::default(),
         }
@@ -474,16 +480,27 @@ impl SharedMachine {
         });
 
         let now = cx.now();
+        let origin_ns = clock_origin_ns(cx);
+        let is_corrected =
+            origin_ns.abs_diff(self.sent_origin_ns) > CLOCK_CORRECTION_MAX.as_nanos();
         if !limits.is_paused
-            && now >= self.set_clock_at
+            && (now >= self.set_clock_at || (is_corrected && self.has_booted))
             && let Some(time) = cx.clock.at(now)
         {
             self.clock_request
                 .replace(init.request(&HostRequest::SetTime(time.as_nanos())));
             self.set_clock_at = now + CLOCK_INTERVAL;
+            self.sent_origin_ns = origin_ns;
         }
         Ok(())
     }
+}
+
+/// The wall time minus the time since boot. Only corrections of the wall clock change it.
+fn clock_origin_ns(cx: &KernelContext) -> u64 {
+    let now = cx.now();
+    let time_ns = cx.clock.at(now).map_or(0, WallTime::as_nanos);
+    time_ns.saturating_sub(now.as_nanos())
 }
 
 impl GuestSync {
