@@ -30,6 +30,7 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
+mod compression;
 mod configuration;
 mod fields;
 mod history;
@@ -42,6 +43,7 @@ mod share;
 #[cfg(test)]
 mod tests;
 
+pub use compression::{compress, decompress};
 pub use configuration::{Configuration, ResourceChange};
 pub use fields::{Base64Bytes, OptionMap};
 pub use parse::ConfigFile;

@@ -6,6 +6,7 @@
 //! Invariants: a proposal is conditional on the revision that it follows, so revisions are totally ordered; a pending
 //! revision never overwrites a cluster resource that has changed in the meantime.
 
+use crate::compression::{compress, decompress};
 use crate::configuration::Resources;
 use crate::{Configuration, ResourceChange, ResourceKey, Schema, Visibility, history};
 use alloc::format;
@@ -17,8 +18,6 @@ use serde::{Deserialize, Serialize};
 
 /// Pending revisions are merged beyond this size.
 const PENDING_BYTES: usize = 16 * 1024;
-/// The committed resources, and the old and new values of a few pending revisions.
-const ENCODED_BYTES_MAX: usize = 10 * crate::CONFIG_BYTES_MAX;
 
 /// Who made a revision, when and how.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -309,21 +308,12 @@ impl ConfigReplica {
 
     /// Encodes what a node keeps on its disk, which is everything but the history.
     pub fn encode(&self) -> Vec<u8> {
-        let state = (self.revision, &*self.committed.resources, &self.pending);
-        let plain = postcard::to_allocvec(&state).unwrap_or_default();
-        let mut block = alloc::vec![0; lz4_flex::block::get_maximum_output_size(plain.len())];
-        // Cannot fail, because the block has the maximum size.
-        let length = lz4_flex::compress_into(&plain, &mut block).unwrap_or_default();
-        [&(plain.len() as u32).to_le_bytes(), &block[..length]].concat()
+        compress(&(self.revision, &*self.committed.resources, &self.pending))
     }
 
     /// Returns the replica that [`Self::encode`] has saved.
     pub fn decode(&self, bytes: &[u8]) -> Option<Self> {
-        let (size, block) = bytes.split_first_chunk()?;
-        let mut bytes = alloc::vec![0; ENCODED_BYTES_MAX.min(u32::from_le_bytes(*size) as usize)];
-        lz4_flex::decompress_into(block, &mut bytes).ok()?;
-        let (revision, resources, pending): (_, Resources, Vec<_>) =
-            postcard::from_bytes(&bytes).ok()?;
+        let (revision, resources, pending): (_, Resources, Vec<_>) = decompress(bytes)?;
         let mut saved = Self {
             revision,
             ..Self::new(self.current.node(), self.schemas.clone())
