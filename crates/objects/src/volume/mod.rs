@@ -209,7 +209,7 @@ impl<'a> VolumeClient<'a> {
     }
 
     /// After a boot, the catalog may be out of date until it has been refreshed.
-    fn knows_all_records(&self) -> bool {
+    pub fn knows_all_records(&self) -> bool {
         let state = self.node.state();
         state.replica.fence.is_some() && state.volumes.is_current
     }

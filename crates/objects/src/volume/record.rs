@@ -107,6 +107,8 @@ pub struct VolumeSnapshot {
     /// The size that the volume had.
     pub bytes: u64,
     pub created_secs: u64,
+    /// A number that the snapshot's creator has chosen, to find what it stores elsewhere about the snapshot.
+    pub label: Option<u64>,
     /// If the volume has a user: an upper bound of what this snapshot does not share with the previous one.
     pub(crate) charged_bytes: u64,
     /// The replicas that have the whole image.

@@ -238,6 +238,7 @@ impl Session {
                 name: salvage_name(image),
                 bytes: record.bytes,
                 created_secs,
+                label: None,
                 charged_bytes: 0,
                 holders: [member].into(),
             };

@@ -42,8 +42,19 @@ impl VolumeClient<'_> {
     /// Gives all the volumes a snapshot, or none of them. With `has_quota`, it must fit into their users' shares.
     pub async fn snapshot(
         &self,
+        volumes: Vec<String>,
+        name: String,
+        has_quota: bool,
+    ) -> ObjectStoreResult<()> {
+        self.labelled_snapshot(volumes, name, None, has_quota).await
+    }
+
+    /// Like `snapshot`, and sets `VolumeSnapshot::label`.
+    pub async fn labelled_snapshot(
+        &self,
         mut volumes: Vec<String>,
         name: String,
+        label: Option<u64>,
         has_quota: bool,
     ) -> ObjectStoreResult<()> {
         volumes.sort_unstable();
@@ -63,7 +74,7 @@ impl VolumeClient<'_> {
                 self.query(self.get(volume)?.id, None, probe).await?;
             }
             match self
-                .try_snapshot(volumes.clone(), name.clone(), has_quota)
+                .try_snapshot(volumes.clone(), name.clone(), label, has_quota)
                 .await
             {
                 Err(ObjectStoreError::NoQuorum) => {}
@@ -77,6 +88,7 @@ impl VolumeClient<'_> {
         &self,
         volumes: Vec<String>,
         name: String,
+        label: Option<u64>,
         has_quota: bool,
     ) -> ObjectStoreResult<()> {
         let acquire = || self.state().snapshotting.try_acquire();
@@ -89,7 +101,7 @@ impl VolumeClient<'_> {
         let thawed = self.call_primaries(&parts, VolumeCall::Thaw).await;
         let frozen = frozen?;
         thawed?;
-        self.publish(parts.clone(), frozen, name).await?;
+        self.publish(parts.clone(), frozen, name, label).await?;
         drop(permit);
         for part in parts {
             // If this fails, the snapshot stays charged in full.
@@ -213,6 +225,7 @@ impl VolumeClient<'_> {
         parts: Vec<PendingSnapshot>,
         frozen: Vec<VolumeReply>,
         name: String,
+        label: Option<u64>,
     ) -> ObjectStoreResult<()> {
         let created_secs = self.node.state().wall_secs;
         let first = parts.first().map_or(0, |it| it.image);
@@ -234,6 +247,7 @@ impl VolumeClient<'_> {
                     name: name.clone(),
                     bytes: record.bytes,
                     created_secs,
+                    label,
                     charged_bytes: record.bytes,
                     holders: reply.holders.clone(),
                 });
