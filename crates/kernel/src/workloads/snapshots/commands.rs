@@ -8,6 +8,7 @@ use super::Lookup;
 use super::target::{
     SnapshotCoverage, TargetResolver, TargetVolumes, has_snapshot, object_node, project_of,
 };
+use super::versions::{keep_version, version_id};
 use crate::cluster::objects::check_no_snapshots;
 use crate::storage::Storage;
 use crate::storage::commands::volumes::{
@@ -16,22 +17,25 @@ use crate::storage::commands::volumes::{
 use crate::storage::volume_client::{change_distributed, is_distributed};
 use crate::subsystem::*;
 use crate::workloads::containers::service::running_services;
-use crate::workloads::containers::storage_names;
+use crate::workloads::containers::{KeptVersions, ProjectVersion, storage_names};
 use crate::workloads::schedule::directory::sync::sync_volumes;
 use crate::workloads::schedule::volumes::release_volumes;
 use crate::workloads::vm::Guests;
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_backup::volumes::SNAPSHOT_PREFIX as BACKUP_PREFIX;
 use rayos_base::capability::Capability;
 use rayos_base::report::Report;
+use rayos_service::project::ProjectName;
 use rayos_volumes::commands::TIMEOUT;
 use rayos_volumes::{
     DistributedAction, VolumeChange, VolumeCommand, VolumeError, VolumeName, VolumeOwner,
 };
 
 const SNAPSHOT: Argument = required("SNAPSHOT", ArgumentKind::Text);
+const NO_SERVICES: &str = "the snapshot has only the data, and no services or images";
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "storage",
@@ -146,9 +150,13 @@ fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
     }
 
     check_new_name(cx, &name)?;
+    let resolver = TargetResolver::default();
     let TargetVolumes {
         volumes, dangling, ..
-    } = TargetResolver::default().resolve(cx, target)?;
+    } = resolver.resolve(cx, target)?;
+    let project = project_of(target).map(String::from);
+    let version = resolver.version(cx, target);
+    let label = version.as_ref().map(ProjectVersion::id);
     let answer = format!("created snapshot {name} of {}", volumes.join(", "));
     let has_quota = cx.has_quota(call.subject);
     let node = object_node(cx)?.clone();
@@ -157,14 +165,23 @@ fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
         let left_out = sync_volumes(&mut cx, &volumes).await;
         let taken = node.spawn(async move |node| {
             node.volumes()
-                .snapshot(volumes, name.to_string(), has_quota)
+                .labelled_snapshot(volumes, name.to_string(), label, has_quota)
                 .await
         });
         taken.await??;
         cx.print_line(format_args!("{answer}"));
         print_left_out(&mut cx, &left_out);
         print_dangling(&mut cx, &dangling);
-        Ok(())
+
+        let Some(project) = project else {
+            return Ok(());
+        };
+        let Some(version) = version else {
+            cx.print_line(format_args!("{NO_SERVICES}"));
+            return Ok(());
+        };
+        let kept = Box::pin(keep_version(&mut cx, &project, &version)).await;
+        kept.map_err(|why| format!("the snapshot has only the data: {}", why.text).into())
     }))
 }
 
@@ -214,9 +231,20 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
     let name = String::from(word.strip_prefix(&format!("{target}@")).unwrap_or(word));
     let SnapshotCoverage {
         volumes,
-        gaps,
+        mut gaps,
         dangling,
     } = TargetResolver::default().coverage(cx, target, &name)?;
+
+    let project = project_of(target).and_then(ProjectName::parse);
+    let mut version = None;
+    if let Some(project) = &project
+        && let Some(id) = version_id(object_node(cx)?, &volumes, &name)
+    {
+        version = KeptVersions::get(cx.config.current(), project.as_str(), id);
+        if version.is_none() {
+            gaps.push("the snapshot lacks the project's services and images".into());
+        }
+    }
     if let Some(gap) = gaps.first()
         && !call.has(FORCE)
     {
@@ -226,17 +254,22 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
     }
     check_stopped(cx, &volumes)?;
 
-    let is_project = project_of(target).is_some();
+    let change = ConfigChange::by_caller(call, cx);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         release_volumes(&mut cx, &volumes).await?;
         // A container on another node may still be stopping, and writing to a volume. Attaching the volume makes this
         // node its only writer, which cuts that container off. Attach only the volumes of a project. A volume that the
         // user names directly may be the disk of a virtual machine on another node. This node cannot check for that,
         // and attaching would cut off the running machine.
-        if is_project {
+        if let Some(project) = &project {
             cx.with(|kernel, _| check_unused(kernel, &volumes))?;
             for volume in &volumes {
                 change_distributed(&mut cx, volume, DistributedAction::Attach).await?;
+            }
+            // The services go back before the data, so that the data is untouched if they are refused.
+            match &version {
+                Some(version) => Box::pin(version.restore(&mut cx, &change, project)).await?,
+                None => cx.print_line(format_args!("{NO_SERVICES}")),
             }
         }
         // Check again, because a service may have been started in the meantime.

@@ -8,6 +8,7 @@
 //! Terms:
 //! - A *target* is what the user names: a volume, or `project:NAME` for all volumes of a Compose project.
 //! - A *set* consists of the snapshots of several volumes that were taken at one instant, under one name.
+//! - A *version* consists of a project's services and images. A snapshot of the project keeps it with the data.
 //! - A *dangling* volume is an anonymous volume whose Docker container is gone.
 //! - An *image* is the number that identifies a snapshot in the distributed store. Newer snapshots have higher numbers.
 
@@ -15,6 +16,7 @@ mod cleanup;
 mod commands;
 mod schedule;
 mod target;
+mod versions;
 
 pub(crate) use schedule::Snapshots;
 

@@ -7,12 +7,16 @@
 use super::Lookup;
 use super::cleanup::SnapshotCleanup;
 use super::target::{SCHEDULE_PREFIX, TargetResolver, is_valid_target, object_node, project_of};
+use super::versions::{VersionCollector, keep_version, version_id};
 use crate::cluster::kv::Database;
 use crate::storage::commands::volumes::VOLUME;
 use crate::subsystem::*;
+use crate::workloads::containers::{KeptVersions, ProjectVersion};
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::rc::Rc;
+use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
 use rayos_base::quantity::parse_duration;
 use rayos_base::report::Report;
@@ -29,6 +33,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const INTERVAL_SECS_MIN: u64 = 10;
 /// How long a snapshot may be late before the node warns. It allows for a leader election and another attempt.
 const OVERDUE_AFTER: Duration = Duration::from_secs(15);
+/// The timeout for taking one snapshot and deleting the old ones.
+const TAKE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The most snapshots that a schedule may keep. A volume can have only 64 snapshots, so this leaves room for those that
 /// users take by hand.
 const KEEP_MAX: u64 = 48;
@@ -116,7 +122,7 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
 /// project. Sorting the names sorts the snapshots by time.
 struct SnapshotSeries {
     volumes: Vec<String>,
-    is_of_project: bool,
+    project: Option<String>,
     prefix: String,
     keep: usize,
 }
@@ -139,7 +145,7 @@ impl SnapshotSeries {
         for (volume, record) in node.volumes().list().iter() {
             // For a project, search all volumes: the prefix names the project, so this also finds the snapshots of
             // volumes that have left the project.
-            if !self.is_of_project && !self.volumes.contains(volume) {
+            if self.project.is_none() && !self.volumes.contains(volume) {
                 continue;
             }
             for snapshot in record.snapshots.iter().filter(|it| self.includes(&it.name)) {
@@ -159,7 +165,12 @@ impl SnapshotSeries {
         Ok(())
     }
 
-    async fn take(&self, node: &ObjectNode, unix_secs: u64) -> ObjectStoreResult<()> {
+    async fn take(
+        &self,
+        node: &ObjectNode,
+        unix_secs: u64,
+        label: Option<u64>,
+    ) -> ObjectStoreResult<()> {
         // Delete old snapshots before taking the new one, too. The volume may have as many snapshots as it can hold. If
         // the user then lowers `keep`, this call makes room for the new snapshot.
         self.prune(node).await?;
@@ -168,29 +179,69 @@ impl SnapshotSeries {
         // quota cannot take those. Apply the same limits to the schedule, so that it does not use up that reserve.
         let has_quota = true;
         node.volumes()
-            .snapshot(self.volumes.clone(), name, has_quota)
-            .await?;
-        self.prune(node).await
+            .labelled_snapshot(self.volumes.clone(), name, label, has_quota)
+            .await
+    }
+
+    /// Takes a snapshot, stores the project's `version` for it, and deletes old snapshots.
+    async fn advance(
+        self,
+        mut cx: TaskContext,
+        unix_secs: u64,
+        version: Option<ProjectVersion>,
+    ) -> Result<(), Failure> {
+        let node = cx.with(|kernel, _| object_node(kernel).cloned())?;
+        let label = version.as_ref().map(ProjectVersion::id);
+        let series = Rc::new(self);
+        let taker = series.clone();
+        let taken = node.spawn(async move |node| taker.take(&node, unix_secs, label).await);
+        taken.await??;
+
+        if let Some(project) = &series.project
+            && let Some(version) = &version
+            && let Err(why) = keep_version(&mut cx, project, version).await
+        {
+            // Go on, because deleting old snapshots may make room for the next version.
+            cx.with(|kernel, _| {
+                let text = format_args!("a snapshot of {project} has only the data: {}", why.text);
+                kernel.write_log(Level::Warn, "storage", text);
+            });
+        }
+
+        let pruned = node.spawn(async move |node| series.prune(&node).await);
+        Ok(pruned.await??)
+    }
+
+    /// Whether the snapshot `name` was taken with a version of the project that the configuration lacks.
+    fn lacks_version(&self, cx: &KernelContext, node: &ObjectNode, name: &str) -> bool {
+        let Some(project) = &self.project else {
+            return false;
+        };
+        let id = version_id(node, &self.volumes, name);
+        id.is_some_and(|it| !KeptVersions::ids(cx.config.current(), project).contains(&it))
     }
 }
 
 #[derive(Default)]
 struct ScheduleRunner {
     schedule: SnapshotSchedule,
-    running: Option<Receiver<ObjectStoreResult<()>>>,
+    running: Option<Receiver<Result<(), Failure>>>,
     due_since: Option<Instant>,
     is_overdue: bool,
     is_paused: bool,
+    /// Since when the snapshot of the current interval has lacked the project's services and images.
+    incomplete_since: Option<Instant>,
+    is_incomplete: bool,
     /// Why the snapshot that is due was not taken, if this node knows.
     failure: Option<String>,
 }
 
 impl ScheduleRunner {
-    fn step(&mut self, cx: &KernelContext, resolver: &TargetResolver, target: &str) {
+    fn step(&mut self, cx: &mut KernelContext, resolver: &TargetResolver, target: &str) {
         if let Some(finished) = self.running.take_if(|it| it.is_ready()) {
             match finished.try_recv() {
                 Some(Ok(Ok(()))) => self.due_since = None,
-                Some(Ok(Err(error))) => self.failure = Some(error.to_string()),
+                Some(Ok(Err(error))) => self.failure = Some(error.text),
                 _ => {}
             }
         }
@@ -216,7 +267,7 @@ impl ScheduleRunner {
     /// leader, starts to take the snapshot.
     fn catch_up(
         &mut self,
-        cx: &KernelContext,
+        cx: &mut KernelContext,
         resolver: &TargetResolver,
         target: &str,
     ) -> Result<bool, Failure> {
@@ -231,12 +282,13 @@ impl ScheduleRunner {
         let found = resolver.resolve(cx, target)?;
         self.is_paused = found.is_down;
         if self.is_paused {
+            self.note_completeness(cx.now(), false);
             return Ok(true);
         }
 
         let series = SnapshotSeries {
             volumes: found.volumes,
-            is_of_project: project_of(target).is_some(),
+            project: project_of(target).map(String::from),
             prefix: match project_of(target) {
                 Some(project) => format!("{SCHEDULE_PREFIX}{project}/"),
                 None => SCHEDULE_PREFIX.into(),
@@ -250,19 +302,35 @@ impl ScheduleRunner {
         for volume in &series.volumes {
             let record = node.volumes().get(volume)?;
             let mut names = record.snapshots.iter().map(|it| &it.name);
-            if names.any(|it| series.includes(it) && current.contains(it)) {
+            if let Some(name) = names.find(|it| series.includes(it) && current.contains(*it)) {
+                self.note_completeness(cx.now(), series.lacks_version(cx, node, name));
                 return Ok(true);
             }
         }
         if self.running.is_none() && cx.get::<Database>().is_leader() {
-            self.running = Some(node.spawn(async move |node| series.take(&node, now_secs).await));
+            let version = resolver.version(cx, target);
+            self.running = Some(cx.start_task(TAKE_TIMEOUT, async move |cx| {
+                series.advance(cx, now_secs, version).await
+            }));
         }
         Ok(false)
     }
 
+    /// A version is stored shortly after its snapshot, so a missing one becomes a problem only after `OVERDUE_AFTER`.
+    fn note_completeness(&mut self, now: Instant, lacks_version: bool) {
+        if lacks_version {
+            let since = *self.incomplete_since.get_or_insert(now);
+            self.is_incomplete = now >= since + OVERDUE_AFTER;
+        } else {
+            self.incomplete_since = None;
+            self.is_incomplete = false;
+        }
+    }
+
     fn problem(&self) -> Option<String> {
         if !self.is_overdue {
-            return None;
+            let problem = "without services and images; see log warn on the leader";
+            return self.is_incomplete.then(|| problem.into());
         }
         Some(match &self.failure {
             Some(reason) => format!("overdue: {reason}"),
@@ -276,11 +344,13 @@ pub(crate) struct Snapshots {
     schedules: SortedMap<String, ScheduleRunner>,
     check_at: Instant,
     cleanup: SnapshotCleanup,
+    versions: VersionCollector,
 }
 
 impl Subsystem for Snapshots {
     fn step(&mut self, cx: &mut KernelContext) {
         self.cleanup.step(cx);
+        self.versions.step(cx);
         if self.schedules.is_empty() || cx.now() < self.check_at {
             return;
         }
@@ -294,7 +364,11 @@ impl Subsystem for Snapshots {
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         let check_at = (!self.schedules.is_empty()).then_some(self.check_at);
         let cleanup_at = self.cleanup.next_deadline(cx);
-        check_at.into_iter().chain(cleanup_at).min()
+        let versions_at = self.versions.next_deadline(cx);
+        [check_at, cleanup_at, versions_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {

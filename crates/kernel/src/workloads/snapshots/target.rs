@@ -7,7 +7,7 @@
 use super::Lookup;
 use crate::cluster::objects::ObjectStore;
 use crate::subsystem::{Failure, KernelContext};
-use crate::workloads::containers::{ProjectCatalog, ProjectVolume, storage_names};
+use crate::workloads::containers::{ProjectCatalog, ProjectVersion, ProjectVolume, storage_names};
 use crate::workloads::name;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -89,6 +89,13 @@ impl TargetResolver {
             return Err(NO_VOLUMES.into());
         }
         Ok(volumes)
+    }
+
+    /// Returns the services and images that a new snapshot of `target` keeps, if that is a project with services.
+    pub(super) fn version(&self, cx: &KernelContext, target: &str) -> Option<ProjectVersion> {
+        let project = ProjectName::parse(project_of(target)?)?;
+        let catalog = self.catalog.get_or_init(|| ProjectCatalog::current(cx));
+        ProjectVersion::capture(cx.config.current(), catalog, &project)
     }
 
     /// Returns the volumes that a new snapshot of `target` includes; there is at least one. Only dangling volumes may

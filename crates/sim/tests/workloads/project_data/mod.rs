@@ -142,6 +142,32 @@ volumes: {{data: {{}}, extra: {{}}}}"
         Some(mounts)
     }
 
+    /// Returns `NAME@sha256:DIGEST`, or `None` if there is no service.
+    fn service_image(&mut self) -> Option<String> {
+        let config = self.world.kernel(0).cx().config.current();
+        let (_, service) = config.iter().find(|(key, _)| key.kind == "service")?;
+        let service: Value = serde_json::from_str(service).unwrap();
+        service["image"].as_str().map(String::from)
+    }
+
+    /// Returns `NAME@sha256:DIGEST` for the image that has this name now.
+    fn named_image(&mut self, name: &str) -> Option<String> {
+        let config = self.world.kernel(0).cx().config.current();
+        let mut rows = config.iter();
+        let (_, image) = rows.find(|(key, _)| key.kind == "image" && key.name == name)?;
+        let image: Value = serde_json::from_str(image).unwrap();
+        Some(format!("{name}@sha256:{}", image["sha256"].as_str()?))
+    }
+
+    /// Deletes the unused programs at once, and returns whether the node still has the program of `image`.
+    fn keeps_program(&mut self, image: &str) -> bool {
+        // The scheduler and the collector of versions must notice what has been removed.
+        self.world.run_for(Duration::from_secs(7));
+        self.run("containers images prune").unwrap();
+        let (_, digest) = image.rsplit_once(':').unwrap();
+        self.run("ls images").unwrap().contains(digest)
+    }
+
     fn create_volume(&mut self, name: &str) {
         self.run(&format!(
             "storage create {name} --type distributed --size 1M"
@@ -247,15 +273,76 @@ fn a_schedule_keeps_whole_snapshots_of_a_project_that_is_down() {
             .filter(|it| it.starts_with("auto:")),
     );
     assert_eq!(names.len(), 2 * 3, "{listed}");
+    // A restore brings the service back, so the schedule would go on and delete these snapshots.
+    site.run("storage schedules remove project:shop").unwrap();
     for name in names {
         let answer = site.run(&format!("storage restore project:shop {name}"));
         assert_eq!(answer.unwrap().matches("rolled").count(), 3);
     }
+    assert!(site.mounts().is_some());
+    site.run("project delete shop").unwrap();
 
     // Only the name of `shop-data` says that it is the project's.
     let answer = site.run("project delete shop --volumes --force").unwrap();
     assert_contains(&answer, "deleted volume ext4.shop-__db");
     assert_contains(&answer, "kept volume shop-data");
+}
+
+#[test]
+fn a_snapshot_keeps_the_old_image_until_the_last_one_is_deleted() {
+    let mut site = Site::with_project();
+    let old = site.service_image().unwrap();
+    site.run("storage snapshot project:shop first").unwrap();
+    let config = site.world.kernel(0).cx().config.current().clone();
+    site.run("storage snapshot project:shop second").unwrap();
+    assert!(*site.world.kernel(0).cx().config.current() == config);
+
+    // Deleting the service also drops the version to which the scheduler could roll it back.
+    site.pull("app:1", IMAGE_PATH).unwrap();
+    site.run("project delete shop").unwrap();
+    site.deploy(&MOUNTS).unwrap();
+    site.run("schedule run app:1 --name shop-new --project shop --replicas 0")
+        .unwrap();
+    assert_ne!(site.service_image().unwrap(), old);
+    site.run("storage delete project:shop@first").unwrap();
+    assert!(site.keeps_program(&old));
+
+    // The new service has a volume that the snapshot lacks.
+    let answer = site
+        .run("storage restore project:shop second --force")
+        .unwrap();
+    assert_contains(&answer, "removed service shop-new");
+    assert_eq!(site.service_image().unwrap(), old);
+    assert_eq!(site.named_image("app:1").unwrap(), old);
+    site.deploy(&MOUNTS).unwrap();
+    assert_eq!(site.service_image().unwrap(), old);
+
+    site.run("project delete shop").unwrap();
+    site.run("storage delete project:shop@second").unwrap();
+    assert!(!site.keeps_program(&old));
+}
+
+#[test]
+fn a_restore_takes_no_name_from_another_project() {
+    let mut site = Site::with_project();
+    let old = site.service_image();
+    site.run("storage snapshot project:shop s").unwrap();
+    site.pull("app:1", IMAGE_PATH).unwrap();
+    let new = site.named_image("app:1");
+    site.run("project delete shop").unwrap();
+
+    site.run("schedule run app:1 --name shop-db --replicas 0")
+        .unwrap();
+    let refusal = site.run("storage restore project:shop s").unwrap_err();
+    assert_contains(&refusal, "service shop-db has a name that the snapshot");
+    site.run("schedule delete shop-db").unwrap();
+
+    site.run("schedule run app:1 --name wiki-db --project wiki --replicas 0")
+        .unwrap();
+    let answer = site.run("storage restore project:shop s").unwrap();
+    assert_contains(&answer, "left out: the image name app:1");
+    assert_eq!(site.service_image(), old);
+    assert_eq!(site.named_image("app:1"), new);
 }
 
 #[test]

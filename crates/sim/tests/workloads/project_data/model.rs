@@ -1,4 +1,4 @@
-//! Random commands on a project, compared with a model of its mounts and its data.
+//! Random commands on a project, compared with a model of its state.
 
 use super::{IMAGE_PATH, MOUNTS, Mounts, Outcome, Site, volume_options};
 use crate::assert_contains;
@@ -68,6 +68,9 @@ struct Snapshot {
     /// Without the volumes that have been deleted or replaced since.
     contents: Contents,
     volume_count: usize,
+    /// The mounts and the image of the service. Both are `None` if the project was down.
+    mounts: Option<Mounts>,
+    image: Option<String>,
 }
 
 struct Trial {
@@ -269,6 +272,8 @@ impl Trial {
             self.snapshots.push(Snapshot {
                 volume_count: contents.len(),
                 contents,
+                mounts: self.state.mounts.clone(),
+                image: self.site.service_image(),
             });
         }
     }
@@ -300,6 +305,13 @@ impl Trial {
             assert_contains(&answer, &format!("left out: {volume}"));
         }
         self.state.contents.extend(snapshot.contents.clone());
+
+        if let Some(image) = &snapshot.image {
+            self.state.mounts.clone_from(&snapshot.mounts);
+            assert_eq!(self.site.service_image(), snapshot.image);
+            let (name, _) = image.split_once('@').unwrap();
+            assert_eq!(self.site.named_image(name), snapshot.image);
+        }
     }
 
     fn is_dangling(&self, volume: &String) -> bool {

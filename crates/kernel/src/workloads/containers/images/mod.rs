@@ -23,7 +23,7 @@ use super::service::resource::remove_everywhere;
 use super::service::{ServiceResource, all_containers};
 use super::wasm::program::Program;
 use super::wasm::sizing::ProgramShape;
-use super::{Containers, Lookup};
+use super::{Containers, KeptVersions, Lookup};
 use crate::security::Security;
 use crate::security::users::{Scope, outside_limits};
 use crate::storage::bundle;
@@ -80,7 +80,7 @@ pub(crate) const DIGEST_RESERVED: &str =
 /// The directory of the program files on the exchange partition (the node's FAT partition).
 pub(crate) const FOLDER: &str = "images";
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Image {
     pub name: ImageName,
     pub digest: Digest,
@@ -270,13 +270,14 @@ pub(crate) fn resolve_reference(config: &Configuration, text: &str) -> Result<Im
     Ok(Image { name, digest })
 }
 
-/// Returns the digests of the programs that a node needs for its images, and for the services that are bound to that
-/// node. `config` is the configuration as that node sees it.
+/// Returns the digests of the programs that a node needs for its images, for the snapshots of projects, and for the
+/// services that are bound to that node. `config` is the configuration as that node sees it.
 pub(crate) fn configured_digests(config: &Configuration) -> SortedSet<Digest> {
     let used = ServiceResource::all(config, Binding::Node)
         .filter_map(|(_, container)| container.image)
         .filter_map(|reference| resolve_reference(config, &reference).ok());
-    all(config).chain(used).map(|it| it.digest).collect()
+    let digests = all(config).chain(used).map(|it| it.digest);
+    digests.chain(KeptVersions::all_programs(config)).collect()
 }
 
 /// The last component of a file or image name, without extension and tag.

@@ -1,8 +1,8 @@
 //! The program files on this node's disk.
 //!
 //! Every image has one *program file*. For WebAssembly, that is the module. For Linux, it is an encoded `LinuxImage`:
-//! the configuration and the list of layers. A node keeps the files that the cluster's images, containers and services
-//! refer to, and deletes the others after `RETENTION`.
+//! the configuration and the list of layers. A node keeps the files that the cluster's images, containers, services
+//! and snapshots refer to, and deletes the others after `RETENTION`.
 //!
 //! The environment variables in a Linux image's configuration may be passwords. The files are on the exchange partition
 //! (the node's FAT partition), which is never encrypted, so a node with encrypted disks encrypts these files itself.
@@ -53,8 +53,8 @@ pub(crate) struct StoredProgram {
 #[derive(Default)]
 pub(crate) struct ProgramFiles {
     pub(crate) stored: BTreeMap<Digest, StoredProgram>,
-    /// The programs that have an image name in the configuration, or that a container bound to one particular node
-    /// uses.
+    /// The programs that have an image name in the configuration, that a snapshot of a project keeps, or that a
+    /// container bound to one particular node uses.
     configured: SortedSet<Digest>,
     /// The programs of the services that the cluster schedules, including the versions to which they can roll back.
     pub scheduled: SortedSet<Digest>,

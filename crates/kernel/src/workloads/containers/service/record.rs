@@ -122,7 +122,11 @@ pub(crate) fn service_of_container(config: &Configuration, name: &str) -> Option
     if is_service(Binding::Cluster) || is_service(Binding::Node) {
         return None;
     }
+    service_with_container(config, name)
+}
 
+/// Returns the service whose container has the Docker name `name`.
+pub(crate) fn service_with_container(config: &Configuration, name: &str) -> Option<String> {
     DecodedService::all(config, Binding::Cluster).find_map(|(service, stored)| {
         let record = stored.resource.container.as_ref()?;
         (record.name == name).then(|| String::from(service))

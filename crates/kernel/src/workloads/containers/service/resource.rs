@@ -1,9 +1,11 @@
 //! Registers and checks the configuration resources that containers use.
 //!
 //! A *resource* is a named entry in the configuration, which is either cluster-wide or belongs to one node. The kinds
-//! here are images, secrets, volumes and their initial files, and the default registry.
+//! here are images, secrets, volumes and their initial files, the default registry, and the versions of projects that
+//! snapshots keep.
 
 use crate::subsystem::Controller;
+use crate::workloads::containers::KeptVersions;
 use crate::workloads::containers::images::pull::DefaultRegistry;
 use crate::workloads::containers::images::{self, ImageResource};
 use crate::workloads::containers::secrets::{self, Secret};
@@ -20,6 +22,7 @@ pub(crate) const CONTROLLER: Controller = Controller {
         Schema::of::<VolumeResource>(),
         Schema::of::<InitialFiles>(),
         Schema::of::<DefaultRegistry>(),
+        Schema::of::<KeptVersions>(),
     ])
 };
 

@@ -76,7 +76,10 @@ impl ProjectParts {
     ) -> Result<Self, Failure> {
         let catalog = ProjectCatalog::new(config, storage_names);
         let contents = catalog.contents(project);
-        let mut parts = Self::default();
+        let mut parts = match new_project {
+            Some(_) => Self::default(),
+            None => Self::resources(config, project, &contents),
+        };
 
         for volume in &contents.volumes {
             let key = volume.key.as_str();
@@ -86,15 +89,22 @@ impl ProjectParts {
             };
             parts.volumes.insert(key.into(), restored);
         }
-
-        if new_project.is_none() {
-            parts.add_resources(config, &contents);
-            if config.contains::<ConfinedProject>(project.as_str()) {
-                let key = config.key(ConfinedProject::KIND, project.as_str());
-                parts.shared.push(key);
-            }
-        }
         Ok(parts)
+    }
+
+    /// Finds all parts of a project except its volumes.
+    pub(crate) fn resources(
+        config: &Configuration,
+        project: &ProjectName,
+        contents: &ProjectContents<'_>,
+    ) -> Self {
+        let mut parts = Self::default();
+        parts.add_resources(config, contents);
+        if config.contains::<ConfinedProject>(project.as_str()) {
+            let key = config.key(ConfinedProject::KIND, project.as_str());
+            parts.shared.push(key);
+        }
+        parts
     }
 
     fn add_resources(&mut self, config: &Configuration, contents: &ProjectContents<'_>) {
