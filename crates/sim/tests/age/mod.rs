@@ -3,6 +3,7 @@
 //! Time passes in leaps, in which no kernel runs. So clocks age, but counters of events do not.
 
 mod boots;
+mod rounds;
 mod site;
 mod years;
 
