@@ -8,6 +8,11 @@ pub(super) const MSR_SYSTEM_TIME: u32 = 0x4b56_4d01;
 
 const SECOND: u64 = 1_000_000_000;
 const TSC_STABLE: u8 = 1;
+/// The offset of `flags` in `pvclock_vcpu_time_info`.
+pub(super) const FLAGS_OFFSET: u64 = 29;
+/// The flags after a pause, with `PVCLOCK_GUEST_STOPPED`. Linux clears that flag, and resets its detectors of soft
+/// lockups, RCU stalls and hung tasks.
+pub(super) const FLAGS_AFTER_PAUSE: u8 = TSC_STABLE | 2;
 
 /// Returns `(factor, shift)` for a counter running at `hz`: nanoseconds = `(ticks << shift) * factor / 2^32`.
 fn scale(hz: u64) -> (u32, u8) {
@@ -28,7 +33,7 @@ pub(super) fn system_time(hz: u64) -> [u8; 32] {
     page[..4].copy_from_slice(&2_u32.to_le_bytes());
     page[24..28].copy_from_slice(&factor.to_le_bytes());
     page[28] = shift;
-    page[29] = TSC_STABLE;
+    page[FLAGS_OFFSET as usize] = TSC_STABLE;
     page
 }
 

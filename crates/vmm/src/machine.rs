@@ -4,6 +4,7 @@
 //! holds the lock.
 
 use super::apic::{Apic, ApicMessage, VcpuActivity};
+use super::clock;
 use super::devices::{self, VmDevices};
 use super::firmware::GuestFwCfg;
 use super::io_apic::IoApic;
@@ -53,6 +54,8 @@ pub struct VmChipset {
     pub hz: u64,
     /// The wall-clock time at which the guest's TSC was 0, in nanoseconds since the Unix epoch.
     pub started_ns: u64,
+    /// The address of each vCPU's paravirtual clock, while the guest has that enabled.
+    pub(crate) clock_addresses: Vec<Option<u64>>,
 }
 
 /// A VM that is assembled but not yet running.
@@ -120,6 +123,7 @@ impl VmBoard {
                 devices,
                 hz,
                 started_ns,
+                clock_addresses: processors.iter().map(|_| None).collect(),
             },
             doorbells: processors.iter().map(|it| it.inner.doorbell()).collect(),
         }
@@ -129,6 +133,16 @@ impl VmBoard {
     pub fn read_page(&self, number: u32) -> [u8; PAGE_BYTES] {
         let address = u64::from(number) * PAGE_BYTES as u64;
         self.memory.read_array(address).unwrap_or([0; PAGE_BYTES])
+    }
+
+    /// Tells the guest that it has been paused. The guest's clocks go on during a pause, so that it resumes with the
+    /// right time. Without this notice, the guest's watchdogs would take the pause for a hang.
+    pub fn announce_pause(&mut self) {
+        for address in self.chipset.clock_addresses.iter().flatten() {
+            let flags = address.wrapping_add(clock::FLAGS_OFFSET);
+            // An address outside the guest's memory has raised a fault when the guest set it.
+            let _ = self.memory.write(flags, &[clock::FLAGS_AFTER_PAUSE]);
+        }
     }
 
     /// Presses the ACPI power button. Returns `false` if the guest has masked the button's interrupt.
@@ -244,6 +258,7 @@ impl VmParts {
         let count = self.processors.len();
         if saved.processors.len() != count
             || saved.chipset.apics.len() != count
+            || saved.chipset.clock_addresses.len() != count
             || !saved.chipset.devices.can_replace(&own.devices)
         {
             return Err("the machine was saved with a different CPU count or different devices");

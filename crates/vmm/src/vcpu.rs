@@ -357,7 +357,13 @@ impl Vcpu {
                 let needs_core = board.send_interrupt(Some(self.index), ApicMessage(value));
                 self.must_wake_node |= needs_core;
             }
-            clock::MSR_SYSTEM_TIME if value & 1 != 0 => put(&clock::system_time(board.chipset.hz)),
+            clock::MSR_SYSTEM_TIME => {
+                let is_enabled = value & 1 != 0;
+                if is_enabled {
+                    put(&clock::system_time(board.chipset.hz));
+                }
+                board.chipset.clock_addresses[self.index] = is_enabled.then_some(value & !1);
+            }
             clock::MSR_WALL_CLOCK => put(&clock::wall_time(board.chipset.started_ns)),
             EFER => state.efer = value & !LONG_MODE_ACTIVE | state.efer & LONG_MODE_ACTIVE,
             PAGE_ATTRIBUTES => state.pat = value,

@@ -207,6 +207,27 @@ fn a_clock_page_outside_guest_memory_raises_a_fault() {
 }
 
 #[test]
+fn a_pause_is_announced_only_in_a_clock_that_is_enabled() {
+    let VmParts {
+        mut board,
+        mut processors,
+    } = parts(&[]);
+    for (value, flags) in [(0x101, 3), (0x100, 0)] {
+        let state = processors[0].inner.state();
+        state.general[RCX] = clock::MSR_SYSTEM_TIME.into();
+        state.general[RAX] = value;
+        state.general[RDX] = 0;
+        assert_eq!(
+            processors[0].handle_exit(&mut board, VmExit::WriteMsr),
+            Ok(())
+        );
+        board.memory.write(0x100 + 29, &[0]).unwrap();
+        board.announce_pause();
+        assert_eq!(board.read_page(0)[0x100 + 29], flags);
+    }
+}
+
+#[test]
 fn a_second_processor_waits_until_the_first_starts_it() {
     let (machine, mut processors) = machine(&[(VmExit::WriteMsr, |it| {
         it.general[RCX] = apic::MSR_ICR.into();
