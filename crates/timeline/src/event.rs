@@ -45,6 +45,9 @@ named_enum! {
         JobRun => "job-run",
         JobFailed => "job-failed",
         JobMissed => "job-missed",
+        Paused => "paused",
+        Resumed => "resumed",
+        Killed => "killed",
     }
 }
 
@@ -54,6 +57,9 @@ impl EventKind {
         match self {
             Self::Failed
             | Self::Restarted
+            | Self::Paused
+            | Self::Resumed
+            | Self::Killed
             | Self::JobFailed
             | Self::JobMissed
             | Self::AlertFired

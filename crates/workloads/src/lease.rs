@@ -39,6 +39,9 @@ pub enum ReplicaAction {
     Run,
     /// The plan may be outdated: running replicas continue, and none starts.
     Keep,
+    /// The replica may start elsewhere, so it must not act. It resumes if the next action is `Run`, and is killed if
+    /// the next action is `Stop`.
+    Fence,
     /// The replica may finish its requests.
     Drain,
     /// The replica does not run, but keeps its container with its output.
@@ -130,7 +133,12 @@ impl NodeLeases {
         } else if is_bound {
             ReplicaAction::Suspend
         } else if replica.needs.is_exclusive {
-            ReplicaAction::Stop
+            // A leaving replica never resumes, and a migration would carry a paused replica to another node.
+            if replica.is_leaving() || replica.migration.is_some() {
+                ReplicaAction::Stop
+            } else {
+                ReplicaAction::Fence
+            }
         } else if replica.is_leaving() {
             ReplicaAction::Drain
         } else {

@@ -41,8 +41,10 @@ pub enum RunAction {
     /// Begin the run, unless this node has begun it already.
     Run,
     Keep,
-    /// Kill it, because it may start elsewhere. The run goes on if the lease returns in time.
+    /// Pause it, because it may start elsewhere. It resumes if a new lease finds the same run in the plan.
     Fence,
+    /// Kill it, because its run is over and the next one may start elsewhere at any moment.
+    Kill,
     Stop,
 }
 
@@ -52,7 +54,11 @@ impl RetainedReplica {
         let is_active = replicas.any(|it| it.id == self.id && !it.is_leaving());
         let may_have_run = boot != self.boot && !self.request.has_restart_policy;
         if !holds_lease && self.fails_over_since.is_some() {
-            RunAction::Fence
+            if is_active {
+                RunAction::Fence
+            } else {
+                RunAction::Kill
+            }
         } else if !is_active {
             RunAction::Stop
         } else if !holds_lease || may_have_run {

@@ -55,7 +55,7 @@ pub struct RunStatus {
     pub is_oom_killed: bool,
     pub started_unix_ns: Option<u64>,
     pub finished_unix_ns: Option<u64>,
-    /// The restarts that its policy has made in this run.
+    /// How often it has started again since a client started it, by its policy or after the failure of a node.
     pub restarts: u32,
     /// `None` without a health check.
     pub health: Option<Health>,

@@ -67,6 +67,29 @@ const ADOPT_AFTER: Duration = Duration::from_secs(10);
 /// The volumes by name.
 pub type VolumeList = Rc<SortedMap<String, Rc<VolumeRecord>>>;
 
+/// Identifies a period in which a volume has had one writer, and has not been rolled back.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct VolumeAttachment {
+    volume: u64,
+    number: u64,
+}
+
+impl VolumeAttachment {
+    /// Returns the current attachment of the volume `name`, or `None` if there is no such volume.
+    pub fn read(catalog: &CatalogTable, name: &str) -> Option<Self> {
+        let field = [VOLUME_FOLDER, name].concat();
+        let (suffix, bytes) = records_with_prefix(catalog, &field).next()?;
+        if !suffix.is_empty() {
+            return None;
+        }
+        let (record, _) = decode::<VolumeRecord>(bytes).ok()?;
+        Some(Self {
+            volume: record.id,
+            number: record.attachment,
+        })
+    }
+}
+
 /// What a node keeps in memory about volumes.
 #[derive(Default)]
 pub struct VolumeNodeState {

@@ -435,6 +435,7 @@ fn replicas(sim: &Sim, service: &str) -> Vec<Replica> {
         for program in table.programs() {
             if program.name.starts_with(service)
                 && let Some(container) = table.find_scheduled(program.name)
+                && !container.is_fenced()
             {
                 replicas.push(Replica {
                     node,

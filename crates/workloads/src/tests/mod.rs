@@ -2,5 +2,6 @@
 
 mod colocation;
 mod model;
+mod pauses;
 mod retained;
 mod runs;

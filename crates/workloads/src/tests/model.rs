@@ -30,6 +30,7 @@ pub(super) enum Bug {
     MemoryIsIgnored,
     StartsWhileMigrating,
     RebootsAreIgnored,
+    ResumesWithoutPlan,
 }
 
 enum Write {
@@ -46,6 +47,7 @@ pub(super) struct Node {
     /// Percentage by which the node's clock runs fast.
     pub drift: u64,
     pub running: BTreeMap<ReplicaId, (Replica, ReplicaStatus)>,
+    pub paused: BTreeMap<ReplicaId, (Replica, ReplicaStatus)>,
     pub state: ScheduleState,
     /// The requests without a restart policy that it has run, in any boot.
     pub requests_run: Vec<u32>,
@@ -71,7 +73,7 @@ struct Transfer {
 
 impl WorkloadMigration for Node {
     fn has(&self, replica: &Replica) -> bool {
-        self.running.contains_key(&replica.id)
+        self.running.contains_key(&replica.id) || self.paused.contains_key(&replica.id)
     }
 
     fn maybe_begin(&mut self, replica: &Replica, _: PlannedMigration) -> Result<bool, String> {
@@ -287,6 +289,11 @@ impl Node {
     /// Starts and stops containers as the plan requires, after random delays. Containers of the image `bad` fail.
     fn follow(&mut self, now: Instant, number: NodeNumber, prng: &mut Prng, bug: Option<Bug>) {
         let mut before = std::mem::take(&mut self.running);
+        let was_paused = std::mem::take(&mut self.paused);
+        before.extend(was_paused.clone());
+        if bug == Some(Bug::ResumesWithoutPlan) && !self.is_cut {
+            self.running.extend(was_paused);
+        }
         for replica in self
             .state
             .plan
@@ -300,7 +307,8 @@ impl Node {
                     _ => self.boot,
                 };
                 let status = self.runs.entry(replica.id).or_default();
-                match retained.action(&self.state.plan, self.leases.is_held(now), boot) {
+                let action = retained.action(&self.state.plan, self.leases.is_held(now), boot);
+                match action {
                     RunAction::Run => {
                         if status.run != retained.status.run {
                             status.run = retained.status.run;
@@ -311,19 +319,21 @@ impl Node {
                         }
                         status.state = RunState::Running;
                     }
-                    RunAction::Keep => {}
-                    RunAction::Fence => status.state = RunState::Restarting,
-                    RunAction::Stop => status.state = RunState::Exited,
+                    RunAction::Keep | RunAction::Fence => {}
+                    RunAction::Kill | RunAction::Stop => status.state = RunState::Exited,
                 }
                 if status.state == RunState::Running {
-                    self.running
-                        .insert(replica.id, (replica.clone(), ReplicaStatus::Ready));
+                    let containers = match action {
+                        RunAction::Fence => &mut self.paused,
+                        _ => &mut self.running,
+                    };
+                    containers.insert(replica.id, (replica.clone(), ReplicaStatus::Ready));
                 }
                 continue;
             }
 
             let action = match self.leases.action_for(now, replica) {
-                ReplicaAction::Stop
+                ReplicaAction::Stop | ReplicaAction::Fence
                     if bug == Some(Bug::RunsWithoutLease) && !replica.is_leaving() =>
                 {
                     ReplicaAction::Keep
@@ -338,6 +348,10 @@ impl Node {
                     (replica.clone(), ReplicaStatus::Starting)
                 }
                 (ReplicaAction::Stop, _) | (_, None) => continue,
+                (ReplicaAction::Fence, Some(running)) => {
+                    self.paused.insert(replica.id, running);
+                    continue;
+                }
                 (ReplicaAction::Drain, _) if prng.one_in(2) => continue,
                 (_, Some((known, ReplicaStatus::Starting))) if prng.one_in(2) => {
                     match self.state.plan.template(replica) {
@@ -382,6 +396,7 @@ impl Node {
             replicas: self
                 .running
                 .iter()
+                .chain(&self.paused)
                 .map(|(id, it)| (*id, it.1.clone()))
                 .collect(),
             address: Some([10, 77, 0, number].into()),

@@ -76,7 +76,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         let state = if containers.loader.is_compiling(container) {
             "compiling"
         } else {
-            container.state.name()
+            container.shown_state().name()
         };
         let settings = &container.settings;
         let ports = settings.spec.network.ports.iter().map(ToString::to_string);
@@ -327,7 +327,7 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     let mut fields = report.fields("container");
     fields
         .text("name", &settings.name)
-        .text("state", container.state.name())
+        .text("state", container.shown_state().name())
         .text("exit_reason", &container.exit_reason)
         .text("image", &settings.image)
         .value("sha256", Value::Format(format_args!("{digest}")));

@@ -14,6 +14,7 @@ use super::linux::LinuxState;
 use super::linux::member::Member;
 use super::network::OutgoingState;
 use super::network::links::ConnectionLinks;
+use super::pause::Pause;
 use super::probe::{ProbeReport, Probes};
 use super::process::attach::AttachedClients;
 use super::service::settings::ContainerSettings;
@@ -31,6 +32,7 @@ use rayos_base::fixed::Text;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_fabric::containers::EndpointHandle;
+use rayos_objects::volume::VolumeAttachment;
 use rayos_oci::{SIGKILL, SIGTERM, signal_exit_code, start_failure_code};
 use rayos_service::lifecycle::RestartPolicy;
 use rayos_service::mounts::VolumeMount;
@@ -200,6 +202,15 @@ pub struct Container {
     pub is_shed: bool,
     /// A Linux container's endpoint in the container network, while it starts or runs.
     pub(super) endpoint: Option<EndpointHandle>,
+    /// Set while the container must not act, because the node has lost its lease. It holds the attachments that the
+    /// container's distributed volumes had at that time.
+    pub(super) fence: Option<Vec<VolumeAttachment>>,
+    /// Set while a fence pauses the container. That may be the fence of its parent, or one in its virtual machine.
+    pub(super) pause: Option<Pause>,
+    /// How long fences have paused the program since it started.
+    pub(super) paused_for: Duration,
+    /// Whether `kill` has ended the program, and the timeline has yet to record that.
+    pub(super) was_killed: bool,
 }
 
 impl Container {
@@ -294,6 +305,9 @@ impl Container {
     /// Records the program's end and applies the restart policy.
     pub fn on_program_ended(&mut self, now: Instant, state: State, why: core::fmt::Arguments<'_>) {
         self.exit_reason = Text::format(why);
+        let is_lost_in_pause = state == State::Failed
+            && self.pending_exit_code.is_none()
+            && self.pause.is_some_and(|it| it.was_fenced);
         let code = self
             .pending_exit_code
             .take()
@@ -328,6 +342,7 @@ impl Container {
 
         let should_restart = match self.settings.spec.lifecycle.restart {
             _ if self.state == State::Stopping => false,
+            _ if is_lost_in_pause => true,
             RestartPolicy::Never => false,
             // This policy does not restart a program that ends. It only retries a failed start, and only if the cluster
             // was bringing back a container that had already run, for example after a node failure. If the start that a
@@ -404,6 +419,7 @@ impl Container {
     pub fn prepare_start(&mut self, now: Instant) -> bool {
         let is_due = self.due.is_some_and(|due| due <= now);
         match self.state {
+            _ if self.pause.is_some() => return false,
             State::Restarting if is_due => {
                 self.restarts += 1;
                 self.state = State::Starting;
@@ -422,6 +438,7 @@ impl Container {
                 self.instance = InstanceSlot::Idle(instance);
                 self.state = State::Running;
                 self.started = now;
+                self.paused_for = Duration::ZERO;
                 self.due = Some(now);
                 self.has_run = true;
                 self.history.starts = self.history.starts.saturating_add(1);
@@ -497,12 +514,14 @@ impl Container {
         Ok(())
     }
 
-    /// Ends a Linux container and its whole virtual machine at once, without giving its processes time to shut down. It
-    /// does nothing to a WebAssembly container, because `stop` already ends such a container at once.
+    /// Ends a Linux container and its whole virtual machine at once, without giving its processes time to shut down.
+    /// The caller must also stop the container, which ends a WebAssembly program or a start at once.
     pub fn kill(&mut self, now: Instant) {
         if let Some(member) = self.member.upgrade() {
-            member.fence();
+            member.end_machine();
         }
+        self.fence = None;
+        self.was_killed |= self.is_serving();
         if self.is_linux() && self.is_serving() {
             self.on_program_ended(now, State::Stopped, format_args!("killed"));
         }
@@ -554,8 +573,9 @@ impl Container {
 
     /// Takes the instance if its next slice is due.
     pub fn take_due_instance(&mut self, now: Instant) -> Option<Box<Instance>> {
-        let is_due =
-            self.state == State::Running && self.next_slice().is_some_and(|due| due <= now);
+        let is_due = self.state == State::Running
+            && self.pause.is_none()
+            && self.next_slice().is_some_and(|due| due <= now);
         match core::mem::replace(&mut self.instance, InstanceSlot::Empty) {
             InstanceSlot::Idle(instance) if is_due && !self.linux.has_process() => Some(instance),
             instance => {
@@ -578,7 +598,7 @@ impl Container {
 
         match (self.state, &self.instance) {
             (_, InstanceSlot::OnWorker(receiver)) => receiver.is_ready().then_some(Instant::ZERO),
-            _ if self.lacks_volume || self.is_waiting => None,
+            _ if self.lacks_volume || self.is_waiting || self.pause.is_some() => None,
             (State::Starting, _) if self.program.is_none() => self.linux.next_deadline(),
             (State::Starting, _) => self.due.or(self.linux.next_deadline()),
             (State::Running | State::Stopping, _) => {

@@ -42,6 +42,7 @@ pub mod images;
 pub mod linux;
 mod logs;
 pub(crate) mod network;
+pub(crate) mod pause;
 mod pods;
 pub(crate) mod probe;
 pub mod process;

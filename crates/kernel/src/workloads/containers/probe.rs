@@ -190,6 +190,15 @@ impl Probes {
         }
     }
 
+    /// Delays the probes by the length of a pause.
+    pub(super) fn postpone(&mut self, span: Duration) {
+        for probe in &mut self.0 {
+            probe.due = probe.due + span;
+            probe.began = probe.began + span;
+            probe.counts_from = probe.counts_from + span;
+        }
+    }
+
     /// Runs the probes, and returns the number of attempts that failed.
     pub fn step(&mut self, now: Instant, begin: &mut BeginAttempt<'_>) -> u64 {
         let is_starting = self.is_starting();
@@ -524,7 +533,7 @@ impl ContainerTable {
                 // Ignore the error, because the probe's container may have exited already.
                 let _ = container.stop(now);
             }
-            if container.state == State::Running {
+            if container.state == State::Running && container.pause.is_none() {
                 failed += container.step_probes(now, &mut added);
                 // Do not end a container for failed probes while the node shuts down. A Linux process that is shutting
                 // down stops answering probes, and ending it then could keep it from saving its data.

@@ -4,11 +4,12 @@
 //! policy belong to the same run.
 
 use super::container::{Container, State};
+use super::pause::KILL_REASON;
 use super::probe::ProbeKind;
 use crate::cluster::timeline::{EventKind, TimelineEvent};
 use crate::subsystem::KernelContext;
 use alloc::format;
-use alloc::string::ToString;
+use alloc::string::{String, ToString};
 use rayos_base::time::Instant;
 use rayos_workloads::run::{Health, RunState, RunStatus, StopOptions};
 
@@ -39,13 +40,18 @@ impl Container {
         !self.state.is_alive() && !self.is_pending && !self.is_syncing()
     }
 
-    pub(crate) fn begin_run(&mut self, planned: &RunStatus) {
+    /// Begins a run. `is_restart` says that the cluster brings the container back, for example after a node failure.
+    pub(crate) fn begin_run(&mut self, planned: &RunStatus, is_restart: bool) {
         self.history = RunHistory {
             run: planned.run,
             starts: planned.starts,
             ..RunHistory::default()
         };
-        self.restarts = 0;
+        self.restarts = if is_restart {
+            planned.restarts.saturating_add(1)
+        } else {
+            0
+        };
         self.exit_code = None;
         self.is_pending = true;
     }
@@ -60,16 +66,12 @@ impl Container {
         let _ = self.stop_with(now, options);
     }
 
-    /// Kills the program without ending its run: `is_pending` is set, so that the node can start the container again
-    /// later. If the container was already being stopped, with no new start pending, it stays stopped.
-    pub(crate) fn interrupt_run(&mut self, now: Instant) {
-        if !self.state.is_alive() {
-            return;
+    /// Ends the run before the program executes another instruction.
+    pub(crate) fn kill_run(&mut self, now: Instant) {
+        if self.state.is_alive() || self.is_fenced() {
+            self.kill(now);
+            self.end_run(now, StopOptions::KILL);
         }
-        let resumes = self.is_pending || self.state != State::Stopping;
-        self.kill(now);
-        self.end_run(now, StopOptions::KILL);
-        self.is_pending = resumes;
     }
 
     pub(crate) fn run_status(&self, cx: &KernelContext) -> RunStatus {
@@ -98,7 +100,7 @@ impl Container {
     }
 
     /// Returns the event with which the timeline, the cluster's history of events, records the container's exit. There
-    /// is an event only if the program has failed or will be restarted.
+    /// is an event only if the program has failed, was killed, or will be restarted.
     pub(super) fn exit_event(&self, node: u8) -> Option<TimelineEvent> {
         let settings = &self.settings;
         let name = &settings.name;
@@ -106,6 +108,10 @@ impl Container {
         let restarts = self.state == State::Restarting;
         let (kind, mut text) = match self.ended_as? {
             _ if settings.parent.is_some() || self.history.is_job => return None,
+            _ if self.was_killed => (
+                EventKind::Killed,
+                format!("killed {name} on node {node} {KILL_REASON}"),
+            ),
             State::Failed => (
                 EventKind::Failed,
                 format!("{name} failed on node {node}: {why}"),
@@ -122,9 +128,13 @@ impl Container {
         if restarts {
             text += "; it restarts";
         }
-        let mut event = TimelineEvent::new(kind, settings.service().as_str(), text);
-        event.project = settings.project().map(ToString::to_string);
-        Some(event)
+        Some(self.timeline_event(kind, text))
+    }
+
+    pub(super) fn timeline_event(&self, kind: EventKind, text: String) -> TimelineEvent {
+        let mut event = TimelineEvent::new(kind, self.settings.service().as_str(), text);
+        event.project = self.settings.project().map(ToString::to_string);
+        event
     }
 
     fn run_state(&self) -> RunState {

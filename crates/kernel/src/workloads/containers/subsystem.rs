@@ -228,7 +228,7 @@ impl Containers {
                 }
                 Some(Err(_)) => {
                     container.instance = InstanceSlot::Empty;
-                    volumes::abandon(&container.mounts);
+                    volumes::abandon(&container.mounts, "the WebAssembly engine failed");
                     let why = format_args!("the WebAssembly engine failed; this is a bug in RayOS");
                     container.on_program_ended(now, State::Failed, why);
                 }
@@ -401,6 +401,7 @@ impl Containers {
             if let Some(event) = container.exit_event(cx.config.current().node()) {
                 timeline::record(cx, event);
             }
+            container.was_killed = false;
 
             // If a container of a Docker client (a retained one) ends for good with an error code, that code is just a
             // result for the client. So it is not counted or logged as a failure.
@@ -531,6 +532,7 @@ impl Subsystem for Containers {
         self.update_memory_limits(cx);
 
         let table = &mut self.table;
+        table.apply_fences(cx);
         self.counters.probes_failed +=
             table.step_probes(cx.now(), cx.get::<Guests>().is_shutting_down());
         table.stop_orphaned_execs(cx.now());

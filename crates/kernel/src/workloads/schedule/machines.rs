@@ -1,12 +1,15 @@
 //! Starts, stops and moves this node's virtual machines as the plan says.
 //!
 //! The *plan* is the leader's assignment of replicas to nodes. A node may run them only while it holds its *lease*,
-//! which it renews by reporting to the cluster.
+//! which it renews by reporting to the cluster. Without a lease, an exclusive machine is *fenced*: it is paused until a
+//! new lease shows whether it resumes or is killed.
 
 use super::Lookup;
 use super::reconciler::{DRAIN_MAX, crash, status_after_failed_start};
+use crate::cluster::objects::catalog_of;
 use crate::cluster::timeline::{self, EventKind, TimelineEvent};
 use crate::subsystem::KernelContext;
+use crate::workloads::containers::pause::{KILL_REASON, PAUSE_REASON};
 use crate::workloads::vm::Guests;
 use crate::workloads::vm::scheduled::{MachineState, MigrationHandle};
 use crate::workloads::vm::settings::VmSettings;
@@ -16,6 +19,7 @@ use rayos_base::digest::sha256;
 use rayos_base::failure::Failure;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
+use rayos_objects::volume::VolumeAttachment;
 use rayos_workloads::lease::{NodeLeases, ReplicaAction};
 use rayos_workloads::migrator::WorkloadMigration;
 use rayos_workloads::state::{
@@ -41,15 +45,98 @@ pub(super) struct MachineAgent {
 
 pub(super) struct StartedMachine {
     name: String,
+    service: String,
     kill_at: Option<Instant>,
+    fence: Option<MachineFence>,
+}
+
+struct MachineFence {
+    since: Instant,
+    /// The attachment that the machine's disk had when the fence began, if the disk is a distributed volume.
+    attachment: Option<VolumeAttachment>,
 }
 
 impl StartedMachine {
-    const fn new(name: String) -> Self {
+    fn new(replica: &Replica) -> Self {
         Self {
-            name,
+            name: replica.name(),
+            service: replica.service.clone(),
             kill_at: None,
+            fence: None,
         }
+    }
+
+    /// Pauses or resumes the machine, or sets the time at which it is killed. `action` is `None` if the plan does not
+    /// have the machine on this node.
+    fn follow(&mut self, action: Option<ReplicaAction>, has_lease: bool, cx: &mut KernelContext) {
+        let may_stay = match action {
+            Some(ReplicaAction::Run) => self.maybe_resume(cx),
+            Some(ReplicaAction::Keep) => true,
+            Some(ReplicaAction::Fence) => self.maybe_fence(cx),
+            _ => false,
+        };
+        if may_stay {
+            return;
+        }
+
+        // Without a lease, or after a fence, kill at once: another node may use the machine's disk.
+        let is_unsafe = !has_lease || self.fence.take().is_some();
+        let deadline = if action.is_none() || is_unsafe {
+            cx.now()
+        } else {
+            cx.now() + DRAIN_MAX
+        };
+        if self.kill_at.is_none_or(|at| deadline < at) {
+            self.kill_at = Some(deadline);
+            if is_unsafe {
+                self.record(cx, EventKind::Killed, KILL_REASON);
+            }
+        }
+    }
+
+    /// Returns whether the machine is now paused. A machine that is starting or stopping cannot be paused.
+    fn maybe_fence(&mut self, cx: &mut KernelContext) -> bool {
+        let guests = cx.get_mut::<Guests>();
+        if self.kill_at.is_some() || !guests.maybe_set_fenced(&self.name, true) {
+            return false;
+        }
+        if self.fence.is_none() {
+            self.fence = Some(MachineFence {
+                since: cx.now(),
+                attachment: self.attachment(cx),
+            });
+            self.record(cx, EventKind::Paused, PAUSE_REASON);
+        }
+        true
+    }
+
+    /// Lifts the fence, if there is one. Returns `false` if the machine must not resume, because its disk has been
+    /// attached elsewhere or restored.
+    fn maybe_resume(&mut self, cx: &mut KernelContext) -> bool {
+        let Some(fence) = &self.fence else {
+            return true;
+        };
+        if self.kill_at.is_some() || fence.attachment != self.attachment(cx) {
+            return false;
+        }
+
+        let span = cx.now().since(fence.since);
+        self.fence = None;
+        if cx.get_mut::<Guests>().maybe_set_fenced(&self.name, false) {
+            self.record(cx, EventKind::Resumed, &format!("after {span}"));
+        }
+        true
+    }
+
+    fn attachment(&self, cx: &KernelContext) -> Option<VolumeAttachment> {
+        let volume = cx.get::<Guests>().volume_of(&self.name)?;
+        VolumeAttachment::read(catalog_of(cx)?, volume)
+    }
+
+    fn record(&self, cx: &KernelContext, kind: EventKind, detail: &str) {
+        let node = cx.config.current().node();
+        let text = format!("{} {} on node {node} {detail}", kind.name(), self.name);
+        timeline::record(cx, TimelineEvent::new(kind, &self.service, text));
     }
 }
 
@@ -71,32 +158,22 @@ impl MachineAgent {
         cx: &mut KernelContext,
     ) -> SortedMap<ReplicaId, ReplicaStatus> {
         let now = cx.now();
-        let guests = cx.get_mut::<Guests>();
         let own = plan.replicas_on(node).filter(|it| it.needs.is_machine());
         let mut statuses = SortedMap::new();
 
-        self.started.retain(|id, StartedMachine { name, kill_at }| {
+        self.started.retain(|id, machine| {
             let action = own
                 .clone()
                 .find(|it| it.id == *id)
                 .map(|it| leases.action_for(now, it));
-            if !matches!(action, Some(ReplicaAction::Run | ReplicaAction::Keep)) {
-                // Without a lease, kill at once: another node may soon use the machine's disk.
-                let grace_period = if action.is_some() && leases.is_held(now) {
-                    DRAIN_MAX
-                } else {
-                    Duration::ZERO
-                };
-                let deadline = now + grace_period;
-                if kill_at.is_none_or(|at| deadline < at) {
-                    *kill_at = Some(deadline);
-                }
-            }
+            machine.follow(action, leases.is_held(now), cx);
 
+            let guests = cx.get_mut::<Guests>();
+            let name = &machine.name;
             if let Some((state, since)) = guests.scheduled_state(name) {
                 statuses.insert(*id, status(now, state, since, self.migrated.contains(id)));
             }
-            let Some(kill_at) = *kill_at else {
+            let Some(kill_at) = machine.kill_at else {
                 return true;
             };
             let is_removed = guests.maybe_unschedule(name, now < kill_at);
@@ -110,7 +187,7 @@ impl MachineAgent {
             active
                 .failure
                 .get_or_insert_with(|| "it has stopped".into());
-            guests.expect_migration(None);
+            cx.get_mut::<Guests>().expect_migration(None);
         }
 
         for replica in own
@@ -165,7 +242,8 @@ impl MachineAgent {
         }
 
         self.migrated.remove(&replica.id);
-        self.started.insert(replica.id, StartedMachine::new(name));
+        self.started
+            .insert(replica.id, StartedMachine::new(replica));
         cx.get_mut::<Guests>().start_scheduled(now, settings)
     }
 }
@@ -244,8 +322,8 @@ impl MachineMover<'_> {
             self.agent.started.insert(
                 active.replica.id,
                 StartedMachine {
-                    name: active.replica.name(),
                     kill_at: Some(Instant::ZERO),
+                    ..StartedMachine::new(&active.replica)
                 },
             );
         }
@@ -278,7 +356,7 @@ impl WorkloadMigration for MachineMover<'_> {
             self.agent.migrated.insert(replica.id);
             self.agent
                 .started
-                .insert(replica.id, StartedMachine::new(name));
+                .insert(replica.id, StartedMachine::new(replica));
         }
         self.agent.active = Some(ActiveMigration {
             replica: replica.clone(),

@@ -6,15 +6,18 @@
 //! always run here.
 //!
 //! The cluster's replicas start only while this node holds its *lease*, which it renews by reporting to the cluster.
-//! Once the lease has expired, the leader may start the replicas elsewhere. A container is *retiring* while it is being
-//! stopped and removed, and a successor that needs its ports, volumes or memory waits for it. A *retained* replica is a
-//! container that the Docker API has created. It stays in this node's container table while it is stopped, and each
-//! start that a client requests is a numbered *run*.
+//! Once the lease has expired, the leader may start the replicas elsewhere. Containers that must not run twice are then
+//! *fenced*: they are paused until a new lease shows whether they resume or are killed.
+//!
+//! A container is *retiring* while it is being stopped and removed, and a successor that needs its ports, volumes or
+//! memory waits for it. A *retained* replica is a container that the Docker API has created. It stays in this node's
+//! container table while it is stopped, and each start that a client requests is a numbered *run*.
 
 use crate::net::network::Network;
 use crate::workloads::containers::wasm::migration::MigrationTicket;
 use crate::workloads::containers::{
     Container, ContainerSettings, ContainerState, ContainerTable, Containers, ScheduledReplica,
+    storage_names,
 };
 use crate::workloads::name::Name;
 use crate::workloads::stdout::StdoutBuffer;
@@ -26,6 +29,8 @@ use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
+use rayos_objects::catalog::CatalogTable;
+use rayos_objects::volume::VolumeAttachment;
 use rayos_oci::start_failure_code;
 use rayos_service::ServiceSpec;
 use rayos_workloads::dependency::{awaited_on_resume, awaited_service};
@@ -61,6 +66,8 @@ pub(super) struct Reconciler<'a> {
     pub state: &'a ScheduleState,
     pub leases: &'a NodeLeases,
     pub network: &'a Network,
+    /// The catalog of the distributed volumes, at the same position of the log as `state`.
+    pub catalog: Option<&'a CatalogTable>,
     pub containers: &'a mut Containers,
 }
 
@@ -173,7 +180,11 @@ impl Reconciler<'_> {
         }
 
         match self.leases.action_for(now, replica) {
-            ReplicaAction::Run => set_enabled(now, container, true),
+            ReplicaAction::Run => {
+                lift_fence(now, container, self.catalog);
+                set_enabled(now, container, true);
+            }
+            ReplicaAction::Fence => fence(container, self.catalog),
             ReplicaAction::Suspend => set_enabled(now, container, false),
             ReplicaAction::Keep => {}
             ReplicaAction::Drain => {
@@ -220,8 +231,18 @@ impl Reconciler<'_> {
         let container = table.find(name)?;
         container.stdout.origin.container = retained.request.container;
 
-        let action = retained.action(plan, self.leases.is_held(now), self.boot);
-        let is_new_run = action == RunAction::Run && container.history.run != retained.status.run;
+        let has_lease = self.leases.is_held(now);
+        let action = retained.action(plan, has_lease, self.boot);
+        let is_same_run = container.history.run == retained.status.run;
+        let is_new_run = action == RunAction::Run && !is_same_run;
+
+        // A fenced program resumes only for the run that the plan still wants. It gets no time to shut down either.
+        if container.is_fenced() && (action == RunAction::Stop || !is_same_run) {
+            container.kill_run(now);
+        } else if has_lease {
+            lift_fence(now, container, self.catalog);
+        }
+
         // An ended container counts as down only once this node has processed its exit, because its ports stay open
         // until then.
         let is_down = !container.state.is_alive() && !container.has_unreported_exit;
@@ -239,11 +260,14 @@ impl Reconciler<'_> {
         }
 
         match action {
-            RunAction::Run if is_new_run && is_down => container.begin_run(&retained.status),
+            RunAction::Run if is_new_run && is_down => {
+                container.begin_run(&retained.status, retained.has_started());
+            }
             // Kill the previous run. It is still going because this node has missed the plans that ended it.
             RunAction::Run if is_new_run => container.end_run(now, StopOptions::KILL),
             RunAction::Run | RunAction::Keep => {}
-            RunAction::Fence => container.interrupt_run(now),
+            RunAction::Fence if is_same_run => fence(container, self.catalog),
+            RunAction::Fence | RunAction::Kill => container.kill_run(now),
             RunAction::Stop => container.end_run(now, retained.request.stop),
         }
 
@@ -266,7 +290,9 @@ impl Reconciler<'_> {
         };
         container.is_retiring = true;
         // Without a lease, kill at once, because the container's successor may start on another node at any moment.
-        if self.binding == Binding::Cluster && !self.leases.is_held(self.now) {
+        // The successor of a fenced container may have started already.
+        let lacks_lease = self.binding == Binding::Cluster && !self.leases.is_held(self.now);
+        if lacks_lease || container.is_fenced() {
             container.kill(self.now);
         }
         // The container's successor must not take over the volumes before the last writes are durable.
@@ -348,6 +374,29 @@ impl Reconciler<'_> {
             table.is_dirty = true;
         }
     }
+}
+
+fn fence(container: &mut Container, catalog: Option<&CatalogTable>) {
+    if container.state.is_alive() && !container.is_fenced() {
+        let current = attachments(container, catalog);
+        container.fence(current);
+    }
+}
+
+fn lift_fence(now: Instant, container: &mut Container, catalog: Option<&CatalogTable>) {
+    if container.is_fenced() {
+        let current = attachments(container, catalog);
+        container.lift_fence(now, &current);
+    }
+}
+
+/// Returns the current attachments of a container's distributed volumes.
+fn attachments(container: &Container, catalog: Option<&CatalogTable>) -> Vec<VolumeAttachment> {
+    let mounts = container.volumes.iter();
+    let names = mounts.flat_map(|it| storage_names(&it.volume));
+    names
+        .filter_map(|name| VolumeAttachment::read(catalog?, &name))
+        .collect()
 }
 
 /// Whether a new container may need the ports, volumes or memory of an old one.
@@ -568,7 +617,7 @@ fn status(now: Instant, container: &Container) -> ReplicaStatus {
 }
 
 fn running_status(now: Instant, container: &Container) -> ReplicaStatus {
-    let uptime = now.since(container.started);
+    let uptime = container.uptime(now);
     if uptime < READY_AFTER || !container.is_initialised() {
         return ReplicaStatus::Starting;
     }

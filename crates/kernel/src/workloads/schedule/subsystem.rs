@@ -33,6 +33,7 @@ use super::runs::{bound_runs, replica_runs};
 use super::{Lookup, confinement, lifecycle, referral};
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, SystemResult, TableUpdate};
+use crate::cluster::objects::catalog_of;
 use crate::cluster::timeline;
 use crate::net::directory::KnownProjects;
 use crate::net::network::Network;
@@ -407,7 +408,7 @@ impl Scheduler {
             Binding::Cluster => (&self.state, node(cx)),
             Binding::Node => (&self.bound.state, self.bound.node),
         };
-        cx.with(|containers, cx| {
+        cx.with(|containers: &mut Containers, cx| {
             let reconciler = Reconciler {
                 now: cx.now(),
                 node,
@@ -416,9 +417,12 @@ impl Scheduler {
                 state,
                 leases: &self.leases,
                 network: cx.get(),
+                catalog: catalog_of(cx),
                 containers,
             };
-            reconciler.run()
+            let outcome = reconciler.run();
+            containers.table.apply_fences(cx);
+            outcome
         })
     }
 

@@ -124,6 +124,8 @@ pub(super) struct RunningVm {
     throttled_until: Instant,
     shares_core: bool,
     pub is_paused: bool,
+    /// Whether the VM is paused because the node has lost its lease. A user can neither set nor clear this.
+    pub is_fenced: bool,
     /// Refers to the `VmClaim` of the command, such as `vm migrate`, that has exclusive use of the VM. The reference is
     /// weak, so the VM is free again as soon as the command drops its `VmClaim`.
     pub claim: Weak<Cell<ClaimMode>>,
@@ -197,6 +199,7 @@ impl RunningVm {
             throttled_until: now,
             shares_core,
             is_paused: false,
+            is_fenced: false,
             claim: Weak::new(),
             stop_reason: None,
             has_migrated: false,
@@ -241,6 +244,7 @@ impl RunningVm {
 
     pub(super) fn is_suspended(&self) -> bool {
         self.is_paused
+            || self.is_fenced
             || self.has_migrated
             || self.stop_reason.is_some()
             || self
@@ -388,7 +392,10 @@ impl RunningVm {
         board.memory.set_quota(self.memory_quota);
         self.memory_wait = MemoryWait::renew(self.memory_wait.take(), &board.memory, cx.now());
 
-        if let Some(link) = &mut self.link {
+        // A fenced VM does not even send its queued frames, because its successor may have the same MAC address.
+        if self.is_fenced {
+            board.announce_pause();
+        } else if let Some(link) = &mut self.link {
             link.serve(cx, account, board);
         }
         disk::serve(
@@ -432,7 +439,9 @@ impl RunningVm {
             }
         }
 
-        if let Some(link) = &mut self.link {
+        if !self.is_fenced
+            && let Some(link) = &mut self.link
+        {
             link.transmit(cx, account);
             let received_bytes = core::mem::take(&mut link.received_bytes);
             if received_bytes >= STREAM_BYTES && self.shares_core {
@@ -448,7 +457,7 @@ impl RunningVm {
             || self
                 .link
                 .as_ref()
-                .is_some_and(|link| link.has_pending_rx(network));
+                .is_some_and(|link| !self.is_fenced && link.has_pending_rx(network));
         if self.machine.is_busy() {
             None
         } else if needs_service {

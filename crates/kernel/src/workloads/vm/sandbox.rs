@@ -185,6 +185,13 @@ impl Sandbox {
         Ok(())
     }
 
+    /// Pauses the VM because the node has lost its lease, or resumes it. The VM must have booted.
+    pub fn set_fenced(&self, cx: &mut KernelContext, is_fenced: bool) {
+        // If the VM has ended, `supervise` reports that.
+        cx.get_mut::<Guests>()
+            .maybe_set_fenced(&self.name, is_fenced);
+    }
+
     pub fn set_tenants(&self, tenants: impl Iterator<Item = Tenant>) {
         let mut own = self.tenants.borrow_mut();
         own.clear();

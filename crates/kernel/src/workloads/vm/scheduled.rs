@@ -106,6 +106,22 @@ impl Guests {
         Ok(())
     }
 
+    /// Pauses a scheduled VM because the node has lost its lease, or resumes it. Returns `false`, and does nothing, if
+    /// the VM is not on or is about to stop.
+    pub(crate) fn maybe_set_fenced(&mut self, name: &str, is_fenced: bool) -> bool {
+        let Some(Ok(running)) = self.find_scheduled(name).map(Guest::running_mut) else {
+            return false;
+        };
+        running.is_fenced = is_fenced;
+        true
+    }
+
+    /// The name of the volume that is the VM's disk.
+    pub(crate) fn volume_of(&self, name: &str) -> Option<&str> {
+        let volume = &self.get(name).ok()?.settings.volume;
+        (!volume.is_empty()).then_some(volume.as_str())
+    }
+
     /// Shuts down or kills the VM, and deletes it once it is off. Returns `true` if the VM no longer exists.
     pub fn maybe_unschedule(&mut self, name: &str, is_graceful: bool) -> bool {
         match self.find_scheduled(name).map(|it| &mut it.phase) {
@@ -113,7 +129,7 @@ impl Guests {
             Some(GuestPhase::Off | GuestPhase::Starting(_)) => self.remove(name),
             Some(GuestPhase::Clearing(..)) => return false,
             Some(GuestPhase::On(running)) => {
-                let may_shut_down = if !is_graceful || running.is_paused {
+                let may_shut_down = if !is_graceful || running.is_paused || running.is_fenced {
                     false
                 } else if let Some(mut board) = running.machine.try_lock() {
                     board.press_power_button()

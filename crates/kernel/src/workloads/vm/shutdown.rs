@@ -74,10 +74,11 @@ impl Guests {
 
                 let reason = if now >= shutdown.kill_at {
                     "did not shut down in time"
-                } else if running.is_paused {
+                } else if running.is_paused || running.is_fenced {
                     // Kill a paused VM, because it would have to run in order to shut down, and running it may be
                     // unsafe. The VM may have been paused as a security measure. Or an interrupted migration may have
                     // left it paused here while it still runs on the other node.
+                    // A fenced VM may have a successor.
                     "is paused"
                 } else {
                     let Some(mut board) = running.machine.try_lock() else {

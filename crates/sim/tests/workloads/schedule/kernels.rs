@@ -36,7 +36,7 @@ fn cluster(lan: &Segment) -> World {
     world
 }
 
-/// Runs for five seconds, asserting that the container is never on two machines; returns its final host.
+/// Runs for five seconds, asserting that the container never runs on two machines; returns its final host.
 fn watch(world: &mut World, off: Option<usize>) -> usize {
     let names: Vec<_> = (1..10).map(|id| format!("a-one-{id}")).collect();
     let mut hosts = Vec::new();
@@ -46,7 +46,8 @@ fn watch(world: &mut World, off: Option<usize>) -> usize {
             let containers = containers(world, *node);
             names
                 .iter()
-                .any(|name| containers.table.find_scheduled(name).is_some())
+                .filter_map(|name| containers.table.find_scheduled(name))
+                .any(|it| !it.is_fenced())
         };
         hosts = (0..3)
             .filter(|node| Some(*node) != off)

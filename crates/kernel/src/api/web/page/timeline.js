@@ -13,13 +13,13 @@ const AFTERMATH_MS = 10e3;
 const KINDS = {
   changes: "deployed,updated,scaled,rolled-back,stopped,started,deleted,configured",
   failures: "failed,node-lost,backup-failed,restore-failed,job-failed,job-missed",
-  "moves and restarts": "moved,restarted",
+  "moves and restarts": "moved,restarted,paused,resumed,killed",
   nodes: "node-joined,node-lost,node-back,node-removed,node-booted,node-updated,leader-changed",
   backups: "backup-done,backup-failed,restore-done,restore-failed",
   alerts: "alert-fired,alert-resolved",
   jobs: "job-run,job-failed,job-missed",
 };
-const SERVICE_KINDS = "deployed,updated,scaled,rolled-back,stopped,started,deleted,moved,restarted,failed";
+const SERVICE_KINDS = "deployed,updated,scaled,rolled-back,stopped,started,deleted,moved,restarted,failed,paused,resumed,killed";
 const MARKED_KINDS = SERVICE_KINDS + ",job-failed,node-lost,node-booted";
 
 const untilOf = (answer) => fieldsOf(answer, "more").until;

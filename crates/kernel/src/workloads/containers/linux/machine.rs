@@ -11,6 +11,7 @@
 //! - A *lease* keeps a volume mounted without a container, so that the node can access its files.
 //! - A *root disk* is a container's writable clone of its image.
 //! - A *closing* machine takes no new members, and has told its members to leave.
+//! - A *fenced* machine is paused, because one of its members must not act while the node is out of the cluster.
 //! - A *slot* is the position at which a disk is attached to a machine.
 //!
 //! Invariants: of the machines that are not closing, at most one claims a given volume or pod. A machine attaches a
@@ -154,6 +155,13 @@ impl SharedMachines {
             .iter()
             .filter_map(SharedMachine::next_deadline)
             .min()
+    }
+
+    /// Pauses the machines that have a fenced member, and resumes the others.
+    pub(crate) fn apply_fences(&self, cx: &mut KernelContext) {
+        for machine in &self.all {
+            machine.apply_fence(cx);
+        }
     }
 
     pub(super) fn step(&mut self, cx: &mut KernelContext) {
@@ -317,14 +325,31 @@ impl SharedMachine {
         self.has_holders() || self.disks.borrow().iter().any(AttachedDisk::is_kept)
     }
 
+    fn must_end(&self) -> bool {
+        self.members.iter().any(|it| it.ends_machine.get())
+    }
+
+    /// Pauses or resumes the machine. A machine that must end stays paused until it has ended. A boot is not paused,
+    /// because the machine has neither disks nor containers then.
+    fn apply_fence(&self, cx: &mut KernelContext) {
+        let is_wanted = self.must_end() || self.members.iter().any(|it| it.is_fenced.get());
+        if self.has_booted && self.init.is_fenced.get() != is_wanted {
+            self.init.is_fenced.set(is_wanted);
+            self.init.sandbox.set_fenced(cx, is_wanted);
+        }
+    }
+
     fn next_deadline(&self) -> Option<Instant> {
-        let is_fenced = self.members.iter().any(|it| it.is_fenced.get());
+        let is_fenced = self.init.is_fenced.get();
         let has_work = match &self.task {
             Some(task) => task.is_ready(),
-            None => self.members.iter().any(Member::waits_for_disk_change),
+            None => !is_fenced && self.members.iter().any(Member::waits_for_disk_change),
         };
-        if is_fenced || has_work || !self.is_needed() {
+        if self.must_end() || has_work || !self.is_needed() {
             return Some(Instant::ZERO);
+        }
+        if is_fenced {
+            return None;
         }
         let abandoned = self.live_members().filter(|it| it.is_abandoned());
         abandoned
@@ -343,7 +368,13 @@ impl SharedMachine {
         if !self.has_booted {
             return Ok(());
         }
-        if self.task.is_none() {
+
+        self.apply_fence(cx);
+        if self.init.is_fenced.get() {
+            // A request to set the clock may be waiting in the machine. Its time will be old when the machine resumes,
+            // so send another request then.
+            self.set_clock_at = cx.now();
+        } else if self.task.is_none() {
             match self.next_change(taken) {
                 Some(change) => self.begin(cx, change),
                 None => self.on_settled(cx),
@@ -353,7 +384,7 @@ impl SharedMachine {
     }
 
     fn end_members(&mut self, cx: &KernelContext) -> Result<(), Failure> {
-        if self.members.iter().any(|it| it.is_fenced.get()) {
+        if self.must_end() {
             return Err(
                 "its virtual machine was ended, because the node has lost its lease".into(),
             );
@@ -365,7 +396,12 @@ impl SharedMachine {
             }
         }
         for member in self.live_members().filter(|it| it.is_abandoned()) {
-            member.step_kill(cx.now())?;
+            if self.init.is_fenced.get() {
+                // The init cannot confirm a kill now. The kill begins anew when the machine resumes.
+                member.kill_deadline.set(None);
+            } else {
+                member.step_kill(cx.now())?;
+            }
         }
         Ok(())
     }
@@ -484,6 +520,7 @@ impl SharedMachine {
         let is_corrected =
             origin_ns.abs_diff(self.sent_origin_ns) > CLOCK_CORRECTION_MAX.as_nanos();
         if !limits.is_paused
+            && !init.is_fenced.get()
             && (now >= self.set_clock_at || (is_corrected && self.has_booted))
             && let Some(time) = cx.clock.at(now)
         {

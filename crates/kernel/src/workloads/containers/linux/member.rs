@@ -81,7 +81,10 @@ pub(crate) struct Member {
     pub(super) events: OnceCell<VsockStream>,
     /// Whether the member must leave its virtual machine, because another machine needs its volumes.
     pub(super) is_evicted: Cell<bool>,
+    /// Whether the member's container must not act. Its whole virtual machine is then paused, because the init is not
+    /// trusted to pause a single container.
     pub(super) is_fenced: Cell<bool>,
+    pub(super) ends_machine: Cell<bool>,
     pub(super) kill_deadline: Cell<Option<Instant>>,
     pub(super) failure: OnceCell<String>,
 }
@@ -142,6 +145,7 @@ impl Member {
             events: OnceCell::new(),
             is_evicted: Cell::new(false),
             is_fenced: Cell::new(false),
+            ends_machine: Cell::new(false),
             kill_deadline: Cell::new(None),
             failure: OnceCell::new(),
         }
@@ -238,8 +242,12 @@ impl Member {
         cx: &mut TaskContext,
         is_expected: fn(&Event) -> bool,
     ) -> Result<(), Failure> {
-        let deadline = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
+        let mut deadline = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
         let poll = |cx: &mut KernelContext| match self.next_event() {
+            Ok(None) if self.is_machine_fenced() => {
+                deadline = cx.now() + INIT_TIMEOUT;
+                None
+            }
             Ok(None) if cx.now() >= deadline => Some(Err(Failure::from(NO_ANSWER))),
             result => result.transpose(),
         };
@@ -285,8 +293,18 @@ impl Member {
 
     /// Requests the end of the member's whole virtual machine, with all containers in it. This stops the container for
     /// certain, whereas the init is not trusted and might ignore or delay a request to kill the container.
-    pub(crate) fn fence(&self) {
-        self.is_fenced.set(true);
+    pub(crate) fn end_machine(&self) {
+        self.ends_machine.set(true);
+    }
+
+    pub(crate) fn set_fenced(&self, is_fenced: bool) {
+        self.is_fenced.set(is_fenced);
+    }
+
+    /// Whether the member's virtual machine is paused for this member or for another.
+    pub(crate) fn is_machine_fenced(&self) -> bool {
+        let init = self.init.get().and_then(Weak::upgrade);
+        init.is_some_and(|it| it.is_fenced.get())
     }
 
     /// Whether the container or task that created the member has dropped it, so that only its machine refers to it.

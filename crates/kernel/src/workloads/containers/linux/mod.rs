@@ -89,6 +89,8 @@ const PROTOCOL_ERROR: &str = "its virtual machine sent an invalid message";
 struct Init {
     sandbox: Rc<Sandbox>,
     limits: Cell<SandboxLimits>,
+    /// Whether the virtual machine is paused because the node has lost its lease.
+    is_fenced: Cell<bool>,
     next_container: Cell<u32>,
     usage: Cell<MachineUsage>,
     /// If the virtual machine unpacks an image, the time by which it must be done.
@@ -200,6 +202,7 @@ impl Init {
         Self {
             sandbox: Sandbox::new(cx, owner),
             limits: Cell::new(limits),
+            is_fenced: Cell::new(false),
             next_container: Cell::new(0),
             usage: Cell::default(),
             unpack_deadline: None,
@@ -241,9 +244,12 @@ impl Init {
         cx: &mut TaskContext,
         mut poll: impl FnMut() -> Result<Option<T>, Failure>,
     ) -> Result<T, Failure> {
-        let deadline = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
+        let mut deadline = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
         let mut attempt = |cx: &mut KernelContext| {
             self.sandbox.supervise(cx, self.limits.get())?;
+            if self.is_fenced.get() {
+                deadline = cx.now() + INIT_TIMEOUT;
+            }
             if self.unpack_deadline.is_some() && self.is_pool_short(cx) {
                 return Err("the pool has no room for the image; see storage status".into());
             } else if self.unpack_deadline.is_some_and(|it| cx.now() >= it) {
@@ -446,6 +452,13 @@ impl LinuxState {
             ..process.member.limits.get()
         });
         true
+    }
+
+    /// Extends a stop that is under way by the length of a pause.
+    pub(super) fn postpone(&mut self, span: Duration) {
+        if let Self::Running(process) = self {
+            process.kill_at = process.kill_at.map(|at| at + span);
+        }
     }
 
     pub(super) const fn has_process(&self) -> bool {
@@ -704,7 +717,7 @@ impl Container {
                 .send_commands(stream, &mut self.clients, closes_input);
         }
 
-        let is_overdue = process.kill_at.is_some_and(|at| now >= at);
+        let is_overdue = self.pause.is_none() && process.kill_at.is_some_and(|at| now >= at);
         if is_overdue {
             return Err("killed, because its virtual machine did not answer".into());
         } else if init.is_filling_pool(cx, process.member.root()?) {
@@ -754,7 +767,8 @@ impl Container {
             }
         }
 
-        process.watchdog.step(now, process.is_frozen);
+        let is_paused = process.is_frozen || self.pause.is_some();
+        process.watchdog.step(now, is_paused);
         process.renew_broken_watch(now, &init);
 
         // Take the container's CPU and memory usage from the node's own measurement of the whole virtual machine,

@@ -8,6 +8,7 @@
 //! directories and inodes in memory. WebAssembly programs run in time slices on worker cores, so the tree is *lent* to
 //! one program for one slice. Other programs and commands wait until the tree is back. If a write fails, the volume is
 //! unmounted and its containers are stopped, so that no program continues with data that is not on the disk.
+//! A request that cannot reach the volume's replicas waits while a program has the volume mounted.
 //!
 //! Limits: `CONTAINER_VOLUMES_MAX`. All volumes together get one fixed fraction of the heap for their page caches, and
 //! another for their trees.
@@ -45,7 +46,7 @@ use rayos_base::metric::Usage;
 use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedSet;
 use rayos_base::subject::UserId;
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
 use rayos_volumes::{VolumeCaller, VolumeError, VolumeId, VolumeName, VolumeOperation};
 use rayos_wasi::volume::{
     BlockOperation, BlockRequest, CACHE_BYTES_MIN, FileVolume, PAGE_BYTES, VolumeBudget,
@@ -62,6 +63,8 @@ const CACHE_HEAP_DIVISOR: usize = 16;
 const TREE_HEAP_DIVISOR: usize = 8;
 /// The memory that a volume's file tree may always take, however large the trees of the other volumes are.
 const TREE_BYTES_MIN: usize = 512 << 10;
+/// How long a request waits before it tries an unreachable volume again.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 type SharedVolume = Rc<RefCell<OpenVolume>>;
 
@@ -85,6 +88,9 @@ struct OpenVolume {
     id: Option<VolumeId>,
     files: Option<FileVolume>,
     requests: Vec<(BlockRequest, Receiver<VolumeTransferResult>)>,
+    /// The requests that could not reach the volume's replicas. They are submitted again at `retry_at`.
+    retries: Vec<BlockRequest>,
+    retry_at: Instant,
     failure: Option<String>,
     /// Whether the volume's I/O has made progress in its latest `step`, so that the programs that wait for it should be
     /// woken.
@@ -276,8 +282,9 @@ impl ContainerVolumes {
             let spare_bytes = self.spare_tree_bytes();
             self.open.rotate_left(1);
 
-            for volume in &self.open {
-                let mut volume = volume.borrow_mut();
+            for shared in &self.open {
+                let has_program = || containers.iter().any(|it| it.runs_with(shared));
+                let mut volume = shared.borrow_mut();
                 let pool = &cx.get::<Storage>().volumes;
                 let pool_blocks = match volume.id {
                     Some(id) if id.is_distributed() => pool.room_bytes_of(id) / PAGE_BYTES as u64,
@@ -299,7 +306,9 @@ impl ContainerVolumes {
                 // Limit the outstanding requests of each volume. All volumes share `BUFFERS` I/O buffers, and a volume
                 // whose requests hang must not take them all.
                 let requests_max = (BUFFERS / (count + 1)).max(1);
-                if let Err(why) = volume.step(budget, requests_max, &mut self.client, cx) {
+                if let Err(why) =
+                    volume.step(budget, requests_max, has_program, &mut self.client, cx)
+                {
                     let text = format!("volume {}: {}", volume.name, why.text);
                     cx.write_log(Level::Warn, "containers", format_args!("{text}"));
                     volume.failure = Some(text);
@@ -441,6 +450,7 @@ impl OpenVolume {
         &mut self,
         budget: VolumeBudget,
         requests_max: usize,
+        has_program: impl Fn() -> bool,
         client: &mut VolumeClient,
         cx: &mut KernelContext,
     ) -> Result<(), Failure> {
@@ -479,6 +489,10 @@ impl OpenVolume {
                 Err(VolumeError::Damaged { .. }) if request.operation == BlockOperation::Read => {
                     files.on_unreadable(request.blocks);
                 }
+                Err(VolumeError::Unreachable(_)) if !self.is_frozen && has_program() => {
+                    self.retries.push(request);
+                    self.retry_at = cx.now() + RETRY_DELAY;
+                }
                 result => files.on_done(request, result?.bytes()),
             }
         }
@@ -486,8 +500,9 @@ impl OpenVolume {
         self.has_progress = files.step(cx.now(), budget)?;
 
         while self.requests.len() < requests_max
+            && cx.now() >= self.retry_at
             && client.has_capacity(cx)
-            && let Some(request) = files.next_request()
+            && let Some(request) = self.retries.pop().or_else(|| files.next_request())
         {
             let operation = match request.operation {
                 BlockOperation::Read => VolumeOperation::Read,
@@ -512,6 +527,8 @@ impl OpenVolume {
             None
         } else if self.is_withheld || self.mounting.as_ref().is_some_and(Receiver::is_ready) {
             Some(Instant::ZERO)
+        } else if self.requests.is_empty() && !self.retries.is_empty() {
+            Some(self.retry_at)
         } else {
             self.files.as_ref()?.next_deadline()
         }
@@ -526,6 +543,11 @@ impl Container {
             .zip(paths)
             .map(|(number, path)| Mount { number, path })
             .collect()
+    }
+
+    /// Whether the container has a WebAssembly program that has mounted `volume`.
+    fn runs_with(&self, volume: &SharedVolume) -> bool {
+        self.is_serving() && self.mounts.iter().any(|it| Rc::ptr_eq(&it.volume, volume))
     }
 
     fn check_mounts(&self) -> Result<(), String> {
@@ -597,13 +619,9 @@ pub(super) fn release(mounts: &[VolumeHandle], wasi: &WasiContext) {
     }
 }
 
-/// Marks a container's volumes as failed after the WebAssembly engine has failed during a time slice. The volumes'
-/// trees were lent to the program, and have been lost with it.
-pub(super) fn abandon(mounts: &[VolumeHandle]) {
+/// Marks the volumes as failed, because their file trees are lost or out of date.
+pub(super) fn abandon(mounts: &[VolumeHandle], why: &str) {
     for mut volume in mounts.iter().map(|it| it.volume.borrow_mut()) {
-        volume.failure = Some(format!(
-            "volume {}: the WebAssembly engine failed",
-            volume.name
-        ));
+        volume.failure = Some(format!("volume {}: {why}", volume.name));
     }
 }
