@@ -37,6 +37,7 @@ const GREETER: &str = r#"(module
 /// One node or three, and another host on their network.
 pub(super) struct Site {
     pub world: World,
+    pub lan: Segment,
     host: Peer,
 }
 
@@ -57,7 +58,7 @@ impl Site {
         let greeter = wat::parse_str(GREETER).unwrap();
         world.put_file(0, "greeter.wasm", &greeter).unwrap();
         let host = Peer::on_lan(&lan, 99, 99);
-        Self { world, host }
+        Self { world, lan, host }
     }
 
     pub(super) fn wait(&mut self, milliseconds: u64) {
@@ -66,13 +67,13 @@ impl Site {
     }
 
     #[track_caller]
-    fn deploy(&mut self, arguments: &str) {
+    pub(super) fn deploy(&mut self, arguments: &str) {
         let line = format!("schedule run {arguments} --memory 256K");
         self.world.exec_ok(0, &line);
         self.wait(4000);
     }
 
-    fn dial(&mut self, node: u8, port: u16) -> SocketHandle {
+    pub(super) fn dial(&mut self, node: u8, port: u16) -> SocketHandle {
         let socket = self.host.dial((Ipv4Addr::new(10, 77, 0, node), port), 4096);
         self.wait(100);
         // The host sends only one ARP request a second.
@@ -89,7 +90,7 @@ impl Site {
         String::from_utf8_lossy(&bytes[..count]).into_owned()
     }
 
-    fn ask(&mut self, socket: SocketHandle, request: &[u8]) -> String {
+    pub(super) fn ask(&mut self, socket: SocketHandle, request: &[u8]) -> String {
         // A connection that was refused gives an empty answer.
         let _ = self.host.socket(socket).send_slice(request);
         self.read(socket)
