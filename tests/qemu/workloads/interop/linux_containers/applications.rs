@@ -6,6 +6,7 @@ mod compose;
 mod job;
 mod load;
 mod prometheus;
+mod switch;
 
 use std::collections::BTreeSet;
 use std::io::{BufReader, Write};
