@@ -10,7 +10,6 @@ use crate::workloads::schedule::overview::{ClusterOverview, node_without_spare_r
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_monitoring::alert::rule::Severity;
-use rayos_ntp::NtpStatus;
 
 pub(super) struct Lack {
     /// A word or two for the summary.
@@ -35,7 +34,7 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Lack> {
     if !cx.get::<Backups>().has_schedule() {
         add("backup", "no backup is scheduled", "help backup");
     }
-    if cx.get::<NetClients>().time.client.status() == NtpStatus::NoServer {
+    if !cx.get::<NetClients>().time.has_server(cx.now()) {
         add("time server", "the clock has no time server", "help date");
     }
     if let Some(node) = node_without_spare_room(cx) {
