@@ -3,8 +3,8 @@
 //! Event handlers are never inlined. They take states by value, so their combined frames would fill a third of a kernel
 //! stack.
 //!
-//! Invariants: renew <= rebind <= expire; an address is used only after a probe found no conflict, and never beyond its
-//! lease; the transaction id stays the same from the first DISCOVER to the ACK.
+//! Invariants: renew <= rebind <= expire; a new address is used only after a probe found no conflict; no address is
+//! used beyond its lease; the transaction id stays the same from the first DISCOVER to the ACK.
 
 use super::timing::*;
 use crate::clients::DhcpCommand;
@@ -30,8 +30,9 @@ pub struct DhcpClient {
     pub(crate) is_link_up: bool,
     /// The address to request again.
     pub(crate) previous_address: Option<Ipv4Addr>,
-    /// The lease from before the link went down.
-    pub(crate) previous_lease: Option<Lease>,
+    /// A lease that stays in use while `state` looks for another; see `unconfirmed`. It is `None` while `state` has a
+    /// lease in use, and while there is a link-local address.
+    pub(crate) unconfirmed: Option<ActiveLease>,
     /// The last server that made an offer and then either sent a NAK or did not reply.
     pub(crate) failed_server: Option<Ipv4Addr>,
     /// The number of consecutive NAKs and address conflicts.
@@ -63,7 +64,7 @@ impl DhcpClient {
             is_started: false,
             is_link_up: false,
             previous_address: None,
-            previous_lease: None,
+            unconfirmed: None,
             failed_server: None,
             failures: 0,
             inform: None,
@@ -77,6 +78,7 @@ impl DhcpClient {
     pub fn step(&mut self, now: Instant, input: DhcpInput<'_>, out: &mut DhcpOutputs) {
         // Expire the lease first, so that no input acts on an expired address.
         self.maybe_expire(now, out);
+        self.maybe_expire_unconfirmed(now, out);
 
         match input {
             DhcpInput::Timer => self.on_timer(now, out),
@@ -97,12 +99,9 @@ impl DhcpClient {
                 self.previous_address = previous_address;
                 self.begin(now, out);
             }
-            DhcpInput::LinkUp if !self.is_link_up => {
-                self.is_link_up = true;
-                self.record(now, DhcpEventKind::LinkUp, None, None);
-                self.begin(now, out);
-            }
-            DhcpInput::LinkDown if self.is_link_up => self.on_link_down(now, out),
+            DhcpInput::Restore { saved, age } => self.on_restore(now, saved, age, out),
+            DhcpInput::LinkUp if !self.is_link_up => self.on_link_up(now, out),
+            DhcpInput::LinkDown if self.is_link_up => self.on_link_down(now),
             DhcpInput::Renew => self.on_renew(now, out),
             DhcpInput::Release => self.on_release(now, out),
             DhcpInput::Inform { address } => self.on_inform(now, address, out),
@@ -117,12 +116,17 @@ impl DhcpClient {
 
     /// When `DhcpInput::Timer` is next due.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let held = self.state.active_lease();
-        let defence = held.and_then(|held| held.defence.next_deadline());
+        let held = self.lease_in_use();
+        let defence =
+            held.and_then(|held| earlier(held.defence.next_deadline(), held.lease.times.expire));
         let inform = self.inform.map(|inform| inform.exchange.next_at);
         let others = earlier(defence, inform);
         let own = earlier(self.state.next_deadline(), self.link_local.next_deadline());
         earlier(own, others)
+    }
+
+    fn lease_in_use(&self) -> Option<&ActiveLease> {
+        self.state.active_lease().or(self.unconfirmed.as_ref())
     }
 
     pub fn view(&self) -> DhcpClientView<'_> {
@@ -133,7 +137,7 @@ impl DhcpClient {
                 State::Error { reason, .. } => Some(reason),
                 _ => None,
             },
-            lease: self.state.active_lease().map(|held| &held.lease),
+            lease: self.lease_in_use().map(|held| &held.lease),
             link_local: self.link_local.address(),
             transaction: self.state.exchange().map(|exchange| exchange.transaction),
             next_at: self.next_deadline(),
@@ -166,7 +170,7 @@ impl DhcpClient {
     #[inline(never)]
     fn on_timer(&mut self, now: Instant, out: &mut DhcpOutputs) {
         self.transition(|client, state| client.on_state_timer(state, now, out));
-        if let Some(held) = self.state.active_lease_mut()
+        if let Some(held) = self.state.active_lease_mut().or(self.unconfirmed.as_mut())
             && held.defence.on_timer(now)
         {
             let address = held.lease.address;
@@ -240,19 +244,12 @@ impl DhcpClient {
         self.discover(exchange, now, out)
     }
 
-    /// Repeats an unanswered DISCOVER. After several attempts, falls back to the previous lease or a link-local
-    /// address.
+    /// Repeats an unanswered DISCOVER. After several attempts without an address, falls back to a link-local one.
     #[inline(never)]
     fn retry_discover(&mut self, exchange: Exchange, now: Instant, out: &mut DhcpOutputs) -> State {
-        if exchange.sent >= FALL_BACK_DISCOVERS {
-            let previous_lease = self.previous_lease.take();
-            if let Some(lease) = previous_lease.filter(|lease| !lease.times.is_expired(now)) {
-                // RFC 2131 3.2: without a reply, the previous lease may be used until it expires.
-                return self.begin_probing(lease, now);
-            }
-            if self.link_local.is_off() {
-                self.link_local.begin(now);
-            }
+        let needs_address = self.unconfirmed.is_none() && self.link_local.is_off();
+        if exchange.sent >= FALL_BACK_DISCOVERS && needs_address {
+            self.link_local.begin(now);
         }
         self.discover(exchange, now, out)
     }
@@ -327,18 +324,20 @@ impl DhcpClient {
     #[inline(never)]
     fn enter_bound(&mut self, lease: Lease, now: Instant, out: &mut DhcpOutputs) -> State {
         self.end_link_local(out);
-        self.previous_address = Some(lease.address);
-        self.previous_lease = None;
-        self.failed_server = None;
-        self.failures = 0;
+        self.end_unconfirmed(out);
         put(out, DhcpOutput::Configure(lease.clone()));
         let address = Some(lease.address);
         let server = Some(lease.server);
         self.record(now, DhcpEventKind::Bound, address, server);
         let defence = Defence::begin(now);
-        State::Bound {
-            held: ActiveLease { lease, defence },
-        }
+        self.become_bound(ActiveLease { lease, defence })
+    }
+
+    pub(crate) fn become_bound(&mut self, held: ActiveLease) -> State {
+        self.previous_address = Some(held.lease.address);
+        self.failed_server = None;
+        self.failures = 0;
+        State::Bound { held }
     }
     #[inline(never)]
     pub(crate) fn renew(
@@ -412,7 +411,7 @@ impl DhcpClient {
         command: DhcpCommand,
         static_address: Option<Ipv4Addr>,
     ) -> Result<(), &'static str> {
-        let is_held = self.state.active_lease().is_some();
+        let is_held = self.lease_in_use().is_some();
         match command {
             _ if !self.is_link_up => Err("the interface has no link"),
             DhcpCommand::Renew if matches!(self.state, State::Declined { .. }) => {
@@ -429,21 +428,31 @@ impl DhcpClient {
         }
     }
 
-    /// Drops the address, because the link may come back on a different network.
+    /// Announces the address in use and asks for its confirmation, because the link may lead to another network now.
     #[inline(never)]
-    pub(crate) fn on_link_down(&mut self, now: Instant, out: &mut DhcpOutputs) {
+    fn on_link_up(&mut self, now: Instant, out: &mut DhcpOutputs) {
+        self.is_link_up = true;
+        self.record(now, DhcpEventKind::LinkUp, None, None);
+        self.link_local.on_link_up(now);
+        if let Some(held) = &mut self.unconfirmed {
+            held.defence = Defence::begin(now);
+        }
+        self.begin(now, out);
+    }
+
+    /// Ends all exchanges. The address stays, so that connections outlast the outage.
+    #[inline(never)]
+    fn on_link_down(&mut self, now: Instant) {
         self.is_link_up = false;
         self.record(now, DhcpEventKind::LinkDown, None, None);
-        self.end_link_local(out);
+        self.link_local.on_link_down();
         self.inform = None;
         self.transition(|client, state| {
             if matches!(state, State::Released) {
                 return state;
             }
             if let Some(held) = state.active_lease() {
-                let address = held.lease.address;
-                put(out, DhcpOutput::Deconfigure { address });
-                client.previous_lease = Some(held.lease.clone());
+                client.unconfirmed = Some(held.clone());
             }
             State::Init { wake_at: None }
         });
@@ -477,9 +486,9 @@ impl DhcpClient {
     pub(crate) fn on_release(&mut self, now: Instant, out: &mut DhcpOutputs) {
         self.end_link_local(out);
         self.inform = None;
-        self.previous_lease = None;
+        let unconfirmed = self.unconfirmed.take();
         self.transition(|client, state| {
-            let Some(held) = state.active_lease() else {
+            let Some(held) = state.active_lease().or(unconfirmed.as_ref()) else {
                 return State::Released;
             };
             let address = held.lease.address;
@@ -536,6 +545,7 @@ impl DhcpClient {
         if let Some(action) = self.link_local.on_arp(now, arp) {
             self.apply_link_local(action, now, out);
         }
+        self.defend_unconfirmed(now, arp, out);
         self.transition(|client, state| match state {
             State::Probing { lease, probe } if probe.conflicts_with(arp) => {
                 client.decline(&lease, now, out)
@@ -585,7 +595,6 @@ impl DhcpClient {
         let kind = DhcpEventKind::Declined;
         self.record(now, kind, Some(address), Some(server));
         self.previous_address = None;
-        self.previous_lease = None;
         self.inform = None;
         self.failures = self.failures.saturating_add(1);
         if self.failures >= FAILURES_MAX {

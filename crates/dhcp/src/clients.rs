@@ -107,6 +107,12 @@ impl DhcpClients {
         Ok(())
     }
 
+    pub fn has_client(&self, interface: usize) -> bool {
+        self.entries
+            .iter()
+            .any(|entry| entry.interface == interface)
+    }
+
     /// Whether the interface has a client with a pending timer.
     pub fn is_active(&self, interface: usize) -> bool {
         let mut entries = self.entries.iter();

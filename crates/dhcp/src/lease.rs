@@ -165,6 +165,13 @@ impl LeaseTimes {
         })
     }
 
+    /// Makes the lease end at `end`, unless it ends sooner.
+    pub(crate) fn limit(&mut self, end: Instant) {
+        for time in [&mut self.renew, &mut self.rebind, &mut self.expire] {
+            *time = Some(time.map_or(end, |at| at.min(end)));
+        }
+    }
+
     pub fn is_expired(&self, now: Instant) -> bool {
         self.expire.is_some_and(|expire| expire <= now)
     }

@@ -42,6 +42,7 @@ mod parameters;
 mod replies;
 mod state;
 mod timing;
+mod unconfirmed;
 mod wire;
 
 pub use client::DhcpClient;
@@ -60,6 +61,7 @@ pub use wire::{
 use crate::limits::DHCP_OUTPUTS_MAX;
 use core::net::Ipv4Addr;
 use rayos_base::fixed::{Outbox, Vec};
+use rayos_base::time::Duration;
 
 /// The outputs of one client step.
 pub type DhcpOutputs = Outbox<DhcpOutput, DHCP_OUTPUTS_MAX>;
@@ -111,6 +113,12 @@ pub enum DhcpInput<'a> {
     Start {
         previous_address: Option<Ipv4Addr>,
     },
+    /// Uses a lease from before the boot, unless a server has answered. `saved` is from `Lease::to_saved`, and `age`
+    /// is the time since the lease was obtained.
+    Restore {
+        saved: &'a [u8],
+        age: Duration,
+    },
     LinkUp,
     LinkDown,
     /// The payload of a UDP datagram for port 68, sent to the interface's MAC address or broadcast.
@@ -150,6 +158,8 @@ pub enum DhcpOutput {
     ArpAnnounce { address: Ipv4Addr },
     /// Replace the interface's address and parameters with those of the lease.
     Configure(Lease),
+    /// The lease in use ends at another time now, so a saved copy is out of date.
+    LeaseTimesChanged,
     /// Assign this address in 169.254.0.0/16, with no router.
     ConfigureLinkLocal { address: Ipv4Addr },
     /// Remove this address from the interface.

@@ -83,6 +83,20 @@ impl LinkLocal {
         address
     }
 
+    /// Stops looking for an address, because probes cannot be answered. An address in use is kept.
+    pub(crate) fn on_link_down(&mut self) {
+        if self.address().is_none() {
+            self.state = State::Off;
+        }
+    }
+
+    /// Announces the address in use again.
+    pub(crate) fn on_link_up(&mut self, now: Instant) {
+        if let State::Held { defence, .. } = &mut self.state {
+            *defence = Defence::begin(now);
+        }
+    }
+
     pub(crate) fn on_timer(&mut self, now: Instant) -> Option<LinkLocalAction> {
         match &mut self.state {
             State::Probing { probe } => {

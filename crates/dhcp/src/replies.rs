@@ -135,7 +135,13 @@ impl DhcpClient {
                 self.extend(held, lease, now, out)
             }
             // The server may assign a different address from the one requested.
-            _ => self.begin_probing(lease, now),
+            _ => match self
+                .unconfirmed
+                .take_if(|it| it.lease.address == lease.address)
+            {
+                Some(held) => self.extend(held, lease, now, out),
+                None => self.begin_probing(lease, now),
+            },
         }
     }
 
@@ -148,8 +154,8 @@ impl DhcpClient {
         out: &mut DhcpOutputs,
     ) -> State {
         if lease.address != held.lease.address {
-            let address = held.lease.address;
-            put(out, DhcpOutput::Deconfigure { address });
+            self.unconfirmed = Some(held);
+            self.on_address_refused(now, out);
             return self.begin_probing(lease, now);
         }
         if !lease.has_same_config(&held.lease) {
@@ -158,13 +164,12 @@ impl DhcpClient {
         let address = Some(lease.address);
         let server = Some(lease.server);
         self.record(now, DhcpEventKind::Renewed, address, server);
+        put(out, DhcpOutput::LeaseTimesChanged);
         let defence = held.defence;
-        State::Bound {
-            held: ActiveLease { lease, defence },
-        }
+        self.become_bound(ActiveLease { lease, defence })
     }
 
-    /// Drops the address after a NAK. The delay before the next attempt grows with each consecutive NAK.
+    /// Looks for another address after a NAK. The delay before the next attempt grows with each consecutive NAK.
     #[inline(never)]
     fn on_nak(&mut self, state: State, reply: &Reply<'_>, out: &mut DhcpOutputs) -> State {
         if let Err(error) = Self::check_server(&state, reply) {
@@ -180,12 +185,10 @@ impl DhcpClient {
             self.failed_server = Some(offer.server);
         }
         if let Some(held) = state.active_lease() {
-            let address = held.lease.address;
-            put(out, DhcpOutput::Deconfigure { address });
+            self.unconfirmed = Some(held.clone());
         }
+        self.on_address_refused(now, out);
         self.record(now, DhcpEventKind::Refused, address, reply.message.server);
-        self.previous_address = None;
-        self.previous_lease = None;
         self.inform = None;
         self.failures = self.failures.saturating_add(1);
         if self.failures >= FAILURES_MAX {

@@ -210,6 +210,8 @@ named_enum! {
         Probed => "address probed",
         Bound => "bound",
         Renewed => "lease extended",
+        /// The lease from before the boot is in use again.
+        Restored => "lease restored",
         Expired => "lease expired",
         /// Another host uses the address.
         Conflict => "address conflict",

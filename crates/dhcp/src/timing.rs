@@ -13,11 +13,14 @@ pub(crate) const REQUESTS_MAX: u32 = 4;
 /// The maximum number of requests for the previous address before discovery starts. They take 4 + 8 = 12 s.
 pub(crate) const REBOOT_REQUESTS_MAX: u32 = 2;
 pub(crate) const INFORMS_MAX: u32 = 4;
-/// The client falls back to another address after this many unanswered DISCOVERs (4 + 8 + 16 s).
+/// The client falls back to a link-local address after this many unanswered DISCOVERs (4 + 8 + 16 s).
 pub(crate) const FALL_BACK_DISCOVERS: u32 = 3;
 
 /// Minimum interval between requests to extend a lease (RFC 2131 4.4.5).
 pub(crate) const RENEW_INTERVAL_MIN: Duration = Duration::from_secs(60);
+
+/// The longest time for which an address stays in use after a NAK. It lets the client decline two offers.
+pub(crate) const REFUSED_GRACE: Duration = Duration::from_secs(30);
 
 /// Delay after a DECLINE (RFC 2131 3.1).
 pub(crate) const DECLINE_WAIT: Duration = Duration::from_secs(10);

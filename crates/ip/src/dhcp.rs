@@ -15,7 +15,7 @@ const LINK_LOCAL_LENGTH: u8 = 16;
 
 impl Rx<'_> {
     /// Passes an input to the interface's DHCP client. Returns `false` if the interface has no client.
-    pub(super) fn step_dhcp(&mut self, interface: usize, input: rayos_dhcp::DhcpInput<'_>) -> bool {
+    pub fn step_dhcp(&mut self, interface: usize, input: rayos_dhcp::DhcpInput<'_>) -> bool {
         let now = self.tx.now;
         let stack = &mut *self.tx.stack;
         let has_client = stack
@@ -83,6 +83,7 @@ impl Rx<'_> {
                 self.tx.send_arp_announcement(interface, address)
             }
             DhcpOutput::Configure(lease) => self.apply_lease(interface, &lease),
+            DhcpOutput::LeaseTimesChanged => self.tx.stack.is_lease_unsaved = true,
             DhcpOutput::ConfigureLinkLocal { address } => {
                 self.set_leased_address(interface, address, LINK_LOCAL_LENGTH);
             }
@@ -135,6 +136,7 @@ impl Rx<'_> {
 
     fn apply_lease(&mut self, interface: usize, lease: &Lease) {
         self.set_leased_address(interface, lease.address, lease.prefix);
+        self.tx.stack.is_lease_unsaved = true;
         self.tx.stack.interfaces[interface].leased_mtu = lease.parameters.mtu;
         for route in lease.routes() {
             let gateway = (!route.router.is_unspecified()).then_some(IpAddr::V4(route.router));
@@ -163,6 +165,7 @@ impl Rx<'_> {
 
     fn drop_address(&mut self, interface: usize, address: Ipv4Addr) {
         let stack = &mut self.tx.stack;
+        stack.is_lease_unsaved = true;
         let entry = &mut stack.interfaces[interface];
         if let Some(index) = entry.ipv4.iter().position(|own| own.address == address) {
             entry.ipv4.remove(index);

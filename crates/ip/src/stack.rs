@@ -68,6 +68,8 @@ pub struct Stack {
     /// A scratch buffer for the DHCP clients' outputs, which is empty between steps. It is too large to be a local
     /// variable.
     pub dhcp_outputs: Box<DhcpOutputs>,
+    /// Whether a lease has changed since the kernel last saved it.
+    pub is_lease_unsaved: bool,
     pub pings: Box<Pings>,
     pub firewall: Firewall,
     /// The firewall's rules as configured, with the names of their interfaces.
@@ -109,6 +111,7 @@ impl Stack {
             udp: Udp::default(),
             dhcp: DhcpClients::default(),
             dhcp_outputs: Box::new(DhcpOutputs::new()),
+            is_lease_unsaved: false,
             pings: Box::default(),
             firewall,
             rules: Vec::new(),

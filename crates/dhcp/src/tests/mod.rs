@@ -2,4 +2,5 @@
 
 mod hostile;
 mod lease;
+mod unconfirmed;
 mod wire;

@@ -17,6 +17,7 @@ mod netio;
 pub mod network;
 mod quic_sockets;
 mod resources;
+mod saved_lease;
 mod service_sockets;
 pub mod services;
 mod subsystem;

@@ -9,6 +9,7 @@ use super::mdns::Mdns;
 use super::netio::Netio;
 use super::netio::pool::FabricPool;
 use super::quic_sockets::QuicSockets;
+use super::saved_lease::SavedLease;
 use super::services::TestServiceHost;
 use super::tls::Tls;
 use crate::config::values::{TestService, TestServiceSet};
@@ -63,6 +64,10 @@ pub struct Network {
     pub mdns: Mdns,
     pub(super) test_host: Box<TestServiceHost>,
     pub links: NicLinks,
+    /// The DHCP lease as it is, or is about to be, on disk.
+    pub(super) saved_lease: Option<SavedLease>,
+    /// Whether `saved_lease` comes from the disk, and the DHCP client has not seen it yet.
+    pub(super) is_lease_restorable: bool,
     /// Whether the last `receive` left frames in a device.
     has_more: bool,
 }
@@ -94,6 +99,8 @@ impl Network {
                 gateway: config.gateway,
                 lan: config.lan,
             }),
+            saved_lease: None,
+            is_lease_restorable: false,
             has_more: false,
         }
     }

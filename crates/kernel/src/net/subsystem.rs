@@ -84,6 +84,7 @@ impl Subsystem for Network {
         let now = cx.now();
         self.tls.spare_bytes = cx.spare_heap_bytes();
         Network::step(self, now, &mut cx.machine, &mut cx.handlers);
+        self.step_saved_lease(cx);
         self.step_container_router(cx);
         self.quic.step(&mut self.stack, &self.tls, cx);
         self.mdns.step(&mut self.stack, cx);
@@ -119,12 +120,15 @@ impl Subsystem for Network {
     }
 
     fn save(&self, saved: &mut SavedSettings) {
+        self.save_lease(saved);
         if let Some(netio) = &self.netio {
             netio.save_leases(saved);
         }
     }
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
+        self.restore_lease(saved);
+        self.step_saved_lease(cx);
         if let Some(netio) = &mut self.netio {
             netio.restore_leases(cx.now(), saved);
         }

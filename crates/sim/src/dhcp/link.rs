@@ -346,7 +346,7 @@ impl ClientChecker {
                 self.link_local = Some(*address);
             }
             DhcpOutput::Deconfigure { address } => self.on_deconfigured(*address),
-            DhcpOutput::Informed(_) => {}
+            DhcpOutput::Informed(_) | DhcpOutput::LeaseTimesChanged => {}
         }
     }
 
@@ -433,8 +433,9 @@ impl ClientChecker {
             DhcpMessageType::Decline => {
                 assert!(is_unaddressed && destination.is_broadcast());
                 assert!(repr.requested_address.is_some() && repr.server.is_some());
-                assert!(
-                    self.configured.is_none(),
+                let in_use = self.configured.as_ref().map(|lease| lease.address);
+                assert_ne!(
+                    in_use, repr.requested_address,
                     "an address is declined and in use"
                 );
                 self.declines += 1;

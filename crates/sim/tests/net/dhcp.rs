@@ -210,8 +210,8 @@ fn the_address_is_verified_after_link_loss() {
     let mut link = one(11, None);
     let own = bind(&mut link);
     link.step_client(0, DhcpInput::LinkDown);
-    assert_eq!(address(&link, 0), None);
     link.run_for(MINUTE);
+    assert_eq!(address(&link, 0), Some(own));
     link.step_client(0, DhcpInput::LinkUp);
     assert_eq!(link.clients[0].view().state, "init-reboot");
     assert_eq!(bind(&mut link), own);
@@ -225,9 +225,8 @@ fn after_link_loss_without_a_server_the_rest_of_the_lease_is_used() {
     link.servers[0].fault = Some(Fault::Silent);
     link.step_client(0, DhcpInput::LinkDown);
     link.step_client(0, DhcpInput::LinkUp);
-    assert!(link.run_until(minutes(2), |link| link.is_bound(0)));
-    assert_eq!(address(&link, 0), Some(own));
-    link.run_for(HOUR);
+    assert!(!link.run_until(minutes(59), |link| address(link, 0) != Some(own)));
+    link.run_for(MINUTE);
     assert_eq!(address(&link, 0), None);
 }
 

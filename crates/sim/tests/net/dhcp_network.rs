@@ -193,16 +193,18 @@ fn an_address_in_use_is_declined() {
 }
 
 #[test]
-fn the_address_is_lost_and_regained_with_the_link() {
+fn the_address_outlasts_the_link() {
     let mut lab = Lab::new(4, 1, None);
     let first = lab.expect(0, 1, seconds(3));
     lab.segment.set_link(0, false);
     lab.world.wake(0);
     lab.run_for(seconds(5));
-    assert!(lab.addresses(0).is_empty());
+    assert_eq!(lab.addresses(0), first);
     lab.segment.set_link(0, true);
     lab.world.wake(0);
-    assert_eq!(lab.expect(0, 1, seconds(5)), first);
+    lab.run_for(seconds(1));
+    assert_eq!(lab.addresses(0), first);
+    assert_contains(&lab.ask(0, "dhcp status"), "bound");
 }
 
 #[test]
