@@ -119,7 +119,8 @@ impl Rx<'_> {
         let is_for_us = iface.has_address(IpAddr::V4(target));
         let is_from_us = iface.has_address(IpAddr::V4(source)) || mac == iface.mac;
         let mut networks = iface.ipv4.iter();
-        let is_on_link = networks.any(|network| network.contains(IpAddr::V4(source)));
+        let is_on_link = networks.any(|network| network.contains(IpAddr::V4(source)))
+            || self.tx.stack.link_peers.interface_of(source.into()) == Some(ingress.interface);
         // Accept any reply that we are waiting for, even from outside our subnets. When a DHCP client releases its
         // lease, the subnet is gone before the server's ARP reply arrives.
         let neighbours = &mut self.tx.stack.neighbours;

@@ -21,10 +21,17 @@ impl Stack {
     /// Returns this node's address and prefix on the network where other nodes are expected. That is the second NIC's
     /// network if available, and otherwise the first NIC's.
     pub fn peer_network(&self) -> Option<Prefix> {
-        let interfaces = self.interfaces.iter().map(|(_, iface)| iface);
-        let own = interfaces.filter(|iface| iface.is_up && iface.tenant == Tenant::KERNEL);
-        let networks = own.filter_map(|iface| Some((iface.port()?, iface.ipv4.first()?)));
-        networks.max_by_key(|(port, _)| *port).map(|(_, own)| *own)
+        self.peer_interface().map(|(_, own)| own)
+    }
+
+    /// Like `peer_network`, with the index of the interface.
+    pub fn peer_interface(&self) -> Option<(usize, Prefix)> {
+        let interfaces = self.interfaces.iter();
+        let own = interfaces.filter(|(_, iface)| iface.is_up && iface.tenant == Tenant::KERNEL);
+        let networks =
+            own.filter_map(|(index, iface)| Some((iface.port()?, index, iface.ipv4.first()?)));
+        let (_, index, own) = networks.max_by_key(|(port, ..)| *port)?;
+        Some((index, *own))
     }
 
     /// The kernel's addresses on its network ports, excluding IPv6 link-local addresses.

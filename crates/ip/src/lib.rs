@@ -31,6 +31,7 @@ mod host;
 mod icmp;
 pub mod interface;
 pub mod limits;
+mod link_peers;
 pub mod mdns;
 mod neighbours;
 pub mod nics;

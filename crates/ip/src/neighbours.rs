@@ -273,6 +273,17 @@ impl NeighbourCache {
         self.remove(index).map(|entry| entry.pending)
     }
 
+    /// Removes a resolved neighbour, so that the next packet resolves its address again.
+    pub fn forget(&mut self, interface: usize, address: IpAddr) {
+        let is_match = |entry: &Neighbour| {
+            entry.interface == interface && entry.address == address && !entry.is_incomplete()
+        };
+        let index = self.entries.iter().position(is_match);
+        if let Some(index) = index {
+            self.remove(index);
+        }
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = &Neighbour> {
         self.entries.iter()
     }

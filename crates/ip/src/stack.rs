@@ -12,6 +12,7 @@ use super::limits::{
     DATAGRAM_BYTES_MAX, ICMP_ERRORS_PER_S, INTERFACES_MAX, LOOPBACK_FRAME_BYTES,
     LOOPBACK_FRAMES_MAX, REASSEMBLIES_MAX, ROUTERS_MAX,
 };
+use super::link_peers::LinkPeers;
 use super::neighbours::{NeighbourCache, NeighbourTimeout};
 use super::nics::{FrameAdmission, Nics};
 use super::ping::Pings;
@@ -57,6 +58,7 @@ const ABSENT_INTERFACE: usize = INTERFACES_MAX;
 pub struct Stack {
     pub interfaces: Interfaces,
     pub neighbours: NeighbourCache,
+    pub(crate) link_peers: LinkPeers,
     pub conflicts: AddressDefence,
     pub routes: RouteTable,
     pub floating: FloatingAddresses,
@@ -102,6 +104,7 @@ impl Stack {
         Self {
             interfaces: Interfaces::new(LOOPBACK_FRAME_BYTES - ETHERNET_HEADER_BYTES),
             neighbours: NeighbourCache::new(prng.next_u64()),
+            link_peers: LinkPeers::default(),
             conflicts: AddressDefence::default(),
             routes: RouteTable::default(),
             floating: FloatingAddresses::default(),

@@ -164,7 +164,15 @@ impl Stack {
                 Some((first_usable()?, Hop::Neighbour(destination)))
             }
             _ => {
-                let route = self.routes.find(destination, is_usable)?;
+                let route = self.routes.find(destination, &is_usable);
+                if route.is_none_or(|it| it.gateway.is_some())
+                    && let Some(index) = self.link_peers.interface_of(destination)
+                    && is_usable(index)
+                {
+                    return Some((index, Hop::Neighbour(destination)));
+                }
+
+                let route = route?;
                 let interface = self.interfaces.get(route.interface)?;
                 let hop = match (route.gateway, destination) {
                     (Some(gateway), _) => Hop::Neighbour(gateway),

@@ -138,7 +138,7 @@ impl ClusterTransport {
         self.invitations
             .push_evicting(Invitation { token, expires_at }, |it| it.expires_at);
         if let Some(lan) = self.lan {
-            let to = Endpoint::new(lan, CLUSTER_PORT);
+            let to = Endpoint::new(lan.broadcast, CLUSTER_PORT);
             self.send_control_with_key(token.key(), to, node, DatagramBody::Invite(id));
         }
     }

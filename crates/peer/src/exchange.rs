@@ -174,6 +174,16 @@ impl ClusterTransport {
         let Some(session) = peer.session.as_mut().filter(|it| it.auth.is_some()) else {
             return true;
         };
+
+        // This ping does not count as in flight, so that replayed announcements cannot fill the window.
+        if let Some(address) = peer.candidate_address {
+            let (_, datagram) = session.seal(own, peer.node, SessionFrame::Ping);
+            if !sink(address, &datagram) {
+                return false;
+            }
+            peer.candidate_address = None;
+        }
+
         loop {
             let fragment = peer.send_queue.next_fragment();
             let id = fragment.map(|it| FragmentId {

@@ -94,7 +94,7 @@ impl ClusterTransport {
         if is_allowed {
             // Only a broadcast is sure to reach a machine whose successor has the same address.
             let port = CLUSTER_PORT;
-            let broadcast = self.lan.map(|address| Endpoint { address, port });
+            let broadcast = self.lan.map(|it| Endpoint::new(it.broadcast, port));
             for to in broadcast.into_iter().chain([at]) {
                 self.send_control_with_key(key, to, repr.from, DatagramBody::Superseded(sender));
             }
@@ -143,7 +143,11 @@ mod tests {
         let mut old = transport(2);
         new.fencing.superseded_keys.push(*old.cluster_key());
         while new.reject_limiter.take(Instant::ZERO, 1).is_ok() {}
-        old.step(Instant::ZERO, Some(IpAddr::from([10, 0, 0, 255])));
+        let lan = crate::LanAddresses {
+            own: IpAddr::from([10, 0, 0, 1]),
+            broadcast: IpAddr::from([10, 0, 0, 255]),
+        };
+        old.step(Instant::ZERO, Some(lan));
         deliver(&mut old, &mut new);
         deliver(&mut new, &mut old);
         assert!(old.is_fenced());

@@ -17,8 +17,7 @@
 use crate::datagram::{ANY_NODE, Cookie, Cookies, DatagramBody, PeerAuth, PeerRejection, VERSION};
 use crate::peer::{AcceptedHandshake, InitiatedHandshake, PeerEvent, TransportPeer};
 use crate::session::PeerSession;
-use crate::{CLUSTER_PORT, ClusterTransport, noise};
-use core::net::IpAddr;
+use crate::{CLUSTER_PORT, ClusterTransport, LanAddresses, noise};
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
@@ -29,13 +28,25 @@ const ANNOUNCE_INITIAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of times that the announcement interval doubles. The longest interval is 8 s.
 const ANNOUNCE_DOUBLINGS_MAX: u32 = 5;
 
+/// The sender of an announcement.
+#[derive(Clone, Copy)]
+pub(crate) struct Announcer {
+    node: u8,
+    boot_id: u64,
+    address: Endpoint,
+}
+
 impl ClusterTransport {
     /// Announces this node by broadcast and to the configured peers.
-    pub(crate) fn maybe_announce(&mut self, now: Instant, lan: Option<IpAddr>) {
+    pub(crate) fn maybe_announce(&mut self, now: Instant, lan: Option<LanAddresses>) {
         if lan != self.lan {
             self.lan = lan;
             self.announced = 0;
             self.announce_at = now;
+            // A sealed datagram tells each peer that this node is back, and at which address.
+            for peer in self.peers.iter_mut() {
+                peer.must_ping = true;
+            }
         }
         if now < self.announce_at {
             return;
@@ -47,7 +58,7 @@ impl ClusterTransport {
         let jitter = self.prng.below(wait / 4);
         self.announce_at = now + Duration::from_nanos(wait + jitter);
         let known = self.config.peers.clone();
-        for address in known.iter().copied().chain(lan) {
+        for address in known.iter().copied().chain(lan.map(|it| it.broadcast)) {
             let port = CLUSTER_PORT;
             self.announce_to(PeerAuth::ClusterKey, Endpoint { address, port }, ANY_NODE);
         }
@@ -97,6 +108,14 @@ impl ClusterTransport {
         to: u8,
         sender: Cookie,
     ) {
+        if to == ANY_NODE && node != self.config.node {
+            self.announcer = Some(Announcer {
+                node,
+                boot_id: sender.boot_id,
+                address: at,
+            });
+        }
+
         let is_joined = self
             .peer(node)
             .is_some_and(|peer| peer.is_joined_as(sender.boot_id));
@@ -110,6 +129,23 @@ impl ClusterTransport {
         } else {
             self.greet(auth, at, node, DatagramBody::Offer(self.cookies(sender)))
         }
+    }
+
+    /// Call this after `receive` for a broadcast on a link where addresses can change. Returns the sender's ID if the
+    /// datagram was an authentic announcement.
+    ///
+    /// Two nodes that have both changed their address hear nothing of each other but announcements. An announcement
+    /// may be a replay, so it only causes a ping to its source. The session moves when the peer answers from there.
+    pub fn follow_announcer(&mut self) -> Option<u8> {
+        let announcer = self.announcer.take()?;
+        if let Some(peer) = self.peers.iter_mut().find(|it| it.node == announcer.node)
+            && let Some(session) = &peer.session
+            && session.boot_id == announcer.boot_id
+            && session.address != announcer.address
+        {
+            peer.candidate_address = Some(announcer.address);
+        }
+        Some(announcer.node)
     }
 
     /// Returns the sender's index in the peer table. Returns `None` if the datagram is stale or another machine has the

@@ -70,6 +70,7 @@ use datagram::{
     ANY_NODE, CONTROL_BYTES_MAX, ClusterDatagram, ClusterDatagramError, DatagramBody, is_authentic,
 };
 use fencing::Fencing;
+use handshake::Announcer;
 use join::PendingJoin;
 use node_keys::NodeKeys;
 use noise::NoisePattern;
@@ -153,6 +154,14 @@ pub struct TransportConfig {
     pub memory_bytes: u64,
 }
 
+/// This node's place on the cluster's network.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LanAddresses {
+    pub own: IpAddr,
+    /// The address at which a broadcast reaches the other nodes.
+    pub broadcast: IpAddr,
+}
+
 /// Why a message was not accepted for sending.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClusterSendError {
@@ -201,8 +210,9 @@ pub struct ClusterTransport {
     invitations: Table<Invitation, CLUSTER_JOINS_MAX>,
     /// Whether the last datagram caused an expensive key exchange.
     was_expensive: bool,
-    /// The broadcast address of the cluster's network.
-    lan: Option<IpAddr>,
+    /// The sender of the last datagram, if that was an authentic announcement to all nodes.
+    announcer: Option<Announcer>,
+    lan: Option<LanAddresses>,
     announced: u32,
     announce_at: Instant,
     notices: PeerNotices,
@@ -274,6 +284,7 @@ impl ClusterTransport {
             reject_limiter: TokenBucket::new(REJECTS_PER_S, REJECTS_PER_S),
             spent_tokens: Ring::new(),
             was_expensive: false,
+            announcer: None,
             lan: None,
             announced: 0,
             announce_at: Instant::ZERO,
@@ -298,6 +309,7 @@ impl ClusterTransport {
     /// should wait for the next tick.
     pub fn receive(&mut self, now: Instant, from: Endpoint, datagram: &[u8]) -> bool {
         self.was_expensive = false;
+        self.announcer = None;
         self.now = now;
         self.on_datagram(from, datagram);
         self.was_expensive
@@ -372,8 +384,8 @@ impl ClusterTransport {
         }
     }
 
-    /// Handles expired timers. `lan` is the broadcast address that reaches other nodes.
-    pub fn step(&mut self, now: Instant, lan: Option<IpAddr>) {
+    /// Handles expired timers. `lan` is `None` while this node has no link or no address.
+    pub fn step(&mut self, now: Instant, lan: Option<LanAddresses>) {
         self.now = now;
         self.maybe_announce(now, lan);
         self.reassembler.step(now);

@@ -46,6 +46,8 @@ pub(crate) struct TransportPeer {
     pub node: u8,
     /// The peer's last known address.
     pub address: Endpoint,
+    /// Another address from which the peer has announced itself, until one ping has been sent there.
+    pub candidate_address: Option<Endpoint>,
     /// ID of the peer's latest known boot.
     pub boot_id: u64,
     pub session: Option<PeerSession>,
@@ -108,6 +110,7 @@ impl TransportPeer {
         Self {
             node,
             address,
+            candidate_address: None,
             boot_id,
             session: None,
             initiated: None,

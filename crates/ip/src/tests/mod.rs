@@ -14,7 +14,7 @@ use crate::nics::{FrameAdmission, Nics};
 use crate::ping::{PingRequest, PingView};
 use crate::rx::Rx;
 use crate::stack::Stack;
-use crate::tx::Tx;
+use crate::tx::{Hop, Tx};
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Full;
@@ -61,6 +61,32 @@ fn a_tenant_has_one_interface_on_a_port() {
     let mut add = || rig.add_tenant_interface(tenant);
     let first = add().unwrap();
     assert_eq!(add(), Ok(first));
+}
+
+#[test]
+fn a_node_on_the_link_is_reached_without_the_router_until_it_moves() {
+    let mut rig = Rig::new();
+    let address = IpAddr::from([192, 168, 1, 7]);
+    let hop = |rig: &mut Rig| {
+        rig.tx()
+            .path(Tenant::KERNEL, None, address, None)
+            .unwrap()
+            .hop
+    };
+    rig.stack.add_link_peer(2, 1, address);
+    assert_eq!(hop(&mut rig), Hop::Neighbour(address));
+    rig.stack.add_link_peer(2, 1, [10, 0, 0, 7].into());
+    assert_eq!(hop(&mut rig), Hop::Neighbour(PEER_IP.into()));
+}
+
+#[test]
+fn the_former_owner_of_a_node_s_new_address_is_forgotten() {
+    let mut rig = Rig::with_peer();
+    rig.stack.add_link_peer(2, 1, PEER_IP.into());
+    assert_eq!(rig.stack.neighbours.iter().count(), 0);
+    rig.introduce_peer();
+    rig.stack.add_link_peer(2, 1, PEER_IP.into());
+    assert_eq!(rig.stack.neighbours.iter().count(), 1);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::subsystem::{
 };
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::digest::sha256;
 use rayos_base::fixed::Text;
 use rayos_base::log::Level;
@@ -25,13 +25,14 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::span::{SpanRecorder, TraceId};
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Schema;
+use rayos_ip::stack::Stack;
 use rayos_ip::udp::UdpSocket;
 use rayos_peer::bulk::BulkStreams;
 use rayos_peer::link::DataLinks;
 use rayos_peer::{
     AdmissionCode, BEACON, BlankNodes, CLUSTER_PORT, ClusterChannel, ClusterKeyring,
     ClusterPeerStatus, ClusterSendError, ClusterTransport, JoinHandshake, JoinOutcome, JoinToken,
-    Key, PeerState, TransportConfig,
+    Key, LanAddresses, PeerState, TransportConfig,
 };
 use rayos_socket::stream::Streams;
 use rayos_tcp::segment::SendError;
@@ -420,6 +421,20 @@ fn close_port(cx: &mut KernelContext, socket: UdpSocket) {
     });
 }
 
+fn lan_addresses(stack: &Stack) -> Option<LanAddresses> {
+    let (interface, own) = stack.peer_interface()?;
+    // DHCP may move the nodes to another subnet one by one, so the subnet's broadcast address would miss some.
+    let broadcast = if stack.dhcp.has_client(interface) {
+        Ipv4Addr::BROADCAST
+    } else {
+        own.broadcast()?
+    };
+    Some(LanAddresses {
+        own: own.address,
+        broadcast: broadcast.into(),
+    })
+}
+
 fn derive_secret(cluster_key: &Key) -> Key {
     sha256(&[b"rayos tls authority", cluster_key])
 }
@@ -494,6 +509,13 @@ impl Subsystem for Cluster {
                 } else if self.is_started && !self.is_rescuing {
                     member.has_backlog =
                         transport.receive(now, datagram.remote, datagram.payload());
+                    if datagram.local.address == Ipv4Addr::BROADCAST
+                        && tx.stack.has_leased_peer_network(datagram.interface)
+                        && let Some(node) = transport.follow_announcer()
+                    {
+                        let address = datagram.remote.address;
+                        tx.stack.add_link_peer(node, datagram.interface, address);
+                    }
                 }
                 tx.release_udp(datagram);
             }
@@ -568,9 +590,8 @@ impl Subsystem for Cluster {
             member.transport.reseed(&cx.random_bytes());
         }
 
-        let subnet = cx.get::<Network>().stack().peer_network();
-        let broadcast = subnet.and_then(|own| own.broadcast());
-        member.transport.step(now, broadcast.map(IpAddr::V4));
+        let lan = lan_addresses(cx.get::<Network>().stack());
+        member.transport.step(now, lan);
         member.echoes.step(now);
         member.traces.step(now);
 
@@ -596,8 +617,14 @@ impl Subsystem for Cluster {
                 if self.is_rescuing {
                     return true;
                 }
+                // The source address selects the interface of a broadcast to 255.255.255.255.
+                let source = if to.address == Ipv4Addr::BROADCAST {
+                    tx.stack.peer_network().map(|own| own.address)
+                } else {
+                    None
+                };
                 // Any other error counts as packet loss.
-                tx.send_udp(member.socket, to, datagram) != Err(SendError::Busy)
+                tx.send_udp_from(member.socket, source, to, datagram) != Err(SendError::Busy)
             });
         });
     }

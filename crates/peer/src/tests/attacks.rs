@@ -77,3 +77,20 @@ fn forged_datagrams_change_nothing_and_leak_nothing_about_the_key() {
         assert_eq!(answers, REJECTS_PER_S);
     }
 }
+
+#[test]
+fn an_announcement_replayed_from_elsewhere_moves_no_session() {
+    let mut sim = Simulation::new(3, 2);
+    sim.run_for(SECOND);
+    let mut followed = 0;
+    for (_, bytes) in &sim.handshakes {
+        sim.nodes[0].receive(sim.now, endpoint(ATTACKER), bytes);
+        followed += usize::from(sim.nodes[0].follow_announcer().is_some());
+    }
+    assert!(followed > 0);
+
+    let number = sim.send(0, 1, 100).unwrap();
+    sim.run_for(Duration::from_millis(5));
+    assert!(sim.received.contains(&number));
+    assert_eq!(sim.nodes[0].peers().next().unwrap().address, endpoint(1));
+}

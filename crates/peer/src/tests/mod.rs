@@ -149,6 +149,40 @@ fn a_partition_is_detected_and_heals_even_if_one_way() {
     }
 }
 
+/// Asserts that every node can send a message to every other within 20 ms.
+fn assert_all_talk_at_once(sim: &mut Simulation) {
+    sim.run_for(Duration::from_millis(10));
+    let pairs = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
+    let numbers = pairs.map(|(from, to)| sim.send(from, to, 100).unwrap());
+    sim.run_for(Duration::from_millis(10));
+    assert!(numbers.iter().all(|it| sim.received.contains(it)));
+}
+
+#[test]
+fn sessions_follow_nodes_that_change_their_addresses() {
+    for moving in [&[0][..], &[2], &[0, 1, 2]] {
+        let mut sim = Simulation::new(12, 3);
+        sim.run_for(Duration::from_secs(20));
+        for &index in moving {
+            sim.moved.insert(index, simulation::endpoint(50 + index));
+        }
+        assert_all_talk_at_once(&mut sim);
+        assert_eq!(sim.nodes[0].counters().handshakes, 2);
+    }
+}
+
+#[test]
+fn peers_talk_as_soon_as_their_links_are_back() {
+    let mut sim = Simulation::new(13, 3);
+    sim.run_for(SECOND);
+    sim.is_lan = false;
+    sim.cuts.extend((0..9).map(|it| (it / 3, it % 3)));
+    sim.run_for(Duration::from_millis(90_400));
+    sim.is_lan = true;
+    sim.cuts.clear();
+    assert_all_talk_at_once(&mut sim);
+}
+
 #[test]
 fn a_restarted_node_rejoins_at_once() {
     let mut sim = Simulation::new(4, 3);

@@ -4,8 +4,8 @@
 
 use crate::datagram::{ClusterDatagram, DatagramBody};
 use crate::{
-    CLUSTER_PORT, ClusterChannel, ClusterSendError, ClusterTransport, PeerNotice, PeerState,
-    TransportConfig,
+    CLUSTER_PORT, ClusterChannel, ClusterSendError, ClusterTransport, LanAddresses, PeerNotice,
+    PeerState, TransportConfig,
 };
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::fixed::Vec;
@@ -39,6 +39,7 @@ struct Datagram {
     at: Instant,
     from: usize,
     to: usize,
+    is_broadcast: bool,
     bytes: StdVec<u8>,
 }
 
@@ -52,6 +53,8 @@ pub(crate) struct Simulation {
     pub is_lan: bool,
     /// Blocked links, as `(from, to)`.
     pub cuts: BTreeSet<(usize, usize)>,
+    /// The machines whose address is not that of `endpoint`.
+    pub moved: BTreeMap<usize, Endpoint>,
     in_flight: StdVec<Datagram>,
     /// Datagrams to replay, each with its sender and recipient.
     recorded: StdVec<(usize, usize, StdVec<u8>)>,
@@ -73,6 +76,7 @@ impl Simulation {
             log: StdVec::new(),
             is_lan: true,
             cuts: BTreeSet::new(),
+            moved: BTreeMap::new(),
             in_flight: StdVec::new(),
             recorded: StdVec::new(),
             handshakes: BTreeSet::new(),
@@ -139,17 +143,28 @@ impl Simulation {
         self.now = end;
     }
 
+    fn address(&self, index: usize) -> Endpoint {
+        self.moved.get(&index).copied().unwrap_or(endpoint(index))
+    }
+
     fn tick(&mut self) {
         let now = self.now;
         let due = self.in_flight.extract_if(.., |datagram| datagram.at <= now);
         for datagram in due.collect::<StdVec<_>>() {
-            let from = endpoint(datagram.from);
+            let from = self.address(datagram.from);
             self.nodes[datagram.to].receive(now, from, &datagram.bytes);
+            if datagram.is_broadcast {
+                self.nodes[datagram.to].follow_announcer();
+            }
         }
         for index in 0..self.nodes.len() {
             self.take_messages(index);
+            let lan = LanAddresses {
+                own: self.address(index).address,
+                broadcast: BROADCAST,
+            };
             let node = &mut self.nodes[index];
-            node.step(now, self.is_lan.then_some(BROADCAST));
+            node.step(now, self.is_lan.then_some(lan));
             self.log[index].extend(core::iter::from_fn(|| node.take_notice()));
             let mut outgoing = StdVec::new();
             node.transmit(now, &mut |to, bytes| {
@@ -171,7 +186,7 @@ impl Simulation {
         }
 
         for to in 0..self.nodes.len() {
-            let is_addressed = address == BROADCAST || address == endpoint(to).address;
+            let is_addressed = address == BROADCAST || address == self.address(to).address;
             if to == from || !is_addressed || self.cuts.contains(&(from, to)) {
                 continue;
             }
@@ -195,6 +210,7 @@ impl Simulation {
                     bytes[bit / 8] ^= 1 << (bit % 8);
                 }
                 self.inject(from, to, bytes);
+                self.in_flight.last_mut().unwrap().is_broadcast = address == BROADCAST;
             }
             if is_recorded {
                 self.recorded.push((from, to, bytes.to_vec()));
@@ -209,6 +225,7 @@ impl Simulation {
             at,
             from,
             to,
+            is_broadcast: false,
             bytes,
         });
     }
