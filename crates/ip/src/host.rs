@@ -56,7 +56,10 @@ impl Stack {
             .is_some()
     }
 
-    /// The configured DNS servers, or else those from DHCP leases and router advertisements.
+    /// The configured DNS servers, or else those from DHCP leases and router advertisements, and last the gateway.
+    ///
+    /// The only server of a lease may be a container of this cluster, which cannot be pulled, restored or reported as
+    /// down without DNS. Most routers answer queries, and asking one involves no third party.
     pub fn name_servers(&self, configured: &[IpAddr]) -> NameServers {
         let mut servers = NameServers::new();
         let mut add = |server: IpAddr| {
@@ -76,6 +79,12 @@ impl Stack {
                 let advertised = interface.slaac.routers().name_servers();
                 advertised.for_each(|server| add(server.into()));
             }
+            let gateways = self
+                .dhcp
+                .views()
+                .filter_map(|it| it.client.lease?.gateway());
+            let gateways = gateways.filter(|it| !it.is_unspecified());
+            gateways.for_each(|gateway| add(gateway.into()));
         }
         servers
     }

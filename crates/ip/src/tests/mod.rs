@@ -24,6 +24,7 @@ use rayos_base::oneshot::{self, Receiver};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_dhcp::limits::DHCP_CLIENTS_MAX;
+use rayos_dhcp::{DhcpInput, DhcpMessage, DhcpMessageType};
 use rayos_firewall::{Rule, Verdict};
 use rayos_tcp::Tcp;
 use std::boxed::Box;
@@ -52,6 +53,30 @@ fn a_tenant_interface_without_a_dhcp_client_is_not_added() {
             .is_some();
         assert_eq!([added.is_ok(), exists], [number <= DHCP_CLIENTS_MAX; 2]);
     }
+}
+
+#[test]
+fn the_gateway_of_a_lease_is_the_last_name_server_unless_others_are_configured() {
+    let mut rig = Rig::new();
+    let index = rig.add_tenant_interface(Tenant::new(1).unwrap()).unwrap();
+    let server = Ipv4Addr::new(10, 0, 0, 53);
+    let gateway = Ipv4Addr::from(PEER_IP);
+    let mut ack = DhcpMessage::new(DhcpMessageType::Ack, 0, rig.stack.interfaces[index].mac.0);
+    ack.your_address = Ipv4Addr::new(10, 0, 0, 9);
+    ack.server = Some(gateway);
+    ack.lease_seconds = Some(3600);
+    ack.parameters.routers.push(gateway).unwrap();
+    ack.parameters.name_servers.push(server).unwrap();
+    let mut saved = [0; 600];
+    ack.emit(&mut saved).unwrap();
+    let input = DhcpInput::Restore {
+        saved: &saved,
+        age: Duration::ZERO,
+    };
+    rig.rx().step_dhcp(index, input);
+
+    assert_eq!(rig.stack.name_servers(&[])[..], [server, gateway]);
+    assert_eq!(rig.stack.name_servers(&[server.into()])[..], [server]);
 }
 
 #[test]
