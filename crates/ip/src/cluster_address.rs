@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::address::network_of;
+use rayos_socket::address::{Prefix, network_of};
 use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::{Endpoint, protocol};
 use rayos_tcp::Flow;
@@ -107,6 +107,21 @@ impl Stack {
             return Err("the link is down");
         }
         Ok(index)
+    }
+
+    /// Returns the cluster's IPv4 address and the first NIC's subnet, if the address is in no subnet of this node.
+    pub fn stranded_cluster_address(&self) -> Option<(IpAddr, Prefix)> {
+        let address = *self.cluster.addresses.iter().find(|it| it.is_ipv4())?;
+        let nics = || self.interfaces().filter(|(_, it)| it.is_primary);
+        if nics().any(|(_, nic)| nic.ipv4.iter().any(|own| own.contains(address))) {
+            return None;
+        }
+
+        let (_, first) = nics().find(|(_, nic)| nic.port() == Some(EXTERNAL_NIC))?;
+        let own = first.ipv4.first()?;
+        // A link-local address means that the DHCP server is away, not that the subnet has changed.
+        let is_link_local = matches!(own.address, IpAddr::V4(it) if it.is_link_local());
+        (!is_link_local).then(|| (address, own.network()))
     }
 
     pub fn release_cluster_addresses(&mut self) {

@@ -8,7 +8,7 @@ use rayos_dhcp::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-/// The subnet mask of the server's network, 10.1.0.0/24.
+/// The subnet mask of the server's network.
 const MASK: Ipv4Addr = Ipv4Addr::new(255, 255, 255, 0);
 /// Minimum reply delay.
 const ANSWER_TIME: Duration = Duration::from_millis(2);
@@ -21,7 +21,7 @@ pub struct DhcpServer {
     pub mtu: Option<u16>,
     /// Whether the server advertises itself as a time server.
     pub has_time: bool,
-    /// Last octets of the addresses to lease.
+    /// Last octets of the addresses to lease. The others are those of `address`.
     pool: std::ops::Range<u8>,
     bindings: BTreeMap<Vec<u8>, Binding>,
     declined: BTreeSet<Ipv4Addr>,
@@ -250,13 +250,14 @@ impl DhcpServer {
         request: &DhcpMessage,
         except: Option<Ipv4Addr>,
     ) -> Option<Ipv4Addr> {
-        let mut addresses = self.pool.clone().map(|last| Ipv4Addr::new(10, 1, 0, last));
+        let [a, b, c, _] = self.address.octets();
+        let mut addresses = self.pool.clone().map(|last| Ipv4Addr::new(a, b, c, last));
         addresses.find(|address| Some(*address) != except && !self.is_taken(now, *address, request))
     }
 
     fn is_mine(&self, address: Ipv4Addr) -> bool {
         let [a, b, c, last] = address.octets();
-        [a, b, c] == [10, 1, 0] && self.pool.contains(&last)
+        self.address.octets().starts_with(&[a, b, c]) && self.pool.contains(&last)
     }
 
     fn is_taken(&self, now: Instant, address: Ipv4Addr, request: &DhcpMessage) -> bool {

@@ -5,6 +5,7 @@ mod address;
 mod admission;
 mod chunk_links;
 mod cron;
+mod dhcp;
 mod divergence;
 mod faults;
 mod joining;

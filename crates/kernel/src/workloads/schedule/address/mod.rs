@@ -17,11 +17,13 @@ use crate::cluster::kv::{Database, FieldCondition, SystemResult, TableUpdate};
 use crate::net::Network;
 use crate::subsystem::{ConfigDisk, KernelContext};
 pub(super) use commands::{COMMANDS, CONTROLLER};
+use core::net::IpAddr;
 use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
 use rayos_base::pause::PauseCursor;
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
+use rayos_socket::address::Prefix;
 use rayos_tcp::TcpState;
 use rayos_workloads::address::{AddressClaim, AddressRecord, RENEW_INTERVAL, REVOKE_AFTER};
 use rayos_workloads::state::{self, NodeNumber};
@@ -58,6 +60,8 @@ pub(super) struct AddressAgent {
     is_held: bool,
     is_vacant: bool,
     link_error: Option<&'static str>,
+    /// The cluster's IPv4 address and this node's subnet, while the address is outside of the subnet.
+    stranded: Option<(IpAddr, Prefix)>,
 }
 
 impl AddressAgent {
@@ -70,6 +74,7 @@ impl AddressAgent {
         let stack = cx.get::<Network>().stack();
         let interface = stack.cluster_interface(stack.cluster.configured());
         self.link_error = interface.err();
+        self.stranded = stack.stranded_cluster_address();
         self.is_vacant = holder(cx).is_none();
 
         if self.request.is_none()
@@ -221,7 +226,15 @@ impl AddressAgent {
         if self.is_vacant {
             visit(see, format_args!("no node holds the cluster's address"));
         }
-        if let Some(why) = self.link_error {
+        if let Some((address, subnet)) = self.stranded {
+            visit(
+                see,
+                format_args!(
+                    "the cluster's address is outside of this node's subnet {subnet}; to move it to an unused \
+                     ADDRESS there, run: cluster address remove {address}; cluster address add ADDRESS"
+                ),
+            );
+        } else if let Some(why) = self.link_error {
             visit(
                 see,
                 format_args!("cannot hold the cluster's address: {why}"),
