@@ -52,6 +52,13 @@ impl ObjectNode {
         nodes
     }
 
+    /// Restarts the timeout after which the replicas of an absent node are rebuilt elsewhere.
+    pub fn await_node(&self, now: Instant, node: u8) {
+        if node != self.number && self.map().nodes.contains_key(&node) {
+            self.state().peer(node).awaited_at = now;
+        }
+    }
+
     pub fn is_scrubbing(&self) -> bool {
         let own = self.state().own;
         // A node outside the map has no shards, and does not clear `unscrubbed` while its disk is unwritable.
@@ -217,8 +224,11 @@ impl PlacementPlanner<'_> {
                 .heartbeat_of(node)
                 .and_then(|it| it.disk)
                 .is_some_and(|it| it.is_writable && record.drain != DrainState::Removed);
-            let is_overdue = node == self.node.number
-                || now >= self.node.state().peer(node).writable_at + timeout;
+            let is_overdue = node == self.node.number || {
+                let mut state = self.node.state();
+                let peer = state.peer(node);
+                now >= peer.writable_at.max(peer.awaited_at) + timeout
+            };
             (record.is_out == is_writable && (is_writable || is_overdue))
                 .then_some((node, !is_writable))
         });

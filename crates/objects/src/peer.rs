@@ -161,6 +161,9 @@ pub struct ReplicaPeer {
     pub last_seen: Instant,
     /// When the peer last had a writable disk.
     pub writable_at: Instant,
+    /// When the caller last said that the peer is expected back after an outage of the whole cluster. The timeout after
+    /// which the peer's replicas are rebuilt starts no earlier.
+    pub awaited_at: Instant,
     /// Writes do not wait for the peer until this time. It is set when a write to the peer times out.
     pub slow_until: Instant,
     pub heartbeat: ReplicaHeartbeat,

@@ -128,6 +128,12 @@ pub fn awaited_on_resume<'a>(
     None
 }
 
+/// Whether the service cannot run until a late node returns. A wait for such a service does not time out.
+pub fn is_on_late_node(state: &ScheduleState, service: &str) -> bool {
+    let mut replicas = state.plan.staying_replicas(service);
+    replicas.any(|it| state.is_late(it.node))
+}
+
 /// Returns the indices of `services` with dependencies first, or the index of one that leads to a cycle.
 pub fn start_order(services: &[(&str, &[Dependency])]) -> Result<Vec<usize>, usize> {
     let mut waiting = SortedSet::from_iter(services.iter().map(|(name, _)| *name));

@@ -119,6 +119,15 @@ impl NodeLeases {
         silent.map(|(node, _)| *node).collect()
     }
 
+    /// Whether a heartbeat that this node has sent at or after `at` is in the log.
+    pub(crate) fn is_renewed_since(&self, at: Instant) -> bool {
+        self.renewed.is_some_and(|sent| sent >= at)
+    }
+
+    pub(crate) fn has_reported_after(&self, node: NodeNumber, at: Instant) -> bool {
+        self.seen.get(&node).is_some_and(|seen| seen.at > at)
+    }
+
     /// Returns the nodes that have not reported since this node's current lease began.
     pub(crate) fn unconfirmed_nodes(&self) -> SortedSet<NodeNumber> {
         let is_old = |seen: &Heartbeat| self.since.is_none_or(|since| seen.at <= since);

@@ -33,6 +33,7 @@ mod colocation;
 pub mod dependency;
 pub mod lease;
 pub mod migrator;
+pub mod outage;
 pub mod peers;
 pub mod placement;
 pub mod planner;

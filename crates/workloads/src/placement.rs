@@ -271,7 +271,9 @@ impl<'a> PlacementRequest<'a> {
             (of(&self.needs.resources) > free).then_some(free)
         };
 
-        let reason = if state.gone.contains(&node) {
+        // After a boot, an absent node does not count as gone at once. A replica placed there would wait for the node.
+        let may_be_late = state.awaited.contains(&node) && state.unconfirmed.contains(&node);
+        let reason = if state.gone.contains(&node) || may_be_late {
             Gone
         } else if state.desired.drained.contains(&node) {
             Drained

@@ -319,6 +319,7 @@ impl Planner {
     /// A replica on a lost node stays for one more plan, marked as leaving. If the node returns, that plan tells it to
     /// stop the replica before the node gets a new lease.
     fn forget_stopped(&mut self) {
+        let lost = self.state.lost_nodes();
         let ScheduleState {
             desired,
             plan,
@@ -340,8 +341,8 @@ impl Planner {
             if replica.phase == ReplicaPhase::Completed {
                 return desired.services.contains_key(&replica.service);
             }
-            let is_gone = gone.contains(&replica.node) && replica.migration.is_none();
-            replica.phase = if is_gone || !desired.services.contains_key(&replica.service) {
+            let is_lost = lost.contains(&replica.node) && replica.migration.is_none();
+            replica.phase = if is_lost || !desired.services.contains_key(&replica.service) {
                 ReplicaPhase::Leaving(plan.number + 1)
             } else {
                 // `preempt` sets `Yielding` again if the capacity is still needed.

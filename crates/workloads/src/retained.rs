@@ -195,16 +195,13 @@ impl ScheduleState {
 
 /// Records how runs go. This must see each replica before it leaves the plan.
 pub(crate) fn follow_reports(state: &mut ScheduleState) {
+    let lost = state.lost_nodes();
     for replica in &state.plan.replicas {
         if let Some(retained) = state.plan.retained.get_mut(&replica.service)
             && retained.id == replica.id
             && let Some(report) = state.reports.get(&replica.node)
         {
-            retained.on_report(
-                report,
-                state.gone.contains(&replica.node),
-                replica.is_leaving(),
-            );
+            retained.on_report(report, lost.contains(&replica.node), replica.is_leaving());
         }
     }
 }

@@ -560,9 +560,24 @@ pub struct ScheduleState {
     pub gone: SortedSet<NodeNumber>,
     /// Nodes whose reports may be from before a power cut of the whole cluster, or a loss of quorum.
     pub unconfirmed: SortedSet<NodeNumber>,
+    /// Nodes that went away with all the others, and are given time to return; see `outage`.
+    pub awaited: SortedSet<NodeNumber>,
 }
 
 impl ScheduleState {
+    /// Whether the node is gone, but keeps its replicas because it is awaited. Draining the node ends the wait.
+    pub fn is_late(&self, node: NodeNumber) -> bool {
+        self.gone.contains(&node)
+            && self.awaited.contains(&node)
+            && !self.desired.drained.contains(&node)
+    }
+
+    /// The nodes whose replicas are to start elsewhere.
+    pub(crate) fn lost_nodes(&self) -> SortedSet<NodeNumber> {
+        let gone = self.gone.iter().copied();
+        gone.filter(|node| !self.is_late(*node)).collect()
+    }
+
     /// Whether the node's report is recent enough to tell what runs there.
     pub fn has_current_report(&self, node: NodeNumber) -> bool {
         !self.gone.contains(&node) && !self.unconfirmed.contains(&node)
@@ -613,6 +628,10 @@ impl ScheduleState {
     pub fn status(&self, replica: &Replica) -> Option<&ReplicaStatus> {
         if replica.phase == ReplicaPhase::Completed {
             return Some(&ReplicaStatus::Completed);
+        }
+        // The node's last report must not attract clients for as long as the node is awaited.
+        if self.is_late(replica.node) {
+            return None;
         }
         match self.reports.get(&replica.node)?.replicas.get(&replica.id) {
             // The replica was ready when the migration began, and has since left the source node.

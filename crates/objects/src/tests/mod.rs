@@ -367,3 +367,23 @@ fn random_fragments_do_no_harm() {
 
     assert_eq!(write(&mut sim, 0, id, 7), Ok(()));
 }
+
+#[test]
+fn the_replicas_of_an_awaited_node_are_rebuilt_only_once_the_wait_has_ended() {
+    let (mut sim, _) = sim_with_volume(4);
+    assert!(sim.run_until(60, Simulation::is_healthy));
+    let absent = sim.node(3).number;
+    let is_given_up = |sim: &Simulation| {
+        let map = sim.node(0).map();
+        map.nodes.get(&absent).is_none_or(|it| it.is_out)
+    };
+
+    sim.crash(3);
+    for _ in 0..3 {
+        for node in [0, 1, 2].map(|host| sim.node(host)) {
+            node.await_node(node.now(), absent);
+        }
+        assert!(!sim.run_until(30, is_given_up));
+    }
+    assert!(sim.run_until(40, is_given_up));
+}

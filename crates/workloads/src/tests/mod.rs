@@ -2,6 +2,7 @@
 
 mod colocation;
 mod model;
+mod outage;
 mod pauses;
 mod retained;
 mod runs;

@@ -4,6 +4,7 @@
 
 use crate::lease::{HEARTBEAT_INTERVAL, NodeLeases, ReplicaAction};
 use crate::migrator::{Migrator, WorkloadMigration};
+use crate::outage::{Contact, OutageWatch};
 use crate::planner::next_plan;
 use crate::retained::RunAction;
 use crate::run::{RunState, RunStatus};
@@ -56,6 +57,7 @@ pub(super) struct Node {
     number: NodeNumber,
     applied: usize,
     leases: NodeLeases,
+    outage: OutageWatch,
     migrator: Migrator,
     transfer: Option<Transfer>,
     is_stale: bool,
@@ -159,6 +161,7 @@ impl Model {
         });
         self.log.extend(arrived.map(|(_, write)| write));
 
+        let contacts = Vec::from_iter(self.nodes.iter().map(|it| self.contact_of(it)));
         for (index, node) in self
             .nodes
             .iter_mut()
@@ -170,6 +173,8 @@ impl Model {
             if !(node.is_cut || is_late && self.prng.one_in(3)) {
                 node.read(now, &self.log, self.bug);
             }
+
+            node.watch_outage(now, &contacts[index]);
 
             let number = node.number;
             let mut migrator = std::mem::take(&mut node.migrator);
@@ -186,6 +191,18 @@ impl Model {
             self.sent
                 .extend(writes.into_iter().flatten().map(|write| (index, write)));
         }
+    }
+
+    fn contact_of(&self, own: &Node) -> Contact {
+        let mut contact = Contact::default();
+        for node in self.nodes.iter().filter(|it| it.number != own.number) {
+            contact.peers.insert(node.number);
+            if !own.is_cut && !node.is_cut && !node.is_off {
+                contact.reachable.insert(node.number);
+            }
+        }
+        contact.has_majority = 2 * (contact.reachable.len() + 1) > self.nodes.len();
+        contact
     }
 
     /// Transfers a container, even between nodes cut off from the log. The transfer may fail before or after the source
@@ -282,6 +299,15 @@ impl Node {
         let gone = self.leases.expired_nodes();
         if bug != Some(Bug::NobodyIsGone) && gone != state.gone {
             state.gone = gone;
+            self.is_stale = true;
+        }
+    }
+
+    fn watch_outage(&mut self, now: Instant, contact: &Contact) {
+        self.outage.step(now, contact, &self.leases);
+        let awaited = self.outage.unreported_nodes().collect();
+        if awaited != self.state.awaited {
+            self.state.awaited = awaited;
             self.is_stale = true;
         }
     }

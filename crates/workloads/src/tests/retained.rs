@@ -8,7 +8,7 @@ use crate::run::{EXIT_LOST, RunState};
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 
-fn create(model: &mut Model, name: &str, has_restart_policy: bool, volumes: &[&str]) {
+pub(super) fn create(model: &mut Model, name: &str, has_restart_policy: bool, volumes: &[&str]) {
     let mut new = service(name, 0, 10);
     new.template.needs.is_exclusive = true;
     new.template.peer_scope.get_or_insert_default().project = Some("shop".into());
@@ -21,20 +21,20 @@ fn create(model: &mut Model, name: &str, has_restart_policy: bool, volumes: &[&s
     });
 }
 
-fn start(model: &mut Model, name: &str) {
+pub(super) fn start(model: &mut Model, name: &str) {
     model.update_desired(|desired| {
         desired.services.get_mut(name).unwrap().replicas = 1;
         desired.retained.get_mut(name).unwrap().number += 1;
     });
 }
 
-fn settle(model: &mut Model) {
+pub(super) fn settle(model: &mut Model) {
     for _ in 0..12 * STEPS_PER_S {
         model.step(false);
     }
 }
 
-fn retained(model: &Model, name: &str) -> RetainedReplica {
+pub(super) fn retained(model: &Model, name: &str) -> RetainedReplica {
     let leader = model.nodes.iter().find(|it| it.leads).unwrap();
     leader.state.plan.retained[name].clone()
 }

@@ -110,14 +110,16 @@ fn disturb(model: &mut Model, prng: &mut Prng) {
     model.update_desired(|desired| desired.services.extend([(name.into(), changed)]));
 }
 
-/// Runs until the plan is unchanged for eight seconds; `holds` must stay true throughout.
+/// Runs until the plan is unchanged and no node is late for eight seconds; `holds` must stay true throughout.
 fn converge(model: &mut Model, holds: &dyn Fn(&Model) -> bool) -> Result<(), String> {
     let mut quiet = 0;
-    for _ in 0..300 * STEPS_PER_S {
+    for _ in 0..600 * STEPS_PER_S {
         let before = model.nodes[0].state.plan.number;
         model.step(false);
         check_safety(model)?;
-        quiet = if model.nodes[0].state.plan.number == before {
+        let state = &model.nodes[0].state;
+        let is_waiting = state.gone.iter().any(|it| state.is_late(*it));
+        quiet = if state.plan.number == before && !is_waiting {
             quiet + 1
         } else {
             0

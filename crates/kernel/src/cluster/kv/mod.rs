@@ -290,6 +290,15 @@ impl Database {
         self.running_mut().ok()?.replica_mut(shard)
     }
 
+    /// Restarts the timeout after which the shard replicas of an absent node are replaced.
+    pub(crate) fn await_node(&self, now: Instant, node: u8) {
+        if let Ok(running) = self.running()
+            && let Some(shards) = &running.sharding.shards
+        {
+            shards.await_node(now, node);
+        }
+    }
+
     /// Fails if the store is sharded. Operations that need all data on this node call it first.
     fn check_unsplit(&self) -> Result<(), Failure> {
         if self.running()?.replica.state.is_split() {

@@ -39,6 +39,7 @@ mod machines;
 pub(crate) mod maintenance;
 mod moves;
 pub(crate) mod networks;
+mod outage;
 pub(crate) mod overview;
 mod ports;
 mod projects;

@@ -33,7 +33,7 @@ use rayos_objects::catalog::CatalogTable;
 use rayos_objects::volume::VolumeAttachment;
 use rayos_oci::start_failure_code;
 use rayos_service::ServiceSpec;
-use rayos_workloads::dependency::{awaited_on_resume, awaited_service};
+use rayos_workloads::dependency::{awaited_on_resume, awaited_service, is_on_late_node};
 use rayos_workloads::lease::{NodeLeases, ReplicaAction};
 use rayos_workloads::migrator::WorkloadMigration;
 use rayos_workloads::retained::{RetainedReplica, RunAction};
@@ -365,6 +365,9 @@ impl Reconciler<'_> {
             .or_else(|| awaited_on_resume(self.state, replica, self.now.since(since)));
         if let Some(service) = awaited {
             container.exit_reason = Text::format(format_args!("waiting for {service}"));
+            if is_on_late_node(self.state, service) {
+                container.history.waiting_since = None;
+            }
             return;
         }
 

@@ -25,6 +25,7 @@ use super::images::{ImageReplicator, reported_images, reported_unpacked};
 use super::inventory::{Inventory, identify_container};
 use super::leftovers::LeftoverCollector;
 use super::machines::{MachineAgent, MachineMover};
+use super::outage::{self, OutageAgent};
 use super::reconciler::{ContainerMover, ReconcileOutcome, Reconciler, savable_replicas};
 use super::remote::ExecTable;
 use super::removal;
@@ -145,6 +146,7 @@ pub struct Scheduler {
     boot: Option<u64>,
     /// The nodes that may have failed. This node avoids sending requests to their replicas.
     suspected: SortedSet<NodeNumber>,
+    outage: OutageAgent,
     machines: MachineAgent,
     migrator: Migrator,
     gauge: ResourceGauge,
@@ -305,6 +307,12 @@ impl Scheduler {
                         .into(),
                 );
             }
+        }
+
+        let awaited = self.outage.step(&self.leases, cx);
+        if awaited != self.state.awaited {
+            self.state.awaited = awaited;
+            has_changed = true;
         }
 
         if has_changed {
@@ -720,6 +728,7 @@ impl Subsystem for Scheduler {
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         self.address.visit_warnings(visit);
         self.cron.visit_warnings(visit);
+        outage::visit_warnings(&self.state, visit);
         if let Some(name) = &self.leftovers.oversized {
             visit(
                 "storage status",

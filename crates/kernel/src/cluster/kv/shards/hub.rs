@@ -43,6 +43,8 @@ pub struct ShardHub {
     /// When the directory last changed.
     pub(super) changed: Instant,
     pub(super) planner_since: Option<Instant>,
+    /// When each node was last expected back after an outage of the whole cluster.
+    pub(super) awaited_at: SortedMap<u8, Instant>,
     pub(super) transactions: TransactionTable,
     pub(super) outcomes: VecDeque<ShardOutcome>,
     pub(super) reserved_bytes: usize,
@@ -256,6 +258,7 @@ impl SharedShardHub {
             reports: SortedMap::new(),
             changed: Instant::ZERO,
             planner_since: None,
+            awaited_at: SortedMap::new(),
             transactions: TransactionTable::default(),
             outcomes: VecDeque::new(),
             reserved_bytes: 0,

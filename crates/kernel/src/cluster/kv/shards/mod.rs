@@ -221,6 +221,10 @@ impl Shards {
         own.filter(|it| !self.corrupt.contains(&it.id))
     }
 
+    pub(super) fn await_node(&self, now: Instant, node: u8) {
+        self.handle.hub_mut().awaited_at.insert(node, now);
+    }
+
     /// Makes each replica the only voter of its shard. Returns `false` until those of directory `version` all are.
     pub(super) fn force_sole_voters(&mut self, now: Instant, version: u64) -> bool {
         if self.directory_version < version {

@@ -263,7 +263,8 @@ impl ShardHub {
                 .reports
                 .get(&replica.node)
                 .map_or(since, |&(at, _)| at.max(since));
-            self.now >= last_seen + self.config.node_timeout
+            let awaited_at = self.awaited_at.get(&replica.node).copied();
+            self.now >= last_seen.max(awaited_at.unwrap_or_default()) + self.config.node_timeout
         };
         let lost = placement
             .staying_replicas()

@@ -1,0 +1,99 @@
+//! Tells a node that failed alone from one that went away with all others.
+//!
+//! After a power cut or a switch's reboot, the nodes return one by one, and the first ones form a majority. To them,
+//! the remaining nodes look as dead as a node that has failed. The difference is that every node has lost contact with
+//! the majority, whereas the survivors of a single failure still hear each other, even while they elect a leader.
+//!
+//! So a node that has booted, or has been cut off from the majority, *awaits* the nodes that it knew to be up before.
+//! Waiting only delays a failover, so safety does not depend on it.
+
+use super::lease::NodeLeases;
+use super::state::NodeNumber;
+use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_base::time::{Duration, Instant};
+
+/// How long nodes are awaited once there is a majority again. It covers slow firmware and a late DHCP server.
+pub const AWAIT_TIMEOUT: Duration = Duration::from_secs(300);
+/// A node that went silent earlier than this before an outage has failed by itself.
+const TOGETHER_WITHIN: Duration = Duration::from_millis(2500);
+
+/// What this node knows of the others at one moment.
+#[derive(Default)]
+pub struct Contact {
+    /// The other members of the cluster.
+    pub peers: SortedSet<NodeNumber>,
+    /// The peers that answer.
+    pub reachable: SortedSet<NodeNumber>,
+    /// Whether this node and the reachable peers are a majority of the voters.
+    pub has_majority: bool,
+}
+
+/// How far an awaited node has returned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReturnStage {
+    Away,
+    /// The node has answered at this time, but may still be loading its store.
+    Answered(Instant),
+    /// This node has read the log up to a later heartbeat of its own at this time. Any heartbeat that appears from now
+    /// on is not left over from before the outage.
+    CaughtUp(Instant),
+}
+
+#[derive(Default)]
+pub struct OutageWatch {
+    reached_at: SortedMap<NodeNumber, Instant>,
+    /// `None` after a boot, and while this node is cut off.
+    majority_since: Option<Instant>,
+    awaited: SortedMap<NodeNumber, ReturnStage>,
+}
+
+impl OutageWatch {
+    pub fn step(&mut self, now: Instant, contact: &Contact, leases: &NodeLeases) {
+        self.reached_at
+            .extend(contact.reachable.iter().map(|node| (*node, now)));
+
+        if !contact.has_majority || self.majority_since.is_none() {
+            self.majority_since = contact.has_majority.then_some(now);
+            for node in &contact.peers {
+                let reached_at = self.reached_at.get(node);
+                let was_up = reached_at.is_none_or(|at| now < *at + TOGETHER_WITHIN);
+                if was_up || self.awaited.contains_key(node) {
+                    self.awaited.insert(*node, ReturnStage::Away);
+                }
+            }
+        }
+
+        let Some(since) = self.majority_since else {
+            return;
+        };
+        if now >= since + AWAIT_TIMEOUT {
+            self.awaited.clear();
+        }
+
+        self.awaited.retain(|node, stage| {
+            match *stage {
+                ReturnStage::Away if contact.reachable.contains(node) => {
+                    *stage = ReturnStage::Answered(now);
+                }
+                ReturnStage::Answered(at) if leases.is_renewed_since(at) => {
+                    *stage = ReturnStage::CaughtUp(now);
+                }
+                ReturnStage::CaughtUp(at) if leases.has_reported_after(*node, at) => return false,
+                _ => {}
+            }
+            contact.peers.contains(node)
+        });
+    }
+
+    /// The awaited nodes that have not reported to the scheduler since the outage.
+    pub fn unreported_nodes(&self) -> impl Iterator<Item = NodeNumber> {
+        self.awaited.keys().copied()
+    }
+
+    /// The awaited nodes that have not even answered. Storage waits only for these, because a cluster without services
+    /// has no reports.
+    pub fn silent_nodes(&self) -> impl Iterator<Item = NodeNumber> {
+        let away = self.awaited.iter().filter(|it| *it.1 == ReturnStage::Away);
+        away.map(|(node, _)| *node)
+    }
+}
