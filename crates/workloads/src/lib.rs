@@ -38,6 +38,7 @@ pub mod peers;
 pub mod placement;
 pub mod planner;
 pub mod progress;
+pub mod rebalance;
 pub mod retained;
 pub mod run;
 pub mod state;

@@ -9,12 +9,12 @@ use super::REPLICAS_MAX;
 use super::colocation::ColocationGroup;
 use super::dependency::awaited_job;
 use super::placement::PlacementRequest;
-use super::retained;
 use super::state::{
     DesiredState, MigrationOutcome, MigrationResult, NodeNumber, PastMigration, Plan,
     PlannedMigration, RejectedRevision, Replica, ReplicaId, ReplicaPhase, Rollout, ScheduleState,
     ServiceTemplate, port_of,
 };
+use super::{rebalance, retained};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -35,6 +35,7 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
 
     retained::follow_reports(&mut planner.state);
     planner.record_completions();
+    rebalance::record_homes(&mut planner.state);
     planner.forget_stopped();
     planner.end_migrations();
     planner.choose_versions();
@@ -432,9 +433,13 @@ impl Planner {
         {
             let is_full = self.state.plan.replicas.len() >= REPLICAS_MAX
                 || (template.needs.is_exclusive && self.count(service, |_, _| true) >= wanted);
-            if !is_full && let Some(node) = self.choose(request) {
+            if !is_full
+                && let Some(node) = self.choose(request)
+                && !retained::has_stale_move(&self.state, service, node)
+            {
                 let id = retained::begin_run(&mut self.state, service, node);
                 self.state.plan.add_replica(id, service, template, node);
+                rebalance::on_placed(&mut self.state, service, node);
                 continue;
             }
             // Preempt other services if a replica is missing, even during an update. Stopping an old replica only makes
@@ -468,8 +473,16 @@ impl Planner {
         let state = &self.state;
         let mut moved = state.plan.staying_replicas(request.service);
         let requested = moved.find_map(|it| state.desired.moves.get(&it.id));
-        let homes = retained::preferred_nodes(state, request.service);
-        for &preferred in requested.into_iter().chain(&homes) {
+        if requested.is_none()
+            && let Some(home) = rebalance::open_home(state, request)
+            && self.is_open(home, request)
+        {
+            // This finds no node while members of the colocation group are still stopping elsewhere.
+            return request.choose_node(state, &|node| node == home);
+        }
+
+        let preferred_nodes = retained::preferred_nodes(state, request.service);
+        for &preferred in requested.into_iter().chain(&preferred_nodes) {
             if self.is_open(preferred, request)
                 && let Some(node) = request.choose_node(state, &|node| node == preferred)
             {

@@ -260,6 +260,7 @@ fn forget_removed(state: &mut ScheduleState) {
     let names = state.plan.retained.keys();
     let removed = Vec::from_iter(names.filter(|it| state.retained(it).is_none()).cloned());
     let plan = &mut state.plan;
+    plan.homes.retain(|name, _| !removed.contains(name));
     for retained in removed.iter().filter_map(|it| plan.retained.remove(it)) {
         let mut replicas = plan.replicas.iter_mut();
         if let Some(replica) = replicas.find(|it| it.id == retained.id && !it.is_leaving()) {
@@ -364,6 +365,13 @@ fn least_busy_node(state: &ScheduleState, request: PlacementRequest<'_>) -> Opti
         .node;
     let chosen = request.choose_node(state, &|node| waiting_on(node) == waiting_on(best));
     Some(chosen.unwrap_or(best))
+}
+
+/// Whether a run on `node` must wait until a request to move the replica has been deleted. A replica that stays on its
+/// node keeps its ID, so the request would stop it again and again.
+pub(crate) fn has_stale_move(state: &ScheduleState, service: &str, node: NodeNumber) -> bool {
+    let retained = state.plan.retained.get(service);
+    retained.is_some_and(|it| it.node == node && state.desired.moves.contains_key(&it.id))
 }
 
 /// Begins a run on `node`, and returns the replica's ID. Returns `None` if the service is not retained.

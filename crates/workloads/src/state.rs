@@ -36,7 +36,7 @@ const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
 /// The format version, stored as the first byte of every value. Change it when a type in `state.rs`, or
 /// `ServiceSpec`, changes.
-const FORMAT: u8 = 9;
+const FORMAT: u8 = 10;
 
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
@@ -425,6 +425,8 @@ pub struct Plan {
     pub retained: SortedMap<String, RetainedReplica>,
     /// How the retained containers that were removed last have ended, for nodes that have skipped plans.
     pub removed: Vec<(u64, RunStatus)>,
+    /// By service, the node of each replica that has failed over and has not returned; see `rebalance`.
+    pub homes: SortedMap<String, Vec<NodeNumber>>,
 }
 
 impl Plan {
@@ -792,6 +794,12 @@ impl DesiredEntry {
 
     pub fn to_update(&self) -> TableUpdate {
         TableUpdate::new(DESIRED_STATE).put(&self.field(), encode(self))
+    }
+
+    /// Returns an update that writes all entries at once.
+    pub fn update_of(entries: impl Iterator<Item = Self>) -> TableUpdate {
+        let update = TableUpdate::new(DESIRED_STATE);
+        entries.fold(update, |update, it| update.put(&it.field(), encode(&it)))
     }
 
     pub fn to_deletion(&self) -> TableUpdate {

@@ -41,7 +41,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "show" [SERVICE] "show a service's problems, and which nodes could take a replica", READ_ONLY, read_only(why);
         "crashes" [SERVICE] "show the last output of failed containers and of a failed update", AUDIT, read_only(crashes);
     },
-).with_examples(&["schedule run web.wasm --name web --expose 80", "schedule scale web 3", "schedule set web --image web2.wasm --env LANG=en", "schedule show web", "schedule logs web --tail 10", "schedule rollback web", "schedule delete web"])];
+).with_examples(&["schedule run web.wasm --name web --expose 80", "schedule scale web 3", "schedule set web --image web2.wasm --env LANG=en", "schedule show web", "schedule logs web --tail 10", "schedule rollback web", "schedule rebalance", "schedule delete web"])];
 
 /// Returns whether the service that a command names is scheduled in the cluster or bound to this node. If there is one
 /// of each with that name, the command means the cluster's.

@@ -9,11 +9,13 @@ use crate::subsystem::*;
 use crate::workloads::containers::command_task;
 use alloc::format;
 use alloc::string::{String, ToString};
+use rayos_base::job::JobOptions;
 use rayos_base::oneshot::channel;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_workloads::placement::PlacementRequest;
 use rayos_workloads::planner::evacuation_blocker;
+use rayos_workloads::rebalance::moves_home;
 use rayos_workloads::state::{
     Binding, DesiredEntry, MigrationResult, NodeNumber, Replica, ScheduleState, UNKNOWN_CONNECTIONS,
 };
@@ -30,6 +32,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
         "migration" [] "list the latest migrations", READ_ONLY, read_only(migrations);
         "move" [required("CONTAINER", ArgumentKind::Text), NODE]
             "replace a container by a new one on another node", ADMINISTER, mutating(move_replica);
+        "rebalance" [] "restart the containers that have failed over on the nodes that have returned", ADMINISTER, mutating(rebalance);
         "drain" [NODE] "move all scheduled containers off a node", ADMINISTER, mutating(drain);
         "undrain" [NODE] "place containers on a drained node again", ADMINISTER, mutating(enable);
     },
@@ -204,6 +207,31 @@ fn move_replica(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
         );
     };
     Err(format!("cannot move {name} to node {node}: {why}").into())
+}
+
+fn rebalance(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+    // With many services, the search takes too long for one step of the control loop.
+    let state = refreshed_state(kernel).clone();
+    let options = JobOptions::normal(Duration::from_millis(1));
+    let search = kernel.start_job(options, move || moves_home(state))?;
+
+    command_task(async move |mut cx| {
+        let moves = search.await?;
+        let entries = moves
+            .iter()
+            .map(|(id, node)| DesiredEntry::Move(*id, *node));
+        let update = DesiredEntry::update_of(entries);
+        cx.with(|kernel, report| {
+            let plan = &kernel.get::<Scheduler>().state.plan;
+            let mut table = report.table("moves", columns![container from to]);
+            for replica in &plan.replicas {
+                if let Some(&to) = moves.get(&replica.id) {
+                    table.row(cells! { replica.name().as_str(), replica.node, to });
+                }
+            }
+        });
+        store(&mut cx, update).await
+    })
 }
 
 fn drain(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
