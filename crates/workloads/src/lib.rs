@@ -37,6 +37,7 @@ pub mod outage;
 pub mod peers;
 pub mod placement;
 pub mod planner;
+mod power_off;
 pub mod progress;
 pub mod rebalance;
 pub mod retained;

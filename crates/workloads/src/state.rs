@@ -229,6 +229,8 @@ pub struct DesiredState {
     pub moves: SortedMap<ReplicaId, NodeNumber>,
     /// The requested migrations, each with its target node and a random request ID. Each request is tried once.
     pub migrations: SortedMap<ReplicaId, (NodeNumber, u32)>,
+    /// The nodes that are powering off with the cluster or have not returned from that, each with its boot at the time.
+    pub power_offs: SortedMap<NodeNumber, u64>,
     pub policy: PlacementPolicy,
     /// Those of `services` that are retained.
     pub retained: SortedMap<String, RunRequest>,
@@ -533,6 +535,8 @@ pub struct NodeReport {
     pub bound: SortedMap<String, RunStatus>,
     /// The commands that jobs run inside its replicas, by the keys of the runs.
     pub execs: SortedMap<u64, RunStatus>,
+    /// Whether the node has stopped all its workloads for a power-off of the cluster.
+    pub is_ready_for_power_off: bool,
 }
 
 /// The digest prefix that identifies an image in reports.
@@ -782,6 +786,7 @@ impl ScheduleState {
 pub enum DesiredEntry {
     Move(ReplicaId, NodeNumber),
     Migrate(ReplicaId, (NodeNumber, u32)),
+    PowerOff(NodeNumber, u64),
 }
 
 impl DesiredEntry {
@@ -789,6 +794,7 @@ impl DesiredEntry {
         match self {
             Self::Move(id, _) => format!("move {id}"),
             Self::Migrate(id, _) => format!("migrate {id}"),
+            Self::PowerOff(node, _) => format!("poweroff {node}"),
         }
     }
 
@@ -810,6 +816,7 @@ impl DesiredEntry {
         match self {
             Self::Move(id, node) => desired.moves.extend([(id, node)]),
             Self::Migrate(id, request) => desired.migrations.extend([(id, request)]),
+            Self::PowerOff(node, boot) => desired.power_offs.extend([(node, boot)]),
         }
     }
 }

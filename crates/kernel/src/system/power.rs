@@ -12,7 +12,9 @@ use rayos_base::time::Duration;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 const DRAIN: Argument = flag("--drain");
 const FORCE: Argument = flag("--force");
+const CLUSTER: Argument = flag("--cluster");
 const FLAGS: &[Argument] = &[DRAIN, FORCE];
+const POWER_OFF_FLAGS: &[Argument] = &[DRAIN, FORCE, CLUSTER];
 const NOTE: &str = "Add --drain to move scheduled containers to other nodes first. Add --force to do without that, or if the cluster would lose its majority.";
 
 pub(crate) const COMMANDS: CommandTable = &[
@@ -28,10 +30,10 @@ pub(crate) const COMMANDS: CommandTable = &[
         Group::Machine,
         "poweroff",
         "power off the machine",
-        NOTE,
-        &[sole_action(FLAGS, ADMINISTER, mutating(power_off))],
+        "Add --drain to move scheduled containers to other nodes first. Add --force to do without that, or if the cluster would lose its majority. With --cluster, all nodes stop their workloads in order and power off; the workloads return when the nodes do.",
+        &[sole_action(POWER_OFF_FLAGS, ADMINISTER, mutating(power_off))],
     )
-    .with_examples(&["poweroff --force"]),
+    .with_examples(&["poweroff --cluster"]),
 ];
 
 fn reboot(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
@@ -39,7 +41,13 @@ fn reboot(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
 }
 
 fn power_off(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    switch(PowerAction::PowerOff, "powering off", call, cx, report)
+    if !call.has(CLUSTER) {
+        return switch(PowerAction::PowerOff, "powering off", call, cx, report);
+    }
+    if call.has(DRAIN) || call.has(FORCE) {
+        return Err("--cluster cannot be combined with --drain or --force".into());
+    }
+    schedule::power_off_cluster(cx)
 }
 
 fn switch(

@@ -3,6 +3,7 @@
 use super::model::{Model, STEPS_PER_S};
 use super::retained::{create, retained, settle, start};
 use super::runs::service;
+use crate::dependency::{ComposeContainer, resume_order};
 use crate::outage::AWAIT_TIMEOUT;
 use crate::rebalance::moves_home;
 use rayos_base::prng::Prng;
@@ -165,4 +166,31 @@ fn a_move_to_a_node_that_has_failed_again_restarts_the_container_only_once() {
     settle(&mut model);
     assert_eq!(model.running("c").count(), 1);
     assert_eq!(retained(&model, "c").status.run, before.status.run + 1);
+}
+
+#[test]
+fn a_power_off_stops_a_container_only_after_all_that_depend_on_it() {
+    let mut state = cluster().nodes[0].state.clone();
+    let chain = [("a", "job"), ("job", "b"), ("b", "c"), ("c", "")];
+    state.desired.resume_after = resume_order(&chain.map(|(name, depends_on)| ComposeContainer {
+        name: name.into(),
+        project: "shop".into(),
+        service: name.into(),
+        depends_on: depends_on.into(),
+    }));
+    state.desired.power_offs.extend([(1, 0), (2, 0), (3, 0)]);
+
+    for (node, name) in (1..).zip(NAMES) {
+        let used = state.services_in_use();
+        let running = state.containers_to_stop().map(|it| it.service.as_str());
+        let due = Vec::from_iter(running.filter(|it| !used.contains(it)));
+        assert_eq!(due, [name]);
+        assert!(!state.are_all_ready_for_power_off());
+
+        let report = state.reports.get_mut(&node).unwrap();
+        report.replicas.clear();
+        report.is_ready_for_power_off = true;
+    }
+    assert!(state.are_all_ready_for_power_off());
+    assert!(!state.is_powering_off(1, 1), "a later boot must stay on");
 }

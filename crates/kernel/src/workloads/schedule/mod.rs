@@ -42,6 +42,7 @@ pub(crate) mod networks;
 mod outage;
 pub(crate) mod overview;
 mod ports;
+mod power_off;
 mod projects;
 mod reconciler;
 mod referral;
@@ -68,6 +69,7 @@ use crate::workloads::containers::Containers;
 use crate::workloads::vm::Guests;
 pub(crate) use cron::report_jobs;
 pub use moves::{drain_this_node, has_replicas_here, movable_replicas};
+pub(crate) use power_off::power_off_cluster;
 pub use subsystem::{ENTRY, Scheduler};
 
 uses!(Scheduler: Security, Storage, Network, Cluster, Containers, Guests, Database, Notary, ObjectStore);

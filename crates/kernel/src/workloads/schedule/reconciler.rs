@@ -351,6 +351,7 @@ impl Reconciler<'_> {
         let mut others = retiring.iter().filter_map(|it| table.get(it));
         if container.settings.binding() != self.binding
             || container.state.is_alive()
+            || self.state.is_powering_off(self.node, self.boot)
             || self.leases.action_for(self.now, replica) != ReplicaAction::Run
             || others.any(|old| succeeds(&container.settings, &old.settings))
         {

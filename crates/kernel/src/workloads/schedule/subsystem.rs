@@ -26,6 +26,7 @@ use super::inventory::{Inventory, identify_container};
 use super::leftovers::LeftoverCollector;
 use super::machines::{MachineAgent, MachineMover};
 use super::outage::{self, OutageAgent};
+use super::power_off::PowerOffAgent;
 use super::reconciler::{ContainerMover, ReconcileOutcome, Reconciler, savable_replicas};
 use super::remote::ExecTable;
 use super::removal;
@@ -147,6 +148,7 @@ pub struct Scheduler {
     /// The nodes that may have failed. This node avoids sending requests to their replicas.
     suspected: SortedSet<NodeNumber>,
     outage: OutageAgent,
+    pub(super) power_off: PowerOffAgent,
     machines: MachineAgent,
     migrator: Migrator,
     gauge: ResourceGauge,
@@ -205,7 +207,8 @@ impl Scheduler {
         let ScheduleState { desired, plan, .. } = &self.state;
         let has_services =
             !(desired.services.is_empty() && plan.rollouts.is_empty() && plan.replicas.is_empty());
-        let has_work = has_services || !self.cron.table.is_empty();
+        let has_work =
+            has_services || !self.cron.table.is_empty() || !desired.power_offs.is_empty();
         let is_held = self.leases.is_held(now);
         let has_containers = cx
             .get::<Containers>()
@@ -221,7 +224,10 @@ impl Scheduler {
             || !self.migrator.known.is_empty();
 
         if self.is_active {
-            let report = self.follow(cx);
+            let boot = self.boot(cx);
+            self.power_off.round(&self.state, boot, is_held, cx);
+            let mut report = self.follow(cx);
+            self.power_off.amend(&mut report, cx);
             if has_work {
                 self.report(report, cx);
             }
@@ -309,7 +315,7 @@ impl Scheduler {
             }
         }
 
-        let awaited = self.outage.step(&self.leases, cx);
+        let awaited = self.outage.step(&self.leases, &self.reader.table, cx);
         if awaited != self.state.awaited {
             self.state.awaited = awaited;
             has_changed = true;
@@ -453,13 +459,17 @@ impl Scheduler {
         Cow::Owned(bound.state)
     }
 
+    pub(super) fn boot(&mut self, cx: &mut KernelContext) -> u64 {
+        *self
+            .boot
+            .get_or_insert_with(|| u64::from_le_bytes(cx.random_bytes()))
+    }
+
     fn follow(&mut self, cx: &mut KernelContext) -> NodeReport {
         self.gauge.step(cx);
         self.migrate(cx);
 
-        let boot = *self
-            .boot
-            .get_or_insert_with(|| u64::from_le_bytes(cx.random_bytes()));
+        let boot = self.boot(cx);
         let outcome = self.reconcile(Binding::Cluster, cx);
         if self.leases.is_held(cx.now()) {
             self.cron.execs.follow(&self.cron.table, boot, cx);
@@ -503,6 +513,7 @@ impl Scheduler {
                 .addresses()
                 .filter(|it| it.is_ipv4())
                 .collect(),
+            is_ready_for_power_off: false,
         }
     }
 
@@ -586,9 +597,10 @@ impl Scheduler {
     }
 
     /// Whether this node computes the plans. A leader that could not read its configuration must not, because it would
-    /// see no services and stop them all.
+    /// see no services and stop them all. While the cluster powers off, the plan stays as it is for the next boot.
     fn is_planner(&self, cx: &KernelContext) -> bool {
         cx.config.disk == ConfigDisk::Loaded
+            && !self.power_off.has_begun()
             && self.leases.may_plan(cx.now())
             && cx.get::<Database>().is_leader()
     }
@@ -722,7 +734,7 @@ impl Subsystem for Scheduler {
     }
 
     fn are_workloads_stopped(&self) -> bool {
-        !self.address.delays_shutdown
+        !self.address.delays_shutdown && !self.power_off.delays_shutdown()
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {

@@ -12,6 +12,7 @@ mod kernels;
 mod logs;
 mod migration;
 mod needs_compose_corpus;
+mod outage;
 mod outages;
 mod packing;
 mod ports;

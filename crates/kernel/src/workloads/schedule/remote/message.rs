@@ -31,6 +31,8 @@ pub enum ContainerRequest {
     RootSizes,
     /// Asks what data would be lost if the node were removed from the cluster. Answered with `LocalState`.
     LocalState,
+    /// Asks for the number that identifies the node's current boot. Answered with `Boot`.
+    Boot,
 }
 
 /// The messages after the request, in either direction.
@@ -56,6 +58,7 @@ pub enum ContainerFrame {
     /// The ID of each container on the node, and the bytes of disk space that it takes beyond its image.
     RootSizes(Vec<(String, u64)>),
     LocalState(LocalState),
+    Boot(u64),
 }
 
 /// The data that would be lost if a node were removed from the cluster, as far as only that node knows of it.

@@ -2,7 +2,7 @@
 
 use super::{ContainerFrame, ContainerRequest, ContainerStream, archive, execs, processes, sizes};
 use crate::subsystem::{Failure, TaskContext};
-use crate::workloads::schedule::{removal, volumes};
+use crate::workloads::schedule::{power_off, removal, volumes};
 
 /// Answers one request, in a task of its own. If this returns an error, the error is sent to the client, and the stream
 /// is closed.
@@ -26,6 +26,10 @@ pub(super) async fn serve(
         ContainerRequest::RootSizes => {
             let sizes = cx.with(|cx, _| sizes::local_sizes(cx));
             stream.send(cx, &ContainerFrame::RootSizes(sizes)).await
+        }
+        ContainerRequest::Boot => {
+            let boot = cx.with(|cx, _| power_off::own_boot(cx));
+            stream.send(cx, &ContainerFrame::Boot(boot)).await
         }
         ContainerRequest::LocalState => {
             let state = cx.with(|cx, _| removal::local_state(cx));
