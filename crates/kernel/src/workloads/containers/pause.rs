@@ -69,14 +69,15 @@ impl Container {
     }
 
     /// Lifts the fence. If the `attachments` of the volumes have changed, the program's caches no longer match the
-    /// volumes, so the program is killed and restarts.
+    /// volumes, so the program is killed and restarts. A container that is starting or has ended may have its volumes
+    /// mounted too.
     pub(crate) fn lift_fence(&mut self, now: Instant, attachments: &[VolumeAttachment]) {
         // A program cannot be ended during a slice. The scheduler calls again in its next round.
         if matches!(self.instance, InstanceSlot::OnWorker(_)) {
             return;
         }
-        let has_changed = self.fence.take().is_some_and(|old| old != attachments);
-        if !has_changed || !self.is_serving() {
+        let before = self.fence.take().unwrap_or_default();
+        if before.iter().all(|it| attachments.contains(it)) {
             return;
         }
 
@@ -84,7 +85,9 @@ impl Container {
             member.end_machine();
         }
         volumes::abandon(&self.mounts, VOLUME_CHANGED);
-        self.on_program_ended(now, State::Failed, format_args!("{VOLUME_CHANGED}"));
+        if self.is_serving() || self.state == State::Starting {
+            self.on_program_ended(now, State::Failed, format_args!("{VOLUME_CHANGED}"));
+        }
     }
 
     /// How long the program has been up, not counting the time in which the node had no lease.
