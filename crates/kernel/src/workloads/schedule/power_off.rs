@@ -19,12 +19,15 @@ use alloc::vec::Vec;
 use rayos_base::log::Level;
 use rayos_base::machine::PowerAction;
 use rayos_base::oneshot::Receiver;
-use rayos_base::time::Duration;
+use rayos_base::time::{Duration, Instant};
 use rayos_workloads::run::StopOptions;
 use rayos_workloads::state::{
     Binding, DesiredEntry, NodeNumber, NodeReport, ReplicaStatus, ScheduleState,
 };
 
+/// How long after the command has asked for its boot a node follows the request. A node that was cut off in between
+/// would otherwise power off when the others are switched on again.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long containers may take to stop in order. The node's shutdown then stops the remaining ones all at once.
 const CONTAINERS_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a node waits for its own virtual machines, and then for the other nodes.
@@ -51,6 +54,8 @@ enum PowerStage {
 #[derive(Default)]
 pub(super) struct PowerOffAgent {
     stage: PowerStage,
+    /// A request that arrives at or after this time is out of date.
+    expected_until: Instant,
     task: Option<Receiver<Result<(), Failure>>>,
     deleting: Option<Receiver<SystemResult>>,
 }
@@ -79,7 +84,7 @@ impl PowerOffAgent {
         if self.has_begun() {
             return;
         }
-        if state.is_powering_off(own, boot) {
+        if state.is_powering_off(own, boot) && cx.now() < self.expected_until {
             let text = format_args!("the cluster is powering off");
             cx.write_log(Level::Warn, "power", text);
             self.stage = PowerStage::StoppingContainers;
@@ -202,9 +207,12 @@ fn stop_unused_containers(cx: &mut KernelContext) {
     }
 }
 
-/// Returns the number that identifies this boot of the node.
-pub(super) fn own_boot(cx: &mut KernelContext) -> u64 {
-    cx.with(|scheduler: &mut Scheduler, cx| scheduler.boot(cx))
+/// Makes this node expect a request to power off. Returns the number of its boot, which the request must name.
+pub(super) fn expect_request(cx: &mut KernelContext) -> u64 {
+    cx.with(|scheduler: &mut Scheduler, cx| {
+        scheduler.power_off.expected_until = cx.now() + REQUEST_TIMEOUT;
+        scheduler.boot(cx)
+    })
 }
 
 pub(crate) fn power_off_cluster(kernel: &KernelContext) -> CommandResult {
@@ -241,7 +249,7 @@ pub(crate) fn power_off_cluster(kernel: &KernelContext) -> CommandResult {
 
 async fn boot_of(cx: &mut TaskContext, own: NodeNumber, node: NodeNumber) -> Option<u64> {
     if node == own {
-        return Some(cx.with(|kernel, _| own_boot(kernel)));
+        return Some(cx.with(|kernel, _| expect_request(kernel)));
     }
     match call_briefly(cx, node, ContainerRequest::Boot).await? {
         ContainerFrame::Boot(boot) => Some(boot),

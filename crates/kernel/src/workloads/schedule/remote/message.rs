@@ -31,7 +31,7 @@ pub enum ContainerRequest {
     RootSizes,
     /// Asks what data would be lost if the node were removed from the cluster. Answered with `LocalState`.
     LocalState,
-    /// Asks for the number that identifies the node's current boot. Answered with `Boot`.
+    /// Announces a request to power off, and asks for the number of the node's current boot. Answered with `Boot`.
     Boot,
 }
 

@@ -28,7 +28,7 @@ pub(super) async fn serve(
             stream.send(cx, &ContainerFrame::RootSizes(sizes)).await
         }
         ContainerRequest::Boot => {
-            let boot = cx.with(|cx, _| power_off::own_boot(cx));
+            let boot = cx.with(|cx, _| power_off::expect_request(cx));
             stream.send(cx, &ContainerFrame::Boot(boot)).await
         }
         ContainerRequest::LocalState => {
