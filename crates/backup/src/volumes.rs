@@ -388,7 +388,7 @@ impl<'a> StagingVolume<'a> {
             let volumes = it.volumes();
             volumes.set_consistency(staged.clone(), consistency).await?;
             volumes.rename(staged, name.clone()).await?;
-            match volumes.attach_to(name, writer).await {
+            match volumes.attach_to(name, writer, || true).await {
                 Err(ObjectStoreError::NoNode) => Ok(()),
                 result => result,
             }

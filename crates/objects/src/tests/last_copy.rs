@@ -93,7 +93,9 @@ impl Cluster {
         self.sim.run_on(host, async move |node| match address {
             Address::Object(key) => node.put_object(object_name(key), &data).await.map(drop),
             Address::Block(block) | Address::Snapshot(_, block) => {
-                node.volumes().attach_to(VOLUME.into(), node.number).await?;
+                node.volumes()
+                    .attach_to(VOLUME.into(), node.number, || true)
+                    .await?;
                 node.volumes().write(id, block..block + 1, &data).await?;
                 node.volumes().flush(id).await
             }

@@ -155,6 +155,24 @@ fn a_former_writer_is_fenced_even_if_the_volume_comes_back_to_it() {
 }
 
 #[test]
+fn an_attach_that_is_no_longer_wanted_leaves_the_volume_to_its_new_writer() {
+    let (mut sim, id) = sim_with_volume(3);
+    let (reply, caller) = rayos_base::oneshot::channel::<()>();
+    let late = sim.node(2).spawn(async move |node| {
+        let is_wanted = move || !reply.is_closed();
+        node.volumes().attach_if("disk".into(), is_wanted).await
+    });
+    drop(caller);
+    sim.run_on(1, async |node| node.volumes().attach("disk".into()).await)
+        .unwrap();
+
+    sim.run_for(1000);
+    let refused = Err(ObjectStoreError::NotAttached);
+    assert_eq!(late.try_recv(), Some(Ok(refused)));
+    assert_eq!(write(&mut sim, 1, id, 1), Ok(()));
+}
+
+#[test]
 fn sixteen_nodes_replace_a_dead_one_and_take_it_back() {
     let (mut sim, id) = sim_with_volume(DISTSTORE_NODES_MAX);
     assert_eq!(write(&mut sim, 0, id, 7), Ok(()));

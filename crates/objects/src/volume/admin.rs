@@ -280,7 +280,18 @@ impl VolumeClient<'_> {
     }
 
     pub async fn attach(&self, name: String) -> ObjectStoreResult<()> {
-        self.attach_to(name.clone(), self.node.number).await?;
+        self.attach_if(name, || true).await
+    }
+
+    /// Like `attach`, but gives up once `is_wanted` returns `false`. A request can wait long for the catalog, and must
+    /// not then take the volume from a node that has attached it meanwhile.
+    pub async fn attach_if(
+        &self,
+        name: String,
+        is_wanted: impl Fn() -> bool + 'static,
+    ) -> ObjectStoreResult<()> {
+        self.attach_to(name.clone(), self.node.number, is_wanted)
+            .await?;
         // The volume is attached even without its replicas, so that it can be deleted. Its requests report the error.
         let _ = self.fence(&name).await;
         Ok(())
@@ -292,8 +303,16 @@ impl VolumeClient<'_> {
         primary.with_session(self.node, async |_| Ok(())).await
     }
 
-    pub async fn attach_to(&self, name: String, number: u8) -> ObjectStoreResult<()> {
+    pub async fn attach_to(
+        &self,
+        name: String,
+        number: u8,
+        is_wanted: impl Fn() -> bool + 'static,
+    ) -> ObjectStoreResult<()> {
         let attached = self.transact(move |node, edit| {
+            if !is_wanted() {
+                return Err(ObjectStoreError::NotAttached);
+            }
             let mut record = edit.volume(&name)?;
             // A node whose disk has failed leaves the map, but it can still write to the replicas of the others.
             if number != node.number && !node.map().nodes.contains_key(&number) {

@@ -453,7 +453,13 @@ impl Running {
                     DistributedAction::Create { bytes, user } => {
                         node.volumes().create(name.to_string(), bytes, user).await
                     }
-                    DistributedAction::Attach => node.volumes().attach(name.to_string()).await,
+                    DistributedAction::Attach => {
+                        let reply = Rc::new(reply);
+                        let watched = reply.clone();
+                        let is_wanted = move || !watched.is_closed();
+                        let attached = node.volumes().attach_if(name.to_string(), is_wanted).await;
+                        return reply.send_replace(attached.map_err(Failure::from));
+                    }
                     DistributedAction::Grow { bytes, user } => {
                         let grown = volume_space::grow(&node, &name, bytes, user).await;
                         return reply.send(grown);

@@ -66,6 +66,7 @@ impl Container {
     /// Fences the container. `attachments` are the current attachments of its distributed volumes.
     pub(crate) fn fence(&mut self, attachments: Vec<VolumeAttachment>) {
         self.fence = Some(attachments);
+        self.cancel_pending_mounts();
     }
 
     /// Lifts the fence. If the `attachments` of the volumes have changed, the program's caches no longer match the

@@ -4,8 +4,8 @@ use super::kernels::containers;
 use super::ports::{GET, Site};
 use crate::api::docker_client::DockerClient;
 use crate::assert_contains;
-use rayos_base::time::Instant;
-use rayos_sim::programs;
+use rayos_base::time::{Duration, Instant};
+use rayos_sim::{World, programs};
 use serde_json::Value;
 
 const ALWAYS: &str = r#"{"Image":"sleep","HostConfig":{"RestartPolicy":{"Name":"always"}}}"#;
@@ -156,4 +156,50 @@ fn a_paused_container_with_a_successor_is_killed_and_counts_as_restarted() {
     assert!(!timeline.contains("resumed app"), "{timeline}");
     let inspected = docker(&mut site, lost, "GET /containers/app/json", "", 200);
     assert_eq!(inspected["RestartCount"], 1);
+}
+
+/// Returns the machine on which a new container of the database is mounting its volume.
+fn mounting_machine(world: &mut World) -> Option<usize> {
+    (0..3).find(|machine| {
+        let table = &containers(world, *machine).table;
+        let mut all = (1..10).filter_map(|id| table.find_scheduled(&format!("db-{id}")));
+        all.any(|it| !it.has_run && !it.mounts.is_empty())
+    })
+}
+
+/// Updates the database, and returns the new container's machine as soon as the container asks for its volume.
+fn update_until_mounting(site: &mut Site) -> usize {
+    assert_contains(&site.fetch(1, 8080, &append("one,")), "one,");
+    site.world.exec_ok(0, "schedule set db --env A=1");
+    let is_mounting = |world: &mut World| mounting_machine(world).is_some();
+    assert!(site.world.run_until(Duration::from_secs(10), is_mounting));
+    mounting_machine(&mut site.world).unwrap()
+}
+
+#[test]
+fn a_paused_start_does_not_take_the_volume_from_its_successor() {
+    let mut site = site();
+    let lost = update_until_mounting(&mut site);
+    isolate(&site, lost);
+    site.wait(8000);
+    let mut successors = processes(&mut site);
+    successors.retain(|it| it.name.starts_with("db"));
+    assert_eq!(successors.len(), 1, "{successors:?}");
+
+    site.lan.heal();
+    site.wait(5000);
+    assert_contains(&site.fetch(1, 8080, &append("two")), "one,two");
+    assert!(processes(&mut site).contains(&successors[0]));
+}
+
+#[test]
+fn a_start_that_was_paused_during_its_mount_continues_with_the_next_lease() {
+    let mut site = site();
+    update_until_mounting(&mut site);
+    (0..3).for_each(|machine| isolate(&site, machine));
+    site.wait(5000);
+
+    site.lan.heal();
+    site.wait(10_000);
+    assert_contains(&site.fetch(1, 8080, &append("two")), "one,two");
 }

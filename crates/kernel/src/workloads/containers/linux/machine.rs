@@ -16,7 +16,7 @@
 //!
 //! Invariants: of the machines that are not closing, at most one claims a given volume or pod. A machine attaches a
 //! volume only when no closing machine still has it attached. A machine changes one disk at a time, in a task that no
-//! member can cancel.
+//! member can cancel. A fence cancels that task only while it takes a volume over.
 
 use super::member::{ContainerClaim, DiskName, Member, MemberPhase};
 use super::space::SpaceNotifier;
@@ -158,8 +158,8 @@ impl SharedMachines {
     }
 
     /// Pauses the machines that have a fenced member, and resumes the others.
-    pub(crate) fn apply_fences(&self, cx: &mut KernelContext) {
-        for machine in &self.all {
+    pub(crate) fn apply_fences(&mut self, cx: &mut KernelContext) {
+        for machine in &mut self.all {
             machine.apply_fence(cx);
         }
     }
@@ -331,11 +331,16 @@ impl SharedMachine {
 
     /// Pauses or resumes the machine. A machine that must end stays paused until it has ended. A boot is not paused,
     /// because the machine has neither disks nor containers then.
-    fn apply_fence(&self, cx: &mut KernelContext) {
+    fn apply_fence(&mut self, cx: &mut KernelContext) {
         let is_wanted = self.must_end() || self.members.iter().any(|it| it.is_fenced.get());
         if self.has_booted && self.init.is_fenced.get() != is_wanted {
             self.init.is_fenced.set(is_wanted);
             self.init.sandbox.set_fenced(cx, is_wanted);
+        }
+
+        // The volume may soon belong to a member's successor. The disk change begins anew when the machine resumes.
+        if is_wanted && self.init.is_taking_over.take() {
+            self.task = None;
         }
     }
 
@@ -442,6 +447,11 @@ impl SharedMachine {
     }
 
     fn begin(&mut self, cx: &mut KernelContext, change: DiskChange) {
+        if let DiskChange::Attach { name, options, .. } = &change {
+            let is_takeover = options.is_distributed && matches!(name, DiskName::Volume(_));
+            self.init.is_taking_over.set(is_takeover);
+        }
+
         let init = self.init.clone();
         let disks = self.disks.clone();
         self.space = SpaceNotifier::default();
@@ -626,7 +636,11 @@ async fn attach(
 ) -> Result<(), Failure> {
     let pool_name: String = match name {
         DiskName::Root(root) => root.as_str().into(),
-        DiskName::Volume(volume) => volumes::prepare_disk(cx, volume, options).await?,
+        DiskName::Volume(volume) => {
+            let prepared = volumes::prepare_disk(cx, volume, options).await;
+            init.is_taking_over.set(false);
+            prepared?
+        }
     };
     let slot = init.sandbox.attach_disk(cx, &pool_name).await?;
     disks.borrow_mut().push(AttachedDisk {

@@ -91,6 +91,8 @@ struct Init {
     limits: Cell<SandboxLimits>,
     /// Whether the virtual machine is paused because the node has lost its lease.
     is_fenced: Cell<bool>,
+    /// Whether the current disk change is taking a distributed volume over, and has not touched the machine yet.
+    is_taking_over: Cell<bool>,
     next_container: Cell<u32>,
     usage: Cell<MachineUsage>,
     /// If the virtual machine unpacks an image, the time by which it must be done.
@@ -203,6 +205,7 @@ impl Init {
             sandbox: Sandbox::new(cx, owner),
             limits: Cell::new(limits),
             is_fenced: Cell::new(false),
+            is_taking_over: Cell::new(false),
             next_container: Cell::new(0),
             usage: Cell::default(),
             unpack_deadline: None,

@@ -550,6 +550,12 @@ impl Container {
         self.is_serving() && self.mounts.iter().any(|it| Rc::ptr_eq(&it.volume, volume))
     }
 
+    /// Drops the volumes that are still being mounted, because such a mount could take a volume over from the
+    /// container's successor. The start opens the volumes again when it continues.
+    pub(super) fn cancel_pending_mounts(&mut self) {
+        self.mounts.retain(|it| it.poll_ready() != Ok(false));
+    }
+
     fn check_mounts(&self) -> Result<(), String> {
         for handle in &self.mounts {
             handle.poll_ready()?;
