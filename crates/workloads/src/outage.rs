@@ -12,7 +12,7 @@ use super::state::NodeNumber;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 
-/// How long nodes are awaited once there is a majority again. It covers slow firmware and a late DHCP server.
+/// How long a node is awaited, counting only the time with a majority. It covers slow firmware and a late DHCP server.
 pub const AWAIT_TIMEOUT: Duration = Duration::from_secs(300);
 /// A node that went silent earlier than this before an outage has failed by itself.
 const TOGETHER_WITHIN: Duration = Duration::from_millis(2500);
@@ -29,8 +29,9 @@ pub struct Contact {
 }
 
 /// How far an awaited node has returned.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum ReturnStage {
+    #[default]
     Away,
     /// The node has answered at this time, but may still be loading its store.
     Answered(Instant),
@@ -40,11 +41,20 @@ enum ReturnStage {
 }
 
 #[derive(Default)]
+struct AwaitedNode {
+    stage: ReturnStage,
+    /// The time with a majority since the node went away or came back. Further answers do not reset it, or a node that
+    /// answers but never reports would be awaited forever.
+    waited: Duration,
+}
+
+#[derive(Default)]
 pub struct OutageWatch {
+    /// When each node last answered. A node that has never answered counts as reached at its first outage.
     reached_at: SortedMap<NodeNumber, Instant>,
-    /// `None` after a boot, and while this node is cut off.
-    majority_since: Option<Instant>,
-    awaited: SortedMap<NodeNumber, ReturnStage>,
+    /// The time of the last step. `None` after a boot, and while this node is cut off.
+    majority_at: Option<Instant>,
+    awaited: SortedMap<NodeNumber, AwaitedNode>,
 }
 
 impl OutageWatch {
@@ -52,36 +62,37 @@ impl OutageWatch {
         self.reached_at
             .extend(contact.reachable.iter().map(|node| (*node, now)));
 
-        if !contact.has_majority || self.majority_since.is_none() {
-            self.majority_since = contact.has_majority.then_some(now);
+        if !contact.has_majority || self.majority_at.is_none() {
+            self.majority_at = contact.has_majority.then_some(now);
             for node in &contact.peers {
-                let reached_at = self.reached_at.get(node);
-                let was_up = reached_at.is_none_or(|at| now < *at + TOGETHER_WITHIN);
-                if was_up || self.awaited.contains_key(node) {
-                    self.awaited.insert(*node, ReturnStage::Away);
+                let reached_at = *self.reached_at.entry(*node).or_insert(now);
+                if now < reached_at + TOGETHER_WITHIN {
+                    self.awaited.insert(*node, AwaitedNode::default());
+                } else if let Some(awaited) = self.awaited.get_mut(node) {
+                    awaited.stage = ReturnStage::Away;
                 }
             }
         }
 
-        let Some(since) = self.majority_since else {
+        let Some(last_step) = self.majority_at else {
             return;
         };
-        if now >= since + AWAIT_TIMEOUT {
-            self.awaited.clear();
-        }
+        self.majority_at = Some(now);
 
-        self.awaited.retain(|node, stage| {
-            match *stage {
+        self.awaited.retain(|node, awaited| {
+            awaited.waited = awaited.waited.saturating_add(now.since(last_step));
+            match awaited.stage {
                 ReturnStage::Away if contact.reachable.contains(node) => {
-                    *stage = ReturnStage::Answered(now);
+                    awaited.stage = ReturnStage::Answered(now);
+                    awaited.waited = Duration::ZERO;
                 }
                 ReturnStage::Answered(at) if leases.is_renewed_since(at) => {
-                    *stage = ReturnStage::CaughtUp(now);
+                    awaited.stage = ReturnStage::CaughtUp(now);
                 }
                 ReturnStage::CaughtUp(at) if leases.has_reported_after(*node, at) => return false,
                 _ => {}
             }
-            contact.peers.contains(node)
+            awaited.waited < AWAIT_TIMEOUT && contact.peers.contains(node)
         });
     }
 
@@ -93,7 +104,10 @@ impl OutageWatch {
     /// The awaited nodes that have not even answered. Storage waits only for these, because a cluster without services
     /// has no reports.
     pub fn silent_nodes(&self) -> impl Iterator<Item = NodeNumber> {
-        let away = self.awaited.iter().filter(|it| *it.1 == ReturnStage::Away);
+        let away = self
+            .awaited
+            .iter()
+            .filter(|it| it.1.stage == ReturnStage::Away);
         away.map(|(node, _)| *node)
     }
 }

@@ -78,6 +78,28 @@ fn a_node_that_does_not_return_after_a_power_cut_is_given_up_in_the_end() {
 }
 
 #[test]
+fn further_outages_neither_restart_nor_shorten_the_wait_for_a_dead_node() {
+    for has_rebooted in [false, true] {
+        let mut model = cluster();
+        if has_rebooted {
+            lose_power(&mut model);
+        } else {
+            model.nodes[2].crash();
+        }
+
+        // The third period with a majority exceeds the wait. The fourth shows that the wait does not begin again.
+        for expected in [0, 0, 1, 1] {
+            model.nodes[1].is_cut = true;
+            run_for(&mut model, 60);
+            model.nodes[1].is_cut = false;
+            run_for(&mut model, 130);
+            assert_eq!(model.running("c").count(), expected);
+            assert_eq!(model.nodes[0].state.awaited.contains(&3), expected == 0);
+        }
+    }
+}
+
+#[test]
 fn a_drain_ends_the_wait_for_a_late_node() {
     let mut model = cluster();
     lose_power(&mut model);
