@@ -203,3 +203,26 @@ fn a_start_that_was_paused_during_its_mount_continues_with_the_next_lease() {
     site.wait(10_000);
     assert_contains(&site.fetch(1, 8080, &append("two")), "one,two");
 }
+
+#[test]
+fn a_paused_container_restarts_if_its_volume_was_attached_elsewhere() {
+    let mut site = site();
+    assert_contains(&site.fetch(1, 8080, &append("one,")), "one,");
+    let mut all = processes(&mut site).into_iter();
+    let before = all.find(|it| it.name.starts_with("db")).unwrap();
+
+    // The database's node goes away with the others, so it is awaited and the database gets no successor.
+    (0..3).for_each(|port| site.lan.set_link(port, false));
+    site.wait(5000);
+    (0..3).for_each(|port| site.lan.set_link(port, port != before.machine));
+    site.wait(10_000);
+    let other = (before.machine + 1) % 3;
+    site.world.exec_ok(other, "diststore attach fs.data");
+
+    site.lan.set_link(before.machine, true);
+    site.wait(10_000);
+    let mut all = processes(&mut site).into_iter();
+    let after = all.find(|it| it.name == before.name).unwrap();
+    assert!(after.started > before.started, "{before:?} {after:?}");
+    assert_contains(&site.fetch(1, 8080, &append("two")), "one,two");
+}
