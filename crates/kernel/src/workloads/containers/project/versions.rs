@@ -297,6 +297,7 @@ impl ProjectVersion {
         project: &ProjectName,
     ) -> Result<String, Failure> {
         let current = Self::capture(draft, catalog, project).unwrap_or_default();
+        let before = draft.clone();
         let mut answer = String::new();
 
         // Remove first. A container that Compose has recreated has its old name, but may be another service.
@@ -326,6 +327,7 @@ impl ProjectVersion {
                 answer += &format!("restored service {}, stopped\n", key.name);
             }
             draft.set_raw(key.clone(), Some(json.clone()));
+            keep_run_count(&before, draft, key);
         }
 
         for (key, json) in &self.shared {
@@ -355,6 +357,19 @@ fn stop(service: &mut ServiceResource) {
     if let Some(record) = &mut service.container {
         record.run = record.run.min(1);
         record.stop = None;
+    }
+}
+
+/// If the restored service has the same container as `before`, keeps the count of that container's starts. The plan
+/// remembers the count, and would ignore a request to restart that has a lower number.
+fn keep_run_count(before: &Configuration, draft: &mut Configuration, key: &ResourceKey) {
+    if let Some(old) = service_at(before, key).and_then(|it| it.container)
+        && let Some(mut service) = service_at(draft, key)
+        && let Some(record) = &mut service.container
+        && record.id == old.id
+    {
+        record.run = old.run;
+        service.put(draft, Binding::Cluster, &key.name);
     }
 }
 
