@@ -9,6 +9,7 @@ pub mod log;
 mod power_cut;
 mod replicas;
 mod schedulers;
+mod slow_disk;
 pub(crate) mod snapshots;
 mod versions;
 mod volume_client;
