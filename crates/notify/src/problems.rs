@@ -32,6 +32,8 @@ pub struct FoundProblem {
     pub summary: String,
     /// Whether the alert of a rule already tells of this problem or of its cause. The problem does not fire meanwhile.
     pub is_covered: bool,
+    /// Whether the key is one of a few constant ones. Other problems of the same name cannot keep such a one waiting.
+    pub has_fixed_key: bool,
 }
 
 impl FoundProblem {
@@ -54,6 +56,7 @@ impl FoundProblem {
             severity,
             summary: format!("{text}; see {command} on node {node}"),
             is_covered: false,
+            has_fixed_key: false,
         }
     }
 }
@@ -122,7 +125,8 @@ impl ProblemTracker {
             }
 
             let of_name = counts.entry(problem.key.rule.clone()).or_default();
-            if *of_name < PROBLEMS_PER_NAME_MAX && self.problems.len() < PROBLEMS_MAX {
+            let name_has_room = problem.has_fixed_key || *of_name < PROBLEMS_PER_NAME_MAX;
+            if name_has_room && self.problems.len() < PROBLEMS_MAX {
                 *of_name += 1;
                 let key = problem.key.clone();
                 self.problems
@@ -264,9 +268,13 @@ mod tests {
         let flood = |_| {
             let mut found = Vec::from_iter((0..1000).map(|it| problem(&format!("v{it} is bad"))));
             found.push(FoundProblem::new(Severity::Warning, "worn", "io", 1));
+            found.push(FoundProblem {
+                has_fixed_key: true,
+                ..problem("the pool is almost full")
+            });
             found
         };
         let firing = run(&mut ProblemTracker::default(), 20, flood);
-        assert_eq!(firing, PROBLEMS_PER_NAME_MAX + 1);
+        assert_eq!(firing, PROBLEMS_PER_NAME_MAX + 2);
     }
 }

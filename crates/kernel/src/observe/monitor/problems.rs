@@ -41,6 +41,7 @@ impl Monitor {
             let mut it = FoundProblem::new(problem.severity, &problem.text, &problem.next, node);
             if let Some(subject) = problem.subject {
                 it.key.labels = format!("about={subject}");
+                it.has_fixed_key = true;
             }
             if is_cluster_wide(&problem) {
                 it.key.node = None;

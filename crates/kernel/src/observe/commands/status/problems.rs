@@ -33,7 +33,8 @@ pub(crate) struct Problem {
     pub text: String,
     /// The command to type next. It never destroys data.
     pub next: String,
-    /// Identifies the problem's alert, if the first clause of `text` changes while the problem lasts.
+    /// Identifies the problem's alert, if the first clause of `text` changes while the problem lasts, or if users can
+    /// cause so many problems with the same `next` that this one would have to wait.
     pub subject: Option<&'static str>,
     pub cover: Option<Cover>,
 }
@@ -197,7 +198,11 @@ impl Problems {
             .pool_space()
             .is_some_and(|(used, total)| used > total / 10 * 9)
         {
-            self.add(Warning, "the pool is almost full", "storage volumes");
+            let text = "the pool is almost full";
+            self.0.push(Problem {
+                subject: Some(text),
+                ..Problem::new(Warning, text, "storage volumes")
+            });
         }
     }
 
