@@ -3,8 +3,9 @@
 //! A node follows its time server. Without one, it follows the *voters*, the nodes of its cluster that elect the
 //! leader: of those with the highest `ClockRank`, it takes the median.
 //!
-//! Invariants: the clock is stepped only when it first agrees with the voters, when it first gets a server's time, and
-//! when an administrator sets the date. All other corrections are slewed. The time since boot is never changed.
+//! Invariants: the clock is stepped only when it first agrees with the voters, when it first gets a server's time,
+//! when an administrator sets the date, and when it stays more than `SLEW_OFFSET_MAX` from a server's time. All other
+//! corrections are slewed. The time since boot is never changed.
 
 use crate::{NtpClient, NtpContext, NtpKey, NtpSample, TimeServers};
 use alloc::vec::Vec;
@@ -16,6 +17,10 @@ use rayos_base::wall_time::WallTime;
 const HOLDOVER: Duration = Duration::from_secs(2 * 3600);
 /// A larger difference from a server's time, as after a hypervisor has suspended the machine, is slewed fast.
 const LARGE_OFFSET: Duration = Duration::from_secs(1);
+/// Slewing this difference takes two hours. A larger one, as after a wrong first reply, could take years.
+const SLEW_OFFSET_MAX: Duration = Duration::from_secs(10 * 60);
+/// How long a difference above `SLEW_OFFSET_MAX` must last before the clock is stepped (RFC 5905, 11.3).
+const STEPOUT: Duration = Duration::from_secs(5 * 60);
 /// Slews by 8.3 %, which is also chrony's limit.
 const FAST_SLEW_DIVISOR: i64 = 12;
 /// Slews by 0.5 %. That outruns a badly measured TSC, but a node whose clock fails cannot pull the others far.
@@ -71,6 +76,8 @@ pub struct TimeKeeper {
     rate_span: Duration,
     /// Whether the clock has been set to a server's time, directly or through a voter.
     is_synchronized: bool,
+    /// Since when the clock has been more than `SLEW_OFFSET_MAX` from a server's time.
+    far_off_since: Option<Instant>,
     /// See `ClockRank::generation`.
     generation: u32,
     /// When a majority of the voters first answered.
@@ -98,6 +105,7 @@ impl TimeKeeper {
             last_sample: None,
             rate_span: Duration::ZERO,
             is_synchronized: false,
+            far_off_since: None,
             generation: 0,
             majority_since: None,
             rtc_due: Instant::ZERO,
@@ -148,8 +156,13 @@ impl TimeKeeper {
     }
 
     fn follow_server(&mut self, now: Instant, time: WallTime, source: TimeSource) {
-        let adjustment = if !self.is_synchronized {
+        let is_step = self.maybe_step_out(now, time) || !self.is_synchronized;
+        let adjustment = if is_step {
+            self.far_off_since = None;
             self.clock.set(now, time, source)
+        } else if self.far_off_since.is_some() {
+            // The reply may be wrong, and also the last one, so that nothing would end the slewing.
+            return;
         } else if self.is_within(now, time, LARGE_OFFSET) {
             self.clock.slew(now, time, source, SLEW_DIVISOR)
         } else {
@@ -157,6 +170,17 @@ impl TimeKeeper {
         };
         self.adjustment = Some(adjustment);
         self.is_synchronized = true;
+    }
+
+    /// Returns whether the clock has been too far from a server's `time` for `STEPOUT`, and assumes that it is stepped.
+    fn maybe_step_out(&mut self, now: Instant, time: WallTime) -> bool {
+        if self.is_within(now, time, SLEW_OFFSET_MAX) {
+            self.far_off_since = None;
+            return false;
+        }
+        self.far_off_since.get_or_insert(now);
+        let expired = self.far_off_since.take_if(|since| now >= *since + STEPOUT);
+        expired.is_some()
     }
 
     fn is_within(&self, now: Instant, time: WallTime, tolerance: Duration) -> bool {
@@ -206,7 +230,8 @@ impl TimeKeeper {
 
         self.generation = generation.max(1);
         self.is_synchronized |= has_server;
-        self.move_to_peers(now, time, is_step);
+        let is_stepped_out = has_server && self.maybe_step_out(now, time);
+        self.move_to_peers(now, time, is_step || is_stepped_out);
     }
 
     fn move_to_peers(&mut self, now: Instant, time: WallTime, is_step: bool) {
@@ -374,6 +399,23 @@ mod tests {
         assert_eq!(node.steps, 0);
         assert_eq!(node.error_ms(1_012), -1_000);
         assert_eq!(node.error_ms(2_000), -60_000);
+    }
+
+    #[test]
+    fn a_wrong_first_reply_is_stepped_away_on_all_nodes_and_a_wrong_later_one_is_ignored() {
+        let mut nodes = [0; 3].map(|drift_ppm| Node::new(0, drift_ppm));
+        nodes[0].sample(0, true_time(YEAR as u64));
+        run(&mut nodes, 3, 0..64);
+        assert_eq!(nodes[2].error_ms(64), YEAR * 1_000);
+
+        for second in [64, 448] {
+            nodes[0].sample(second, true_time(second));
+            run(&mut nodes, 3, second..second + 384);
+        }
+        assert!(nodes.iter().all(|it| it.error_ms(832) == 0));
+
+        nodes[0].sample(832, true_time(YEAR as u64));
+        assert_eq!(nodes[0].error_ms(100_000), 0);
     }
 
     #[test]
