@@ -247,12 +247,22 @@ impl DhcpClient {
     /// Repeats an unanswered DISCOVER. After several attempts without an address, falls back to a link-local one.
     #[inline(never)]
     fn retry_discover(&mut self, exchange: Exchange, now: Instant, out: &mut DhcpOutputs) -> State {
-        let needs_address = self.unconfirmed.is_none() && self.link_local.is_off();
-        if exchange.sent >= FALL_BACK_DISCOVERS && needs_address {
-            self.link_local.begin(now);
+        if exchange.sent >= FALL_BACK_DISCOVERS {
+            self.fall_back_to_link_local(now);
         }
         self.discover(exchange, now, out)
     }
+
+    /// Looks for a link-local address, unless an unconfirmed lease is in use. `state` must have no lease in use.
+    ///
+    /// A client whose lease has expired does this at once, because its server has been silent for long enough, and the
+    /// nodes of a cluster need an address to reach each other.
+    pub(crate) fn fall_back_to_link_local(&mut self, now: Instant) {
+        if self.is_link_up && self.unconfirmed.is_none() && self.link_local.is_off() {
+            self.link_local.begin(now);
+        }
+    }
+
     #[inline(never)]
     fn discover(&mut self, mut exchange: Exchange, now: Instant, out: &mut DhcpOutputs) -> State {
         exchange.stamp_seconds(now);
@@ -399,6 +409,7 @@ impl DhcpClient {
         let server = lease.server;
         if self.state.active_lease().is_some() {
             put(out, DhcpOutput::Deconfigure { address });
+            self.fall_back_to_link_local(now);
         }
         let kind = DhcpEventKind::Expired;
         self.record(now, kind, Some(address), Some(server));
@@ -438,6 +449,11 @@ impl DhcpClient {
             held.defence = Defence::begin(now);
         }
         self.begin(now, out);
+
+        // The lease of the previous address may have expired while the link was down.
+        if matches!(self.state, State::InitReboot { .. }) {
+            self.fall_back_to_link_local(now);
+        }
     }
 
     /// Ends all exchanges. The address stays, so that connections outlast the outage.

@@ -121,6 +121,7 @@ impl DhcpClient {
         let server = Some(held.lease.server);
         self.record(now, DhcpEventKind::Expired, address, server);
         self.end_unconfirmed(out);
+        self.fall_back_to_link_local(now);
     }
 
     #[inline(never)]

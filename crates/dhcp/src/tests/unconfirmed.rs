@@ -113,6 +113,28 @@ fn a_lease_expires_while_the_link_is_down() {
 }
 
 #[test]
+fn an_expired_lease_is_soon_followed_by_a_link_local_address() {
+    for (is_link_lost, down_secs) in [(false, 0), (true, 0), (true, 3599)] {
+        let mut rig = Rig::bound();
+        if is_link_lost {
+            rig.step(DhcpInput::LinkDown);
+            rig.wait(down_secs);
+            rig.step(DhcpInput::LinkUp);
+        }
+        rig.wait(3599 - down_secs);
+        assert_eq!(rig.address, None);
+        rig.wait(7);
+        assert!(rig.address.unwrap().is_link_local());
+
+        rig.wait(10);
+        rig.reply(Offer, OLD);
+        rig.reply(Ack, OLD);
+        rig.wait(1);
+        assert_eq!(rig.address, Some(OLD));
+    }
+}
+
+#[test]
 fn a_link_local_address_outlasts_the_link() {
     let mut rig = Rig::boot(OWN);
     rig.wait(60);
