@@ -67,17 +67,15 @@ pub struct NtpContext<'a> {
     pub streams: &'a mut dyn Streams,
 }
 
-impl NtpContext<'_> {
-    /// Whether `PUBLIC_SERVER` may be used. It needs a name server. It is not used on QEMU's user network, where the
-    /// many short-lived machines of tests and trials would load it.
-    fn allows_public_server(&self) -> bool {
-        const QEMU_NAME_SERVERS: [IpAddr; 2] = [
-            IpAddr::V4(Ipv4Addr::new(10, 0, 2, 3)),
-            IpAddr::V6(Ipv6Addr::new(0xfec0, 0, 0, 0, 0, 0, 0, 3)),
-        ];
-        let is_qemu = |server| QEMU_NAME_SERVERS.contains(server);
-        !self.name_servers.is_empty() && !self.name_servers.iter().any(is_qemu)
-    }
+/// Whether `PUBLIC_SERVER` may be used. It needs a name server. It is not used on QEMU's user network, where the
+/// many short-lived machines of tests and trials would load it.
+fn allows_public_server(name_servers: &[IpAddr]) -> bool {
+    const QEMU_NAME_SERVERS: [IpAddr; 2] = [
+        IpAddr::V4(Ipv4Addr::new(10, 0, 2, 3)),
+        IpAddr::V6(Ipv6Addr::new(0xfec0, 0, 0, 0, 0, 0, 0, 3)),
+    ];
+    let is_qemu = |server| QEMU_NAME_SERVERS.contains(server);
+    !name_servers.is_empty() && !name_servers.iter().any(is_qemu)
 }
 
 /// The server's time at the moment its reply arrived.
@@ -207,7 +205,7 @@ impl NtpClient {
             cx.resolver.release(lookup, cx.datagrams, cx.streams);
             match server {
                 // A lease has arrived during the lookup.
-                Ok(_) if self.configured.is_none() && !cx.allows_public_server() => {
+                Ok(_) if self.configured.is_none() && !allows_public_server(cx.name_servers) => {
                     self.idle_for(cx.now, SEND_RETRY_DELAY, NtpStatus::Querying);
                 }
                 Ok(server) => self.send_request(server, cx),
@@ -223,15 +221,25 @@ impl NtpClient {
         self.receive(cx)
     }
 
-    fn maybe_begin(&mut self, cx: &mut NtpContext<'_>) {
-        let count = match &self.configured {
+    /// Whether there is a server that has not replied yet, and fewer than two requests have failed.
+    pub fn expects_first_reply(&self, leased: &[Ipv4Addr], name_servers: &[IpAddr]) -> bool {
+        let has_replied = self.delay_max.is_some();
+        !has_replied && self.server_index < 2 && self.server_count(leased, name_servers) > 0
+    }
+
+    fn server_count(&self, leased: &[Ipv4Addr], name_servers: &[IpAddr]) -> usize {
+        match &self.configured {
             Some(configured) => configured.len(),
             // The public server has no key.
-            None if cx.leased.is_empty() => {
-                usize::from(self.key.is_none() && cx.allows_public_server())
+            None if leased.is_empty() => {
+                usize::from(self.key.is_none() && allows_public_server(name_servers))
             }
-            None => cx.leased.len(),
-        };
+            None => leased.len(),
+        }
+    }
+
+    fn maybe_begin(&mut self, cx: &mut NtpContext<'_>) {
+        let count = self.server_count(cx.leased, cx.name_servers);
         self.has_server = count > 0;
         if !self.has_server || cx.now < self.next {
             return;

@@ -129,6 +129,24 @@ fn the_public_server_is_the_last_resort_and_not_used_under_qemu() {
 }
 
 #[test]
+fn the_first_reply_is_expected_until_it_comes_or_two_requests_fail() {
+    let expects = |rig: &Rig| rig.client.expects_first_reply(&rig.leased, &[]);
+    assert!(!expects(&Rig::new(None, &[])));
+
+    let mut rig = Rig::new(None, &[FIRST]);
+    assert!(expects(&rig));
+    let (request, _) = rig.next_request();
+    rig.answer(request, &reply(request.2, TIME));
+    assert!(!expects(&rig));
+
+    let mut rig = Rig::new(None, &[FIRST]);
+    for is_expected in [true, true, false] {
+        rig.next_request();
+        assert_eq!(expects(&rig), is_expected);
+    }
+}
+
+#[test]
 fn forged_answers_change_nothing() {
     let mut rig = Rig::new(None, &[FIRST]);
     let (request, _) = rig.next_request();

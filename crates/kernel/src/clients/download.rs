@@ -11,10 +11,14 @@ use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use rayos_base::file_sink::{FileId, FileSink, SinkError};
 use rayos_base::oneshot::{Sender, channel};
+use rayos_base::time::Duration;
 use rayos_http::{Fetch, Url};
 use rayos_socket::packet::Endpoint;
 
 const PIPE_BYTES: usize = 128 << 10;
+/// How long downloads wait for a time server, once per boot. It allows for one lost request.
+const TIME_SERVER_TIMEOUT: Duration = Duration::from_secs(25);
+const TIME_SERVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether a download may connect to a server.
 pub(crate) type ServerFilter = fn(&KernelContext, Endpoint) -> bool;
@@ -58,6 +62,10 @@ pub(crate) async fn stream_url(
 ) -> Result<Box<Fetch>, Failure> {
     cx.wait_until(|kernel| kernel.get::<Network>().stack().is_ready_for(url.address()))
         .await;
+    while url.is_https && cx.with(|kernel, _| should_wait_for_time(kernel)) {
+        cx.sleep(TIME_SERVER_POLL_INTERVAL).await;
+    }
+
     if offset > 0 {
         headers += &format!("Range: bytes={offset}-\r\n");
     }
@@ -99,6 +107,21 @@ pub(crate) async fn stream_url(
         consume(cx, &chunk[skipped..]).await?;
     }
     Ok(finished.await?)
+}
+
+/// Whether a time server is about to set the clock. Until then, certificates may seem to be invalid.
+fn should_wait_for_time(cx: &mut KernelContext) -> bool {
+    let stack = cx.get::<Network>().stack();
+    let leased = stack.time_servers();
+    let name_servers = stack.name_servers(&cx.boot_view().config.dns);
+    let client = &cx.get::<NetClients>().time.client;
+    if !client.expects_first_reply(&leased, &name_servers) {
+        return false;
+    }
+
+    let now = cx.now();
+    let wait_ends = &mut cx.get_mut::<NetClients>().time_wait_ends;
+    now < *wait_ends.get_or_insert(now + TIME_SERVER_TIMEOUT)
 }
 
 pub(crate) fn check_fetch(fetch: &Fetch) -> Result<(), Failure> {

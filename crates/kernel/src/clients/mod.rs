@@ -75,6 +75,8 @@ struct PendingResolution {
 
 pub struct NetClients {
     pub time: TimeKeeper,
+    /// When downloads stop waiting for a time server's first reply. It is set by the first download that waits.
+    time_wait_ends: Option<Instant>,
     resolver: Resolver,
     resolutions: Vec<PendingResolution>,
     queries: Vec<PendingQuery>,
@@ -107,6 +109,7 @@ impl NetClients {
                 boot.config.time_key.clone(),
                 boot.rtc,
             ),
+            time_wait_ends: None,
             resolver,
             resolutions: Vec::new(),
             queries: Vec::new(),

@@ -122,6 +122,22 @@ fn a_wrong_and_drifting_clock_follows_the_server_and_the_rtc_is_corrected() {
 }
 
 #[test]
+fn a_pull_by_https_waits_for_the_first_reply_of_the_server() {
+    for rtc in [None, Some(off_by(-3 * YEAR))] {
+        let (mut world, mut host) = with_server(settings(rtc, "ntp=10.1.0.1"), ORIGIN);
+        let second = Duration::from_secs(1);
+        world.run_for(second);
+        let pull = "containers pull https://127.0.0.1/nothing app";
+        assert!(world.try_exec(0, pull, second).is_none());
+
+        host.run_for(&mut world, Duration::from_secs(15));
+        // The node's own web server answers, so the handshake has succeeded.
+        let answer = world.read_answer(0, second).unwrap().text;
+        assert!(answer.contains("404"), "{answer}");
+    }
+}
+
+#[test]
 fn without_a_server_the_nodes_agree_and_an_admin_sets_them_all() {
     let mut machines = Settings::founding_nodes(&Segment::new(0), 3, "");
     let clocks = [(9 * YEAR, 200), (0, -200), (-5 * 3600, 200)];
