@@ -121,6 +121,8 @@ fn on_clock_set(cx: &mut KernelContext, setting: &ClockAdjustment) {
         let text = format_args!("{source}: the clock is {offset_us} us off and is slewed");
         return cx.write_log(Level::Debug, "clock", text);
     }
+
+    cx.get_mut::<Network>().on_clock_stepped();
     let text = format_args!("set to {time} from {source}");
     // With an offset this large, the time server may be the one that is wrong.
     let level = if offset_us.unsigned_abs() < STEP_WARNING_THRESHOLD.as_micros() {

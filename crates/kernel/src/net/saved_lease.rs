@@ -33,6 +33,11 @@ impl Network {
         saved.put_list(LEASE_LIST, self.saved_lease.iter());
     }
 
+    /// Saves the lease again. Its age after the next boot is measured with the corrected real-time clock.
+    pub(crate) const fn on_clock_stepped(&mut self) {
+        self.stack.is_lease_unsaved = true;
+    }
+
     /// Hands the lease from the disk to the DHCP client once the card is there, and then follows the client's lease.
     pub(super) fn step_saved_lease(&mut self, cx: &mut KernelContext) {
         if !self.stack.is_lease_unsaved {

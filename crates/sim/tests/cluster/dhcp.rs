@@ -127,3 +127,16 @@ fn after_a_power_cut_the_nodes_use_their_leases_without_a_server() {
     assert_eq!(home.addresses(), before);
     home.keep_writing(1);
 }
+
+#[test]
+fn a_step_of_the_clock_does_not_age_the_saved_leases() {
+    let mut home = Home::new();
+    let before = home.addresses();
+    home.world.exec_ok(0, "date set 2040-01-01T00:00:00Z");
+    home.wait(5);
+
+    home.router.server.fault = Some(Fault::Silent);
+    (0..3).for_each(|node| home.world.power_cycle(node));
+    home.wait(5);
+    assert_eq!(home.addresses(), before);
+}
