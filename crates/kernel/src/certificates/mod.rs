@@ -139,13 +139,18 @@ impl Certificates {
     }
 
     fn is_due(&mut self, cx: &mut KernelContext) -> bool {
-        if !cx.get::<Network>().has_waiting_handshakes() || cx.now() < self.check_at {
+        if !cx.get::<Network>().has_waiting_handshakes() {
             return false;
         }
-        self.check_at = cx.now() + CHECK_PERIOD;
+        // The clock may have been stepped since the last check.
         if let (Some(provider), Some(secs)) = (&self.provider, unix_secs(cx)) {
             provider.set_time(secs);
         }
+        if cx.now() < self.check_at {
+            return false;
+        }
+
+        self.check_at = cx.now() + CHECK_PERIOD;
         let is_due = self.current(cx).is_none();
         if is_due {
             // Stop using the old certificate, which will have expired if there was no handshake for a week.
