@@ -18,6 +18,8 @@ pub const PROBLEM_PREFIX: &str = "problem-";
 /// A problem fires when it has been found in this many rounds, which take a minute. A boot, an election or a failover
 /// is over by then.
 const HOLD_ROUNDS: usize = 12;
+/// A problem that usually ends by itself fires after this many rounds, which take an hour.
+const LONG_HOLD_ROUNDS: usize = 60 * HOLD_ROUNDS;
 /// A problem has ended when it has not been found in this many consecutive rounds.
 const QUIET_ROUNDS: usize = 12;
 const PROBLEMS_MAX: usize = 128;
@@ -34,6 +36,8 @@ pub struct FoundProblem {
     pub is_covered: bool,
     /// Whether the key is one of a few constant ones. Other problems of the same name cannot keep such a one waiting.
     pub has_fixed_key: bool,
+    /// Whether the problem is part of ordinary operation, and needs the owner only if it lasts.
+    pub is_usually_transient: bool,
 }
 
 impl FoundProblem {
@@ -57,6 +61,7 @@ impl FoundProblem {
             summary: format!("{text}; see {command} on node {node}"),
             is_covered: false,
             has_fixed_key: false,
+            is_usually_transient: false,
         }
     }
 }
@@ -184,7 +189,13 @@ impl TrackedProblem {
         if !problem.is_covered {
             self.found_rounds += 1;
         }
-        if self.found_rounds >= HOLD_ROUNDS && !self.alert.is_firing {
+
+        let hold_rounds = if problem.is_usually_transient {
+            LONG_HOLD_ROUNDS
+        } else {
+            HOLD_ROUNDS
+        };
+        if self.found_rounds >= hold_rounds && !self.alert.is_firing {
             self.alert.is_firing = true;
             self.alert.since_unix_secs = unix_secs;
             self.since = now;
@@ -261,6 +272,19 @@ mod tests {
         assert_eq!(run(tracker, 100, covered), 0);
         assert_eq!(run(tracker, HOLD_ROUNDS, |_| vec![problem("degraded")]), 1);
         assert_eq!(run(tracker, 100, covered), 1);
+    }
+
+    #[test]
+    fn a_usually_transient_problem_fires_only_if_it_lasts() {
+        let tracker = &mut ProblemTracker::default();
+        let transient = |_| {
+            vec![FoundProblem {
+                is_usually_transient: true,
+                ..problem("updating")
+            }]
+        };
+        assert_eq!(run(tracker, LONG_HOLD_ROUNDS, transient), 0);
+        assert_eq!(run(tracker, 1, transient), 1);
     }
 
     #[test]

@@ -91,6 +91,9 @@ pub struct Updates {
     counters: Counters,
 }
 
+/// The start of the warning that `status` shows during the cluster's update.
+pub(crate) const UPDATING_WARNING: &str = "the cluster is being updated to";
+
 impl Updates {
     /// The node that the cluster's update reboots, or has just rebooted.
     pub(crate) fn rebooting_node(&self) -> Option<u8> {
@@ -277,7 +280,7 @@ impl Subsystem for Updates {
                 "the cluster's update to {name} was stopped: {reason}"
             ));
         } else if !update.is_finished {
-            warn(format_args!("the cluster is being updated to {name}"));
+            warn(format_args!("{UPDATING_WARNING} {name}"));
         } else if self.kernel == RunningKernel::Confirmed && self.running_id != Some(update.id) {
             warn(format_args!(
                 "this node does not run {name}, the cluster's last update; see cluster update"

@@ -4,13 +4,14 @@ use super::Monitor;
 use crate::cluster::streams::local_node;
 use crate::observe::commands::status::problems::{self, Problem};
 use crate::subsystem::KernelContext;
+use crate::update::UPDATING_WARNING;
 use crate::workloads::schedule::overview::ClusterOverview;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::wall_time::WallTime;
 use rayos_monitoring::alert::rule::Severity;
-use rayos_notify::{ActiveAlert, FoundProblem, receiver_label};
+use rayos_notify::{ActiveAlert, FoundProblem, ReceiverKind, receiver_label};
 
 /// The commands that show the same on all nodes. A problem that refers to one belongs to the cluster, and is sent once
 /// however many nodes find it, unless its text speaks of "this node".
@@ -47,6 +48,7 @@ impl Monitor {
                 it.key.node = None;
             }
             it.is_covered = self.is_covered(&problem);
+            it.is_usually_transient = is_usually_transient(&problem);
             found.push(it);
         }
 
@@ -55,6 +57,8 @@ impl Monitor {
             let mut it = FoundProblem::new(Severity::Warning, &text, RECEIVER_COMMAND, node);
             it.key.labels = receiver_label(name);
             it.is_covered = self.is_leaderless();
+            // Heartbeats fail whenever the router reboots, and their service reports a long gap by itself.
+            it.is_usually_transient = self.is_heartbeat(name);
             found.push(it);
         }
 
@@ -75,6 +79,11 @@ impl Monitor {
     pub(super) fn is_leaderless(&self) -> bool {
         let mut alerts = self.watcher.alerts();
         alerts.any(|(watch, _)| watch.rule.name.as_str() == "leader-lost")
+    }
+
+    fn is_heartbeat(&self, name: &str) -> bool {
+        let mut receivers = self.receivers.iter();
+        receivers.any(|it| it.name == name && it.kind == ReceiverKind::Heartbeat)
     }
 
     fn is_covered(&self, problem: &Problem) -> bool {
@@ -98,6 +107,11 @@ impl Monitor {
         }
         alerts
     }
+}
+
+/// An admin has started the update, and an order of a certificate is repeated long before the old one expires.
+fn is_usually_transient(problem: &Problem) -> bool {
+    problem.text.starts_with(UPDATING_WARNING) || problem.next == "tls status"
 }
 
 fn is_cluster_wide(problem: &Problem) -> bool {
