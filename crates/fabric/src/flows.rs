@@ -398,6 +398,8 @@ impl ControlPlane<'_> {
             return Ok(None);
         };
 
+        let interface = gateway.interface;
+        let own = FlowAction::Port(PortPeer::at(gateway.port));
         let is_addressed = fabric.ports[gateway.port].mac == Some(key.to);
         let mut target = None;
         match key.udp_port() {
@@ -411,18 +413,19 @@ impl ControlPlane<'_> {
                 verdict.is_uncacheable = true;
                 let is_external = names::NameQuery::parse(headers.datagram(&packet.frame))
                     .is_some_and(|it| !it.is_local());
-                match fabric.name_server {
-                    Some(server) if is_external && gateway.has_nat => {
-                        target = Some(SocketAddrV4::new(server, names::PORT))
-                    }
-                    _ => return Ok(Some(FlowAction::Service)),
+                if is_external
+                    && gateway.has_nat
+                    && let Some(server) =
+                        self.fabric.choose_name_server(self.now, key.origin.index())
+                {
+                    target = Some(SocketAddrV4::new(server, names::PORT));
+                } else {
+                    return Ok(Some(FlowAction::Service));
                 }
             }
             _ => {}
         }
 
-        let interface = gateway.interface;
-        let own = FlowAction::Port(PortPeer::at(gateway.port));
         let routed = self.route(interface, headers, packet, target, verdict)?;
         Ok(Some(routed.unwrap_or(own)))
     }

@@ -12,6 +12,7 @@ extern crate alloc;
 extern crate rayos_base;
 
 pub mod containers;
+pub mod failover;
 pub mod flows;
 pub mod headers;
 pub mod leases;
@@ -66,8 +67,8 @@ pub struct Fabric {
     pub forwards: Vec<PortForward>,
     /// The pairs of interfaces between which packets are routed. In each pair, the lower index comes first.
     pub routes: Vec<(usize, usize)>,
-    /// The upstream DNS server, for names outside the virtual networks.
-    pub name_server: Option<Ipv4Addr>,
+    /// The upstream DNS servers, for names outside the virtual networks.
+    pub name_servers: Vec<Ipv4Addr>,
     /// Settings or links have changed, and the data path has not applied that yet.
     pub is_changed: bool,
 }
@@ -90,13 +91,20 @@ impl Fabric {
             connections: Conntrack::new(connections_max),
             forwards: Vec::new(),
             routes: Vec::new(),
-            name_server: None,
+            name_servers: Vec::new(),
             is_changed: true,
         }
     }
 
     pub fn has_route(&self, one: usize, other: usize) -> bool {
         self.routes.contains(&(one.min(other), one.max(other)))
+    }
+
+    /// Notes that a query from `port` is forwarded, and returns its server. Servers that have failed the port are skipped.
+    fn choose_name_server(&mut self, now: Instant, port: usize) -> Option<Ipv4Addr> {
+        let skip_count = self.ports[port].failover.on_query(now);
+        let index = skip_count.checked_rem(self.name_servers.len())?;
+        Some(self.name_servers[index])
     }
 
     /// The ports of a network, with their numbers.

@@ -125,6 +125,10 @@ impl ControlPlane<'_> {
                 .on_reply(self.now, ingress, headers.flags),
         };
 
+        if let Some(egress) = known {
+            self.note_name_server_answer(egress, verdict);
+        }
+
         let egress = match known {
             Some(egress) => egress,
             None => match self.open(ingress, headers, packet, target) {
@@ -137,6 +141,21 @@ impl ControlPlane<'_> {
             },
         };
         self.next_hop(ingress.tuple, egress, verdict).map(Some)
+    }
+
+    /// Keeps a switch port with its name server, if the reply `egress` answers a query that the gateway has forwarded.
+    fn note_name_server_answer(&mut self, egress: InterfaceTuple, verdict: &mut FlowVerdict) {
+        let fabric = &mut *self.fabric;
+        let gateway = fabric.gateway_at(egress.interface.into());
+        let resolver = gateway.map(|(_, it)| SocketAddrV4::new(it.address, super::names::PORT));
+        if resolver == Some(egress.tuple.from)
+            && let Some(query) = fabric.connections.entries.get(&egress.reversed())
+            && let Some(port) = fabric.ports.get_mut(usize::from(query.owner))
+        {
+            port.failover.on_answer();
+            // An answer that took the fast path would count as missing.
+            verdict.is_uncacheable = true;
+        }
     }
 
     /// Checks that the connection is allowed, tracks it and returns its egress tuple.

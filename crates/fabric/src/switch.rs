@@ -2,6 +2,7 @@
 //!
 //! Limits: `PORT_ADDRESSES_MAX` per uplink. Nothing is evicted, so MAC flooding cannot displace known addresses.
 
+use super::failover::NameServerFailover;
 use super::headers::Mac;
 use super::leases::LeasePool;
 use super::queues::{PortQueues, RateShaper, TrafficClass};
@@ -358,6 +359,7 @@ pub struct SwitchPort {
     pub is_direct: bool,
     /// The port at the other end, if this port is in a running network that connects two ports directly.
     pub partner: Option<usize>,
+    pub failover: NameServerFailover,
     pub received: u64,
     pub sent: u64,
     pub dropped: u64,

@@ -7,7 +7,6 @@
 //! alone, and one of them takes half of its port's share. Flows expire when others open, so there is no timer.
 //! Invariant: a packet leaves a card only with the address of an endpoint on that card, and its `gateway_mac`.
 
-mod failover;
 mod output;
 #[cfg(test)]
 mod tests;
@@ -15,6 +14,7 @@ mod uploads;
 
 pub use uploads::UploadStats;
 
+use crate::failover::NameServerFailover;
 use crate::headers::{ACK, ETHERNET_BYTES, IPV4, RST, SYN, array_at, be16_at};
 use crate::names::NameQuery;
 use crate::router::{Conntrack, InterfaceTuple, ipv4};
@@ -25,7 +25,6 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
-use failover::NameServerFailover;
 use rayos_base::digest::sha256;
 use rayos_base::network_port::Offload;
 use rayos_base::sorted::{SortedMap, SortedSet};

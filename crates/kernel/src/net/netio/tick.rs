@@ -58,7 +58,7 @@ impl Netio {
             let servers = stack.name_servers(&cx.boot_view().config.dns);
             let rx = stack.rx(tcp, cx.now(), &mut cx.machine, &mut *cx.handlers);
             self.with_data_path(rx, |path| {
-                path.netio.fabric.name_server = servers.iter().copied().find_map(ipv4);
+                path.netio.fabric.name_servers = servers.iter().copied().filter_map(ipv4).collect();
                 path.sweep();
             });
         }

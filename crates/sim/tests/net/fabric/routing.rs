@@ -157,6 +157,39 @@ fn networks_share_packets_and_names_only_with_a_route() {
 }
 
 #[test]
+fn a_machine_gets_the_next_name_server_only_if_one_does_not_answer() {
+    let mut site = Site::with_name_servers(&[[0, 1, 2, 3]], false, "192.0.2.99,192.0.2.98");
+    site.ask(0, "network create web --nat");
+    let machine = site.attach(0, 1, "web");
+    let address = site.lease(machine, mac(1));
+    let inside = (mac(1), site.exchange_arp(machine, mac(1), address));
+    let dns_query = udp(
+        inside,
+        "10.88.0.2:999",
+        "10.88.0.1:53",
+        &query("example.org"),
+    );
+
+    for (server, is_answered) in [(99, true), (99, false), (98, true), (98, true)] {
+        site.run_for_us(2_500_000);
+        let card = site.exchange_arp(Wire(0), mac(server.into()), [192, 0, 2, server]);
+        let sent = site.exchange(machine, &dns_query, Wire(0));
+        assert_eq!(sent[0][30..34], [192, 0, 2, server]);
+
+        if is_answered {
+            let from = format!("192.0.2.{server}:53");
+            let answer = udp(
+                (mac(server.into()), card),
+                &from,
+                &public_end(&sent[0]),
+                b"!",
+            );
+            assert_eq!(site.exchange(Wire(0), &answer, machine).len(), 1);
+        }
+    }
+}
+
+#[test]
 fn a_machine_reaches_a_container_of_its_network_and_the_outside_does_not() {
     const SYN_ACK: u8 = 0x12;
     let (mut site, machine, inside, outside) = web();

@@ -35,6 +35,10 @@ pub struct Site {
 impl Site {
     /// `nodes` lists the segment of each NIC of each node. Node `n` has 192.0.2.`n+1` on its first NIC.
     pub fn new(nodes: &[[usize; 4]], is_cluster: bool) -> Self {
+        Self::with_name_servers(nodes, is_cluster, "192.0.2.99")
+    }
+
+    pub fn with_name_servers(nodes: &[[usize; 4]], is_cluster: bool, servers: &str) -> Self {
         let count = nodes.iter().flatten().max().unwrap() + 1;
         let segments: Vec<_> = (0..count as u64).map(Segment::new).collect();
         // MAC addresses derive from the port index, so pad each segment to keep them distinct.
@@ -47,7 +51,7 @@ impl Site {
             Settings {
                 seed: node,
                 command_line: format!(
-                    "shell=framed ip=192.0.2.{node}/24 dns=192.0.2.99 ntp=off {cluster}"
+                    "shell=framed ip=192.0.2.{node}/24 dns={servers} ntp=off {cluster}"
                 ),
                 segments: cards.iter().map(|it| segments[*it].clone()).collect(),
                 disks: vec![DiskSettings::ssd(24)],

@@ -1,6 +1,6 @@
-//! Chooses the name server for a container's queries.
+//! Chooses the name server for the queries of a container or a switch port.
 //!
-//! Each container has its own choice, so that it cannot move others to another server.
+//! Each container and port has its own choice, so that it cannot move others to another server.
 
 use rayos_base::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const FAILBACK_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub(super) struct NameServerFailover {
+pub struct NameServerFailover {
     skip_count: usize,
     unanswered_since: Option<Instant>,
     failback_at: Instant,
