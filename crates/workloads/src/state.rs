@@ -578,10 +578,14 @@ impl ScheduleState {
             && !self.desired.drained.contains(&node)
     }
 
-    /// The nodes whose replicas are to start elsewhere.
-    pub(crate) fn lost_nodes(&self) -> SortedSet<NodeNumber> {
+    /// Whether the node's replicas are to start elsewhere. Only then may the connections to them be reset.
+    pub fn is_lost(&self, node: NodeNumber) -> bool {
+        self.gone.contains(&node) && !self.is_late(node)
+    }
+
+    pub fn lost_nodes(&self) -> SortedSet<NodeNumber> {
         let gone = self.gone.iter().copied();
-        gone.filter(|node| !self.is_late(*node)).collect()
+        gone.filter(|node| self.is_lost(*node)).collect()
     }
 
     /// Whether the node's report is recent enough to tell what runs there.

@@ -249,7 +249,7 @@ pub(super) fn update_network(
         entries
             .node_addresses
             .extend(report.card_addresses.iter().copied());
-        if state.gone.contains(node) {
+        if state.is_lost(*node) {
             entries.lost_addresses.extend(report.address);
         } else {
             entries.cluster_addresses.extend(report.address);
@@ -295,9 +295,7 @@ const fn routed_address(replica: &Replica) -> Ipv4Addr {
 
 /// Whether this is a Linux replica that may be running.
 fn is_routed(state: &ScheduleState, replica: &Replica) -> bool {
-    state.is_linux(replica.revision)
-        && !state.gone.contains(&replica.node)
-        && !state.is_completed(replica)
+    state.is_linux(replica.revision) && !state.is_lost(replica.node) && !state.is_completed(replica)
 }
 
 fn container_routes(
@@ -327,7 +325,7 @@ fn container_routes(
     ClusterRoutes {
         replicas: replicas.map(|it| (routed_address(it), it.node)).collect(),
         published,
-        lost_nodes: state.gone.clone(),
+        lost_nodes: state.lost_nodes(),
     }
 }
 
