@@ -42,7 +42,7 @@ const OPERATOR: &[Permission] = &[
     ("storage", "read, write, keys get, keys put, keys list, keys delete", Unlimited),
     ("schedule", "run", AnyFile),
     ("schedule", "scale, rollback, restart, options, delete", Unlimited),
-    ("schedule", "set, migrate, move, drain, undrain", Unlimited),
+    ("schedule", "set, migrate, move, rebalance, drain, undrain", Unlimited),
     ("schedule", "apply", ComposeFile),
     ("schedule", "vm", BootFiles),
     ("cron", "create, run, pause, resume, delete", Unlimited),
