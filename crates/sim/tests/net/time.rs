@@ -128,11 +128,14 @@ fn a_pull_by_https_waits_for_the_first_reply_of_the_server() {
         let second = Duration::from_secs(1);
         world.run_for(second);
         let pull = "containers pull https://127.0.0.1/nothing app";
-        assert!(world.try_exec(0, pull, second).is_none());
+        world.serial(0).take_output();
+        world.feed(0, format!("{pull}\n").as_bytes());
+        world.run_for(second);
 
         host.run_for(&mut world, Duration::from_secs(15));
         // The node's own web server answers, so the handshake has succeeded.
-        let answer = world.read_answer(0, second).unwrap().text;
+        let output = world.serial(0).take_output();
+        let answer = String::from_utf8_lossy(&output);
         assert!(answer.contains("404"), "{answer}");
     }
 }

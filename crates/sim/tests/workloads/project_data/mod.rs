@@ -378,7 +378,7 @@ fn the_bind_mount_of_a_limited_users_job_imports_nothing() {
     let mut site = Site::new();
     // The user may use only an image that the project already has.
     site.deploy(&[]).unwrap();
-    let file = "services: {dump: {image: 'app:1', command: x, mem_limit: 64M, cap_drop: [ALL], cron: '@yearly', volumes: ['./site:/bind']}}";
+    let file = "services: {dump: {image: 'app:1', command: x, mem_limit: 8M, cap_drop: [ALL], cron: '@yearly', volumes: ['./site:/bind']}}";
     let line = "schedule apply - --detach --name shop";
     run_as(&mut site.world, &site.user_token, line, file).unwrap();
 
