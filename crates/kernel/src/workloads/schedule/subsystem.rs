@@ -486,11 +486,13 @@ impl Scheduler {
         NodeReport {
             plan: plan.number,
             address: match cx.get::<Cluster>().node_id() {
-                Some(_) => cx
-                    .get::<Network>()
-                    .stack()
-                    .peer_network()
-                    .map(|own| own.address),
+                // A report from a time without a link arrives when the link is back. If it had no address, the other
+                // nodes would drop their routes and connections to this node's replicas.
+                Some(_) => {
+                    let current = cx.get::<Network>().stack().peer_network();
+                    let reported = self.state.reports.get(&node).and_then(|it| it.address);
+                    current.map(|own| own.address).or(reported)
+                }
                 None => Some(Ipv4Addr::LOCALHOST.into()),
             },
             region: config.cluster.region.as_ref().map(ToString::to_string),
