@@ -1,6 +1,7 @@
 //! A distributed volume goes on without a node whose disk stays slow.
 
 use crate::assert_contains;
+use rayos_base::seeds::short_or_long;
 use rayos_base::time::Duration;
 use rayos_kernel::cluster::kv::Database;
 use rayos_kernel::registry::Lookup;
@@ -41,9 +42,9 @@ fn a_database_regains_its_rate_beside_a_slow_disk_and_status_names_the_node() {
     });
     run_database(world, 60);
 
-    // This covers the first probe, which the disk fails.
+    // The long run covers the first probe, which the disk fails.
     let warning = format!("node {} has a slow disk", slow + 1);
-    for _ in 0..33 {
+    for _ in 0..short_or_long(2, 33) {
         let count = run_database(world, 10);
         let now = world.now();
         assert!(10 * count >= 8 * usual, "{count} of {usual} at {now}");
