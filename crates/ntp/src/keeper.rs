@@ -1,4 +1,4 @@
-//! Sets the wall clock from a time server, the other nodes or an administrator.
+//! Sets the wall clock from a time server, the other nodes or an admin.
 //!
 //! A node follows its time server. Without one, it follows the *voters*, the nodes of its cluster that elect the
 //! leader: of those with the highest `ClockRank`, it takes the median.

@@ -10,15 +10,16 @@ use super::tokens::{Token, TokenKind, matches_at};
 pub const NAME: &str = "layers";
 
 /// The layers of `crates/kernel/src`, lowest first, as drawn in `docs/design/architecture.md`.
-const LAYERS: [(&str, &[&str]); 13] = [
+const LAYERS: [(&str, &[&str]); 14] = [
     ("1", &["config", "sched", "handlers"]),
     ("2", &["subsystem"]),
     ("3", &["net", "storage", "security"]),
-    ("4", &["clients", "cluster", "encryption"]),
+    ("3b", &["clients"]),
+    ("4", &["cluster", "encryption"]),
     ("4b", &["certificates"]),
     ("5", &["workloads", "mesh", "persist"]),
-    ("5b", &["update"]),
-    ("6", &["observe", "threats", "backup"]),
+    ("5b", &["update", "backup"]),
+    ("6", &["observe", "threats"]),
     ("6b", &["foresight"]),
     ("7", &["api", "system"]),
     ("7b", &["registry"]),

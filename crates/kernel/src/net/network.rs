@@ -9,7 +9,6 @@ use super::mdns::Mdns;
 use super::netio::Netio;
 use super::netio::pool::FabricPool;
 use super::quic_sockets::QuicSockets;
-use super::saved_lease::SavedLease;
 use super::services::TestServiceHost;
 use super::tls::Tls;
 use crate::config::values::{TestService, TestServiceSet};
@@ -50,6 +49,14 @@ pub struct NetworkConfig {
     pub lan: Option<Prefix>,
     /// The test services enabled at boot.
     pub services: TestServiceSet,
+}
+
+/// A DHCP lease that is kept across boots; see `saved_lease`.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(super) struct SavedLease {
+    /// The result of `Lease::to_saved`.
+    pub bytes: alloc::vec::Vec<u8>,
+    pub obtained_unix_secs: u64,
 }
 
 pub struct Network {

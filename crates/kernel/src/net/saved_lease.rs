@@ -1,22 +1,13 @@
 //! Keeps the DHCP lease of the first network card on disk across boots.
 
-use super::network::Network;
+use super::network::{Network, SavedLease};
 use crate::subsystem::{KernelContext, SavedSettings};
-use alloc::vec::Vec;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_dhcp::{DhcpInput, DhcpInterfaceView};
 use rayos_ip::interface::AddressSource;
-use serde::{Deserialize, Serialize};
 
 const LEASE_LIST: &str = "dhcp lease";
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct SavedLease {
-    /// The result of `Lease::to_saved`.
-    bytes: Vec<u8>,
-    obtained_unix_secs: u64,
-}
 
 impl Network {
     /// Reads the lease from the disk. `step_saved_lease` puts it to use.

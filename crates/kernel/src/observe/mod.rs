@@ -8,6 +8,7 @@ pub(crate) mod metrics;
 pub(crate) mod monitor;
 pub mod optimize;
 mod panel;
+mod problems;
 pub(crate) mod profile;
 pub(crate) mod protobuf;
 pub(crate) mod rejections;

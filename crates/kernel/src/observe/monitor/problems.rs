@@ -2,7 +2,7 @@
 
 use super::Monitor;
 use crate::cluster::streams::local_node;
-use crate::observe::commands::status::problems::{self, Problem};
+use crate::observe::problems::{self, Problem};
 use crate::subsystem::KernelContext;
 use crate::update::UPDATING_WARNING;
 use crate::workloads::schedule::overview::ClusterOverview;
@@ -35,7 +35,7 @@ impl Monitor {
     pub(super) fn track_problems(&mut self, cx: &KernelContext) {
         let node = local_node(cx);
         let mut found = Vec::new();
-        for problem in problems::find_without_rules(cx, &ClusterOverview::new(cx)) {
+        for problem in problems::find(cx, &ClusterOverview::new(cx)) {
             if problem.severity == Severity::Info {
                 continue;
             }

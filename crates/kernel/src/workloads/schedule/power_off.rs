@@ -1,4 +1,4 @@
-//! `poweroff --cluster`: stops all workloads in order, and powers off every node.
+//! `poweroff --cluster`: stops all workloads in order, then every node.
 //!
 //! The command only writes a request for each node; see `rayos_workloads::power_off`. Each node then goes through the
 //! stages by itself, so nothing depends on the command's node or client. Every wait is bounded, because the power may be

@@ -1,29 +1,25 @@
 //! `status all`: the state of this node, missing devices, full tables.
 
-use crate::cluster::kv::Database;
-use crate::cluster::notary::Notary;
 use crate::config::ShellMode;
 use crate::config::VERSION;
 use crate::net::network::Network;
 use crate::observe::monitor::add_firing_alerts;
+use crate::observe::problems::{
+    Visitor, visit_device_faults, visit_storage_faults, visit_store_faults, visit_warnings,
+};
 use crate::observe::rejections::LimitName;
 use crate::observe::{Lookup, Observer};
 use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
-use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
-use rayos_drivers::devices::entry::DeviceStatus;
 use rayos_ip::interface::LOOPBACK;
 use rayos_ip::stack::Stack;
-
-/// Receives a name and a text about it.
-type Visitor<'a> = dyn FnMut(&str, core::fmt::Arguments<'_>) + 'a;
 
 /// The usage, in per cent, at which a table is reported as nearly full.
 const NEAR_PERCENT: u64 = 80;
@@ -146,11 +142,6 @@ fn add_warnings(cx: &KernelContext, report: &mut Report) {
     });
 }
 
-pub(super) fn visit_warnings(cx: &KernelContext, visit: &mut Visitor<'_>) {
-    cx.subsystems().for_each(|it| it.visit_warnings(visit));
-    cx.visit_share_warnings(visit);
-}
-
 fn add_missing(cx: &KernelContext, report: &mut Report) {
     let mut table = report.table("missing", columns![name reason]);
     let devices = cx.devices();
@@ -168,49 +159,6 @@ fn add_missing(cx: &KernelContext, report: &mut Report) {
     visit_storage_faults(cx.get::<Storage>(), add);
     visit_store_faults(cx, add);
     visit_device_faults(cx, add);
-}
-
-pub(super) fn visit_storage_faults(storage: &Storage, visit: &mut Visitor<'_>) {
-    crate::storage::commands::logs::visit_problems(storage, &mut |what, reason| {
-        visit(what, reason)
-    });
-    storage
-        .volumes
-        .visit_problems(&mut |what, reason| visit(what, format_args!("{reason}")));
-}
-
-pub(super) fn visit_store_faults(cx: &KernelContext, visit: &mut Visitor<'_>) {
-    for (shard, error) in cx.get::<Database>().stopped_replicas() {
-        let reason = format_args!("shard {shard} has stopped: {error}");
-        visit("replicated data", reason);
-    }
-    if let Some(problem) = cx.get::<Notary>().unavailable_reason() {
-        visit("ledger", format_args!("{problem}"));
-    }
-    if let Some(load) = cx.get::<Database>().load() {
-        visit("replicated data", format_args!("the store is {load}"));
-    } else if let Some(problem) = cx.get::<Database>().unavailable_reason() {
-        visit("replicated data", format_args!("{problem}"));
-    }
-}
-
-pub(super) fn visit_device_faults(cx: &KernelContext, visit: &mut Visitor<'_>) {
-    let devices = cx.devices();
-    for device in devices.devices.iter().filter(|device| device.needs_driver) {
-        let what = format!("{} {}", device.description, device.address);
-        visit(&what, format_args!("{}", device.reason));
-    }
-    for unit in devices
-        .units
-        .iter()
-        .filter(|unit| unit.state == DeviceStatus::Failed)
-    {
-        let what = format!(
-            "{} {} port {}",
-            unit.description, unit.controller, unit.port
-        );
-        visit(&what, format_args!("{}", unit.reason));
-    }
 }
 
 fn add_problems(cx: &KernelContext, report: &mut Report) {

@@ -1,10 +1,10 @@
 //! Finds what a cluster with applications lacks to survive a bad day.
 
-use super::problems::Problem;
 use crate::backup::Backups;
 use crate::clients::NetClients;
 use crate::observe::Lookup;
 use crate::observe::monitor::has_receiver;
+use crate::observe::problems::Problem;
 use crate::subsystem::KernelContext;
 use crate::workloads::schedule::overview::{ClusterOverview, node_without_spare_room};
 use alloc::format;

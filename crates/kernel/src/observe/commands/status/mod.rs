@@ -4,19 +4,20 @@
 
 mod all;
 mod lacks;
-pub(crate) mod problems;
 
 use crate::cluster::kv::Database;
 use crate::observe::Lookup;
 use crate::observe::monitor::firing_alerts;
+use crate::observe::problems::{self, Problem};
 use crate::storage::Storage;
 use crate::subsystem::*;
 use crate::workloads::schedule::overview::{ClusterOverview, WorkloadKind};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use problems::Problem;
+use core::cmp::Reverse;
 use rayos_base::report::{Report, Table};
+use rayos_base::sort::IndirectSort;
 use rayos_monitoring::alert::rule::Severity;
 
 pub(crate) const COMMANDS: CommandTable = &[command(
@@ -45,6 +46,12 @@ fn run(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     }
     let cluster = ClusterOverview::new(cx);
     let mut problems = problems::find(cx, &cluster);
+    for alert in firing_alerts(cx) {
+        let summary = alert.summary;
+        problems.push(Problem::new(alert.severity, summary.text, summary.see));
+    }
+    problems.sort_indirect_by_key(|it| Reverse(it.severity));
+
     let mut lacking = Vec::new();
     for lack in lacks::find(cx, &cluster) {
         lacking.push(lack.name);

@@ -1,12 +1,10 @@
-//! Finds what needs the operator's attention.
+//! Finds what needs the operator's attention, for `status` and for alerts.
 
-use super::all::{visit_device_faults, visit_storage_faults, visit_store_faults, visit_warnings};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::cluster::notary::Notary;
 use crate::cluster::objects::ObjectStore;
 use crate::net::network::Network;
-use crate::observe::monitor::firing_alerts;
 use crate::observe::rejections::LimitName;
 use crate::observe::{Lookup, Observer};
 use crate::storage::Storage;
@@ -19,6 +17,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use rayos_base::sort::IndirectSort;
 use rayos_base::time::Duration;
+use rayos_drivers::devices::entry::DeviceStatus;
 use rayos_monitoring::alert::rule::Severity::{self, Critical, Info, Warning};
 use rayos_objects::node::StorageHealth;
 use rayos_partition::{DiskContents, DiskState};
@@ -27,7 +26,10 @@ use rayos_raft::MemberRole;
 /// How long a full table or log buffer counts as a problem after it last refused something.
 const REJECTION_AGE_MAX: Duration = Duration::from_secs(300);
 
-pub(crate) struct Problem {
+/// Receives a name and a text about it.
+pub(super) type Visitor<'a> = dyn FnMut(&str, core::fmt::Arguments<'_>) + 'a;
+
+pub(super) struct Problem {
     /// `Info` is advice, and leaves the verdict at "ok". Any other problem becomes an alert if it lasts.
     pub severity: Severity,
     pub text: String,
@@ -40,7 +42,7 @@ pub(crate) struct Problem {
 }
 
 /// The alert of a rule that tells of a problem or of its cause. While that alert is active, the problem is not sent.
-pub(crate) struct Cover {
+pub(super) struct Cover {
     pub rule: &'static str,
     /// Empty if any alert of the rule covers the problem.
     pub labels: String,
@@ -67,23 +69,10 @@ impl Problem {
     }
 }
 
-/// Returns all problems, worst first. Among equals, causes come before their likely effects.
+/// Returns all problems except the alerts of rules, worst first. Among equals, causes come before their likely effects.
+///
+/// The monitor calls this while it runs, so it must not look the monitor up.
 pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem> {
-    let mut found = find_without_rules(cx, cluster);
-    for alert in firing_alerts(cx) {
-        found.push(Problem::new(
-            alert.severity,
-            alert.summary.text,
-            alert.summary.see,
-        ));
-    }
-    found.sort_indirect_by_key(|it| Reverse(it.severity));
-    found
-}
-
-/// Like `find`, but without the alerts of rules. The monitor calls this while it runs, so it must not look the
-/// monitor up.
-pub(crate) fn find_without_rules(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem> {
     let mut found = Problems(Vec::new());
     found.check_disks(cx);
     found.check_pool(cx.get::<Storage>());
@@ -124,6 +113,54 @@ fn missing_quorum(cx: &KernelContext, cluster: &ClusterOverview) -> Option<(usiz
     let up = voters.filter(|it| it.is_up).count();
     let is_missing = all > 0 && up <= all / 2 && !cx.get::<Database>().has_leader();
     is_missing.then_some((up, all))
+}
+
+pub(super) fn visit_warnings(cx: &KernelContext, visit: &mut Visitor<'_>) {
+    cx.subsystems().for_each(|it| it.visit_warnings(visit));
+    cx.visit_share_warnings(visit);
+}
+
+pub(super) fn visit_storage_faults(storage: &Storage, visit: &mut Visitor<'_>) {
+    crate::storage::commands::logs::visit_problems(storage, &mut |what, reason| {
+        visit(what, reason)
+    });
+    storage
+        .volumes
+        .visit_problems(&mut |what, reason| visit(what, format_args!("{reason}")));
+}
+
+pub(super) fn visit_store_faults(cx: &KernelContext, visit: &mut Visitor<'_>) {
+    for (shard, error) in cx.get::<Database>().stopped_replicas() {
+        let reason = format_args!("shard {shard} has stopped: {error}");
+        visit("replicated data", reason);
+    }
+    if let Some(problem) = cx.get::<Notary>().unavailable_reason() {
+        visit("ledger", format_args!("{problem}"));
+    }
+    if let Some(load) = cx.get::<Database>().load() {
+        visit("replicated data", format_args!("the store is {load}"));
+    } else if let Some(problem) = cx.get::<Database>().unavailable_reason() {
+        visit("replicated data", format_args!("{problem}"));
+    }
+}
+
+pub(super) fn visit_device_faults(cx: &KernelContext, visit: &mut Visitor<'_>) {
+    let devices = cx.devices();
+    for device in devices.devices.iter().filter(|device| device.needs_driver) {
+        let what = format!("{} {}", device.description, device.address);
+        visit(&what, format_args!("{}", device.reason));
+    }
+    for unit in devices
+        .units
+        .iter()
+        .filter(|unit| unit.state == DeviceStatus::Failed)
+    {
+        let what = format!(
+            "{} {} port {}",
+            unit.description, unit.controller, unit.port
+        );
+        visit(&what, format_args!("{}", unit.reason));
+    }
 }
 
 struct Problems(Vec<Problem>);
