@@ -140,3 +140,28 @@ fn a_step_of_the_clock_does_not_age_the_saved_leases() {
     home.wait(5);
     assert_eq!(home.addresses(), before);
 }
+
+#[test]
+fn the_holder_keeps_the_clusters_address_when_the_switch_is_off() {
+    let mut home = Home::new();
+    home.world.exec_ok(0, "cluster address add 10.1.0.200");
+    home.wait(3);
+    let holds = |home: &mut Home| {
+        [0, 1, 2].map(|node| {
+            !home
+                .world
+                .exec_ok(node, "cluster address")
+                .contains("not holding")
+        })
+    };
+    let before = holds(&mut home);
+    assert!(before.contains(&true));
+
+    for seconds in [1, 5, 2, 3, 20, 5] {
+        (0..3).for_each(|node| home.set_link(node, false));
+        home.wait(seconds);
+        (0..3).for_each(|node| home.set_link(node, true));
+        home.wait(3);
+        assert_eq!(holds(&mut home), before, "after {seconds} s");
+    }
+}

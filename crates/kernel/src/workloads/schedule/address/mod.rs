@@ -38,6 +38,9 @@ const ROUND: Duration = Duration::from_millis(50);
 /// How often the predecessor checks whether it still has connections. It also waits this long before the first check,
 /// so that pending TCP handshakes can complete.
 const LINGER_INTERVAL: Duration = Duration::from_secs(1);
+/// How long after the return of its own link the leader leaves a silent holder its claim. If the switch was off, the
+/// holder needs this time to find the leader, and it has the state of all open connections.
+const LINK_GRACE: Duration = Duration::from_secs(4);
 /// How long a shutdown waits for the handover, and for the connections to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -53,6 +56,8 @@ pub(super) struct AddressAgent {
     linger_until: Instant,
     /// Only on the leader: the ID of another node's claim to the address, and when that node was last heard from.
     watched: Option<(u64, Instant)>,
+    /// The last time at which this node had no link to the other nodes.
+    unlinked_at: Option<Instant>,
     pause_cursor: PauseCursor,
     /// When the shutdown stops waiting for the handover of the address. `None` until this node shuts down.
     stop_deadline: Option<Instant>,
@@ -77,7 +82,15 @@ impl AddressAgent {
         self.stranded = stack.stranded_cluster_address();
         self.is_vacant = holder(cx).is_none();
 
+        // Without a link to the other nodes, a release would arrive only once the link is back, and be out of date.
+        let is_linked = stack.peer_network().is_some();
+        let is_alone = cx.get::<Database>().member_roles().count() <= 1;
+        if !is_linked {
+            self.unlinked_at = Some(now);
+        }
+
         if self.request.is_none()
+            && (is_linked || is_alone)
             && now >= self.retry_at
             && is_store_available(cx)
             && let Some(update) = self.next_request(interface.ok(), drained, cx)
@@ -149,7 +162,9 @@ impl AddressAgent {
         }
 
         let holder = holder(cx);
-        let is_silent = self.watched.is_some_and(|(_, at)| now >= at + REVOKE_AFTER);
+        let is_link_new = self.unlinked_at.is_some_and(|at| now < at + LINK_GRACE);
+        let is_silent =
+            !is_link_new && self.watched.is_some_and(|(_, at)| now >= at + REVOKE_AFTER);
         // This node has no current claim. If the store still names it as the holder, the record is left over from an
         // earlier boot or from a request that has timed out, so delete the record.
         if is_silent || holder == Some(own) {
