@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ pub fn boot_files(settings: &str) -> Result<BootFiles> {
 
 /// A network with DHCP, a Linux client, and a stick.
 pub struct Site {
-    _dhcp: DhcpServer,
+    dhcp: Mutex<Option<DhcpServer>>,
     pub lab: Lab,
     stick: BootSource,
     files: BootFiles,
@@ -71,7 +72,7 @@ impl Site {
         files.config.push_str("\nshell=framed\n");
         let image = files.write_disk(Firmware::Uefi, lab.scratch_dir().path())?;
         Ok(Site {
-            _dhcp: DhcpServer::dnsmasq(&lab, LEASE_SECONDS, &[])?,
+            dhcp: Mutex::new(Some(DhcpServer::dnsmasq(&lab, LEASE_SECONDS, &[])?)),
             lab,
             stick: BootSource::Image(image),
             files,
@@ -147,7 +148,7 @@ impl Site {
     }
 
     fn start(&self, number: u8, source: &BootSource) -> Result<Pc> {
-        let mac = format!("52:54:00:00:01:{number:02x}");
+        let mac = mac(number);
         let card = Device::network("net0", NetBackend::Tap(tap(number)), &mac);
         let disk = Device::disk(self.disk(number)).with_model(HardwareModel::NVME);
         let config = QemuConfig::new(Boot::Uefi)
@@ -193,6 +194,30 @@ impl Site {
     pub fn cut_off(&self, number: u8) -> Result<()> {
         let line = format!("link set {} nomaster", tap(number));
         self.lab.namespace().run_ip(&line).map(drop)
+    }
+
+    /// Makes the server ignore all clients of DHCP. It still answers DNS, which applications need.
+    pub fn stop_dhcp(&self) -> Result<()> {
+        self.restart_dnsmasq(&["--dhcp-ignore=tag:!known".to_string()])
+    }
+
+    /// Starts a DHCP server that refuses the PCs' leases, and gives each PC the address that is listed with its number.
+    pub fn start_dhcp(&self, addresses: &[(u8, Ipv4Addr)]) -> Result<()> {
+        let mut options = vec!["--dhcp-authoritative".to_string()];
+        for (number, address) in addresses {
+            options.push(format!("--dhcp-host={},{address}", mac(*number)));
+        }
+        self.restart_dnsmasq(&options)
+    }
+
+    fn restart_dnsmasq(&self, options: &[String]) -> Result<()> {
+        let options = Vec::from_iter(options.iter().map(String::as_str));
+        let mut server = self.dhcp.lock().expect("no panic");
+
+        // The old server must release its ports first.
+        *server = None;
+        *server = Some(DhcpServer::dnsmasq(&self.lab, LEASE_SECONDS, &options)?);
+        Ok(())
     }
 
     /// Repeats a shell line on the client until it succeeds.
@@ -328,6 +353,10 @@ fn start_together(
         let results = threads.into_iter().map(|it| it.join().expect("no panic"));
         results.collect()
     })
+}
+
+fn mac(number: u8) -> String {
+    format!("52:54:00:00:01:{number:02x}")
 }
 
 fn tap(number: u8) -> String {

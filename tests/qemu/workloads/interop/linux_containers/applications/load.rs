@@ -158,6 +158,25 @@ impl Load<'_> {
         })
     }
 
+    /// Starts a further client of each application, and returns the time until each has its first answer.
+    ///
+    /// After an outage, the clients that were already waiting notice its end only at their next retransmission.
+    pub(super) fn time_new_clients(&self) -> Result<Vec<Duration>> {
+        let start = Instant::now();
+        let time = |request: Request| {
+            let verdict = poll::until("an answer", WITHIN, || Ok(request(self.applications).ok()))?;
+            match verdict {
+                Verdict::Correct => Ok(start.elapsed()),
+                Verdict::Wrong(text) => bail!("a new client got {text}"),
+            }
+        };
+
+        thread::scope(|scope| {
+            let clients = REQUESTS.map(|request| scope.spawn(move || time(request)));
+            clients.into_iter().map(|it| it.join().unwrap()).collect()
+        })
+    }
+
     /// Returns the outages that have ended since the last call.
     pub(super) fn take_outages(&self) -> Outages {
         let clients = self.clients.each_ref();
