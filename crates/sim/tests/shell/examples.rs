@@ -103,6 +103,9 @@ fn help_and_the_tour_fit_narrow_and_wide_terminals() {
     for columns in [60, 80, 200] {
         let help = type_line(&mut world, columns, "help");
         assert!((10..=24).contains(&help.lines().count()), "{help}");
+        let words = Vec::from_iter(help.split_whitespace());
+        assert!(commands().all(|it| words.contains(&it.name)), "{help}");
+
         let topics = commands().map(|it| format!("help {}", it.name));
         for line in topics.chain((1..=10).map(|stop| format!("tour {stop}"))) {
             let text = type_line(&mut world, columns, &line);

@@ -8,6 +8,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::report::Report;
+use rayos_base::sort::IndirectSort;
 use rayos_editor::filter::FILTER_USAGE;
 
 pub(crate) const COMMANDS: CommandTable = &[command(
@@ -28,28 +29,15 @@ pub(crate) const COMMANDS: CommandTable = &[command(
 /// The option that searches the names and descriptions of commands.
 const SEARCH: &str = "-s";
 
-/// What people come for. With its last lines, it fits a terminal of 60 by 24.
-const OVERVIEW: [(&str, &str); 15] = [
+/// The lines below the names of the commands. Together they fit a terminal of 60 by 24.
+const NEXT_STEPS: [(&str, &str); 5] = [
     ("status", "is everything all right?"),
     ("tour", "walk through the systems of this machine"),
-    ("ps", "list what is running"),
-    ("schedule", "deploy, update, scale and debug services"),
-    ("containers", "images, secrets, programs on this node"),
-    ("vm", "run virtual machines"),
-    ("cluster", "list, add, drain and remove nodes"),
-    ("storage", "format disks, create volumes"),
-    ("kv", "read and write the store of Redis clients"),
-    ("diststore", "replicate S3 objects and volumes"),
-    ("mesh", "route HTTP requests to services"),
-    ("user", "users, roles and tokens"),
-    ("backup", "back up and restore"),
-    ("log", "show the kernel log"),
-    ("poweroff", "power off the machine"),
-];
-const MORE: [(&str, &str); 4] = [
-    ("help schedule", "a command, with examples"),
-    ("help schedule run", "a subcommand, with its options"),
-    ("help all", "all commands and filters"),
+    (
+        "help schedule",
+        "explain a command; this one deploys services",
+    ),
+    ("help all", "what each command is for, and the filters"),
     ("help -s WORD", "search"),
 ];
 
@@ -68,14 +56,7 @@ fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
 
 fn run(call: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     match call.arguments {
-        [] => {
-            for rows in [&OVERVIEW[..], &MORE] {
-                let mut fields = report.fields("");
-                for (line, purpose) in rows {
-                    fields.text(line, purpose);
-                }
-            }
-        }
+        [] => overview(report),
         ["all"] => list(report),
         [SEARCH, words @ ..] => search(words, report)?,
         [word] if let (Some(group), None) = (Group::parse(word), catalog::find(word)) => {
@@ -84,6 +65,22 @@ fn run(call: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failur
         words => explain(words, report)?,
     }
     Ok(())
+}
+
+/// Lists the names of all commands, by group.
+fn overview(report: &mut Report) {
+    let mut groups = report.fields("");
+    for group in Group::ALL {
+        let members = commands().filter(|command| command.group == group);
+        let mut names = Vec::from_iter(members.map(|command| command.name));
+        names.sort_indirect();
+        groups.text(group.name(), &names.join(" "));
+    }
+
+    let mut steps = report.fields("");
+    for (line, purpose) in NEXT_STEPS {
+        steps.text(line, purpose);
+    }
 }
 
 fn list(report: &mut Report) {

@@ -31,15 +31,16 @@ const STOPS: &[(&str, &[(&str, &str)])] = &[
         ("Every answer can be filtered, or written as JSON with --json.", "version | match version"),
     ]),
     ("workloads", &[
-        ("Containers are WebAssembly programs. To start one: containers run FILE.wasm", "containers list"),
-        ("A service is a set of containers that the cluster keeps running. To create one: schedule run FILE.wasm", "schedule status"),
+        ("Containers are Linux images or WebAssembly programs. To start one: containers run IMAGE", "containers list"),
+        ("A service is a set of containers that the cluster keeps running. To create one: schedule run IMAGE", "schedule status"),
         ("Virtual machines run a stock Linux.", "vm list"),
         ("Zones give many of them the same rules.", "scalability zones"),
     ]),
     ("the cluster", &[
-        ("Nodes agree with Raft. To get more: cluster admit, or cargo xtask cluster", "cluster nodes"),
+        ("To get more nodes: cluster admit, or cargo xtask cluster", "cluster nodes"),
+        ("Nodes agree on their data with Raft.", "raft status"),
         ("Redis clients and kv use that data; transactions change several keys at once.", "dtxn list"),
-        ("Nodes that do not trust each other keep a ledger with PBFT.", "help bft append"),
+        ("Nodes that do not trust each other keep a ledger with PBFT.", "bft status"),
     ]),
     ("storage", &[
         ("After storage format, a disk holds files, logs and volumes.", "storage status | match disk0"),
