@@ -119,8 +119,12 @@ const SPAN: &str = "a time such as 10s, at most 1h";
 pub const COUNT_HINT: &str = "a number from 1 to 100";
 
 pub const SHARED_OPTIONS: &[OptionSpec<ProxySettings>] = choices! { settings, word;
-    "--algorithm NAME" "roundrobin, leastconn, source or random",
-        "roundrobin, leastconn, source or random" => settings.policy.algorithm = BalanceAlgorithm::parse(word)?;
+    "--algorithm NAME" "roundrobin or weighted, leastconn, source or iphash, random; all go by weight",
+        "roundrobin, weighted, leastconn, source, iphash or random" => settings.policy.algorithm = match word {
+        "weighted" => BalanceAlgorithm::RoundRobin,
+        "iphash" => BalanceAlgorithm::Source,
+        _ => BalanceAlgorithm::parse(word)?,
+    };
     "--check tcp|none|/PATH" "how to check the servers' health",
         "tcp, none, or a path such as /health" => settings.policy.check = match word {
         "tcp" => HealthCheck::Connect,
@@ -274,6 +278,19 @@ mod tests {
         assert_eq!(settings.policy.interval, Duration::from_millis(500));
         assert_eq!(settings.policy.stick, Duration::from_secs(600));
         assert!(settings.sends_proxy_header);
+    }
+
+    #[test]
+    fn an_algorithm_has_the_names_that_other_balancers_use() {
+        let algorithm = |line| settings(line).map(|it| it.policy.algorithm);
+        assert_eq!(
+            algorithm("--algorithm iphash"),
+            Some(BalanceAlgorithm::Source)
+        );
+        assert_eq!(
+            algorithm("--algorithm weighted"),
+            Some(BalanceAlgorithm::RoundRobin)
+        );
     }
 
     #[test]
