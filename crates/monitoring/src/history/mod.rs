@@ -20,8 +20,8 @@ pub const LABEL_BYTES: usize = 24;
 limits! {
     /// The maximum number of series in the history. Enough for 32 cores, 4 disks and 8 ports.
     HISTORY_SERIES_MAX = 128;
-    /// The number of 1-second samples kept for each series. They cover five minutes.
-    HISTORY_SECONDS = 300;
+    /// The number of 1-second samples kept for each series. They cover more than eight minutes.
+    HISTORY_SECONDS = 512;
 }
 
 /// The names of the metrics whose history is recorded.
@@ -65,6 +65,9 @@ pub struct HistoryRow {
 pub struct MetricHistory {
     /// The series in order of first appearance. A series is never removed.
     pub series: Vec<HistorySeries>,
+    /// The index after that of the series that was recorded last. Every sample has its measurements in the same order,
+    /// so this is nearly always the series of the next recorded measurement.
+    expected: usize,
     refused: u64,
     rows: Box<[HistoryRow; HISTORY_SECONDS]>,
     /// The number of rows written since boot.
@@ -77,6 +80,7 @@ impl Default for MetricHistory {
     fn default() -> Self {
         Self {
             series: Vec::new(),
+            expected: 0,
             refused: 0,
             rows: Box::new([HistoryRow::default(); HISTORY_SECONDS]),
             seconds: 0,
@@ -88,6 +92,8 @@ impl Default for MetricHistory {
 impl MetricHistory {
     /// Appends a row with the measurements recorded since the previous row.
     pub fn end_row(&mut self, now: Instant) {
+        self.expected = 0;
+
         // The first sample only sets the counters' baselines.
         let Some(from) = self.seen.replace(now) else {
             return;
@@ -105,20 +111,33 @@ impl MetricHistory {
     }
 
     pub fn record(&mut self, measurement: &Measurement<'_>) {
+        if let Some(index) = self.find_or_add(measurement) {
+            self.series[index].record(&measurement.value);
+            self.expected = index + 1;
+        }
+    }
+
+    /// Returns the index of the measurement's series, or `None` if the history does not keep the measurement.
+    fn find_or_add(&mut self, measurement: &Measurement<'_>) -> Option<usize> {
+        let is_match = |series: &HistorySeries| series.matches(measurement);
+        if self.series.get(self.expected).is_some_and(is_match) {
+            return Some(self.expected);
+        }
+
         if !RECORDED.contains(&measurement.name) {
-            return;
+            return None;
         }
-        let mut known = self.series.iter_mut();
-        if let Some(series) = known.find(|series| series.matches(measurement)) {
-            return series.record(&measurement.value);
+        if let Some(index) = self.series.iter().position(is_match) {
+            return Some(index);
         }
+
         if self.series.len() == HISTORY_SERIES_MAX {
             self.refused += 1;
-            return;
+            return None;
         }
-        let mut series = HistorySeries::for_measurement(measurement);
-        series.record(&measurement.value);
-        self.series.push(series);
+        self.series
+            .push(HistorySeries::for_measurement(measurement));
+        Some(self.series.len() - 1)
     }
 
     /// The rows, oldest first.
@@ -194,7 +213,7 @@ pub struct HistorySeries {
 }
 
 impl HistorySeries {
-    pub fn for_measurement(measurement: &Measurement<'_>) -> Self {
+    fn for_measurement(measurement: &Measurement<'_>) -> Self {
         Self {
             name: measurement.name,
             label: label(measurement),
@@ -205,20 +224,20 @@ impl HistorySeries {
         }
     }
 
-    pub fn matches(&self, measurement: &Measurement<'_>) -> bool {
+    fn matches(&self, measurement: &Measurement<'_>) -> bool {
         self.name == measurement.name && self.label == label(measurement)
     }
 
-    pub fn record(&mut self, value: &Value<'_>) {
+    fn record(&mut self, value: &Value<'_>) {
         self.pending = self.baseline.advance(value);
     }
 
     /// Stores the pending value, or `UNKNOWN` if nothing was measured.
-    pub fn store_pending(&mut self, slot: usize) {
+    fn store_pending(&mut self, slot: usize) {
         self.values[slot] = PackedU64::of(self.pending.take());
     }
 
-    pub fn value_at(&self, slot: usize) -> Option<u64> {
+    fn value_at(&self, slot: usize) -> Option<u64> {
         self.values[slot].get()
     }
 }

@@ -48,7 +48,7 @@ fn a_counter_is_stored_as_its_increase() {
 
 #[test]
 fn rows_cover_the_last_minutes_without_gaps_or_overlaps() {
-    for seconds in [5, 299, 300, 301, 621] {
+    for seconds in [5, 511, 512, 513, 1045] {
         let history = counting(seconds);
         let rows: Vec<_> = history.rows().collect();
         for pair in rows.windows(2) {
@@ -56,7 +56,7 @@ fn rows_cover_the_last_minutes_without_gaps_or_overlaps() {
         }
         assert_eq!(rows.last().map(|row| row.to), Some(at(seconds)));
         let covered = rows.last().unwrap().to.since(rows[0].from);
-        assert_eq!(covered, Duration::from_secs(seconds.min(300) as u64));
+        assert_eq!(covered, Duration::from_secs(seconds.min(512) as u64));
         let sum: u64 = values(&history).iter().flatten().sum();
         assert_eq!(
             sum,
@@ -93,6 +93,29 @@ fn a_missing_or_reset_counter_is_unknown() {
     }
     let values = values(&history);
     assert_eq!(values, [Some(4), None, None, Some(1)]);
+}
+
+#[test]
+fn a_value_reaches_its_series_in_any_order() {
+    let mut history = MetricHistory::default();
+    for (second, cores) in [[0, 1, 2], [0, 1, 2], [2, 0, 1]].into_iter().enumerate() {
+        record_row(&mut history, at(second), |visit| {
+            for core in cores {
+                let label = core.to_string();
+                emit(
+                    &[("core", &label)],
+                    visit,
+                    &[("cpu_busy", "", Value::Gauge(core))],
+                );
+            }
+        });
+    }
+
+    assert_eq!(history.rows().count(), 2);
+    for row in history.rows() {
+        let values = Vec::from_iter(history.series.iter().map(|series| row.value(series)));
+        assert_eq!(values, [Some(0), Some(1), Some(2)]);
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@
 
 use super::OptimizeLevel;
 use alloc::boxed::Box;
+use alloc::string::{String, ToString};
 use core::hint::black_box;
 use ed25519_dalek::{Signature, Signer, SigningKey};
 use rayos_audit::{AuditTrail, Kind, TrailEvent, Verb as AuditVerb};
@@ -23,7 +24,7 @@ use rayos_base::span::{SpanKind, SpanRecorder, TraceContext};
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_firewall::{Firewall, workload};
-use rayos_monitoring::history::{HISTORY_SECONDS, HistorySeries as History};
+use rayos_monitoring::history::MetricHistory;
 use rayos_policy::limits::POLICY_RULES_MAX;
 use rayos_policy::{Object, ObjectClass, Policy, Verb};
 use rayos_proxy::gateway::registry::MeshRegistry;
@@ -40,7 +41,7 @@ named_enum! {
         CapabilityCheck => "capability check",
         PolicyCheck => "policy check, last of 256 rules",
         MeshLookup => "mesh look-up, last of 256 routes",
-        MetricWrite => "metric write",
+        MetricWrite => "metric write, with its look-up",
         Span => "span, from its begin to its end",
         AuditAppend => "audit append",
         Signature => "Ed25519 signature",
@@ -73,7 +74,9 @@ struct Percentiles {
 struct Tables {
     firewall: Firewall,
     packets: [PacketInfo; PACKETS],
-    history: History,
+    history: MetricHistory,
+    /// The label of each series in `history`.
+    labels: [String; METRIC_SERIES],
     spans: SpanRecorder,
     policy: Policy,
     mesh: MeshRegistry,
@@ -105,6 +108,8 @@ pub struct BenchResults {
 const SAMPLED: &[u8] = b"00-00000000000000000000000000000001-0000000000000001-01";
 /// Number of packets per sample.
 const PACKETS: usize = 64;
+/// The number of series in the benchmark's history. They have one name, so only their labels tell them apart.
+const METRIC_SERIES: usize = 32;
 
 /// The capacity of the benchmark's audit trail. It is small, so that most samples measure a full ring.
 const TRAIL_ENTRIES: usize = 256;
@@ -209,17 +214,12 @@ impl BenchResults {
 impl Tables {
     /// Builds full rule lists in which only the last rule matches, and a small audit trail.
     fn boxed() -> Box<Self> {
-        let metric = Measurement {
-            name: "packets",
-            help: "",
-            value: MetricValue::Counter(0),
-            labels: &[],
-        };
         let key = SigningKey::from_bytes(&[7; 32]);
         Box::new(Self {
             firewall: workload::firewall(0),
             packets: core::array::from_fn(|_| workload::packet(0)),
-            history: History::for_measurement(&metric),
+            history: MetricHistory::default(),
+            labels: core::array::from_fn(|core| core.to_string()),
             spans: SpanRecorder::new(0),
             policy: Policy::with_full_table(),
             mesh: mesh::full_registry(),
@@ -271,10 +271,16 @@ impl Tables {
                 }
             }
             Series::MetricWrite => {
-                for number in 0..count {
-                    self.history.record(&MetricValue::Counter(number.into()));
-                    self.history
-                        .store_pending(number as usize % HISTORY_SECONDS);
+                for row in 0..count as usize / METRIC_SERIES {
+                    for label in &self.labels {
+                        self.history.record(black_box(&Measurement {
+                            name: "cpu_busy",
+                            help: "",
+                            value: MetricValue::Counter(row as u64),
+                            labels: &[("core", label.as_str())],
+                        }));
+                    }
+                    self.history.end_row(now);
                 }
             }
             Series::CapabilityCheck => {

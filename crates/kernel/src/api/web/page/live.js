@@ -2,7 +2,7 @@
 import { request, run } from "./api.js";
 import { sleep } from "./dom.js";
 
-export const KEPT_MS = 300e3;
+export const KEPT_MS = 480e3;
 // The node says something each second.
 const SILENCE_MS = 3500;
 const RETRY_MS = 1000;

@@ -167,5 +167,5 @@ export function liveCharts() {
     series[name] = values.map((mean, index) => (mean == null ? null : { at: live.boot + rows[index].at, min: mean, mean, max: mean }));
   }
   addMemoryUsed(series);
-  return charts({ ok: true, series, from, to, stepMs: 1000, extras: { Processor: cores } }, [], "The last 5 minutes, by the second");
+  return charts({ ok: true, series, from, to, stepMs: 1000, extras: { Processor: cores } }, [], "The last 8 minutes, by the second");
 }

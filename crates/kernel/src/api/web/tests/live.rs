@@ -61,7 +61,7 @@ fn the_history_arrives_whole() {
     advance_secs(&mut rig, 400);
     let client = watch(&mut rig);
     let mut received = String::new();
-    for _ in 0..20 {
+    for _ in 0..30 {
         received += &rig.read(client);
     }
     assert_eq!(
