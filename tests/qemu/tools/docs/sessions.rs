@@ -1,11 +1,11 @@
-//! Repeats the `console` blocks of the documentation in QEMU.
+//! Repeats the book's `console` blocks and the README's systems in QEMU.
 
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, FromArgMatches};
 use rayos_sim::scenario::is_match;
-use rayos_tests::book::CodeBlock;
+use rayos_tests::book::{self, CodeBlock, Document};
 use rayos_tests::{shown, xtask_binary};
 use xtask::qemu_options::MachineOptions;
 use xtask::session::{Session, SessionError};
@@ -15,6 +15,8 @@ use super::{COMMAND_WITHIN, assert_no_problems, blocks};
 const PANIC_WITHIN: Duration = Duration::from_secs(60);
 const PROMPT: &str = "rayos> ";
 const RUN: &str = "$ cargo xtask run";
+/// The number of systems in the README's table.
+const SYSTEM_COUNT: usize = 32;
 
 /// A command and its documented output.
 struct Exchange {
@@ -25,15 +27,45 @@ struct Exchange {
 #[test]
 fn sessions_of_the_book_can_be_repeated() {
     let mut problems = Vec::new();
+    let mut has_run_systems = false;
     for block in blocks("console") {
-        if let Err(error) = repeat(&block) {
-            problems.push(format!("{}: {error:#}", block.location));
+        // A block without a command line has the default machine, so the README's table needs no boot of its own.
+        let has_default_machine = !block.lines.iter().any(|line| line.starts_with(RUN));
+        match repeat(&block) {
+            Ok(mut session) if has_default_machine && !has_run_systems => {
+                problems.extend(run_systems(&mut session));
+                has_run_systems = true;
+            }
+            Ok(_) => {}
+            Err(error) => problems.push(format!("{}: {error:#}", block.location)),
         }
     }
     assert_no_problems(problems);
+    assert!(has_run_systems, "no block has the default machine");
 }
 
-fn repeat(block: &CodeBlock) -> anyhow::Result<()> {
+/// Types the lines of the README's table of systems, and returns the problems.
+fn run_systems(session: &mut Session) -> Vec<String> {
+    let readme = Document::read("README.md").text;
+    let section = readme.lines().skip_while(|line| *line != "### The systems");
+    let from_table = section.skip_while(|line| !line.starts_with('|'));
+    let table = from_table.take_while(|line| line.starts_with('|'));
+    let lines = Vec::from_iter(table.flat_map(book::code_spans));
+    assert_eq!(lines.len(), SYSTEM_COUNT);
+
+    let mut problems = Vec::new();
+    for line in lines {
+        match session.run(line) {
+            Ok(answer) if answer.ok && !answer.output.is_empty() => {}
+            Ok(answer) => problems.push(format!("README.md: {line}\n{}", answer.output)),
+            Err(error) => problems.push(format!("README.md: {line}: {error}")),
+        }
+    }
+    problems
+}
+
+/// Returns the session, whose machine is in the state in which the block has left it.
+fn repeat(block: &CodeBlock) -> anyhow::Result<Session> {
     let mut greeting = Vec::new();
     let mut exchanges: Vec<Exchange> = Vec::new();
     let mut options = None;
@@ -74,7 +106,7 @@ fn repeat(block: &CodeBlock) -> anyhow::Result<()> {
             real.join("\n")
         );
     }
-    Ok(())
+    Ok(session)
 }
 
 /// Returns the kernel's answer, including the panic report if the documented output shows one.
