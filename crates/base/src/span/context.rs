@@ -1,5 +1,6 @@
 //! Trace contexts and the W3C `traceparent` header.
 
+use super::TraceShare;
 use crate::fixed::Text;
 use core::fmt;
 
@@ -18,6 +19,8 @@ pub struct TraceContext {
     pub span: SpanId,
     /// Whether the spans of this trace are recorded.
     pub is_sampled: bool,
+    /// Who is charged for the spans on this node. It is never sent.
+    pub share: TraceShare,
 }
 
 /// The length of the header's value, which consists of `00-`, 32 digits, `-`, 16 digits, `-` and 2 digits.
@@ -74,7 +77,12 @@ impl TraceContext {
             trace: TraceId::new(digits(&known[3..35])?)?,
             span: SpanId::new(digits(&known[36..52])?)?,
             is_sampled: flags & 1 != 0,
+            share: TraceShare::NODE,
         })
+    }
+
+    pub const fn charged_to(self, share: TraceShare) -> Self {
+        Self { share, ..self }
     }
 
     /// Formats the context as the value of a `traceparent` header.

@@ -4,6 +4,8 @@
 
 mod context;
 mod recorder;
+mod served;
+mod share;
 
 #[cfg(test)]
 mod tests;
@@ -12,6 +14,8 @@ pub use context::{SpanId, TraceContext, TraceId};
 pub use recorder::SpanLatency;
 pub use recorder::TraceSampler;
 pub use recorder::{Counts, OpenSpan, SpanRecorder};
+pub use served::{SERVED_REQUESTS_MAX, ServedRequest, http_failure};
+pub use share::TraceShare;
 
 use crate::fixed::{Text, Vec};
 use crate::time::{Duration, Instant};
@@ -110,5 +114,10 @@ pub struct Span {
 impl Span {
     pub fn duration(&self) -> Duration {
         self.end.since(self.start)
+    }
+
+    /// Excess attributes are dropped; a few are enough to identify the operation.
+    pub fn set_attribute(&mut self, name: &'static str, value: AttributeValue) {
+        let _ = self.attributes.push((name, value));
     }
 }

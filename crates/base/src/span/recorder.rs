@@ -7,6 +7,7 @@
 //! A span is over half a kilobyte, most of it unused. It is therefore never copied, and only the used fields are
 //! written.
 
+use super::share::{SHARES, TraceShare};
 use super::{
     AttributeValue, RetentionReason, SPAN_NAMES_MAX, SPANS_FINISHED_MAX, SPANS_MAX, Span,
     SpanEvent, SpanId, SpanKind, TRACE_STATE_BYTES, TRACE_STATES_MAX, TraceContext, TraceId,
@@ -36,10 +37,12 @@ const SLOTS: usize = SPANS_MAX + SPANS_FINISHED_MAX;
 pub(crate) const NO_SLOT: u32 = u32::MAX;
 
 const PERCENT: u8 = 10;
-/// The sampling rate limit. At about ten spans per trace, a busy node retains roughly the last 30 seconds.
+/// The sampling rate limit of each share. At ten spans per trace, one busy share retains about the last 30 seconds.
 const TRACES_PER_SECOND: u64 = 8;
 /// The burst size of the rate limit. It is large enough for a manual experiment to be traced completely.
 const BURST: u64 = 64;
+/// A share other than the node's gets no further trace while it has this many live spans.
+const LIVE_PER_SHARE: usize = SPANS_MAX / 8;
 
 /// The threshold above which a span counts as slow is recomputed after this many samples.
 const SAMPLES: u64 = 128;
@@ -94,8 +97,6 @@ pub struct SpanRecorder {
     pool: SpanPool,
     /// The `tracestate` of incoming traces, to be propagated downstream.
     states: VecDeque<(TraceId, Text<TRACE_STATE_BYTES>)>,
-    /// Number of ended spans recorded since boot.
-    written: u64,
     latencies: Vec<SpanLatency>,
     /// The number of spans whose latency was not recorded because `latencies` had no room for their name.
     untracked: u64,
@@ -113,7 +114,6 @@ impl SpanRecorder {
         Self {
             pool: SpanPool::default(),
             states: VecDeque::with_capacity(TRACE_STATES_MAX),
-            written: 0,
             latencies: Vec::with_capacity(SPAN_NAMES_MAX),
             untracked: 0,
             sampler: TraceSampler::default(),
@@ -129,20 +129,43 @@ impl SpanRecorder {
         self.prng = Prng::new(seed);
     }
 
-    /// Begins the span of an incoming request. If the request carries a trace context (`from`), the sender's sampling
-    /// decision applies.
+    /// Begins the span of a request to the node itself. If the request carries a trace context (`from`), the sender's
+    /// sampling decision applies, within the rate limit.
     pub fn begin_request(
         &mut self,
         now: Instant,
         name: &'static str,
         from: Option<TraceContext>,
     ) -> OpenSpan {
+        let share = from.map_or(TraceShare::NODE, |_| TraceShare::API_CLIENTS);
+        self.begin_charged(now, name, from, share)
+    }
+
+    /// Like `begin_request`, for a request to an application. The share of `from` is charged for it.
+    pub fn begin_application_request(
+        &mut self,
+        now: Instant,
+        name: &'static str,
+        from: Option<TraceContext>,
+    ) -> OpenSpan {
+        let share = from.map_or(TraceShare::APPLICATIONS, |it| it.share);
+        self.begin_charged(now, name, from, share)
+    }
+
+    fn begin_charged(
+        &mut self,
+        now: Instant,
+        name: &'static str,
+        from: Option<TraceContext>,
+        share: TraceShare,
+    ) -> OpenSpan {
         self.counts.requests += 1;
         let is_wanted = match from {
             Some(from) => from.is_sampled,
             None => self.sampler.should_sample(&mut self.prng),
         };
-        let is_sampled = is_wanted && self.sampler.try_acquire(now);
+        let is_sampled =
+            is_wanted && self.pool.has_room(share) && self.sampler.try_acquire(now, share);
         self.counts.sampled += u64::from(is_sampled);
         self.counts.over_rate += u64::from(is_wanted && !is_sampled);
         let trace = match from {
@@ -153,6 +176,7 @@ impl SpanRecorder {
             trace,
             span: self.new_span(),
             is_sampled,
+            share,
         };
         let parent = from.map(|from| from.span);
         self.open(now, name, SpanKind::Server, context, parent, true)
@@ -205,20 +229,18 @@ impl SpanRecorder {
         value: impl Into<AttributeValue>,
     ) {
         if let Some(span) = self.pool.get_mut(open) {
-            // Excess attributes are dropped; a few are enough to identify the operation.
-            let _ = span.attributes.push((name, value.into()));
+            span.set_attribute(name, value.into());
         }
     }
 
     /// Gives an attribute to an unsampled request that has just ended, if it was kept because it failed or was slow.
     pub fn describe_if_kept(&mut self, open: &OpenSpan, name: &'static str, value: &str) {
         if !open.context.is_sampled
-            && let Some(slot) = self.pool.ended.back()
-            && let (span, _) = &mut self.pool.spans[*slot as usize]
+            && let Some(last) = self.pool.ended.back()
+            && let (span, _) = &mut self.pool.spans[last.slot as usize]
             && span.context == open.context
         {
-            // Such a span has no other attributes, so there is room.
-            let _ = span.attributes.push((name, value.into()));
+            span.set_attribute(name, value.into());
         }
     }
 
@@ -244,23 +266,40 @@ impl SpanRecorder {
         self.finish(now, open, Some(error));
     }
 
-    fn finish(&mut self, now: Instant, open: OpenSpan, error: Option<fmt::Arguments<'_>>) {
+    /// Ends or fails a span. Returns it if it is kept, so that only such a span costs the work of describing it.
+    pub fn conclude(
+        &mut self,
+        now: Instant,
+        open: OpenSpan,
+        error: Option<&str>,
+    ) -> Option<&mut Span> {
+        match error {
+            Some(error) => self.finish(now, open, Some(format_args!("{error}"))),
+            None => self.finish(now, open, None),
+        }
+    }
+
+    fn finish(
+        &mut self,
+        now: Instant,
+        open: OpenSpan,
+        error: Option<fmt::Arguments<'_>>,
+    ) -> Option<&mut Span> {
         let is_slow = (open.is_request || open.context.is_sampled)
             && self.record_latency(open.name, now.since(open.start));
         let retention = match error {
             _ if open.context.is_sampled => RetentionReason::Sampled,
-            _ if !open.is_request => return,
+            _ if !open.is_request => return None,
             Some(_) => RetentionReason::Failed,
             None if is_slow => RetentionReason::Slow,
-            None => return,
+            None => return None,
         };
         let span = match retention {
-            RetentionReason::Sampled => self.pool.end(&open),
-            _ if self.sampler.try_acquire(now) => Some(self.pool.add(&open, retention)),
-            _ => None,
-        };
-        let Some(span) = span else {
-            return;
+            RetentionReason::Sampled => self.pool.end(&open)?,
+            _ if self.sampler.try_acquire(now, open.context.share) => {
+                self.pool.add(&open, retention)
+            }
+            _ => return None,
         };
         match retention {
             RetentionReason::Sampled => {}
@@ -271,7 +310,7 @@ impl SpanRecorder {
         if let Some(error) = error {
             span.error = Some(Text::format(error));
         }
-        self.written += 1;
+        Some(span)
     }
 
     /// Records a span's duration. Returns whether the span was slow compared with others of the same name.
@@ -303,27 +342,25 @@ impl SpanRecorder {
             span.end = now;
             span.error = Some(Text::truncated("never ended"));
             self.counts.lost += 1;
-            self.written += 1;
         }
     }
 
     /// Returns the ended spans that are still stored, oldest first, along with the sequence number of the first one.
     pub fn ended_spans(&self) -> (u64, impl DoubleEndedIterator<Item = &Span>) {
-        let ended = self.pool.ended();
-        (self.written - ended.len() as u64, ended)
+        let first = self.pool.ended.front().map_or(0, |it| it.number);
+        (first, self.pool.ended())
     }
 
-    /// Returns the ended spans whose sequence number is at least `number`.
+    /// Returns the ended spans whose sequence number is at least `number`. Evicted spans leave gaps.
     pub fn ended_spans_from(&self, number: u64) -> impl Iterator<Item = (u64, &Span)> {
-        let (first, ended) = self.ended_spans();
-        (first..)
-            .zip(ended)
-            .skip(number.saturating_sub(first) as usize)
+        let skipped = self.pool.ended.partition_point(|it| it.number < number);
+        let ended = self.pool.ended.range(skipped..);
+        ended.map(|it| (it.number, &self.pool.spans[it.slot as usize].0))
     }
 
     /// The number of ended spans recorded since boot, which is the next sequence number.
     pub const fn ended_count(&self) -> u64 {
-        self.written
+        self.pool.written
     }
 
     /// Returns the spans that have not ended yet. Their `end` equals their `start`.
@@ -448,12 +485,23 @@ impl OpenSpan {
     }
 }
 
+struct EndedSpan {
+    /// The sequence number.
+    number: u64,
+    slot: u32,
+    share: TraceShare,
+}
+
 pub(crate) struct SpanPool {
     spans: Vec<(Span, bool)>,
     free: Vec<u32>,
-    /// The slots of the ended spans, oldest first.
-    ended: VecDeque<u32>,
+    /// The ended spans, oldest first.
+    ended: VecDeque<EndedSpan>,
+    ended_by_share: [usize; SHARES],
+    /// The number of spans that have ended since boot.
+    written: u64,
     live: usize,
+    live_by_share: [usize; SHARES],
     high_water: usize,
     refused: u64,
 }
@@ -465,7 +513,10 @@ impl Default for SpanPool {
             spans: Vec::with_capacity(SLOTS),
             free: Vec::with_capacity(SLOTS),
             ended: VecDeque::with_capacity(SPANS_FINISHED_MAX),
+            ended_by_share: [0; SHARES],
+            written: 0,
             live: 0,
+            live_by_share: [0; SHARES],
             high_water: 0,
             refused: 0,
         }
@@ -482,6 +533,7 @@ impl SpanPool {
         let slot = self.allocate(open, RetentionReason::Sampled);
         self.spans[slot as usize].1 = true;
         self.live += 1;
+        self.live_by_share[open.context.share.index()] += 1;
         self.high_water = self.high_water.max(self.live);
         slot
     }
@@ -492,13 +544,17 @@ impl SpanPool {
             self.spans.push((open.span(retention), false));
             return self.spans.len() as u32 - 1;
         }
-        let slot = free.or_else(|| self.ended.pop_front()).unwrap_or_default();
+        let slot = free.or_else(|| self.evict()).unwrap_or_default();
         open.write(retention, &mut self.spans[slot as usize].0);
         slot
     }
 
     pub(crate) const fn is_full(&self) -> bool {
         self.live == SPANS_MAX
+    }
+
+    fn has_room(&self, share: TraceShare) -> bool {
+        share == TraceShare::NODE || self.live_by_share[share.index()] < LIVE_PER_SHARE
     }
 
     /// Returns the span if it is still live.
@@ -521,8 +577,10 @@ impl SpanPool {
     }
 
     fn end_at(&mut self, slot: u32) -> &mut Span {
-        self.spans[slot as usize].1 = false;
+        let (span, is_live) = &mut self.spans[slot as usize];
+        *is_live = false;
         self.live -= 1;
+        self.live_by_share[span.context.share.index()] -= 1;
         self.push_ended(slot)
     }
 
@@ -534,10 +592,35 @@ impl SpanPool {
 
     fn push_ended(&mut self, slot: u32) -> &mut Span {
         if self.ended.len() == SPANS_FINISHED_MAX {
-            self.free.extend(self.ended.pop_front());
+            let evicted = self.evict();
+            self.free.extend(evicted);
         }
-        self.ended.push_back(slot);
-        &mut self.spans[slot as usize].0
+
+        let span = &mut self.spans[slot as usize].0;
+        let share = span.context.share;
+        let number = self.written;
+        self.ended.push_back(EndedSpan {
+            number,
+            slot,
+            share,
+        });
+        self.ended_by_share[share.index()] += 1;
+        self.written += 1;
+        span
+    }
+
+    /// Removes the oldest ended span of the share that has the most, and returns its slot.
+    fn evict(&mut self) -> Option<u32> {
+        let count = |it: &EndedSpan| self.ended_by_share[it.share.index()];
+        let evicted = if count(self.ended.front()?) > SPANS_FINISHED_MAX / 2 {
+            self.ended.pop_front()?
+        } else {
+            let most = *self.ended_by_share.iter().max()?;
+            let index = self.ended.iter().position(|it| count(it) == most)?;
+            self.ended.remove(index)?
+        };
+        self.ended_by_share[evicted.share.index()] -= 1;
+        Some(evicted.slot)
     }
 
     pub(crate) fn live(&self) -> impl Iterator<Item = &Span> {
@@ -545,9 +628,8 @@ impl SpanPool {
         live.map(|(span, _)| span)
     }
 
-    pub(crate) fn ended(&self) -> impl DoubleEndedIterator<Item = &Span> + ExactSizeIterator {
-        let slots = self.ended.iter();
-        slots.map(|slot| &self.spans[*slot as usize].0)
+    pub(crate) fn ended(&self) -> impl DoubleEndedIterator<Item = &Span> {
+        self.ended.iter().map(|it| &self.spans[it.slot as usize].0)
     }
 
     pub(crate) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
@@ -563,14 +645,14 @@ impl SpanPool {
 
 pub struct TraceSampler {
     percent: u8,
-    bucket: TokenBucket,
+    buckets: [TokenBucket; SHARES],
 }
 
 impl Default for TraceSampler {
     fn default() -> Self {
         Self {
             percent: PERCENT,
-            bucket: TokenBucket::new(TRACES_PER_SECOND, BURST),
+            buckets: [const { TokenBucket::new(TRACES_PER_SECOND, BURST) }; SHARES],
         }
     }
 }
@@ -584,17 +666,17 @@ impl TraceSampler {
         self.percent = percent.min(100);
     }
 
-    /// The sustained rate of recorded traces, after the initial burst.
+    /// The sustained rate of recorded traces of each share, after the initial burst.
     pub const fn traces_per_second(&self) -> u64 {
-        self.bucket.rate_per_s()
+        self.buckets[0].rate_per_s()
     }
 
     pub(super) fn should_sample(&self, prng: &mut Prng) -> bool {
         prng.below(100) < self.percent.into()
     }
 
-    pub(super) fn try_acquire(&mut self, now: Instant) -> bool {
-        self.bucket.take(now, 1).is_ok()
+    pub(super) fn try_acquire(&mut self, now: Instant, share: TraceShare) -> bool {
+        self.buckets[share.index()].take(now, 1).is_ok()
     }
 }
 

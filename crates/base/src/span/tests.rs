@@ -164,3 +164,65 @@ fn log_records_get_the_current_trace_if_it_is_sampled() {
     spans.set_current_context(Some(other.context()));
     assert_eq!(spans.sampled_trace_id(), None);
 }
+
+fn sampled_by(client: u64) -> Option<TraceContext> {
+    let from = TraceContext::parse(b"00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01");
+    from.map(|it| it.charged_to(TraceShare::of_stranger(client)))
+}
+
+#[test]
+fn a_client_that_asks_for_every_trace_takes_nothing_from_others() {
+    let mut spans = sampling(100);
+    let own = spans.begin_request(at(0), "kv", None);
+    spans.end(at(0), own);
+
+    // 100 requests a second, of which 8 are sampled.
+    for number in 0..60_000 {
+        let open = spans.begin_application_request(at(number * 10_000), "flood", sampled_by(0));
+        spans.fail(at(number * 10_000), open, format_args!("no"));
+    }
+    assert!((SPANS_FINISHED_MAX as u64..=1 + 64 + 8 * 600).contains(&spans.ended_count()));
+    assert_eq!(names(&spans).len(), SPANS_FINISHED_MAX);
+    assert_eq!(names(&spans)[0].0, "kv");
+    let second = spans.ended_spans_from(1).next().unwrap().0;
+    assert_eq!(
+        second,
+        spans.ended_count() - (SPANS_FINISHED_MAX as u64 - 1)
+    );
+
+    let now = at(599_990_000);
+    for open in [
+        spans.begin_request(now, "kv", None),
+        spans.begin_application_request(now, "mesh", None),
+        spans.begin_application_request(now, "mesh", sampled_by(1)),
+    ] {
+        assert!(open.context().is_sampled);
+    }
+}
+
+#[test]
+fn requests_that_never_end_do_not_fill_the_pool() {
+    let mut spans = sampling(100);
+    for second in 0..2000 {
+        spans.begin_application_request(at(second * 1_000_000), "slow", sampled_by(0));
+    }
+    assert_eq!(spans.live_spans().count(), SPANS_MAX / 8);
+}
+
+#[test]
+fn a_served_request_is_recorded_without_its_query() {
+    let mut spans = sampling(0);
+    let request = ServedRequest::new(at(1), "GET", "/a?token=secret", None);
+    spans.record_served(
+        "s3",
+        "key",
+        "web",
+        &request.clone().ended(at(2), Some(404), None),
+    );
+    spans.record_served("s3", "key", "web", &request.ended(at(3), Some(500), None));
+    assert_eq!(names(&spans), [("s3", RetentionReason::Failed)]);
+    let span = spans.ended_spans().1.next().unwrap();
+    assert_eq!(span.attributes[0], ("path", "/a".into()));
+    assert_eq!(span.attributes[3], ("key", "web".into()));
+    assert_eq!(span.duration(), Duration::from_micros(2));
+}

@@ -9,7 +9,7 @@ use rayos_base::fixed::{Queue, Ring, Vec as FixedVec};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::span::{
-    AttributeValue, Span, SpanId, SpanKind, SpanRecorder, TraceContext, TraceId,
+    AttributeValue, Span, SpanId, SpanKind, SpanRecorder, TraceContext, TraceId, TraceShare,
 };
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, ClusterChannel, ClusterTransport};
@@ -292,6 +292,7 @@ pub fn parse_context(reader: &mut WireReader<'_>) -> Result<TraceContext, Decode
         trace,
         span,
         is_sampled: true,
+        share: TraceShare::NODE,
     })
 }
 

@@ -46,6 +46,8 @@ pub(crate) struct SpanExport {
     next: u64,
     /// The sequence number after the last span of the batch that is being sent.
     in_flight_end: Option<u64>,
+    /// The number of spans in that batch. Evicted spans leave gaps among their sequence numbers.
+    in_flight_spans: u64,
     /// The time at which waiting spans are sent even if the batch is not full.
     due: Option<Instant>,
 }
@@ -126,7 +128,9 @@ impl SpanExport {
         let batch = waiting.take(BATCH_SPANS as usize);
         let written = otlp::write_request(&mut out, instance, clock, batch).unwrap_or(0);
         invariant!(written > 0, "not even one span fits a batch");
-        self.in_flight_end = Some(self.next + written as u64);
+        let sent = spans.ended_spans_from(self.next).take(written);
+        self.in_flight_end = sent.last().map(|(number, _)| number + 1);
+        self.in_flight_spans = written as u64;
         out.written().len()
     }
 
@@ -142,7 +146,8 @@ impl SpanExport {
                 return;
             }
         };
-        *counter += end - self.next;
+        *counter += self.in_flight_spans;
+        self.counters.dropped += end - self.next - self.in_flight_spans;
         self.next = end;
     }
 
