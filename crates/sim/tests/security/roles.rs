@@ -14,7 +14,8 @@ use rayos_kernel::subsystem::*;
 
 const LIMITS: &str = "--key-prefix web/ --bucket pics";
 const READER: &str = "kv get, kv list, kv watch, diststore get, diststore list, containers logs, containers secrets, cron logs, \
-    project logs, schedule logs, schedule crashes, threat status, threat events, threat baselines, config history, cluster timeline";
+    project logs, schedule logs, schedule crashes, threat status, threat events, threat baselines, config history, cluster timeline, \
+    trace spans, trace show";
 const OPERATOR: &str = "containers, schedule, project, vm, network, lb, mesh, kv, dtxn, diststore, storage, monitor, dhcp, ls, \
     df, net ping, net dns, net fetch, cluster ping, cron";
 /// Includes the actions whose sample names a file outside `apps/`.

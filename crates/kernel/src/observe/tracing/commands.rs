@@ -41,8 +41,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "ID is a trace's, or its first digits; without it, the latest request is shown. Failed and slow requests are kept even if they are not sampled.",
     actions! {
         "status" [] "show how many requests are traced", READ_ONLY, read_only(status);
-        "spans" [REQUESTS] "show the latest requests with their traces", READ_ONLY, read_only(requests);
-        "show" [optional("ID", ArgumentKind::Text)] "show what all nodes did for a request", READ_ONLY, read_only_async(show);
+        "spans" [REQUESTS] "show the latest requests with their traces", AUDIT, read_only(requests);
+        "show" [optional("ID", ArgumentKind::Text)] "show what all nodes did for a request", AUDIT, read_only_async(show);
         "latency" [] "show how long requests and their parts take", READ_ONLY, read_only(latency);
         "sampling" [PERCENT] "set how many of a hundred requests are traced",
             ADMINISTER, mutating(sampling);

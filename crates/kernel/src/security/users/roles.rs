@@ -26,6 +26,7 @@ const READER: &[Permission] = &[
     ("containers", "logs, secrets", Unlimited),
     ("cron", "logs", Unlimited),
     ("threat", "status, events, baselines", Unlimited),
+    ("trace", "spans, show", Unlimited),
     ("config", "history", Unlimited),
     ("cluster", "timeline", Unlimited),
 ];
