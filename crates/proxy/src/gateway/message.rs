@@ -47,6 +47,8 @@ pub struct MeshRequest<'a> {
     is_https: bool,
     /// Whether it came to port 80 or 443.
     pub(crate) is_for_virtual_host: bool,
+    /// The client's first `traceparent`, which is not among `headers`.
+    pub(crate) traceparent: Option<&'a [u8]>,
     /// Length of the head in bytes.
     pub length: usize,
 }
@@ -94,6 +96,7 @@ impl<'a> MeshRequest<'a> {
         let host = host.unwrap_or(Ok("")).map_err(|_| MALFORMED)?;
 
         let mut upgrades = head.has_connection_option(b"upgrade");
+        let mut traceparent = None;
         for header in headers.iter_mut() {
             if let Some(authority) = authority.filter(|_| header.name.eq_ignore_ascii_case("host"))
             {
@@ -105,7 +108,12 @@ impl<'a> MeshRequest<'a> {
                     .value
                     .windows(3)
                     .any(|it| it.eq_ignore_ascii_case(b"h2c"));
+            } else if header.name.eq_ignore_ascii_case("traceparent") {
+                traceparent = traceparent.or(Some(header.value));
             }
+        }
+        if traceparent.is_some() {
+            headers.retain(|it| !it.name.eq_ignore_ascii_case("traceparent"));
         }
 
         Ok(Some(Self {
@@ -121,6 +129,7 @@ impl<'a> MeshRequest<'a> {
             upgrades,
             is_https: false,
             is_for_virtual_host: false,
+            traceparent,
             length: head.length,
         }))
     }

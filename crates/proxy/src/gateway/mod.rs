@@ -13,17 +13,19 @@ pub mod routes;
 mod session;
 #[cfg(test)]
 mod tests;
+mod trace;
 pub mod workload;
 
 use self::idle::IdleConnectionPool;
 use self::mirror::Mirrors;
 use self::registry::MeshRegistry;
 use self::session::{GatewayContext, Session};
-use crate::sessions::ProxySessions;
+use crate::sessions::{ProxySessions, SessionPoll};
 use alloc::vec::Vec;
 use budget::HeadBudget;
 use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
+use rayos_base::span::SpanRecorder;
 use rayos_base::time::Instant;
 use rayos_http::http2::Http2;
 use rayos_http::virtual_hosts::{Handover, VIRTUAL_HOSTS_BACKLOG};
@@ -80,7 +82,7 @@ impl Gateway {
         }
     }
 
-    pub fn step(&mut self, now: Instant, streams: &mut dyn Streams) {
+    pub fn step(&mut self, now: Instant, streams: &mut dyn Streams, spans: &mut SpanRecorder) {
         if self.is_shutting_down {
             self.http2.announce_shutdown();
         }
@@ -113,10 +115,15 @@ impl Gateway {
             now,
             registry: &mut self.registry,
             idle: &mut self.idle,
+            spans,
             is_shutting_down: self.is_shutting_down,
         };
         self.sessions.step(now, streams, &mut |session, streams| {
-            self.heads.step(session, cx, streams)
+            let next = self.heads.step(session, cx, streams);
+            if next == SessionPoll::Done {
+                session.end_trace(cx);
+            }
+            next
         });
         self.mirrors.step(cx, streams);
         self.idle.sweep(now, streams);

@@ -9,12 +9,14 @@ use super::message::{
 };
 use super::mirror::RequestCopy;
 use super::registry::{MeshRegistry, MeshService};
+use super::trace::RequestTrace;
 use super::{MESH_PORT, MESH_TLS_PORT};
 use crate::backend::BackendId;
 use crate::pipe::{Pipe, PipeState};
 use crate::sessions::{self, SessionPoll};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::span::SpanRecorder;
 use rayos_base::time::{Duration, Instant};
 use rayos_http::http2::UNPROCESSED_REQUEST_ERROR;
 use rayos_http::virtual_hosts::{HTTP_PORT, HTTPS_PORT, is_web_port};
@@ -64,6 +66,7 @@ pub(crate) struct Session {
     peer: IpAddr,
     pub stage: GatewayStage,
     pub pending: Option<ProxiedRequest>,
+    trace: Option<RequestTrace>,
     /// A partially received head.
     head_buffer: Vec<u8>,
     /// Pending output, sent to the client before anything else.
@@ -77,6 +80,7 @@ pub(crate) struct GatewayContext<'a> {
     pub now: Instant,
     pub registry: &'a mut MeshRegistry,
     pub idle: &'a mut IdleConnectionPool,
+    pub spans: &'a mut SpanRecorder,
     pub is_shutting_down: bool,
 }
 
@@ -98,6 +102,7 @@ impl Session {
             peer: peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
             stage: GatewayStage::Reading,
             pending: None,
+            trace: None,
             head_buffer,
             out: Vec::new(),
             out_sent: 0,
@@ -226,6 +231,9 @@ impl Session {
                     .and_then(|it| str::from_utf8(it).ok());
                 pending.alt_svc = host.map(AltSvc::from_host);
             }
+            let trace =
+                RequestTrace::begin(now, request.traceparent, peer, &pending.head, cx.spans);
+            self.trace = Some(trace);
             self.pending = Some(pending);
             Ok(Some((request.length, GatewayStage::Choosing)))
         });
@@ -261,7 +269,7 @@ impl Session {
 
         let now = cx.now;
         let service = self.service(cx.registry);
-        let (Some(service), Some(pending)) = (service, &self.pending) else {
+        let (Some(service), Some(pending)) = (service, &mut self.pending) else {
             self.reject(NO_INSTANCE);
             return None;
         };
@@ -272,6 +280,10 @@ impl Session {
         };
 
         let address = service.group.backend_mut(backend)?.address;
+        if let Some(trace) = &mut self.trace {
+            trace.begin_attempt(now, address, &mut pending.head, cx.spans);
+        }
+
         let rules = &service.group.policy;
         let idle = cx
             .idle
@@ -473,6 +485,10 @@ impl Session {
 
     /// Records an instance's failure and retries if allowed. The client has received nothing yet.
     pub(crate) fn retry(&mut self, id: BackendId, why: &str, cx: &mut GatewayContext<'_>) {
+        if let Some(trace) = &mut self.trace {
+            trace.fail_attempt(cx.now, why, cx.spans);
+        }
+
         let Some(service) = self.service(cx.registry) else {
             self.stage = GatewayStage::Closing;
             return;
@@ -499,6 +515,24 @@ impl Session {
         self.out = ServerConnection::default().reject(HttpError { status, message }, "");
         self.out_sent = 0;
         self.stage = GatewayStage::Closing;
+        if let Some(trace) = &mut self.trace {
+            trace.status = Some(status.code());
+            trace.error = (status.code() >= 500).then_some(message);
+        }
+    }
+
+    /// Ends the spans of the request, unless they have ended.
+    pub(crate) fn end_trace(&mut self, cx: &mut GatewayContext<'_>) {
+        if let (Some(trace), Some(pending)) = (&self.trace, &self.pending) {
+            trace.end(cx.now, pending, cx.registry, cx.spans);
+        }
+        self.trace = None;
+    }
+
+    const fn trace_status(&mut self, status: u16) {
+        if let Some(trace) = &mut self.trace {
+            trace.status = Some(status);
+        }
     }
 
     /// Counts the first outcome of a request for its route.
@@ -539,6 +573,9 @@ impl Session {
         if let Some(upstream) = self.upstream() {
             self.release_upstream(upstream, cx, streams);
         }
+        if let Some(trace) = &mut self.trace {
+            trace.error = trace.error.or(Some("the request was aborted"));
+        }
         streams.abort(self.client);
         streams.release(self.client);
         SessionPoll::Done
@@ -560,6 +597,8 @@ impl Session {
         match response.status {
             101 => {
                 self.count_outcome(cx, false);
+                self.trace_status(response.status);
+                self.end_trace(cx);
                 self.stage = GatewayStage::Upgraded(upstream, Pipe::default());
                 return;
             }
@@ -583,6 +622,7 @@ impl Session {
         }
 
         self.count_outcome(cx, response.status >= 500);
+        self.trace_status(response.status);
         if let Some(service) = self.service(cx.registry) {
             if let Some(backend) = service.group.backend_mut(upstream.backend) {
                 backend.counters.server_errors += u64::from(response.status >= 500);
@@ -679,6 +719,9 @@ impl Session {
 
         if let Some(backend) = cx.registry.backend(pending.service, upstream.backend) {
             backend.counters.received_bytes += down as u64;
+        }
+        if self.trace.as_ref().is_some_and(|it| it.is_overdue(cx.now)) {
+            self.end_trace(cx);
         }
         Some(if up + down > 0 {
             SessionPoll::Again

@@ -1,10 +1,12 @@
 //! End-to-end tests of the gateway over in-memory streams.
 
 use super::{Gateway, MESH_PORT};
+use rayos_base::span::{Span, SpanRecorder};
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::stream::memory::MemoryStreams;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use std::string::String;
+use std::vec::Vec;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: web.mesh\r\n\r\n";
 const POST: &str = "POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 2\r\n\r\nhi";
@@ -13,6 +15,7 @@ const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 struct Rig {
     gateway: Gateway,
     streams: MemoryStreams,
+    spans: SpanRecorder,
     now: Instant,
 }
 
@@ -29,9 +32,12 @@ impl Rig {
         gateway.registry.reload(fields.into_iter());
         let mut streams = MemoryStreams::default();
         streams.defers_accept = true;
+        let mut spans = SpanRecorder::new(1);
+        spans.sampler.set_percent(0);
         Self {
             gateway,
             streams,
+            spans,
             now: Instant::ZERO,
         }
     }
@@ -39,7 +45,8 @@ impl Rig {
     fn step(&mut self) {
         self.gateway.sessions.wake_all();
         self.gateway.http2.wake_all();
-        self.gateway.step(self.now, &mut self.streams);
+        self.gateway
+            .step(self.now, &mut self.streams, &mut self.spans);
     }
 
     fn send_request(&mut self, request: &str) -> StreamId {
@@ -456,5 +463,88 @@ fn an_ambiguous_response_is_not_forwarded() {
         let server = rig.server(1);
         rig.write(server, response);
         assert!(rig.read(client).starts_with("HTTP/1.1 502"), "{response}");
+    }
+}
+
+const TRACED: &str = "GET /cart?token=secret HTTP/1.1\r\nHost: web\r\n\
+    traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01\r\n\r\n";
+
+#[test]
+fn each_attempt_is_a_span_and_the_parent_of_its_instance() {
+    let mut rig = Rig::new("");
+    let client = rig.send_request(TRACED);
+    let mut heads = Vec::new();
+    for (port, response) in [
+        (1, "HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n"),
+        (2, OK),
+    ] {
+        let server = rig.server(port);
+        heads.push(rig.read(server));
+        rig.write(server, response);
+    }
+    assert_eq!(rig.read(client), OK);
+
+    let ended: Vec<&Span> = rig.spans.ended_spans().1.collect();
+    let [first, second, request] = ended[..] else {
+        panic!("{ended:?}")
+    };
+    assert_eq!(request.parent.unwrap().bytes()[..2], [0x00, 0xf0]);
+    let expected = [
+        ("path", "/cart".into()),
+        ("method", "GET".into()),
+        ("status", 200.into()),
+        ("service", "web".into()),
+    ];
+    assert_eq!(request.attributes[..], expected);
+    for (index, attempt) in [first, second].into_iter().enumerate() {
+        let backend = std::format!("10.0.0.1:{}", index + 1);
+        assert_eq!(attempt.attributes[0], ("backend", backend.as_str().into()));
+        assert_eq!(attempt.parent, Some(request.context.span));
+        assert_eq!(attempt.error.is_some(), index == 0);
+        let end = std::format!("\r\ntraceparent: {}\r\n\r\n", attempt.context);
+        assert!(heads[index].ends_with(&end), "{heads:?}");
+        assert_eq!(heads[index].matches("traceparent").count(), 1);
+    }
+}
+
+#[test]
+fn an_instance_is_asked_to_sample_only_what_the_mesh_samples() {
+    let mut rig = Rig::with(&[]);
+    let client = rig.send_request(GET);
+    let server = rig.server(1);
+    assert!(!rig.read(server).contains("traceparent"));
+
+    let sampled = (0..200).filter(|_| {
+        rig.write(server, OK);
+        rig.read(client);
+        rig.write(client, TRACED);
+        let head = rig.read(server);
+        assert!(head.contains("traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-"));
+        head.ends_with("-01\r\n\r\n")
+    });
+    assert_eq!(sampled.count(), 64);
+}
+
+#[test]
+fn the_spans_of_a_request_end_however_it_does() {
+    let endless = "HTTP/1.1 200 OK\r\n\r\n";
+    for (response, has_failed) in [("", true), ("nonsense\r\n\r\n", true), (endless, false)] {
+        let mut rig = Rig::with(&[]);
+        let client = rig.send_request(TRACED);
+        let server = rig.server(1);
+        if response.is_empty() {
+            rig.streams.abort(client);
+        }
+        rig.write(server, response);
+        for _ in 0..2 {
+            rig.now = rig.now + Duration::from_secs(40);
+            rig.write(server, "more");
+        }
+        assert_eq!(rig.spans.live_spans().count(), 0);
+        let request = rig.spans.ended_spans().1.next_back().unwrap();
+        assert_eq!(
+            (request.name, request.error.is_some()),
+            ("mesh", has_failed)
+        );
     }
 }

@@ -214,7 +214,7 @@ impl Subsystem for Mesh {
             let outside = (&mut cx.machine as _, &mut *cx.handlers);
             let ports = self.ports.clone();
             network.with_sockets(now, outside, &ports, |streams, _| {
-                self.gateway.step(now, streams);
+                self.gateway.step(now, streams, &mut cx.spans);
             });
         });
         self.gateway.log_changes(cx.now(), &mut |level, text| {
