@@ -30,6 +30,7 @@ use core::ops::Range;
 use rayos_base::offload::Offload;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::sorted::SortedMap;
+use rayos_base::span::ServedRequest;
 use rayos_base::task::{ExecutorHandle, LocalSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::ClusterChannel;
@@ -83,6 +84,8 @@ pub struct ObjectNodeState {
     pub(crate) leases: Leases,
     pub(crate) reservations: BucketReservations,
     pub counters: ObjectStoreCounters,
+    /// The S3 requests that have ended since the caller last took these, each with its verified access key.
+    pub served: Vec<(Rc<str>, ServedRequest)>,
     /// The start of the oldest read or write that had to be retried since the caller last took this.
     pub retried_since: Option<Instant>,
     serial: u64,

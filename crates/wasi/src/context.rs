@@ -26,6 +26,7 @@ use core::ops::Range;
 use rayos_base::entropy::Csprng;
 use rayos_base::fixed::Queue;
 use rayos_base::heap::TryGrow;
+use rayos_base::span::{SERVED_REQUESTS_MAX, ServedRequest};
 use rayos_base::time::{Clock, Instant};
 use rayos_base::wall_clock::WallClock;
 use rayos_socket::packet::Endpoint;
@@ -356,6 +357,8 @@ pub struct CgiExchange {
     /// The number of answered requests that the kernel has not yet added to its counters.
     pub answered: u64,
     pub failed: u64,
+    /// The requests that have ended, until the kernel makes spans of them.
+    pub served: Vec<ServedRequest>,
 }
 
 impl CgiExchange {
@@ -365,7 +368,14 @@ impl CgiExchange {
         output_budget_bytes: 0,
         answered: 0,
         failed: 0,
+        served: Vec::new(),
     };
+
+    pub fn queue_span(&mut self, request: ServedRequest) {
+        if self.served.len() < SERVED_REQUESTS_MAX {
+            self.served.push(request);
+        }
+    }
 
     pub(crate) fn read(&mut self, into: &mut [u8]) -> usize {
         let count = copy_prefix(self.input.make_contiguous(), into);

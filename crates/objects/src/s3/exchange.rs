@@ -19,6 +19,7 @@ use core::cell::{Cell, RefCell};
 use core::fmt::Write;
 use core::mem::{MaybeUninit, replace, take};
 use md5::{Digest, Md5};
+use rayos_base::span::{SERVED_REQUESTS_MAX, ServedRequest};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
 use rayos_http::websocket::encode_base64;
@@ -67,7 +68,8 @@ pub(crate) struct S3Exchange {
     pub request: Rc<S3Request>,
     pub socket: Rc<RefCell<S3Socket>>,
     pub body: S3Body,
-    has_responded: bool,
+    /// The status of the response, once it has begun.
+    status: Option<u16>,
 }
 
 /// A request that changes the catalog, with its body.
@@ -87,7 +89,7 @@ impl S3Exchange {
             request: Rc::default(),
             socket,
             body: S3Body::new(&S3Request::default()),
-            has_responded: false,
+            status: None,
         }
     }
 
@@ -108,6 +110,7 @@ impl S3Exchange {
             return false;
         }
 
+        let start = self.node.now();
         self.node.state().counters.s3_requests += 1;
         if result.is_ok() {
             result = self.handle().await;
@@ -122,9 +125,14 @@ impl S3Exchange {
                 .add("RequestId", &id);
             let headers = format!("x-amz-request-id: {id}\r\n");
             // Once a response has started, closing early is the only way to signal an error.
-            if self.has_responded || self.send_xml(status, &headers, xml).await.is_err() {
+            let is_cut =
+                self.status.is_some() || self.send_xml(status, &headers, xml).await.is_err();
+            self.queue_span(start, (is_cut || status >= 500).then_some(text));
+            if is_cut {
                 return false;
             }
+        } else {
+            self.queue_span(start, None);
         }
 
         // Drain the request body first: closing with unread input resets the connection, and the response may be lost.
@@ -144,6 +152,18 @@ impl S3Exchange {
         self.node.tasks.timeout_at(deadline, drain).await;
 
         self.body.http.keeps_alive() && self.socket.borrow().is_admitted()
+    }
+
+    fn queue_span(&self, start: Instant, error: Option<&'static str>) {
+        let request = &self.request;
+        let traceparent = request.header("traceparent").map(str::as_bytes);
+        let served = ServedRequest::new(start, &request.method, &request.path, traceparent);
+        let served = served.ended(self.node.now(), self.status, error);
+        let access_key = self.socket.borrow().access_key.clone();
+        let queue = &mut self.node.state().served;
+        if queue.len() < SERVED_REQUESTS_MAX {
+            queue.push((access_key, served));
+        }
     }
 
     /// Waits until the access key that signed the request is within its quota.
@@ -346,7 +366,7 @@ impl S3Exchange {
         if http.has_response_body(status) {
             out.extend_from_slice(start);
         }
-        self.has_responded = true;
+        self.status = Some(status);
         self.send(out).await
     }
 

@@ -8,3 +8,4 @@ mod measurements;
 mod status;
 mod syslog;
 mod threats;
+mod tracing;

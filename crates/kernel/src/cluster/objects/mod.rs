@@ -407,6 +407,12 @@ impl Running {
                 self.server
                     .step(now, &self.engine.node, streams, spare_bytes)
             });
+
+        let served = take(&mut self.engine.node.state().served);
+        for (access_key, request) in &served {
+            cx.spans
+                .record_served("s3", "access_key", access_key, request);
+        }
     }
 
     /// Sends pending messages, using at most half of the transport's queue capacity.

@@ -32,6 +32,7 @@ use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
+use rayos_base::span::SpanRecorder;
 use rayos_base::time::{Duration, Instant};
 use rayos_boot::BundledFile;
 use rayos_ip::forwarding::GATEWAY;
@@ -210,7 +211,12 @@ impl Containers {
     }
 
     /// Collects finished slices from the worker cores.
-    fn take_slices(&mut self, now: Instant, evidence: &mut EvidenceQueue) {
+    fn take_slices(
+        &mut self,
+        now: Instant,
+        evidence: &mut EvidenceQueue,
+        spans: &mut SpanRecorder,
+    ) {
         for container in &mut self.table.all {
             let InstanceSlot::OnWorker(receiver) = &container.instance else {
                 continue;
@@ -222,6 +228,10 @@ impl Containers {
                     let exchange = &mut slice.instance.wasi_mut().exchange;
                     self.counters.requests_answered += core::mem::take(&mut exchange.answered);
                     self.counters.requests_failed += core::mem::take(&mut exchange.failed);
+                    for request in core::mem::take(&mut exchange.served) {
+                        let name = container.settings.name.as_str();
+                        spans.record_served("handler", "container", name, &request);
+                    }
                     let pause = container.inspect_slice(now, &mut slice, evidence);
                     container.on_slice_finished(now, slice, self.throttle.halvings);
                     container.throttled_until = container.throttled_until.max(now + pause);
@@ -519,7 +529,7 @@ impl Subsystem for Containers {
         self.disk_key.step(cx);
 
         self.leases.release_unused(cx);
-        self.take_slices(cx.now(), &mut cx.evidence);
+        self.take_slices(cx.now(), &mut cx.evidence, &mut cx.spans);
         let leased = self.table.machines.leased_volumes();
         self.volumes.step(&mut self.table.all, &leased, cx);
         cx.get_mut::<Guests>().pressure.program_bytes = self.unallocated_bytes();

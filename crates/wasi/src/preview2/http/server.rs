@@ -16,6 +16,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem::take;
 use rayos_base::fixed::Text;
+use rayos_base::span::ServedRequest;
 use rayos_base::time::{Duration, Instant};
 use rayos_http::message::{Fields, FlushOutcome, HeadReader, ReceivedRequest};
 use rayos_http::{CONTINUE, DateHeader, HttpError, ServerConnection, StatusCode};
@@ -102,6 +103,7 @@ struct Exchange {
     handler: Option<Handler>,
     /// The request's path, for the log.
     path: Text<64>,
+    served: ServedRequest,
     request_body: Shared<BodyReceiver>,
     response: ResponseOutparam,
 }
@@ -118,6 +120,7 @@ pub struct ResponseSlot {
     http: ServerConnection,
     date: Text<40>,
     sender: Option<Shared<BodySender>>,
+    status: Option<u16>,
     failure: Option<String>,
 }
 
@@ -423,6 +426,7 @@ impl ProxyServer {
             http,
             date: Text::format(format_args!("{}", self.date.as_str())),
             sender: None,
+            status: None,
             failure: None,
         });
         let path = Text::truncated(
@@ -431,6 +435,13 @@ impl ProxyServer {
                 .split('?')
                 .next()
                 .unwrap_or_default(),
+        );
+        let traceparent = request.headers.get("traceparent").next();
+        let served = ServedRequest::new(
+            round.now,
+            &request.method,
+            &request.path_with_query,
+            traceparent,
         );
 
         let request_body = BodyReceiver::new(&client.fd, request.body, None);
@@ -465,6 +476,7 @@ impl ProxyServer {
                 peak_bytes: 0,
             }),
             path,
+            served,
             request_body,
             response,
         }
@@ -529,6 +541,7 @@ impl ProxyServer {
         if connection.is_broken {
             let why = connection.reset_at.map_or(CLIENT_GONE, |_| CLIENT_STALLED);
             round.on_failure(why);
+            exchange.queue_span(Some(why), round);
             return Err(Errno::BrokenPipe);
         }
 
@@ -566,6 +579,7 @@ impl ProxyServer {
         let (error, why) = match flushed {
             Some(FlushOutcome::Complete { keeps_alive }) => {
                 round.runtime.wasi_mut().exchange.answered += 1;
+                exchange.queue_span(None, round);
                 if let Some(why) = &exchange.response.lock().failure {
                     round.log(LATE_FAILURE, why);
                 }
@@ -583,6 +597,7 @@ impl ProxyServer {
             _ => (TIMED_OUT, TIMED_OUT.message),
         };
 
+        exchange.queue_span(Some(why), round);
         let response = exchange.response.lock();
         round.on_failure(&format!(
             "{}: {}",
@@ -649,6 +664,13 @@ impl ProxyServer {
 }
 
 impl Exchange {
+    /// `error` is a fixed text, because what the program says about its failure may hold its secrets.
+    fn queue_span(&self, error: Option<&'static str>, round: &mut Round) {
+        let status = self.response.lock().status;
+        let served = self.served.clone().ended(round.now, status, error);
+        round.runtime.wasi_mut().exchange.queue_span(served);
+    }
+
     /// Returns `None` if there is no response yet.
     fn flush(&self, connection: &mut WasiConnection) -> Option<FlushOutcome> {
         let response = self.response.lock();
@@ -702,6 +724,7 @@ impl types::HostResponseOutparam for Host {
             .writer
             .start_response(status, headers, &slot.date, slot.http.clone());
         slot.sender = Some(message.into_sender()?);
+        slot.status = Some(status);
         Ok(())
     }
 

@@ -100,6 +100,12 @@ fn decode(path: &str) -> Option<String> {
     Some(path)
 }
 
+/// The status code of a response that `build_response` has built.
+pub(super) fn status_of(response: &[u8]) -> Option<u16> {
+    let code = response.strip_prefix(b"HTTP/1.1 ")?.get(..3)?;
+    str::from_utf8(code).ok()?.parse().ok()
+}
+
 /// Builds an HTTP response from a program's output. `date` is a complete `Date` header line, or is empty. It is added
 /// if the program has not written a `Date` header.
 pub fn build_response(

@@ -20,6 +20,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::heap::TryGrow;
+use rayos_base::span::ServedRequest;
 use rayos_base::time::{Duration, Instant};
 use rayos_http::http1::read_head;
 use rayos_http::limits::HTTP_HEADER_BYTES_MAX;
@@ -74,7 +75,7 @@ pub struct HttpHandler {
     pub clients: HandlerClients,
     /// Whether the handler starts no further requests, because its container is migrating between two nodes.
     pub is_held: bool,
-    /// The client whose request is running, and the time by which the program must have finished that request.
+    /// The client whose request is running, and the time at which the program started on that request.
     current: Option<(HandlerConnection, Instant)>,
     date: DateHeader,
     buffer_bytes: usize,
@@ -86,6 +87,15 @@ fn expect_instance(instance: &mut Option<Box<dyn EngineInstance>>) -> &mut dyn E
 
 fn waiting_bytes(clients: &VecDeque<HandlerConnection>) -> usize {
     clients.iter().map(|it| it.bytes.len()).sum()
+}
+
+/// Describes a request for its span, from its CGI variables.
+fn served_request(start: Instant, variables: &[String]) -> ServedRequest {
+    let value = |key: &str| variables.iter().find_map(|it| it.strip_prefix(key));
+    let method = value("REQUEST_METHOD=").unwrap_or_default();
+    let path = value("PATH_INFO=").unwrap_or_default();
+    let traceparent = value("HTTP_TRACEPARENT=").map(str::as_bytes);
+    ServedRequest::new(start, method, path, traceparent)
 }
 
 impl HttpHandler {
@@ -154,7 +164,7 @@ impl HttpHandler {
                 wasi.environment.extend(variables);
                 wasi.exchange.input = body.into();
                 wasi.exchange.input.shrink_to_fit();
-                self.current = Some((client, now + RUN_TIME_MAX));
+                self.current = Some((client, now));
                 return;
             }
             self.clients.push_back(client);
@@ -191,10 +201,12 @@ impl HttpHandler {
 
     /// Answers the current request and resets all state for the next one.
     fn finish(&mut self, now: Instant, result: Result<(), (HttpError, &str)>) {
-        let (mut client, _) = invariant!(some self.current.take(), "no request is running");
+        let (mut client, since) = invariant!(some self.current.take(), "no request is running");
 
         self.instance = self.instance.take().map(EngineInstance::renew);
         let wasi = expect_instance(&mut self.instance).wasi_mut();
+        let variables = wasi.environment.get(self.variables..).unwrap_or_default();
+        let served = served_request(since, variables);
         wasi.environment.truncate(self.variables);
         wasi.reset_descriptors(self.descriptors.clone());
         wasi.exchange.input = VecDeque::new();
@@ -214,13 +226,19 @@ impl HttpHandler {
             cgi::build_response(&output, &mut client.http, self.date.as_str())
                 .map_err(|why| (FAILED, why))
         });
+        let end = wasi.now();
         match response {
             Ok(response) => {
                 wasi.exchange.answered += 1;
+                wasi.exchange
+                    .queue_span(served.ended(end, cgi::status_of(&response), None));
                 client.respond(now, response);
             }
             Err((problem, why)) => {
                 wasi.exchange.failed += 1;
+                let status = Some(problem.status.code());
+                wasi.exchange
+                    .queue_span(served.ended(end, status, Some(problem.message)));
                 let line = format!("request failed: {why}\n");
                 wasi.output.push_partial(line.as_bytes());
                 client.respond_with_error(now, problem, self.date.as_str());
@@ -288,13 +306,13 @@ impl HttpHandler {
                 return SliceOutcome::Blocked(None);
             }
             self.serve(now);
-            let Some((_, until)) = self.current else {
+            let Some((_, since)) = self.current else {
                 return self.blocked_until(None);
             };
             if now.since(started) >= slice() {
                 return SliceOutcome::Preempted;
             }
-            if let Some(outcome) = self.run_request(now, until) {
+            if let Some(outcome) = self.run_request(now, since + RUN_TIME_MAX) {
                 return outcome;
             }
             now = self.wasi_mut().now();
