@@ -20,6 +20,7 @@ use super::net::linux_guest::{self, NGINX, READY_MARKER};
 use super::net::load::{HTTP_CONNECTIONS, measure_handshakes, measure_http, measure_url};
 use super::quantity::RatioTarget;
 use super::runs::{Metric, NamedSystem, PARITY_METRICS, Report, SystemUnderTest, compare};
+use super::s3::retry;
 
 const HAPROXY: &str = "/usr/sbin/haproxy";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,9 +30,9 @@ const DISK_MIB: usize = 1024;
 
 /// Ports of the guests.
 const CONNECTIONS: u16 = 8080;
-const REQUESTS: u16 = 8000;
+pub const REQUESTS: u16 = 8000;
 const REQUESTS_OF_NGINX: u16 = 8001;
-const TLS: u16 = 8443;
+pub const TLS: u16 = 8443;
 const TLS_OF_NGINX: u16 = 8444;
 
 const CONNECTION_RATE: &[Metric] = &[Metric::rate("connections", RatioTarget::AtLeast(1.0))];
@@ -115,7 +116,7 @@ struct Proxy {
 }
 
 /// The proxy's backend server.
-struct Backend {
+pub struct Backend {
     server: Child,
     _files: TempDir,
 }
@@ -222,6 +223,23 @@ impl Proxy {
 }
 
 impl Backend {
+    /// Starts the server, and makes the mesh of a paused machine send all requests to it.
+    pub fn behind_mesh(machine: &mut TapGuest) -> anyhow::Result<Backend> {
+        let backend = Backend::start(&machine.namespace)?;
+        machine.guest.resume()?;
+        for line in [
+            "mesh set backend --check none",
+            &format!("mesh register backend {HOST}:9000"),
+            "mesh routes add all --to backend",
+            "tls reload",
+            &format!("net fetch http://{HOST}:9000/"),
+        ] {
+            retry(|| machine.guest.run_rayos(line, COMMAND_TIMEOUT))?;
+        }
+        machine.guest.pause()?;
+        Ok(backend)
+    }
+
     fn start(namespace: &Namespace) -> anyhow::Result<Backend> {
         let files = TempDir::new().context("cannot create a temporary directory")?;
         let configuration = BACKEND_CONF.replace("HOST", &HOST.to_string());

@@ -31,7 +31,12 @@ fn curl(machine: &TapGuest) -> anyhow::Result<Command> {
 
 /// Sends small requests on one connection, and returns their number. It is fixed, and so is the handshake's share.
 pub fn send_https_requests(machine: &TapGuest) -> anyhow::Result<f64> {
-    let urls = format!("https://{GUEST}/#[1-{HTTPS_REQUESTS}]");
+    send_requests(machine, &format!("https://{GUEST}/"))
+}
+
+/// Like `send_https_requests`, to any URL.
+pub fn send_requests(machine: &TapGuest, url: &str) -> anyhow::Result<f64> {
+    let urls = format!("{url}#[1-{HTTPS_REQUESTS}]");
     process::checked_output(curl(machine)?.arg(urls), TIMEOUT)?;
     Ok(HTTPS_REQUESTS.into())
 }

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::ensure;
+use rayos_base::span::TraceSampler;
 use xtask::kernel::{self, BuildProfile};
 use xtask::qemu_options::ICOUNT_ARGS;
 
@@ -18,6 +19,7 @@ use super::disk::image::Image;
 use super::disk::load::{self as disk_load, RUN_SECONDS};
 use super::guest::Guest;
 use super::instructions::InstructionCounter;
+use super::mesh::{self, Backend};
 use super::net::guest::{GUEST, PREFIX_LEN, TapGuest};
 use super::net::load::{self, HTTP_SECONDS, ROUND_TRIPS, TRANSFER_BYTES, WARM_UP_TRIPS};
 use super::quantity::{RatioTarget, Unit};
@@ -37,6 +39,8 @@ const HARDLY_MORE: RatioTarget = RatioTarget::AtMost(2.0);
 const IDLE_CONNECTIONS: usize = 100;
 /// What `IDLE_CONNECTIONS` may add to a request.
 const WITH_IDLE_CONNECTIONS: RatioTarget = RatioTarget::AtMost(1.02);
+/// What the default sampling of traces may add to a request through the mesh.
+const WITH_SAMPLING: RatioTarget = RatioTarget::AtMost(1.01);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -176,6 +180,10 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
                 unit: Unit::InstructionsPer("KiB"),
                 promise: NO_MORE,
             }));
+
+            let ours = boot(Kind::Store, &kernel, "", "ours-mesh")?;
+            let peer = boot(Kind::Store, &other, settings, "peer-mesh")?;
+            comparisons.extend(mesh_comparisons(ours, peer, against)?);
         }
     }
 
@@ -211,6 +219,58 @@ fn object_contender(
         let object = object.clone();
         Contender::from_guest(name, &machine, move |counted| {
             counted.instructions_per_unit(|machine| object.transfer(machine, method))
+        })
+    })
+}
+
+/// Compares requests through the mesh with those of the peer, and with those of the same machine without sampling.
+fn mesh_comparisons(
+    ours: CountedGuest,
+    peer: CountedGuest,
+    against: &str,
+) -> anyhow::Result<Vec<Comparison>> {
+    let ours = mesh_contender(ours)?;
+    let peer = mesh_contender(peer)?;
+    let percent = TraceSampler::default().percent();
+
+    let mut comparisons = Vec::new();
+    for (protocol, url) in [
+        ("HTTP", format!("http://{GUEST}:{}/", mesh::REQUESTS)),
+        ("HTTPS", format!("https://{GUEST}:{}/", mesh::TLS)),
+    ] {
+        comparisons.push(Comparison {
+            conditions: format!("mesh, {protocol}, 1 connection"),
+            ours: ours("this kernel", &url, percent),
+            peer: peer(against, &url, percent),
+            unit: Unit::InstructionsPer("request"),
+            promise: NO_MORE,
+        });
+        comparisons.push(Comparison {
+            conditions: format!("mesh, {protocol}, 1 connection, default sampling of traces"),
+            ours: ours("this kernel", &url, percent),
+            peer: ours("no sampling", &url, 0),
+            unit: Unit::InstructionsPer("request"),
+            promise: WITH_SAMPLING,
+        });
+    }
+    Ok(comparisons)
+}
+
+/// Puts a server behind the mesh. The returned function takes a name, a URL and the percentage of traces to sample.
+fn mesh_contender(
+    mut counted: CountedGuest,
+) -> anyhow::Result<impl Fn(&str, &str, u8) -> Contender> {
+    let backend = Rc::new(Backend::behind_mesh(&mut counted.machine)?);
+    let machine = Rc::new(RefCell::new(counted));
+    Ok(move |name: &str, url: &str, percent: u8| {
+        let backend = backend.clone();
+        let url = url.to_string();
+        Contender::from_guest(name, &machine, move |counted| {
+            // The server must last as long as the contender.
+            let _backend = &backend;
+            let line = format!("trace sampling {percent}");
+            counted.machine.guest.run_rayos(&line, COMMAND_TIMEOUT)?;
+            counted.instructions_per_unit(|machine| tls_loads::send_requests(machine, &url))
         })
     })
 }
