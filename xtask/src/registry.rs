@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
+use crate::examples;
 use crate::namespace::Namespace;
 use crate::process::{self, KillOnDrop, checked_output};
 use crate::workspace::{self, TempDir};
@@ -15,6 +16,8 @@ use crate::workspace::{self, TempDir};
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The password is `sesame`.
 const HTPASSWD: &str = "alice:$2b$04$D6DeUP1ZtwFGeB.ZnWbWsulWDwv690ki4JLVZf4qR9CY71QslrcF.\n";
+const OPENTELEMETRY: &str = "opentelemetry-sdk==1.45.1 opentelemetry-exporter-otlp-proto-http==1.45.1 \
+    opentelemetry-instrumentation-wsgi==0.66b1 opentelemetry-instrumentation-urllib==0.66b1";
 
 pub struct StockRegistry {
     pub port: u16,
@@ -118,6 +121,16 @@ impl StockRegistry {
             checked_output(script.current_dir(directory), TIMEOUT).map(drop)
         })?;
         self.push_tag(&images, "prom/prometheus", "latest")
+    }
+
+    /// Adds `traced:1`, a web application that uses OpenTelemetry's library for Python.
+    pub fn push_traced_image(&self) -> Result<()> {
+        let packages = examples::python_package_with_dependencies(OPENTELEMETRY)?;
+        let images = workspace::cached_dir("traced-image", |directory| {
+            let mut script = Command::new(workspace::root().join("tests/images/opentelemetry.sh"));
+            checked_output(script.arg(packages).current_dir(directory), TIMEOUT).map(drop)
+        })?;
+        self.push(&images, "traced")
     }
 
     fn push(&self, images: &Path, name: &str) -> Result<()> {

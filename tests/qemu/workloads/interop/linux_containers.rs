@@ -13,6 +13,7 @@ mod project_files;
 mod resources;
 mod shares;
 mod sharing;
+mod tracing;
 
 use std::io;
 use std::net::{TcpListener, TcpStream};
