@@ -18,6 +18,16 @@ const BYTES_PER_TASK: u64 = 256 << 10;
 /// Half of `kernel.threads-max`, so that a fork bomb leaves threads for the init.
 const TASKS_MAX: u64 = 1 << 14;
 const CPU_PERIOD_US: u64 = 100_000;
+/// The entries of `memory.stat` that are no caches. Linux updates that file late, so subtracting the caches from
+/// `memory.current` would count new cache as used memory.
+const UNRECLAIMABLE: &[&str] = &[
+    "anon",
+    "shmem",
+    "sock",
+    "kernel_stack",
+    "pagetables",
+    "slab_unreclaimable",
+];
 
 /// A thread that has entered a container cannot reach the mount point.
 static ROOT: OnceLock<File> = OnceLock::new();
@@ -120,6 +130,10 @@ impl Cgroup {
             memory_bytes: read_number(&self.name, "memory.current")?,
             ..ContainerUsage::default()
         })
+    }
+
+    pub fn unreclaimable_bytes(&self) -> Result<u64> {
+        crate::memory::sum_of(&self.name, UNRECLAIMABLE)
     }
 
     /// What the group uses beyond its reservation.

@@ -116,7 +116,7 @@ fn apply(allowance: CacheAllowance) -> Result<u64> {
     Ok(excess_bytes)
 }
 
-fn sum_of(group: &str, keys: &[&str]) -> Result<u64> {
+pub fn sum_of(group: &str, keys: &[&str]) -> Result<u64> {
     let mut bytes = 0;
     for line in cgroup::read(group, "memory.stat")?.lines() {
         if let Some((key, value)) = line.split_once(' ')

@@ -31,6 +31,9 @@ pub fn report(stream: &NodeStream, id: u32) -> Result<()> {
         if let Ok(usage) = container.setup.cgroup.usage() {
             stream.send(&Event::Usage(usage))?;
         }
+        if let Ok(bytes) = container.setup.cgroup.unreclaimable_bytes() {
+            stream.send(&Event::Unreclaimable(bytes))?;
+        }
         if container.setup.cgroup.has_oom_kill() {
             stream.send(&Event::OutOfMemory)?;
         }

@@ -3,6 +3,7 @@
 //! Limits: `WATCHES_MAX` signal trackers, and the last `WARNINGS_MAX` warnings. Invariant: trackers exist only for the
 //! signals read in the last sample.
 
+pub mod leak;
 pub mod signals;
 #[cfg(test)]
 mod tests;
@@ -17,7 +18,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 
 limits! {
-    /// Health signals monitored for containers, disks, NICs and the node. Each takes 250 bytes.
+    /// Health signals monitored for containers, disks, NICs and the node. Each takes 450 bytes.
     WATCHES_MAX = 208;
     /// Failure warnings retained in the history.
     WARNINGS_MAX = 64;

@@ -57,7 +57,7 @@ const DEGRADING: Option<ModelFamily> = Some(ModelFamily::Degrading);
 signals! {
     ContainerMemory "container-memory" "stability" "container crash" FILLING;
     StoreQuota "store-quota" "stability" "exhaustion" FILLING;
-    Memory "memory" "memory" "kernel panic" FILLING;
+    Memory "memory" "memory" "container kill or kernel panic" FILLING;
     CorrectedErrors "corrected-errors" "memory" "memory corruption" None;
     SlowTicks "slow-ticks" "cpu" "overload" None;
     MissedDeadlines "missed-deadlines" "cpu" "overload" None;

@@ -3,6 +3,7 @@
 //! A model is a logistic regression over a few interpretable features; `weights.rs` has its parameters. Levels and
 //! features are fractions of `FIXED_ONE`.
 
+use super::leak::{SlowLeak, WARM_UP};
 use super::signals::{ModelFamily, Signal};
 use super::weights;
 use crate::{SAMPLE_PERIOD, push_bounded};
@@ -28,6 +29,11 @@ pub const FIXED_ONE: i64 = 10_000;
 const WINDOW: usize = 24;
 /// The minimum number of samples needed for a prediction.
 const SAMPLES_MIN: usize = 9;
+/// A level that has not risen in this many samples has stalled.
+const FLAT_SAMPLES: usize = 6;
+/// The lowest level at which a warning begins for a Linux container. A JVM is usually allowed up to three quarters of
+/// the limit, and takes them at a steady pace.
+const LINUX_WARN_FROM: i64 = FIXED_ONE * 4 / 5;
 
 pub const FEATURE_COUNT: usize = 7;
 
@@ -45,11 +51,12 @@ pub enum SignalReading {
         used: u64,
         limit: u64,
     },
-    /// A program's resource usage. Its trend is reset when the program restarts.
+    /// The memory of a program, or of a node's workloads. Its trend begins `WARM_UP` after their last start.
     Run {
         used: u64,
         limit: u64,
         started: Instant,
+        is_linux: bool,
     },
     /// The mean of the values since the last sample. It counts as 0 if there are fewer than `count_min` values.
     Mean {
@@ -88,6 +95,8 @@ named_enum! {
 pub struct SignalTracker {
     pub key: SignalKey,
     pub trend: Trend,
+    /// Used only for the signals of memory.
+    slow: SlowLeak,
     /// The value at which the signal counts as failed, in the signal's own unit.
     pub limit: u64,
     pub confidence: i64,
@@ -105,6 +114,7 @@ impl SignalTracker {
         Self {
             key,
             trend: Trend::default(),
+            slow: SlowLeak::default(),
             limit: 0,
             confidence: 0,
             warned_at: None,
@@ -117,11 +127,19 @@ impl SignalTracker {
     pub fn push(&mut self, now: Instant, reading: SignalReading) {
         let (used, limit) = self.used(reading);
         let level = u128::from(used.min(limit)) * FIXED_ONE as u128 / u128::from(limit.max(1));
+        if matches!(reading, SignalReading::Run { started, .. } if now < started + WARM_UP) {
+            self.trend.restart();
+        }
         self.trend.push(level as i64);
+        if self.is_memory() {
+            self.slow.push(self.trend.median_level());
+        }
         self.limit = limit;
         self.read_at = now;
+
         self.confidence = match (self.weights(), self.trend.features()) {
             _ if self.has_failed() => FIXED_ONE,
+            (Some(_), Some(_)) if self.is_harmless_growth(reading) => 0,
             (Some(weights), Some(features)) => confidence(weights, &features),
             // Without a model, a warning ends only well below the limit.
             (None, _) if self.is_warning() && self.trend.latest_level() > FIXED_ONE / 2 => {
@@ -129,6 +147,10 @@ impl SignalTracker {
             }
             _ => 0,
         };
+        if self.slow.time_left.is_some() {
+            self.confidence = self.confidence.max(WARN_FROM);
+        }
+
         let threshold = if self.is_warning() {
             WARN_UNTIL
         } else {
@@ -137,17 +159,41 @@ impl SignalTracker {
         self.warned_at = (self.confidence >= threshold).then(|| self.warned_at.unwrap_or(now));
     }
 
+    const fn is_memory(&self) -> bool {
+        matches!(self.key.signal, Signal::Memory | Signal::ContainerMemory)
+    }
+
+    /// Whether memory has grown in a way that the model would mistake for a leak.
+    fn is_harmless_growth(&self, reading: SignalReading) -> bool {
+        if !self.is_memory() {
+            return false;
+        }
+
+        // Noise can make a leak seem to level off for a moment, which must not end a warning.
+        let is_linux = matches!(reading, SignalReading::Run { is_linux: true, .. });
+        let is_usual =
+            is_linux && (self.trend.latest_level() < LINUX_WARN_FROM || self.trend.has_jumped());
+        self.trend.has_stalled() || !self.is_warning() && (is_usual || self.trend.levels_off())
+    }
+
+    /// Whether the warning is about a leak that shows only over hours.
+    pub const fn is_slow_leak(&self) -> bool {
+        self.slow.time_left.is_some() && self.confidence == WARN_FROM
+    }
+
+    /// Returns how much the signal has grown, in its own unit: in the last six hours, or else the last two minutes.
+    pub fn growth(&self, is_slow: bool) -> i128 {
+        let trend = if is_slow {
+            &self.slow.floors
+        } else {
+            &self.trend
+        };
+        i128::from(trend.rise()) * i128::from(self.limit) / i128::from(FIXED_ONE)
+    }
+
     fn used(&mut self, reading: SignalReading) -> (u64, u64) {
         match reading {
-            SignalReading::Level { used, limit } => (used, limit),
-            SignalReading::Run {
-                used,
-                limit,
-                started,
-            } => {
-                if self.deltas(started.as_nanos(), 0).0 > 0 {
-                    self.trend = Trend::default();
-                }
+            SignalReading::Level { used, limit } | SignalReading::Run { used, limit, .. } => {
                 (used, limit)
             }
             SignalReading::Mean {
@@ -227,8 +273,11 @@ impl SignalTracker {
         self.warned_at.is_some()
     }
 
-    /// Estimated time until the limit is reached, extrapolated from the last two minutes.
+    /// Estimated time until the limit is reached, extrapolated from the last two minutes or from a slow leak.
     pub fn time_to_limit(&self) -> Option<Duration> {
+        if self.is_slow_leak() {
+            return self.slow.time_left;
+        }
         let samples = if self.has_failed() {
             0
         } else {
@@ -254,6 +303,7 @@ impl SignalTracker {
     pub fn explanation(&self) -> impl fmt::Display {
         fmt::from_fn(|f| match (self.weights(), self.trend.features()) {
             _ if self.has_failed() => f.write_str("at its limit"),
+            _ if self.is_slow_leak() => f.write_str("has risen steadily for hours"),
             (Some(weights), Some(features)) => {
                 let shares = feature_contributions(weights, &features);
                 let mut order: [usize; FEATURE_COUNT] = core::array::from_fn(|index| index);
@@ -279,7 +329,10 @@ impl fmt::Display for SignalTracker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: risk of {}", self.key, self.key.signal.kind())?;
         if let Some(left) = self.time_to_limit().filter(|_| !self.has_failed()) {
-            write!(f, " in about {left} ({}%)", self.confidence / 100)?;
+            write!(f, " in about {left}")?;
+            if !self.is_slow_leak() {
+                write!(f, " ({}%)", self.confidence / 100)?;
+            }
         }
         write!(f, ": {}", self.explanation())
     }
@@ -317,6 +370,45 @@ impl Trend {
             self.recovered_peak = self.recovered_peak.max(self.peak);
             self.peak = level;
         }
+    }
+
+    /// Forgets all but the samples that `median_level` needs.
+    fn restart(&mut self) {
+        self.levels.drain(..self.levels.len().saturating_sub(2));
+        self.recovered_peak = 0;
+        self.peak = 0;
+    }
+
+    /// Whether next to nothing of the window's rise is recent.
+    pub(super) fn has_stalled(&self) -> bool {
+        let earlier = self.levels.iter().rev().nth(FLAT_SAMPLES);
+        earlier.is_none_or(|it| self.median_level() - i64::from(*it) <= self.rise().max(0) / 16)
+    }
+
+    /// Whether the rise slows down so much that it will end below the limit. This compares the thirds of the window,
+    /// and assumes that the rise from one to the next keeps shrinking by the same factor (Aitken's extrapolation).
+    pub(super) fn levels_off(&self) -> bool {
+        let count = self.levels.len() / 3;
+        let sum = |third: usize| -> i64 {
+            let levels = self.levels.iter().rev().skip(third * count).take(count);
+            levels.map(|it| i64::from(*it)).sum()
+        };
+        let later = (sum(0) - sum(1)).max(0);
+        let earlier = sum(1) - sum(2);
+        later < earlier && sum(0) + later * later / (earlier - later) < FIXED_ONE * count as i64
+    }
+
+    /// Whether a single step makes up most of the rise.
+    fn has_jumped(&self) -> bool {
+        let mut steps = self.levels.iter().zip(self.levels.iter().skip(1));
+        steps.any(|(one, next)| 2 * i64::from(next - one) > self.rise())
+    }
+
+    /// Whether the level has been rising for long enough, and no single step makes up a third of the rise.
+    pub(super) fn rises_evenly(&self) -> bool {
+        let mut steps = self.levels.iter().zip(self.levels.iter().skip(1));
+        let is_even = steps.all(|(one, next)| 3 * i64::from((next - one).abs()) < self.rise());
+        is_even && self.levels.len() >= SAMPLES_MIN
     }
 
     /// The median of the last three samples, so that a single spike does not count.

@@ -41,6 +41,7 @@ named_enum! {
         RestartSubsystem => "restart-subsystem",
         CleanStorage => "clean-storage",
         RestartContainer => "restart-container",
+        Drain => "drain",
         Reboot => "reboot",
         Shutdown => "shutdown",
     }

@@ -20,6 +20,7 @@ use crate::storage::Storage;
 use crate::storage::chunks::Chunks;
 use crate::subsystem::{KernelContext, SampleSchedule, Subsystem, SubsystemEntry, uses};
 use crate::workloads::containers::Containers;
+use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
 use health::commands::FaultInjection;
 use rayos_anomaly::SAMPLE_PERIOD;
@@ -34,7 +35,7 @@ use rayos_base::metric::Usage;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 
-uses!(Foresight: Storage, Chunks, Network, NetClients, Containers, Mesh, MetricArchiver);
+uses!(Foresight: Storage, Chunks, Network, NetClients, Guests, Containers, Mesh, MetricArchiver);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
@@ -198,7 +199,8 @@ impl Subsystem for Foresight {
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         for watch in self.health.warnings() {
-            visit("health predict", format_args!("{watch}"));
+            let advice = self.recovery.advice(&watch.key);
+            visit("health predict", format_args!("{watch}{advice}"));
         }
     }
 

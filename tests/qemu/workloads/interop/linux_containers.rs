@@ -6,6 +6,7 @@ mod compose_mounts;
 mod docker;
 mod history;
 mod hostile;
+mod leaks;
 mod network;
 mod options;
 mod postgres;

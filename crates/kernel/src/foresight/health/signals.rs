@@ -6,7 +6,9 @@ use crate::storage::Storage;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
+use crate::workloads::vm::Guests;
 use alloc::vec::Vec;
+use rayos_anomaly::health::leak::StartDetector;
 use rayos_anomaly::health::signals::Signal;
 use rayos_anomaly::health::watch::{SignalKey, SignalReading};
 use rayos_base::fixed::Text;
@@ -57,6 +59,7 @@ impl SignalGauges {
 pub struct SignalReader {
     /// The largest amount of spare memory seen so far. Memory use is measured relative to it.
     spare_peak: u64,
+    starts: StartDetector,
     corrected_errors: u64,
 }
 
@@ -80,13 +83,7 @@ impl SignalReader {
         late: Duration,
     ) -> Vec<(SignalKey, SignalReading)> {
         let mut readings = Readings::default();
-        let spare = cx.spare_heap_bytes() as u64;
-        self.spare_peak = self.spare_peak.max(spare);
-        readings.add(
-            Signal::Memory,
-            "",
-            level(self.spare_peak - spare, self.spare_peak),
-        );
+        readings.add(Signal::Memory, "", self.read_memory(cx));
         self.read_processor(cx, &mut readings);
 
         let files = gauges.files_free.zip(gauges.files_total);
@@ -129,20 +126,36 @@ impl SignalReader {
         read_devices(cx, &mut readings);
 
         for it in cx.get::<Containers>().table.programs() {
-            let used = it.memory_bytes;
-            let limit = it.limit_bytes;
-            let started = it.started;
-            readings.add(
-                Signal::ContainerMemory,
-                it.name,
-                SignalReading::Run {
-                    used,
-                    limit,
-                    started,
-                },
-            );
+            // A container without a limit fails when the node's memory does. Its trend shows whether it is to blame.
+            let reading = SignalReading::Run {
+                used: it.memory_bytes,
+                limit: it.limit_bytes.unwrap_or(self.spare_peak),
+                started: it.started,
+                is_linux: it.is_linux,
+            };
+            readings.add(Signal::ContainerMemory, it.name, reading);
         }
         readings.0
+    }
+
+    fn read_memory(&mut self, cx: &KernelContext) -> SignalReading {
+        let guests = cx.get::<Guests>();
+        let spare = cx.spare_heap_bytes() as u64;
+        self.spare_peak = self.spare_peak.max(spare);
+        let limit = self.spare_peak;
+        // Linux containers give their caches back when anything else grows.
+        let used = (limit - spare).saturating_sub(guests.reclaimable_bytes() as u64);
+
+        let workloads = guests.running_count() + cx.get::<Containers>().table.programs().count();
+        match self.starts.update(cx.now(), workloads) {
+            Some(started) => SignalReading::Run {
+                used,
+                limit,
+                started,
+                is_linux: false,
+            },
+            None => level(used, limit),
+        }
     }
 
     fn read_processor(&mut self, cx: &mut KernelContext, readings: &mut Readings) {

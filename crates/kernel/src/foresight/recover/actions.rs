@@ -10,6 +10,8 @@ use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::containers::{Containers, ProgramUsage};
 use crate::workloads::name::Name;
 use crate::workloads::reclaim;
+use crate::workloads::schedule::evacuation;
+use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
@@ -21,6 +23,8 @@ use rayos_drivers::pci::config::PciAddress;
 use rayos_platform::memory::control::control;
 
 pub(super) const ACTION_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a container may take to stop and to start again.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(180);
 /// The maximum number of times that the containers' CPU share is halved. Three halvings leave an eighth of the original
 /// share.
 const HALVINGS_MAX: u32 = 3;
@@ -71,7 +75,9 @@ pub(super) fn check_preconditions(
             "containers are throttled to the minimum"
         }
         Degrade if containers.throttle.is_closed => "the node is already degraded",
-        ShedLoad | RestartContainer => match program {
+        RestartContainer => return containers.table.check_restart(target),
+        Drain => return evacuation::check(cx),
+        ShedLoad => match program {
             None => "name a running container; see containers list",
             Some(it) if it.is_paused => "the container is paused",
             Some(it) if it.is_scheduled => "the cluster manages this container; use schedule move",
@@ -128,14 +134,9 @@ pub(super) async fn run(
             Containers::prune_images(cx).await?;
             verify(cx, |kernel| free(kernel) > before, "no space was freed").await
         }
-        RestartContainer => {
-            let before = cx.with(|kernel, _| kernel.now());
-            Containers::restart(cx, target).await?;
-            let is_new = |kernel: &KernelContext| {
-                program(kernel, target).is_some_and(|it| it.started >= before)
-            };
-            verify(cx, is_new, "the container has ended again").await
-        }
+        RestartContainer => restart_container(cx, target).await,
+        // The migrations can take minutes, in which other warnings must not have to wait.
+        Drain => Box::pin(evacuation::begin(cx)).await,
         Reboot | Shutdown => {
             let action = if strategy == Reboot {
                 PowerAction::Reboot
@@ -165,6 +166,26 @@ fn program<'a>(cx: &'a KernelContext, name: &str) -> Option<ProgramUsage<'a>> {
         .table
         .programs()
         .find(|it| *it.name == *name)
+}
+
+async fn restart_container(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
+    let before = cx.with(|kernel, _| kernel.now());
+    cx.with(|kernel, _| {
+        kernel.request_tick();
+        kernel.get_mut::<Containers>().table.restart(before, name)
+    })?;
+
+    let is_new =
+        |kernel: &KernelContext| program(kernel, name).is_some_and(|it| it.started > before);
+    let is_over = |kernel: &KernelContext| {
+        let container = kernel.get::<Containers>().table.get(name);
+        is_new(kernel) || container.is_none_or(|it| !it.state.is_alive())
+    };
+    cx.wait_at_most(RESTART_TIMEOUT, &is_over).await;
+    if !cx.with(|kernel, _| is_new(kernel)) {
+        return Err("the container has not started again; see containers list".into());
+    }
+    Ok(())
 }
 
 async fn defragment(cx: &mut TaskContext) -> Result<(), Failure> {

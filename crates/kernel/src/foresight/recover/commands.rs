@@ -1,7 +1,7 @@
 //! `recover`: lists, runs and enables recovery strategies.
 
 use super::{AttemptOutcome, actions, cool_down, describe_effect, remedies};
-use crate::config::foresight::RecoveryStrategy::{Degrade, ShedLoad, Throttle};
+use crate::config::foresight::RecoveryStrategy::{Degrade, Drain, ShedLoad, Throttle};
 use crate::config::foresight::{RecoveryStrategy, StrategySet};
 use crate::foresight::{Foresight, Lookup};
 use crate::subsystem::*;
@@ -136,7 +136,7 @@ fn run(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
 
     let began = kernel.now();
     let subjects = actions::target_names(strategy, &target, kernel);
-    let effect = if strategy == Degrade {
+    let effect = if matches!(strategy, Degrade | Drain) {
         "set"
     } else {
         "verified"

@@ -14,6 +14,7 @@ use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
 use alloc::collections::VecDeque;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_anomaly::health::Health;
@@ -86,6 +87,8 @@ pub struct RecoveryIncident {
     evaluation: Option<(Instant, i64)>,
     /// When the signal last warned, or was near its limit.
     seen_at: Instant,
+    /// What `status` appends to the warning.
+    advice: String,
     has_restricted: bool,
 }
 
@@ -155,6 +158,7 @@ impl Recovery {
                     next: 0,
                     evaluation: None,
                     seen_at: now,
+                    advice: String::new(),
                     has_restricted: false,
                 });
             }
@@ -290,6 +294,12 @@ impl Recovery {
         Some(attempt)
     }
 
+    /// Returns the clauses that `status` appends to the warning about `key`.
+    pub fn advice(&self, key: &SignalKey) -> &str {
+        let incident = self.incidents.iter().find(|it| it.key == *key);
+        incident.map_or("", |it| it.advice.as_str())
+    }
+
     pub fn usage(&self) -> Usage {
         usage!(RECOVERIES_MAX, used: self.history.len()).evicting()
     }
@@ -303,19 +313,21 @@ pub(crate) const fn remedies(signal: Signal) -> &'static [RecoveryStrategy] {
         Signal::Memory => &[
             RestartContainer,
             ShedLoad,
+            Drain,
             Degrade,
             FlushCaches,
             Defragment,
             Reboot,
         ],
         Signal::SlowTicks | Signal::MissedDeadlines => &[Throttle, ShedLoad, Degrade],
-        Signal::Heat => &[Throttle, ShedLoad, Shutdown],
+        Signal::Heat => &[Throttle, Drain, ShedLoad, Shutdown],
         Signal::FileSpace => &[CleanStorage],
-        Signal::DiskLatency | Signal::DiskErrors | Signal::DiskStall => &[RestartSubsystem],
+        Signal::DiskLatency | Signal::DiskStall => &[RestartSubsystem],
+        Signal::DiskErrors => &[RestartSubsystem, Drain],
         Signal::Retransmits | Signal::Link => &[ResetNetwork],
         Signal::Connections => &[FlushCaches, Degrade],
         Signal::Display => &[ResetDisplay],
-        Signal::CorrectedErrors | Signal::DiskWear => &[Degrade],
+        Signal::CorrectedErrors | Signal::DiskWear => &[Drain, Degrade],
         Signal::StoreQuota | Signal::DiskQueue | Signal::Audit | Signal::LateSamples => &[],
     }
 }
@@ -328,6 +340,7 @@ pub(crate) const fn cool_down(strategy: RecoveryStrategy) -> Duration {
         FlushCaches | ResetDisplay | RestartContainer | CleanStorage => 60,
         ResetNetwork | RestartSubsystem => 120,
         Defragment | Reboot => 600,
+        Drain => 3600,
     })
 }
 
@@ -343,6 +356,7 @@ pub(crate) const fn describe_effect(strategy: RecoveryStrategy) -> &'static str 
         RestartSubsystem => "restarts a disk's driver, web or ssh",
         CleanStorage => "deletes images that no container uses",
         RestartContainer => "restarts a container",
+        Drain => "moves the scheduled containers to other nodes",
         Reboot => "reboots the node",
         Shutdown => "powers the node off",
     }
@@ -353,15 +367,14 @@ impl Foresight {
         let now = cx.now();
         let health = &self.health;
         let decision = self.recovery.step(now, health, &mut |strategy, watch| {
-            let target = target(strategy, watch, health, cx)?;
-            let mut programs = cx.get::<Containers>().table.programs();
-            if strategy == RecoveryStrategy::RestartContainer {
-                programs.find(|it| *it.name == target && it.has_restart_policy)?;
-            }
-            actions::check_preconditions(strategy, &target, cx)
-                .is_ok()
-                .then_some(target)
+            usable_target(strategy, watch, health, cx)
         });
+        let automatic = self.recovery.automatic;
+        for incident in &mut self.recovery.incidents {
+            let watch = health.tracker(&incident.key).filter(|it| it.is_warning());
+            incident.advice =
+                watch.map_or_else(String::new, |it| advise(automatic, it, health, cx));
+        }
 
         match decision {
             Some(RecoveryDecision::Act(strategy, target)) => {
@@ -427,6 +440,64 @@ impl Foresight {
     }
 }
 
+/// Returns the target of a strategy that may run by itself now, apart from its cool-down and from being enabled.
+fn usable_target(
+    strategy: RecoveryStrategy,
+    watch: &SignalTracker,
+    health: &Health,
+    cx: &KernelContext,
+) -> Option<Name> {
+    let target = target(strategy, watch, health, cx)?;
+    let table = &cx.get::<Containers>().table;
+    if strategy == RestartContainer && !table.may_restart_preventively(cx.now(), &target) {
+        return None;
+    }
+    actions::check_preconditions(strategy, &target, cx).ok()?;
+    Some(target)
+}
+
+/// Names the container that is to blame for a warning, and the command that lets recovery restart it or drain the node.
+fn advise(
+    automatic: StrategySet,
+    watch: &SignalTracker,
+    health: &Health,
+    cx: &KernelContext,
+) -> String {
+    let mut advice = String::new();
+    if watch.key.signal == Signal::Memory
+        && let Some(name) = leaking_container(watch, health)
+    {
+        advice = format!("; container {name} grows most");
+    }
+
+    for &strategy in remedies(watch.key.signal) {
+        let is_advisable =
+            matches!(strategy, RestartContainer | Drain) && !automatic.contains(strategy);
+        if is_advisable && usable_target(strategy, watch, health, cx).is_some() {
+            // The command replaces the list, so it must repeat the strategies that are enabled.
+            advice += "; to let the node act, run recover auto ";
+            for enabled in automatic.iter() {
+                advice.extend([enabled.name(), ","]);
+            }
+            advice += strategy.name();
+            break;
+        }
+    }
+    advice
+}
+
+/// Returns the container that accounts for most of the growth of the node's memory. Without one, the kernel may leak.
+fn leaking_container(memory: &SignalTracker, health: &Health) -> Option<Name> {
+    let growth = |it: &SignalTracker| it.growth(memory.is_slow_leak());
+    let containers = health
+        .watches
+        .iter()
+        .filter(|it| it.key.signal == Signal::ContainerMemory);
+    let fastest = containers.max_by_key(|it| growth(it))?;
+    let is_to_blame = growth(memory) > 0 && growth(fastest) > growth(memory) / 2;
+    is_to_blame.then(|| fastest.key.subject.clone())
+}
+
 /// Chooses what a strategy should act on to clear a warning. Returns `None` if the cause cannot be identified.
 fn target(
     strategy: RecoveryStrategy,
@@ -436,14 +507,11 @@ fn target(
 ) -> Option<Name> {
     match (strategy, watch.key.signal) {
         (RecoveryStrategy::RestartContainer | RecoveryStrategy::ShedLoad, Signal::Memory) => {
-            let growth = |it: &SignalTracker| i128::from(it.trend.rise()) * i128::from(it.limit);
-            let containers = health
-                .watches
-                .iter()
-                .filter(|it| it.key.signal == Signal::ContainerMemory);
-            let fastest = containers.max_by_key(|it| growth(it))?;
-            // Blame a container only if it accounts for most of the growth; otherwise the leak may be in the kernel.
-            (growth(fastest) > growth(watch).max(0) / 2).then(|| fastest.key.subject.clone())
+            leaking_container(watch, health)
+        }
+        // The leak of a container would move with it.
+        (RecoveryStrategy::Drain, Signal::Memory) => {
+            leaking_container(watch, health).is_none().then(Name::new)
         }
         (RecoveryStrategy::ShedLoad, _) => {
             let computing = cx

@@ -75,17 +75,18 @@ macro_rules! rows {
 
 rows! {
     memory_is_taken_from_a_container_before_the_node_reboots: Memory, "all" =>
-        "restart-container shed-load degrade person reboot";
+        "restart-container shed-load drain person reboot";
     memory_with_safe_strategies_ends_with_a_person: Memory, "safe" => "degrade flush-caches defragment person";
     overload_slows_containers_down: SlowTicks MissedDeadlines, "all" => "throttle shed-load degrade person";
-    heat_ends_with_a_shutdown: Heat, "all" => "throttle shed-load throttle shutdown";
+    heat_ends_with_a_shutdown: Heat, "all" => "throttle drain shed-load shutdown";
     full_files_are_cleaned: FileSpace, "all" => "clean-storage clean-storage clean-storage person";
-    a_bad_disk_gets_a_new_driver: DiskLatency DiskErrors DiskStall, "all" =>
+    a_bad_disk_gets_a_new_driver: DiskLatency DiskStall, "all" =>
         "restart-subsystem restart-subsystem restart-subsystem person";
+    a_disk_that_keeps_failing_is_left: DiskErrors, "all" => "restart-subsystem drain restart-subsystem person";
     a_bad_link_is_reset: Retransmits Link, "all" => "reset-network reset-network reset-network person";
     idle_connections_make_room: Connections, "all" => "flush-caches degrade flush-caches person";
     a_failed_display_is_reset: Display, "all" => "reset-display reset-display reset-display person";
-    worn_hardware_gets_no_new_work: CorrectedErrors DiskWear, "all" => "degrade degrade degrade person";
+    worn_hardware_is_left_and_gets_no_new_work: CorrectedErrors DiskWear, "all" => "drain degrade degrade person";
     some_warnings_are_for_people_only: StoreQuota DiskQueue Audit LateSamples, "all" => "";
 }
 

@@ -17,6 +17,7 @@ use super::network::links::ConnectionLinks;
 use super::pause::Pause;
 use super::probe::{ProbeReport, Probes};
 use super::process::attach::AttachedClients;
+use super::restart::PreventiveRestarts;
 use super::service::settings::ContainerSettings;
 use super::status::RunHistory;
 use super::tenants::{RightsSnapshot, TenantLease};
@@ -136,7 +137,8 @@ pub struct Container {
     tries: u32,
     /// The value of `restarts` at the last call of `start`. The difference between the two is how often the restart
     /// policy has restarted the container since then.
-    restarts_at_start: u32,
+    pub(super) restarts_at_start: u32,
+    pub(super) preventive: PreventiveRestarts,
     /// Whether Linux has killed one of the container's processes for lack of memory since the last call of `start`.
     pub(super) is_oom_killed: bool,
     pub exit_reason: Text<160>,
@@ -371,6 +373,7 @@ impl Container {
             self.tries += 1;
             self.state = State::Restarting;
         }
+        self.continue_preventive_restart(now);
     }
 
     /// The number of restarts since the container last stayed up for `BACKOFF_RESET`.
@@ -480,7 +483,7 @@ impl Container {
     }
 
     pub fn stop(&mut self, now: Instant) -> Result<(), &'static str> {
-        if self.state == State::Stopping && !self.is_pending {
+        if self.state == State::Stopping && !self.is_pending && !self.preventive.is_underway {
             return Err("the container is not running");
         }
         self.stop_with(now, StopOptions::default())
@@ -507,6 +510,7 @@ impl Container {
         }
 
         self.is_pending = false;
+        self.preventive.is_underway = false;
         self.state = State::Stopping;
         if !must_wait {
             self.on_program_ended(now, State::Stopped, format_args!("stopped"));
@@ -521,6 +525,7 @@ impl Container {
             member.end_machine();
         }
         self.fence = None;
+        self.preventive.is_underway = false;
         self.was_killed |= self.is_serving();
         if self.is_linux() && self.is_serving() {
             self.on_program_ended(now, State::Stopped, format_args!("killed"));

@@ -47,6 +47,7 @@ mod pods;
 pub(crate) mod probe;
 pub mod process;
 mod project;
+mod restart;
 mod runs;
 pub(super) mod secrets;
 pub mod service;

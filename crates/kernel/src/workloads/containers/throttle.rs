@@ -4,7 +4,7 @@
 
 use super::container::{Container, InstanceSlot, State};
 use super::wasm::program::ProgramError;
-use super::{ContainerTable, Containers, commands, images};
+use super::{ContainerTable, Containers, images};
 use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
 use crate::workloads::name::Name;
 use rayos_base::failure::Failure;
@@ -27,15 +27,16 @@ pub struct ContainerThrottle {
 pub struct ProgramUsage<'a> {
     pub name: &'a Name,
     pub started: Instant,
+    /// Without caches.
     pub memory_bytes: u64,
-    pub limit_bytes: u64,
+    /// `None` if the container may take all of the node's memory.
+    pub limit_bytes: Option<u64>,
     pub busy: Duration,
+    pub is_linux: bool,
     pub is_computing: bool,
     pub is_on_core: bool,
     pub is_paused: bool,
     pub is_scheduled: bool,
-    /// Whether the restart policy allows a restart.
-    pub has_restart_policy: bool,
 }
 
 impl ContainerThrottle {
@@ -65,23 +66,20 @@ impl ContainerThrottle {
 impl ContainerTable {
     pub fn programs(&self) -> impl Iterator<Item = ProgramUsage<'_>> {
         let has_program = |it: &&Container| matches!(it.state, State::Running | State::Paused);
-        self.listed().filter(has_program).map(|it| ProgramUsage {
-            name: &it.settings.name,
-            started: it.started,
-            // Report 0 for a Linux container. The node forecasts memory use from these values to detect leaks. Linux
-            // fills its free memory with caches, and that growth would look like a leak.
-            memory_bytes: if it.is_linux() {
-                0
-            } else {
-                it.memory_bytes as u64
-            },
-            limit_bytes: it.memory_bytes_max() as u64,
-            busy: it.busy,
-            is_computing: it.state == State::Running && it.is_cpu_bound(),
-            is_on_core: matches!(it.instance, InstanceSlot::OnWorker(_)),
-            is_paused: it.state == State::Paused,
-            is_scheduled: it.settings.is_scheduled(),
-            has_restart_policy: it.settings.spec.lifecycle.restart.restarts_after_crash(),
+        self.listed().filter(has_program).map(|it| {
+            let (memory_bytes, limit_bytes) = it.memory_and_limit_bytes();
+            ProgramUsage {
+                name: &it.settings.name,
+                started: it.started,
+                memory_bytes,
+                limit_bytes,
+                busy: it.busy,
+                is_linux: it.is_linux(),
+                is_computing: it.state == State::Running && it.is_cpu_bound(),
+                is_on_core: matches!(it.instance, InstanceSlot::OnWorker(_)),
+                is_paused: it.state == State::Paused,
+                is_scheduled: it.settings.is_scheduled(),
+            }
         })
     }
 
@@ -117,11 +115,6 @@ impl Containers {
     pub fn has_unused_images(&self, cx: &KernelContext) -> bool {
         self.programs.unused_since(cx.now()).next().is_some()
             || !images::unused(cx.config.current(), cx).is_empty()
-    }
-
-    pub async fn restart(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
-        commands::stop_container(cx, name).await;
-        commands::start_container(cx, &ConfigChange::by_kernel("recovery"), name).await
     }
 
     /// Removes the unused images.

@@ -28,6 +28,7 @@ pub(crate) mod compose_ports;
 mod confinement;
 mod cron;
 pub mod directory;
+pub(crate) mod evacuation;
 pub(crate) mod events;
 pub mod gauge;
 pub mod images;

@@ -608,6 +608,10 @@ fn status(now: Instant, container: &Container) -> ReplicaStatus {
         ContainerState::Exited if container.is_syncing() => ReplicaStatus::Starting,
         ContainerState::Exited => ReplicaStatus::Completed,
         ContainerState::Stopped if container.settings.is_scheduled() => ReplicaStatus::Starting,
+        // The node has stopped the container in order to restart it, which is no crash.
+        ContainerState::Restarting if container.ended_as == Some(ContainerState::Stopped) => {
+            ReplicaStatus::Starting
+        }
         ContainerState::Restarting | ContainerState::Failed | ContainerState::Stopped => {
             ReplicaStatus::Failed(ReplicaCrash {
                 is_clean_exit: container.ended_as == Some(ContainerState::Exited),

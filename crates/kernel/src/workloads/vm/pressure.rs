@@ -74,6 +74,11 @@ impl Guest {
 }
 
 impl Guests {
+    /// The number of VMs that hold memory, including sandboxes.
+    pub fn running_count(&self) -> usize {
+        self.all.iter().filter(|it| it.running().is_some()).count()
+    }
+
     /// The memory that sandboxes can give back by dropping caches, without killing a process.
     pub fn reclaimable_bytes(&self) -> usize {
         let of_guest = |it: &Guest| it.statistics.reclaimable_bytes.min(it.borrowed_bytes());

@@ -16,6 +16,7 @@ mod outage;
 mod packing;
 mod pauses;
 mod ports;
+mod recovery;
 mod sharing;
 mod shell_projects;
 mod thin_volumes;

@@ -134,6 +134,8 @@ pub(super) struct LinuxProcess {
     watch_again_at: Instant,
     watchdog: Watchdog,
     reported_cpu_us: u64,
+    /// The container's memory without caches, as the init has last reported it.
+    unreclaimable_bytes: u64,
     /// The limits that were last sent to the container's cgroup.
     resources: ContainerResources,
     is_frozen: bool,
@@ -334,6 +336,7 @@ impl LinuxProcess {
             watch_again_at: Instant::ZERO,
             watchdog: Watchdog::default(),
             reported_cpu_us: 0,
+            unreclaimable_bytes: 0,
             resources,
             is_frozen: false,
             is_moving: false,
@@ -655,6 +658,21 @@ impl Container {
         matches!(&self.linux, LinuxState::Running(process) if process.watchdog == Watchdog::Expired)
     }
 
+    /// Returns the container's memory without caches, and its limit if it has one. Linux fills a container with caches,
+    /// whose growth would look like a leak.
+    pub(super) fn memory_and_limit_bytes(&self) -> (u64, Option<u64>) {
+        match &self.linux {
+            LinuxState::Running(process) => (
+                process.unreclaimable_bytes,
+                process.resources.memory_limit_bytes,
+            ),
+            _ => (
+                self.memory_bytes as u64,
+                Some(self.memory_bytes_max() as u64),
+            ),
+        }
+    }
+
     fn cpu_share(&self, halvings: u32, cx: &KernelContext) -> Option<u64> {
         let mut share = self.settings.spec.resources.cpu_percent();
         // Allow at least one core while the container starts or stops, because a small CPU share would make that time
@@ -757,6 +775,7 @@ impl Container {
             match event {
                 Event::Listening(ports) => self.probes.on_listening(now, &ports),
                 Event::OutOfMemory => self.is_oom_killed = true,
+                Event::Unreclaimable(bytes) => process.unreclaimable_bytes = bytes,
                 Event::Usage(ContainerUsage {
                     cpu_us,
                     memory_bytes,
