@@ -7,6 +7,7 @@
 use super::ContainerTable;
 use super::container::{Container, State};
 use rayos_base::time::{Duration, Instant};
+use rayos_service::lifecycle::RestartPolicy;
 
 /// How often a container is restarted on a mere prediction. A program that only grows to a plateau near its limit would
 /// otherwise be restarted on its way there, for ever.
@@ -32,7 +33,8 @@ impl Container {
             || self.preventive.is_leak_proven
             || self.is_oom_killed
             || self.uptime(now) >= COUNT_RESET;
-        is_allowed && self.settings.spec.lifecycle.restart.restarts_after_crash()
+        // A Compose service without a policy counts too: it is also started again when its node is drained.
+        is_allowed && self.settings.spec.lifecycle.restart != RestartPolicy::Never
     }
 
     /// Runs after the end of the program, when the restart policy has been applied.

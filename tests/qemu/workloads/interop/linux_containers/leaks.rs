@@ -6,7 +6,7 @@ use super::RegistrySite;
 
 /// `leak` keeps 256 KiB more each second, in shared memory, which its restart frees. `cache` reads holes, which take
 /// room in the page cache like any data. Both would be at their limits after about four minutes.
-const FILE: &str = "x-common: &common {image: 'busybox:1', mem_limit: 64M, restart: always}
+const FILE: &str = "x-common: &common {image: 'busybox:1', mem_limit: 64M}
 services:
   leak:
     <<: *common
