@@ -76,6 +76,10 @@ pub enum SuspectAction {
     BadBuffers(u16),
     MemoryTrap,
     MiningProtocol,
+    /// The number of different private destinations that have not answered a workload.
+    Scan(u16),
+    /// The number of unanswered packets that a workload sends per second.
+    Flood(u16),
 }
 
 /// A short hash that distinguishes attempts without storing them.

@@ -11,6 +11,7 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
+pub mod contacts;
 pub mod containers;
 pub mod failover;
 pub mod flows;

@@ -46,11 +46,21 @@ pub const THREAT_CATEGORIES: [(&str, &[Sign]); 12] = [
     ("anomalous calls", &[Sign::ForbiddenCalls]),
     (
         "network intrusion",
-        &[Sign::PortScan, Sign::SpreadScan, Sign::DeniedConnections],
+        &[
+            Sign::PortScan,
+            Sign::SpreadScan,
+            Sign::DeniedConnections,
+            Sign::OutgoingScan,
+        ],
     ),
     (
         "denial of service",
-        &[Sign::SynFlood, Sign::PacketFlood, Sign::Hoarding],
+        &[
+            Sign::SynFlood,
+            Sign::PacketFlood,
+            Sign::Hoarding,
+            Sign::OutgoingFlood,
+        ],
     ),
     ("exfiltration", &[Sign::Upload]),
     ("malware signature", &[Sign::MiningProtocol]),
@@ -129,9 +139,11 @@ signs! {
     PortScan "port-scan" "different closed ports" tally(12, 600), Monitor;
     SpreadScan "spread-scan" "different closed ports" tally(64, 2), Alert;
     DeniedConnections "denied-connections" "different destinations" tally(6, 600), Quarantine;
+    OutgoingScan "outgoing-scan" "unanswered destinations" tally(1, 1), Alert;
     SynFlood "syn-flood" "unfinished handshakes/s" baseline(20, 100, 0), Alert;
     PacketFlood "packet-flood" "denied packets/s" baseline(200, 1000, 0), Alert;
     Hoarding "hoarding" "connections" baseline(HOARDING_CONNECTIONS_MIN, 1000, 0), Throttle;
+    OutgoingFlood "outgoing-flood" "unanswered packets/s" tally(1, 1), Throttle;
     Upload "upload" "KiB/s" baseline(8, 4096, LEARNING_SECONDS), Quarantine;
     MiningProtocol "mining-protocol" "Stratum request" tally(1, 1), Kill;
     Computing "computing" "% of a core" baseline(20, 2000, LEARNING_SECONDS), Throttle;
@@ -146,6 +158,11 @@ impl Sign {
             self,
             Self::PortScan | Self::SpreadScan | Self::SynFlood | Self::PacketFlood
         )
+    }
+
+    /// Whether the sign means that a workload attacks other hosts.
+    pub const fn is_outgoing_attack(self) -> bool {
+        matches!(self, Self::OutgoingScan | Self::OutgoingFlood)
     }
 }
 

@@ -14,6 +14,7 @@ mod uploads;
 
 pub use uploads::UploadStats;
 
+use crate::contacts::ContactWatch;
 use crate::failover::NameServerFailover;
 use crate::headers::{ACK, ETHERNET_BYTES, IPV4, RST, SYN, array_at, be16_at};
 use crate::names::NameQuery;
@@ -109,6 +110,7 @@ pub struct ContainerEndpoint {
     pub bytes: u64,
     /// What it has sent to other hosts, in flows that it has opened.
     pub uploads: UploadStats,
+    pub contacts: ContactWatch,
     /// The IP packets that wait for a decision.
     pub requests: VecDeque<Vec<u8>>,
     bucket: Option<TokenBucket>,
@@ -293,6 +295,7 @@ impl ContainerRouter {
             is_allowed: true,
             bytes: 0,
             uploads: UploadStats::default(),
+            contacts: ContactWatch::default(),
             requests: VecDeque::new(),
             bucket: None,
             failover: NameServerFailover::default(),
@@ -434,6 +437,8 @@ impl ContainerRouter {
         let is_busy = router.borrow_mut().on_container_packet(rx, packet) == Err(SendError::Busy);
         if is_busy {
             endpoint.borrow_mut().refund(frame.len());
+        } else {
+            endpoint.borrow_mut().contacts.on_sent(&packet);
         }
         !is_busy
     }

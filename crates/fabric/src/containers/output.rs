@@ -64,6 +64,7 @@ impl ContainerRouter {
         {
             return None;
         }
+        endpoint.borrow_mut().contacts.on_received(&packet);
         let (mut bytes, offload) = packet.to_frame(true);
         set_macs(
             &mut bytes,

@@ -264,6 +264,22 @@ fn tcp_udp_and_pings_leave_with_the_nodes_address_and_are_answered() {
 }
 
 #[test]
+fn a_container_scans_the_lan_only_if_its_destinations_do_not_answer() {
+    for (reply, is_scan) in [(SYN | ACK, false), (RST | ACK, true)] {
+        let mut node = Node::new(1);
+        node.router.borrow_mut().connections = Conntrack::new(4096);
+        for port in 1..=150 {
+            let inner = tuple(TCP, "10.79.0.1:60000", &format!("10.0.0.9:{port}"));
+            node.connect(&frame(inner, SYN, 0), Decision::Masquerade);
+            let outer = parse(&node.sent()).tuple;
+            node.receive(frame(outer.reversed(), reply, 0));
+            assert_eq!(parse(&node.delivered()).flags(), reply);
+        }
+        assert_eq!(node.endpoint.borrow().contacts.scan().is_some(), is_scan);
+    }
+}
+
+#[test]
 fn masquerading_reaches_neither_the_node_nor_a_container() {
     let mut node = Node::new(1);
     node.publish(2);

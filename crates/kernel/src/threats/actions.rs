@@ -261,9 +261,12 @@ impl ThreatMonitor {
         Ok(error)
     }
 
-    /// Resets a suspect's counts, and restarts the learning period of its baselines.
+    /// Resets a suspect's counts, accepts its events, and restarts the learning period of its baselines.
     pub(super) fn accept_as_normal(&mut self, suspect: &Suspect) {
         self.tallies.iter_mut().for_each(|it| it.forget(suspect));
+        for event in self.events.iter_mut().filter(|it| it.suspect == *suspect) {
+            event.is_accepted = true;
+        }
         for watch in &mut self.watches {
             // All clients share one baseline.
             let is_shared = watch.sign == Sign::Hoarding && matches!(suspect, Suspect::Address(_));

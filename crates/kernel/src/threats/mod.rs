@@ -86,6 +86,8 @@ pub struct ThreatEvent {
     pub withheld: Option<&'static str>,
     /// The time from `at` until the response was in force and audited.
     pub latency: Duration,
+    /// Whether an operator has accepted the suspect's behaviour since.
+    is_accepted: bool,
 }
 
 /// An address from which an operator has logged in.
@@ -176,6 +178,8 @@ impl ThreatMonitor {
             SuspectAction::BadBuffers(times) => (Sign::BadBuffers, ThreatAttempt::Times(times)),
             SuspectAction::MemoryTrap => (Sign::MemoryTraps, ThreatAttempt::Times(1)),
             SuspectAction::MiningProtocol => (Sign::MiningProtocol, ThreatAttempt::Times(1)),
+            SuspectAction::Scan(count) => (Sign::OutgoingScan, ThreatAttempt::Times(count)),
+            SuspectAction::Flood(per_s) => (Sign::OutgoingFlood, ThreatAttempt::Times(per_s)),
         };
 
         self.count(cx, at, sign, suspect, attempt);
@@ -235,6 +239,13 @@ impl ThreatMonitor {
         suspect: Suspect,
         amount: u64,
     ) {
+        // A scanner or a load generator does this on purpose, and its sign has no baseline that could learn that.
+        let accepts =
+            |it: &ThreatEvent| it.is_accepted && it.sign == Some(sign) && it.suspect == suspect;
+        if sign.is_outgoing_attack() && self.events.iter().any(accepts) {
+            return;
+        }
+
         let mut recent = self
             .events
             .iter()
@@ -315,6 +326,7 @@ impl ThreatMonitor {
             response,
             withheld,
             latency,
+            is_accepted: false,
         });
     }
 }

@@ -1,5 +1,7 @@
 //! The threat monitor on whole kernels: what it notices, what it does, and what it refuses to do.
 
+use rayos_base::evidence::{Suspect, SuspectAction};
+use rayos_base::fixed::Text;
 use rayos_base::machine::PowerAction;
 use rayos_base::time::Duration;
 use rayos_kernel::registry::Lookup;
@@ -211,4 +213,26 @@ fn a_throttled_container_computes_a_fifth_of_the_time() {
         .skip_while(|it| *it != "computing")
         .nth(1);
     assert!(matches!(level.unwrap().parse(), Ok(15..=22)), "{text}");
+}
+
+#[test]
+fn a_workload_that_scans_is_named_until_that_is_accepted() {
+    let mut stage = AttackRig::new(1, "");
+    let scan = |stage: &mut AttackRig| {
+        let cx = stage.world.kernel(0).cx();
+        let suspect = Suspect::Machine(Text::truncated("nas"));
+        let now = cx.now();
+        cx.evidence.push(now, suspect, SuspectAction::Scan(200));
+        stage.wait(61_000);
+        stage.threat_events().count()
+    };
+    assert_eq!(scan(&mut stage), 1);
+    assert_eq!(scan(&mut stage), 2);
+    expect(
+        &mut stage,
+        "threat events",
+        "outgoing-scan vm:nas 200 unanswered destinations alert",
+    );
+    expect(&mut stage, "threat accept vm:nas", "accepted");
+    assert_eq!(scan(&mut stage), 2);
 }

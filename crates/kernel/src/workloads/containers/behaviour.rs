@@ -19,6 +19,8 @@ pub struct BehaviourCounters {
     slice_ended: Instant,
     /// A CPU limit imposed by the threat monitor, in percent of a core. The container's own limit also applies.
     pub(super) cpu_cap: Option<u64>,
+    /// Evidence of a scan that the container had not been reported for when it ended.
+    last_scan: Option<SuspectAction>,
 }
 
 pub struct ContainerBehaviour<'a> {
@@ -82,6 +84,24 @@ impl Container {
         match self.behaviour.cpu_cap {
             Some(cap) => Duration::from_nanos(cpu_time.as_nanos() * (100 - cap) / cap),
             None => Duration::ZERO,
+        }
+    }
+
+    /// Reports a scan or a flood from a Linux container.
+    pub(super) fn report_contacts(&mut self, now: Instant, evidence: &mut EvidenceQueue) {
+        let action = match &self.endpoint {
+            Some(endpoint) => endpoint.borrow_mut().contacts.poll(now),
+            None => self.behaviour.last_scan.take(),
+        };
+        if let Some(action) = action {
+            evidence.push(now, Suspect::Container(self.settings.name.clone()), action);
+        }
+    }
+
+    /// Takes a Linux container off the network. A scanner may end before its first check, so check it once more.
+    pub(super) fn drop_endpoint(&mut self) {
+        if let Some(endpoint) = self.endpoint.take() {
+            self.behaviour.last_scan = endpoint.borrow().contacts.scan();
         }
     }
 

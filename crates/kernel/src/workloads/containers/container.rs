@@ -329,7 +329,7 @@ impl Container {
         self.history.has_failed_to_start = self.state == State::Starting;
 
         self.credential = None;
-        self.endpoint = None;
+        self.drop_endpoint();
         self.linux = LinuxState::None;
         self.has_unreported_exit = true;
         self.memory_bytes = 0;

@@ -29,6 +29,7 @@ use alloc::vec::Vec;
 use core::cell::Cell;
 use core::net::Ipv4Addr;
 use rayos_base::digest::{Digest, Hasher};
+use rayos_base::evidence::Suspect;
 use rayos_base::failure::Failure;
 use rayos_base::file_sink::FileId;
 use rayos_base::fixed::Text;
@@ -181,6 +182,13 @@ impl Guest {
                 &mut self.console_log,
                 &mut self.statistics,
             );
+            let now = cx.now();
+            let contacts = running.link.as_mut().and_then(|it| it.contacts.as_mut());
+            if let Some(action) = contacts.and_then(|it| it.poll(now)) {
+                let suspect = Suspect::Machine(self.settings.name.clone());
+                cx.evidence.push(now, suspect, action);
+            }
+
             if running.is_finished()
                 && let GuestPhase::On(running) =
                     core::mem::replace(&mut self.phase, GuestPhase::Off)

@@ -147,6 +147,16 @@ impl AttackSite {
         Ok(())
     }
 
+    fn scan_the_lan(&mut self) -> Result<()> {
+        let scan =
+            format!("for p in $(seq 2000 2299); do nc -w 10 {HOST} $p -e true || true; done");
+        self.exec(ATTACKER, &scan)?;
+        let line = "threat events | where indicator=outgoing-scan";
+        self.guest
+            .wait_for_output(line, &format!("container:{ATTACKER}"))?;
+        Ok(())
+    }
+
     fn forge_addresses(&mut self) -> Result<()> {
         let victim = self.address(VICTIM)?;
         let peer = self.address(PEER)?;
@@ -237,6 +247,7 @@ impl AttackSite {
         self.reach_other_networks()?;
         self.reach_the_node()?;
         self.forge_addresses()?;
+        self.scan_the_lan()?;
         self.exhaust_resources()?;
         self.guest.check_health()
     }

@@ -438,6 +438,7 @@ impl ContainerNetwork {
     ) {
         for index in 0..all.len() {
             all[index].update_endpoint();
+            all[index].report_contacts(cx.now(), &mut cx.evidence);
             for _ in 0..DECISIONS_PER_TICK_MAX {
                 let request = all[index].take_request(cx.now());
                 let Some(packet) = request.as_deref().and_then(RoutedPacket::parse) else {

@@ -9,6 +9,7 @@ use crate::workloads::vm::settings::VmSettings;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
+use rayos_fabric::contacts::ContactWatch;
 use rayos_ip::frame_port::remote_port;
 use rayos_socket::packet::Direction;
 use rayos_socket::packet_buffer::VmFrame;
@@ -31,6 +32,8 @@ pub(crate) struct GuestLink {
     pub received_bytes: usize,
     /// The address that a DHCP server has last given to the guest.
     pub address: Option<Ipv4Addr>,
+    /// `None` for a sandbox, because the container router watches each of its containers.
+    pub contacts: Option<ContactWatch>,
 }
 
 impl GuestLink {
@@ -56,6 +59,7 @@ impl GuestLink {
         }
         Ok(Self {
             mac,
+            contacts: (!settings.is_sandbox).then(ContactWatch::default),
             ..Self::default()
         })
     }
@@ -145,6 +149,9 @@ impl GuestLink {
                     if let Some(address) = leased_address(&frame.bytes, self.mac) {
                         self.address = Some(address);
                     }
+                    if let Some(contacts) = &mut self.contacts {
+                        contacts.on_received_frame(&frame.bytes);
+                    }
                     card.received.push_back(frame);
                 }
                 Err(VmDenial::Refused) => {}
@@ -169,6 +176,9 @@ impl GuestLink {
             });
             if !is_sent {
                 return account.retry_soon(cx);
+            }
+            if let Some(contacts) = &mut self.contacts {
+                contacts.on_sent_frame(bytes);
             }
             self.tx_queue.pop_front();
         }
