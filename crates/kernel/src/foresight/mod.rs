@@ -19,6 +19,7 @@ use crate::observe::archive::MetricArchiver;
 use crate::storage::Storage;
 use crate::storage::chunks::Chunks;
 use crate::subsystem::{KernelContext, SampleSchedule, Subsystem, SubsystemEntry, uses};
+use crate::threats::ThreatMonitor;
 use crate::workloads::containers::Containers;
 use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
@@ -35,7 +36,7 @@ use rayos_base::metric::Usage;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 
-uses!(Foresight: Storage, Chunks, Network, NetClients, Guests, Containers, Mesh, MetricArchiver);
+uses!(Foresight: Storage, Chunks, Network, NetClients, Guests, Containers, Mesh, MetricArchiver, ThreatMonitor);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[

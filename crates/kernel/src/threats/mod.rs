@@ -16,6 +16,7 @@ use crate::net::Network;
 use crate::security::Security;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
 use crate::workloads::containers::Containers;
+use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -56,6 +57,9 @@ const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(60);
 /// filling the audit trail.
 const SCAN_SECONDS: u64 = 30;
 const SCANS_BURST: u64 = 8;
+/// For how long after its attack recovery may restart a container. It is shorter than the time between two restarts, so
+/// one event causes at most one.
+const RESTART_WINDOW: Duration = Duration::from_secs(30);
 
 counters! {
     /// Threat monitor statistics.
@@ -147,6 +151,23 @@ impl ThreatMonitor {
     /// Recent events, oldest first.
     pub fn events(&self) -> impl Iterator<Item = &ThreatEvent> {
         self.events.iter()
+    }
+
+    /// Returns the container that has just scanned or flooded other hosts, if the mode allows a response.
+    pub(crate) fn attacking_container(&self, now: Instant) -> Option<&Name> {
+        if self.mode != ThreatMode::Respond {
+            return None;
+        }
+        let newest_first = self.events.iter().rev();
+        let mut recent = newest_first.take_while(|it| now < it.at + RESTART_WINDOW);
+        recent.find_map(|event| match &event.suspect {
+            Suspect::Container(name)
+                if !event.is_accepted && event.sign.is_some_and(Sign::is_outgoing_attack) =>
+            {
+                Some(name)
+            }
+            _ => None,
+        })
     }
 
     #[cold]

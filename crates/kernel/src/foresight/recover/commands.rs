@@ -101,10 +101,12 @@ fn history(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
         columns![at_ns strategy target cause took_ns outcome],
     );
     for it in &cx.get::<Foresight>().recovery.history {
-        let cause = it
-            .cause
-            .as_ref()
-            .map_or("command".into(), ToString::to_string);
+        let origin = if it.is_for_threat {
+            "threat"
+        } else {
+            "command"
+        };
+        let cause = it.cause.as_ref().map_or(origin.into(), ToString::to_string);
         let outcome = match &it.outcome {
             AttemptOutcome::Running => "running".into(),
             AttemptOutcome::Done => "done".into(),

@@ -5,6 +5,7 @@
 
 mod actions;
 pub(crate) mod commands;
+mod threats;
 
 use super::Lookup;
 use crate::config::foresight::RecoveryStrategy::*;
@@ -69,8 +70,9 @@ pub struct RecoveryAttempt {
     pub at: Instant,
     pub strategy: RecoveryStrategy,
     pub target: Name,
-    /// The signal whose warning caused the attempt, or `None` if a command started it.
+    /// The signal whose warning caused the attempt, or `None` if a command or a threat started it.
     pub cause: Option<SignalKey>,
+    pub is_for_threat: bool,
     /// The time from the decision until the action's effect was verified.
     pub took: Option<Duration>,
     pub outcome: AttemptOutcome,
@@ -276,6 +278,7 @@ impl Recovery {
             strategy,
             target,
             cause,
+            is_for_threat: false,
             took: None,
             outcome: AttemptOutcome::Running,
         };
@@ -376,7 +379,7 @@ impl Foresight {
                 watch.map_or_else(String::new, |it| advise(automatic, it, health, cx));
         }
 
-        match decision {
+        match decision.or_else(|| self.respond_to_threat(cx)) {
             Some(RecoveryDecision::Act(strategy, target)) => {
                 self.start_action(cx, strategy, target)
             }
