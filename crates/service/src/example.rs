@@ -53,6 +53,8 @@ impl ServiceSpec {
                 memory_bytes: Some(64 << 20),
                 memory_reservation_bytes: Some(16 << 20),
                 cpu: CpuShare::from_percent(50),
+                cpu_rt_runtime: Some(Duration::from_micros(2500)),
+                cpu_rt_period: Some(Duration::from_millis(20)),
                 pids_limit: Some(9),
                 disk_bytes: Some(1 << 30),
                 network_bytes_per_s: Some(1000),

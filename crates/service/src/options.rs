@@ -111,6 +111,10 @@ const CHANGEABLE: Options = choices! { it, word;
         SIZE => it.resources.memory_bytes = Some(parse(word)?);
     "--cpu SHARE" "limit its processor time; 100% is one core",
         "a share of one core, such as 50% or 200%, or none" => it.resources.cpu = parse_or_none(word)?;
+    "--cpu-rt-runtime TIME" "reserve this much processor time in each period (Linux)",
+        "a time from 100us to 80% of --cpu-rt-period, or none" => it.resources.cpu_rt_runtime = parse_microseconds(word)?;
+    "--cpu-rt-period TIME" "the period of --cpu-rt-runtime; by default 1s",
+        "a time from 1ms to 1s, or none" => it.resources.cpu_rt_period = parse_microseconds(word)?;
     "--pids-limit COUNT" "limit its processes and threads (Linux)",
         "a number, or -1 for the default" => it.resources.pids_limit = match word {
             "-1" | "0" => None,
@@ -456,6 +460,15 @@ fn parse_or_none<T: TextForm>(word: &str) -> Option<Option<T>> {
     match word {
         "none" => Some(None),
         _ => T::parse_text(word).map(Some),
+    }
+}
+
+/// Parses a number of microseconds as in `docker run`, or a duration. Both 0 and `none` stand for the default.
+fn parse_microseconds(word: &str) -> Option<Option<Duration>> {
+    match word.parse::<u32>() {
+        Ok(0) => Some(None),
+        Ok(micros) => Some(Some(Duration::from_micros(micros.into()))),
+        Err(_) => parse_or_none(word),
     }
 }
 

@@ -10,6 +10,16 @@ use serde::{Deserialize, Serialize};
 /// Docker's default size of `/dev/shm`.
 const SHM_BYTES_DEFAULT: u64 = 64 << 20;
 const CPU_PERCENT_MAX: u64 = 100 * 1024;
+/// Docker's default for `--cpu-rt-period`, which is also the longest period.
+pub(crate) const RT_PERIOD_DEFAULT: Duration = Duration::from_secs(1);
+pub(crate) const RT_PERIOD_MIN: Duration = Duration::from_millis(1);
+pub(crate) const RT_RUNTIME_MIN: Duration = Duration::from_micros(100);
+/// A reservation runs on one core, which must keep time for the node's own work.
+pub(crate) const RT_PERCENT_MAX: u64 = 80;
+/// Each reservation takes one of the node's few real-time tasks, and a Linux kernel needs some time for itself.
+const RT_PERCENT_MIN: u64 = 5;
+/// A longer period is divided, so that a reservation holds up the other work of its core only briefly.
+const RT_SERVED_PERIOD_MAX: Duration = Duration::from_millis(10);
 
 /// A container's resource limits. A field that is `None` means the default, which for most fields is no limit.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -22,6 +32,11 @@ pub struct Resources {
     pub memory_reservation_bytes: Option<u64>,
     #[serde(with = "text::optional")]
     pub cpu: Option<CpuShare>,
+    /// The processor time that is reserved for a Linux container in each `cpu_rt_period`.
+    #[serde(with = "text::optional")]
+    pub cpu_rt_runtime: Option<Duration>,
+    #[serde(with = "text::optional")]
+    pub cpu_rt_period: Option<Duration>,
     /// The most processes and threads.
     pub pids_limit: Option<u64>,
     /// The limit for the total size of the container's files, including those in its volumes.
@@ -47,8 +62,47 @@ impl Resources {
         self.cpu.map(CpuShare::percent)
     }
 
+    /// The processor time that a node sets aside for the container.
+    pub fn cpu_reservation(&self) -> Option<CpuReservation> {
+        let runtime = self.cpu_rt_runtime?;
+        let period = self.cpu_rt_period.unwrap_or(RT_PERIOD_DEFAULT);
+        let hundredfold_ns = runtime.as_nanos().saturating_mul(100);
+        let percent = hundredfold_ns.div_ceil(period.as_nanos().max(1));
+        Some(CpuReservation {
+            percent: percent.max(RT_PERCENT_MIN),
+            period: period.min(RT_SERVED_PERIOD_MAX),
+        })
+    }
+
+    /// The reserved processor time, in percent of one core.
+    pub fn real_time_percent(&self) -> u64 {
+        self.cpu_reservation().map_or(0, |it| it.percent)
+    }
+
     pub fn shm_bytes_or_default(&self) -> u64 {
         self.shm_bytes.unwrap_or(SHM_BYTES_DEFAULT)
+    }
+}
+
+/// A share of one core that is guaranteed in each period.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CpuReservation {
+    pub percent: u64,
+    pub period: Duration,
+}
+
+impl CpuReservation {
+    /// The processor time in each period.
+    pub const fn budget(self) -> Duration {
+        Duration::from_nanos((self.period.as_nanos() * self.percent).div_ceil(100))
+    }
+
+    /// The reservation of a virtual machine that runs both containers.
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            percent: self.percent + other.percent,
+            period: self.period.min(other.period),
+        }
     }
 }
 

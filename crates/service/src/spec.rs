@@ -142,6 +142,7 @@ impl ServiceSpec {
             ("--sysctl", !security.sysctls.is_empty()),
             ("--tmpfs", !mounts.tmpfs.is_empty()),
             ("--ulimit", !resources.ulimits.is_empty()),
+            ("--cpu-rt-runtime", resources.cpu_rt_runtime.is_some()),
             ("--pids-limit", resources.pids_limit.is_some()),
             ("--read-only", mounts.has_read_only_root),
             ("--init", process.has_init),

@@ -150,6 +150,11 @@ fn invalid_options_are_rejected() {
         "--memory 0",
         "--cpu 0",
         "--cpus none",
+        "--cpu-rt-runtime 950000",
+        "--cpu-rt-runtime 99us",
+        "--cpu-rt-runtime 9ms --cpu-rt-period 10ms",
+        "--cpu-rt-runtime 1ms --cpu-rt-period 0s",
+        "--cpu-rt-period 2s",
         "--volume data",
         "--volume data:data",
         "--volume a:/a --volume b:/a",
@@ -208,4 +213,20 @@ fn only_limits_the_restart_policy_and_networks_change_in_place() {
     assert!(can_become("--cpu 5% --restart no --join a --shm-size 1M"));
     assert!(!can_become("--memory 16M --shm-size 2M"));
     assert!(!can_become("--memory 16M --shm-size 1M --env A=1"));
+}
+
+#[test]
+fn a_reservation_keeps_its_share_in_a_short_period() {
+    let reservation = |line: &str| parse(line).unwrap().resources.cpu_reservation();
+    assert_eq!(reservation("--cpu-rt-period 5ms"), None);
+
+    let slow = reservation("--cpu-rt-runtime 300000").unwrap();
+    let fast = reservation("--cpu-rt-runtime 250us --cpu-rt-period 2000").unwrap();
+    let tiny = reservation("--cpu-rt-runtime 100").unwrap();
+    let micros = [slow, fast, tiny, slow.plus(fast)]
+        .map(|it| [it.budget().as_micros(), it.period.as_micros()]);
+    assert_eq!(
+        micros,
+        [[3000, 10_000], [260, 2000], [500, 10_000], [860, 2000]]
+    );
 }

@@ -72,11 +72,12 @@ impl TextForm for Duration {
 
     fn to_text(&self) -> String {
         const SECOND: u64 = 1_000_000_000;
-        const UNITS: [(&str, u64); 4] = [
+        const UNITS: [(&str, u64); 5] = [
             ("d", 86_400 * SECOND),
             ("h", 3_600 * SECOND),
             ("s", SECOND),
             ("ms", SECOND / 1000),
+            ("us", SECOND / 1_000_000),
         ];
         let base = if *self == Self::ZERO { "s" } else { "ns" };
         in_whole_units(self.as_nanos(), &UNITS, base)

@@ -9,7 +9,9 @@ use crate::network::{ALIASES_MAX, NETWORKS_MAX, Network, PublishedPort, parse_al
 use crate::options::expected_value;
 use crate::placement::Placement;
 use crate::process::{GRACE_SECONDS_MAX, Process, variable_name};
-use crate::resources::Resources;
+use crate::resources::{
+    RT_PERCENT_MAX, RT_PERIOD_DEFAULT, RT_PERIOD_MIN, RT_RUNTIME_MIN, Resources,
+};
 use crate::security::Security;
 use crate::spec::ServiceSpec;
 use crate::text::TextForm;
@@ -143,6 +145,8 @@ fn check_resources(resources: &Resources) -> Checked {
         ulimits,
         log_age,
         pids_limit,
+        cpu_rt_runtime,
+        cpu_rt_period,
         cpu: _,
         disk_bytes: _,
         log_bytes: _,
@@ -158,6 +162,12 @@ fn check_resources(resources: &Resources) -> Checked {
     }
     check_optional("bandwidth", network_bytes_per_s.as_ref(), |it| *it > 0)?;
     check_optional("pids-limit", pids_limit.as_ref(), |it| *it > 0)?;
+    check_optional("cpu-rt-period", cpu_rt_period.as_ref(), |it| {
+        (RT_PERIOD_MIN..=RT_PERIOD_DEFAULT).contains(it)
+    })?;
+    check_optional("cpu-rt-runtime", cpu_rt_runtime.as_ref(), |it| {
+        *it >= RT_RUNTIME_MIN && resources.real_time_percent() <= RT_PERCENT_MAX
+    })?;
     check_optional("log-age", log_age.as_ref(), |it| it.as_millis() >= 1000)?;
     check_linux_values("ulimit", ulimits)
 }

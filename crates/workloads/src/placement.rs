@@ -11,6 +11,7 @@ use rayos_service::placement::GroupPolicy;
 type Dimension = fn(&Resources) -> u64;
 
 const CPU: Dimension = |it| it.cpu_percent;
+const REAL_TIME: Dimension = |it| it.real_time_percent;
 const MEMORY: Dimension = |it| it.memory_bytes;
 const GPUS: Dimension = |it| it.gpus;
 const NETWORK: Dimension = |it| it.network_bytes_per_s;
@@ -37,6 +38,8 @@ pub enum IneligibleReason {
     Memory { free_bytes: u64 },
     #[error("not enough CPU: {free_percent} % of a core free")]
     Cpu { free_percent: u64 },
+    #[error("not enough real time for --cpu-rt-runtime: {free_percent} % of a core free")]
+    RealTime { free_percent: u64 },
     #[error("not enough GPUs: {free} free")]
     Gpus { free: u64 },
     #[error("not enough bandwidth: {} KiB/s free", .free_bytes_per_s >> 10)]
@@ -291,6 +294,8 @@ impl<'a> PlacementRequest<'a> {
             Memory { free_bytes }
         } else if let Some(free_percent) = lacks(CPU) {
             Cpu { free_percent }
+        } else if let Some(free_percent) = lacks(REAL_TIME) {
+            RealTime { free_percent }
         } else if let Some(free) = lacks(GPUS) {
             Gpus { free }
         } else if let Some(free_bytes_per_s) = lacks(NETWORK) {
@@ -431,6 +436,30 @@ mod tests {
             let request = PlacementRequest::for_template("db", &template);
             assert_eq!(request.choose_node(&state, &|_| true), Some(chosen));
         }
+    }
+
+    #[test]
+    fn real_time_is_not_oversubscribed_with_the_cpu() {
+        let mut template = ServiceTemplate::default();
+        template.needs.resources.containers = 1;
+        template.needs.resources.real_time_percent = 30;
+        let mut state = ScheduleState::default();
+        state.desired.policy.cpu_percent = 400;
+        for node in [1, 2] {
+            let capacity = &mut state.reports.entry(node).or_default().capacity;
+            capacity.containers = 9;
+            capacity.real_time_percent = 50;
+        }
+        state.plan.replicas.push(Replica {
+            node: 1,
+            needs: template.needs.clone(),
+            ..Replica::default()
+        });
+
+        let request = PlacementRequest::for_template("audio", &template);
+        let reason = IneligibleReason::RealTime { free_percent: 20 };
+        assert_eq!(request.rejection_on(&state, 1), Some(reason));
+        assert_eq!(request.choose_node(&state, &|_| true), Some(2));
     }
 
     #[test]

@@ -36,7 +36,7 @@ const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
 /// The format version, stored as the first byte of every value. Change it when a type in `state.rs`, or
 /// `ServiceSpec`, changes.
-const FORMAT: u8 = 10;
+const FORMAT: u8 = 11;
 
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
@@ -63,6 +63,8 @@ pub struct Resources {
     pub gpus: u64,
     pub network_bytes_per_s: u64,
     pub disk_bytes: u64,
+    /// CPU time that real-time tasks guarantee, in percent of one core. It is never oversubscribed.
+    pub real_time_percent: u64,
 }
 
 impl Resources {
@@ -73,6 +75,7 @@ impl Resources {
         gpus: 0,
         network_bytes_per_s: 0,
         disk_bytes: 0,
+        real_time_percent: 0,
     };
 
     pub const fn saturating_add(self, other: Self) -> Self {
@@ -85,6 +88,9 @@ impl Resources {
                 .network_bytes_per_s
                 .saturating_add(other.network_bytes_per_s),
             disk_bytes: self.disk_bytes.saturating_add(other.disk_bytes),
+            real_time_percent: self
+                .real_time_percent
+                .saturating_add(other.real_time_percent),
         }
     }
 }

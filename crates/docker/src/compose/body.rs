@@ -26,10 +26,12 @@ const LINK_BYTES_MAX: usize = 256;
 const NETWORKS_MAX: usize = 16;
 
 /// The keys that are sent as they are, if they are numbers, with their fields of `HostConfig`.
-const NUMBER_KEYS: [(&str, &str); 5] = [
+const NUMBER_KEYS: [(&str, &str); 7] = [
     ("blkio_config.weight", "BlkioWeight"),
     ("cpu_period", "CpuPeriod"),
     ("cpu_quota", "CpuQuota"),
+    ("cpu_rt_period", "CpuRealtimePeriod"),
+    ("cpu_rt_runtime", "CpuRealtimeRuntime"),
     ("cpu_shares", "CpuShares"),
     ("oom_score_adj", "OomScoreAdj"),
 ];

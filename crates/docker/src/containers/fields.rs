@@ -4,7 +4,8 @@ use self::JsonType::{Boolean, List, Number, Object, Text};
 use self::Rule::{Descriptive, Ineffective, Refused, Translated};
 use super::config::ContainerConfig;
 use super::values::{
-    Field, JsonForm, read_pids_limit, read_security_options, read_variables, write_security_options,
+    Field, JsonForm, read_microseconds, read_pids_limit, read_security_options, read_variables,
+    write_microseconds, write_security_options,
 };
 use crate::ApiError;
 use alloc::vec::Vec;
@@ -144,8 +145,24 @@ pub(super) const HOST_CONFIG: Fields = &[
     // Together, these two become the share of the processors.
     ("CpuPeriod", translated!("cpu", requested.cpu_period_us)),
     ("CpuQuota", translated!("cpu", requested.cpu_quota_us)),
-    ("CpuRealtimePeriod", Refused(Number, "cpu_period")),
-    ("CpuRealtimeRuntime", Refused(Number, "cpu_quota")),
+    (
+        "CpuRealtimePeriod",
+        translated!(
+            "cpu-rt-period",
+            spec.resources.cpu_rt_period,
+            read_microseconds,
+            write_microseconds
+        ),
+    ),
+    (
+        "CpuRealtimeRuntime",
+        translated!(
+            "cpu-rt-runtime",
+            spec.resources.cpu_rt_runtime,
+            read_microseconds,
+            write_microseconds
+        ),
+    ),
     ("CpuShares", Ineffective(Number, PROCESSORS)),
     ("CpusetCpus", Ineffective(Text, PROCESSORS)),
     ("CpusetMems", Ineffective(Text, PROCESSORS)),

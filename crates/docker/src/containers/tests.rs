@@ -322,3 +322,19 @@ fn a_cpu_quota_is_a_share_of_its_period() {
     let lifted = update.into_updated(&json!({"CpuQuota": -1})).unwrap();
     assert_eq!(lifted.spec.resources.cpu, None);
 }
+
+#[test]
+fn an_update_changes_or_removes_a_reservation() {
+    let body = r#"{"HostConfig":{"CpuRealtimeRuntime":500,"CpuRealtimePeriod":1000}}"#;
+    let config = parse(body).unwrap();
+    assert_eq!(config.spec.resources.real_time_percent(), 50);
+    assert_eq!(config.host_config_json()["CpuRealtimeRuntime"], 500);
+
+    let longer = json!({"CpuRealtimeRuntime": 0, "CpuRealtimePeriod": 5000});
+    let update = config.into_updated(&longer).unwrap();
+    assert_eq!(update.spec.resources.real_time_percent(), 10);
+    let removed = update
+        .into_updated(&json!({"CpuRealtimeRuntime": -1}))
+        .unwrap();
+    assert_eq!(removed.spec.resources.cpu_reservation(), None);
+}

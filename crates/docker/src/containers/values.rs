@@ -357,6 +357,26 @@ pub(super) fn read_pids_limit(limit: &mut Option<u64>, field: &Field<'_>) -> Res
     Ok(())
 }
 
+/// Reads a time of the real-time scheduler. In an update, -1 removes it.
+pub(super) fn read_microseconds(
+    time: &mut Option<Duration>,
+    field: &Field<'_>,
+) -> Result<(), ApiError> {
+    match field.number()? {
+        0 => {}
+        -1 => *time = None,
+        number => {
+            let micros = u32::try_from(number).map_err(|_| field.invalid(number))?;
+            *time = Some(Duration::from_micros(micros.into()));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn write_microseconds(time: &Option<Duration>) -> Value {
+    time.map_or(0, Duration::as_micros).into()
+}
+
 pub(super) fn read_security_options(
     forbids_new_privileges: &mut bool,
     field: &Field<'_>,

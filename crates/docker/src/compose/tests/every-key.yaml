@@ -16,6 +16,8 @@ services:
     mem_limit: 64m
     mem_reservation: 16m
     cpus: 0.5
+    cpu_rt_runtime: 2500
+    cpu_rt_period: 20000
     pids_limit: 9
     shm_size: 1m
     ulimits: {memlock: -1, nofile: {soft: 1024, hard: 4096}}

@@ -250,6 +250,8 @@ pub(super) struct TaskOptions {
     pub client: Option<Client>,
     pub group: Option<Name>,
     pub service: Option<Name>,
+    /// Whether the task serves the `--cpu-rt-runtime` of containers. Such a task is not in the configuration.
+    pub is_reservation: bool,
     deadline: Option<Nanos>,
     run: Option<Nanos>,
 }
@@ -316,6 +318,7 @@ impl TaskOptions {
             client: None,
             group: None,
             service: None,
+            is_reservation: false,
             deadline,
             run: None,
         }

@@ -13,6 +13,7 @@
 
 mod commands;
 mod reports;
+mod reservations;
 mod resources;
 
 use super::containers::Containers;
@@ -145,6 +146,10 @@ pub(crate) struct RealTime {
     misses: VecDeque<NamedMiss>,
     probe: Option<Probe>,
     collect_at: Instant,
+    /// When the tasks are next compared with the reservations of Linux containers.
+    reconcile_at: Instant,
+    /// The virtual machines whose containers' reservations fit on no core.
+    unserved: Vec<Name>,
     counters: Counters,
 }
 
@@ -210,10 +215,12 @@ impl RealTime {
     }
 
     fn update_io_priorities(&self, cx: &mut KernelContext) {
-        // Exclude the kernel's tenant: it issues most requests, so prioritising it would have no effect.
+        // Exclude the kernel's tenant: it issues most requests, so prioritising it would have no effect. Exclude the
+        // reservations of containers, or any user could overtake all disk requests for a small share of a core.
         let urgent = self
             .tasks
             .iter()
+            .filter(|it| !it.options.is_reservation)
             .filter(|it| it.spec.has_budget() && it.tenant != Some(Tenant::KERNEL));
         cx.get_mut::<Storage>().queues.real_time_tenants =
             urgent.filter_map(|it| it.tenant).collect();
@@ -461,7 +468,21 @@ impl RealTime {
 }
 
 impl Subsystem for RealTime {
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        for machine in &self.unserved {
+            visit(
+                "rt status",
+                format_args!(
+                    "no core has room for the --cpu-rt-runtime of the containers in {machine}"
+                ),
+            );
+        }
+    }
+
     fn step(&mut self, cx: &mut KernelContext) {
+        if self.reconcile_at <= cx.now() {
+            self.reconcile_reservations(cx);
+        }
         if !self.tasks.is_empty()
             && let Ok(cores) = cores(cx)
         {

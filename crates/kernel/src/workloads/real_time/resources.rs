@@ -135,7 +135,8 @@ impl RealTime {
     fn delete_stale_tasks(&mut self, config: &Configuration, cx: &mut KernelContext) {
         let mut stale = Vec::<&NamedTask>::new();
         // `tasks` is in order of creation, so a task comes after its group and its service, and one pass suffices.
-        for task in self.tasks.iter().filter(|it| !self.is_probe(it.id)) {
+        let is_configured = |it: &&NamedTask| !self.is_probe(it.id) && !it.options.is_reservation;
+        for task in self.tasks.iter().filter(is_configured) {
             let new = config
                 .get::<TaskConfig>(&task.name)
                 .and_then(|it| it.parse().ok());

@@ -114,6 +114,7 @@ impl Scheduler {
             heap_bytes: containers.budget_bytes(false),
             memory_bytes: containers.budget_bytes(true),
             cpu_percent: hardware.cpu_percent as usize,
+            real_time_percent: hardware.real_time_percent as usize,
             containers: CONTAINERS_MAX,
             machines: GUESTS_MAX,
             ports: WORKLOAD_PORTS_MAX,
@@ -139,7 +140,7 @@ impl Scheduler {
     }
 }
 
-/// Returns the memory and ports that each service bound to this node needs here.
+/// Returns the memory, real time and ports that each service bound to this node needs here.
 fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<ResourceKey, Demand> {
     let images = config.all::<ImageResource>().map(|(_, image)| image);
     let linux_images = images.filter(|image| image.is_linux);
@@ -166,6 +167,7 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
         };
         let bytes = needed_bytes.max(reserved_bytes);
         let mut demand = Demand::of_container(cx, bytes, is_linux);
+        demand.real_time_percent = settings.spec.resources.real_time_percent() as usize;
         demand.ports = settings.spec.network.tcp_ports().count();
         if settings.spec.network.virtual_network.is_some() {
             demand.ports += settings.listening_ports().count();
@@ -192,6 +194,7 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
 fn reported_capacity(cx: &KernelContext, report: &NodeReport, own: Demand) -> Demand {
     let mut capacity = Demand {
         cpu_percent: report.capacity.cpu_percent as usize,
+        real_time_percent: report.capacity.real_time_percent as usize,
         containers: report.capacity.containers as usize,
         disk_bytes: report.capacity.disk_bytes as usize,
         network_bytes_per_s: report.capacity.network_bytes_per_s as usize,
@@ -216,6 +219,7 @@ fn replica_demand(cx: &KernelContext, template: &ServiceTemplate, is_linux: bool
     }
     Demand {
         cpu_percent: resources.cpu_percent as usize,
+        real_time_percent: resources.real_time_percent as usize,
         ports: super::ports::listener_count(template),
         disk_bytes: resources.disk_bytes as usize,
         network_bytes_per_s: resources.network_bytes_per_s as usize,

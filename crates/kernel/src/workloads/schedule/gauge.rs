@@ -6,6 +6,7 @@ use crate::storage::bundle;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
+use crate::workloads::real_time::RealTime;
 use crate::workloads::vm::Guests;
 use crate::workloads::vm::sandbox::worker_count;
 use alloc::vec::Vec;
@@ -102,7 +103,19 @@ impl ResourceGauge {
         let throttle = &cx.get::<Containers>().throttle;
         let rounded = |reserve: u64, step: u64| (reserve + step / 2) / step * step;
         let reserved_cpu = rounded(throttle.reserve_cpu_percent, CPU_STEP_PERCENT);
+
+        // The leader does not know the containers that belong to this node.
+        let listed = cx.get::<Containers>().table.listed();
+        let bound = listed.filter(|it| !it.settings.is_scheduled() && it.state.is_alive());
+        let bound_percent: u64 = bound
+            .map(|it| it.settings.spec.resources.real_time_percent())
+            .sum();
+
         Resources {
+            real_time_percent: self
+                .hardware
+                .real_time_percent
+                .saturating_sub(bound_percent),
             cpu_percent: self.hardware.cpu_percent.saturating_sub(reserved_cpu),
             memory_bytes: (memory_bytes as u64)
                 .saturating_sub(rounded(throttle.reserve_bytes, MEMORY_STEP_BYTES)),
@@ -127,7 +140,7 @@ pub(super) fn linux_memory(cx: &KernelContext) -> LinuxMemory {
     }
 }
 
-/// Returns this node's total CPU, GPUs, bandwidth and disk space. The other fields, such as memory, are zero.
+/// Returns this node's total CPU, real time, GPUs, bandwidth and disk space. Other fields, such as memory, are zero.
 pub(super) fn hardware(cx: &KernelContext) -> Resources {
     let cores = worker_count(cx);
     let devices = cx.devices();
@@ -142,6 +155,7 @@ pub(super) fn hardware(cx: &KernelContext) -> Resources {
         gpus: gpus.count() as u64,
         network_bytes_per_s: link.map_or(u64::MAX, |it| u64::from(it) * 125_000),
         disk_bytes: pool_bytes,
+        real_time_percent: cx.get::<RealTime>().offered_percent(cx),
         ..Resources::NONE
     }
 }

@@ -67,10 +67,11 @@ use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::uses;
 use crate::workloads::containers::Containers;
+use crate::workloads::real_time::RealTime;
 use crate::workloads::vm::Guests;
 pub(crate) use cron::report_jobs;
 pub use moves::{drain_this_node, has_replicas_here, movable_replicas};
 pub(crate) use power_off::power_off_cluster;
 pub use subsystem::{ENTRY, Scheduler};
 
-uses!(Scheduler: Security, Storage, Network, Cluster, Containers, Guests, Database, Notary, ObjectStore);
+uses!(Scheduler: Security, Storage, Network, Cluster, Containers, Guests, RealTime, Database, Notary, ObjectStore);

@@ -120,6 +120,11 @@ impl Sandbox {
         Ok(())
     }
 
+    /// The name of the sandbox's VM.
+    pub const fn name(&self) -> &Name {
+        &self.name
+    }
+
     /// The MAC address of the sandbox's network card.
     pub fn mac(&self, cx: &KernelContext) -> Result<[u8; 6], Failure> {
         let guest = cx.get::<Guests>().get(&self.name)?;

@@ -1,5 +1,7 @@
 //! Containers borrow the node's memory and cores, and give them back.
 
+use std::time::Instant;
+
 use anyhow::{Context, Result, ensure};
 use rayos_tests::poll;
 use rayos_tests::report::Report;
@@ -110,4 +112,51 @@ fn containers_borrow_memory_and_cores_and_the_largest_borrower_pays() -> Result<
         it.matches(" healthy").count() == 10
     })?;
     wait_for_use_of_at_most(&mut site, 400)
+}
+
+#[test]
+#[ignore = "it starts five Linux containers"]
+fn a_reservation_holds_beside_four_busy_containers() -> Result<()> {
+    const BUSY: [&str; 4] = ["busy1", "busy2", "busy3", "busy4"];
+    let mut plan = ClusterConfig::new(1);
+    plan.machine = plan.machine.cores(2);
+    let mut site = RegistrySite::boot_with(plan, 1024)?;
+    let reserve = "--cpu-rt-runtime 5000 --cpu-rt-period 10000";
+    site.run(&format!("containers run busybox:1 --name audio {reserve}"))?;
+    site.wait_for("rt tasks", "vm audio.")?;
+
+    // An admin's container that belongs to the node starts even if its reservation does not fit.
+    site.run(&format!("containers run busybox:1 --name more {reserve}"))?;
+    site.wait_for("status problems", "no core has room")?;
+    site.run("containers stop more")?;
+
+    for name in BUSY {
+        site.run(&format!("containers run busybox:1 --name {name}"))?;
+    }
+    for name in BUSY.into_iter().chain(["audio"]) {
+        exec(&mut site, name, &format!("{SPIN} sleep 1"), "")?;
+    }
+
+    // A container's own time includes the time in which it was preempted, so ask the task.
+    let task_ms = |site: &mut RegistrySite| -> Result<u64> {
+        let report = Report::query(site.nodes.cluster.session(1)?, "rt tasks | json")?;
+        let times_ns = report.number_column("measured", "cpu_ns")?;
+        Ok(times_ns.iter().sum::<u64>() / 1_000_000)
+    };
+    let started_at = Instant::now();
+    let before = task_ms(&mut site)?;
+    let reserved = poll::until("the reserved container computes", WITHIN, || {
+        let ms = task_ms(&mut site)? - before;
+        Ok((ms >= 10_000).then_some(ms))
+    })?;
+    // Without its reservation it would get a fifth of the core. Time that the host takes away counts for the task.
+    let elapsed = started_at.elapsed();
+    ensure!(
+        u128::from(reserved) > elapsed.as_millis() * 3 / 10,
+        "got {reserved} ms in {elapsed:?}"
+    );
+
+    site.run("containers set audio --cpu-rt-runtime none")?;
+    site.wait_until("rt tasks", |it| !it.contains("audio"))?;
+    Ok(())
 }

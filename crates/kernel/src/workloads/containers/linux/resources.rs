@@ -1,9 +1,13 @@
 //! What a Linux container reserves, and what it may use.
 
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::{ContainerSettings, volumes};
+use crate::workloads::containers::container::State;
+use crate::workloads::containers::{ContainerSettings, ContainerTable, volumes};
+use crate::workloads::name::Name;
 use crate::workloads::vm::sandbox::with_overhead;
+use alloc::vec::Vec;
 use rayos_oci::ContainerResources;
+use rayos_service::resources::CpuReservation;
 
 /// The smallest memory limit, as in Docker.
 pub(super) const MEMORY_BYTES_MIN: usize = 6 << 20;
@@ -48,5 +52,29 @@ impl ContainerSettings {
             cpu_percent: resources.cpu_percent(),
             pids_limit: resources.pids_limit,
         }
+    }
+}
+
+impl ContainerTable {
+    /// Returns the virtual machines whose running containers reserve processor time, each with the sum of these
+    /// reservations. A container that starts or stops has none, because its budget could be too small to finish in
+    /// time on a busy node.
+    pub(crate) fn cpu_reservations(&self) -> Vec<(Name, CpuReservation)> {
+        let mut machines = Vec::<(Name, CpuReservation)>::new();
+        for container in self.listed().filter(|it| it.state == State::Running) {
+            let Some(reservation) = container.settings.spec.resources.cpu_reservation() else {
+                continue;
+            };
+            let Some(init) = container.member.upgrade().and_then(|it| it.init().ok()) else {
+                continue;
+            };
+
+            let name = init.sandbox.name();
+            match machines.iter_mut().find(|(known, _)| known == name) {
+                Some((_, sum)) => *sum = sum.plus(reservation),
+                None => machines.push((name.clone(), reservation)),
+            }
+        }
+        machines
     }
 }

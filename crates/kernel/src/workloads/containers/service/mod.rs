@@ -692,6 +692,7 @@ fn requirements_of(binding: Binding, settings: &ContainerSettings, is_linux: boo
         gpus: placement.gpus,
         network_bytes_per_s: limits.network_bytes_per_s.unwrap_or(0),
         disk_bytes: 0,
+        real_time_percent: limits.real_time_percent(),
     };
 
     // In a pod, a replica must end before its replacement starts, because both would listen on the same ports.
