@@ -26,6 +26,7 @@ use rayos_socket::address::is_valid_source;
 use rayos_socket::checksum::checksum;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 use rayos_socket::packet::{Direction, EPHEMERAL_PORT_FIRST};
+use serde::{Deserialize, Serialize};
 use smoltcp::wire::{TcpPacket, TcpSeqNumber};
 
 /// The ICMP type Destination Unreachable.
@@ -324,6 +325,7 @@ impl<I: Copy + Ord> InterfaceTuple<I> {
     }
 }
 
+#[derive(Clone, Copy)]
 pub struct RoutedConnection<I = u8> {
     pub egress: InterfaceTuple<I>,
     /// The switch port that opened the connection.
@@ -340,7 +342,27 @@ pub struct RoutedConnection<I = u8> {
     pub(super) acknowledged: [TcpSeqNumber; 2],
 }
 
+/// The state of an unfinished `RoutedConnection`, for another node.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct FlowState {
+    owner: u8,
+    has_seen_reply: bool,
+    is_closed: [bool; 2],
+    timeout_s: u16,
+    acknowledged: [i32; 2],
+}
+
 impl<I: Copy + Ord> RoutedConnection<I> {
+    pub(super) fn save(&self) -> FlowState {
+        FlowState {
+            owner: self.owner,
+            has_seen_reply: self.has_seen_reply,
+            is_closed: self.is_closed,
+            timeout_s: (self.expires.since(self.last_seen).as_millis() / 1000) as u16,
+            acknowledged: self.acknowledged.map(|it| it.0),
+        }
+    }
+
     pub(super) fn is_established(&self) -> bool {
         self.expires == self.last_seen + Duration::from_secs(ESTABLISHED_TIMEOUT_S)
     }
@@ -481,12 +503,79 @@ impl<I: Copy + Ord> Conntrack<I> {
         };
         new.on_packet(now, false, flags);
 
-        self.entries.insert(ingress, new);
-        self.replies.insert(egress.reversed(), ingress);
-        self.owned[usize::from(owner)] += 1;
-        let source = (owner, *ingress.tuple.from.ip());
-        *self.sources.entry(source).or_default() += 1;
+        self.insert(ingress, new);
         Ok(egress.tuple)
+    }
+
+    fn insert(&mut self, ingress: InterfaceTuple<I>, new: RoutedConnection<I>) {
+        self.entries.insert(ingress, new);
+        self.replies.insert(new.egress.reversed(), ingress);
+        self.owned[usize::from(new.owner)] += 1;
+        let source = (new.owner, *ingress.tuple.from.ip());
+        *self.sources.entry(source).or_default() += 1;
+    }
+
+    /// Inserts a connection that is open already, and so is not subject to its owner's share. Returns `None` if the
+    /// table is full, or if one of the connection's tuples is taken.
+    fn try_insert(&mut self, ingress: InterfaceTuple<I>, new: RoutedConnection<I>) -> Option<()> {
+        let is_full = self.entries.len() >= self.capacity.min(u16::MAX.into());
+        let is_taken = self.entries.contains_key(&ingress)
+            || self.replies.contains_key(&new.egress.reversed());
+        (!is_full && !is_taken).then(|| self.insert(ingress, new))
+    }
+
+    /// Adds a connection that another node has saved.
+    pub(super) fn restore(
+        &mut self,
+        now: Instant,
+        ingress: InterfaceTuple<I>,
+        egress: InterfaceTuple<I>,
+        state: FlowState,
+    ) -> Option<()> {
+        let new = RoutedConnection {
+            egress,
+            owner: state.owner,
+            has_seen_reply: state.has_seen_reply,
+            is_closed: state.is_closed,
+            unanswered_queries: 0,
+            is_finished: false,
+            expires: now + Duration::from_secs(state.timeout_s.into()),
+            last_seen: now,
+            acknowledged: state.acknowledged.map(TcpSeqNumber),
+        };
+        self.try_insert(ingress, new)
+    }
+
+    /// Gives the connection at `old` other tuples. If they are taken, changes nothing and returns `None`.
+    pub(super) fn reroute(
+        &mut self,
+        old: InterfaceTuple<I>,
+        ingress: InterfaceTuple<I>,
+        egress: InterfaceTuple<I>,
+    ) -> Option<()> {
+        let flow = *self.entries.get(&old)?;
+        self.close(old);
+        let inserted = self.try_insert(ingress, RoutedConnection { egress, ..flow });
+        if inserted.is_none() {
+            self.insert(old, flow);
+        }
+        inserted
+    }
+
+    /// Replaces a connection by one that ends at `middle` and one that begins there. If that is not possible, changes
+    /// nothing and returns `None`.
+    pub(super) fn split(
+        &mut self,
+        ingress: InterfaceTuple<I>,
+        middle: InterfaceTuple<I>,
+    ) -> Option<()> {
+        let flow = *self.entries.get(&ingress)?;
+        self.reroute(ingress, ingress, middle)?;
+        let inserted = self.try_insert(middle, flow);
+        if inserted.is_none() {
+            self.reroute(ingress, ingress, flow.egress);
+        }
+        inserted
     }
 
     /// Routes an ICMP error to the source of the quoted packet, and undoes NAT in the quote (RFC 5508).

@@ -7,13 +7,16 @@
 //! alone, and one of them takes half of its port's share. Flows expire when others open, so there is no timer.
 //! Invariant: a packet leaves a card only with the address of an endpoint on that card, and its `gateway_mac`.
 
+mod handover;
 mod output;
 #[cfg(test)]
 mod tests;
 mod uploads;
 
+pub use handover::HandOverCounts;
 pub use uploads::UploadStats;
 
+use self::handover::{DATAGRAM_MARK, HeldPackets, Outbox};
 use crate::contacts::ContactWatch;
 use crate::failover::NameServerFailover;
 use crate::headers::{ACK, ETHERNET_BYTES, IPV4, RST, SYN, array_at, be16_at};
@@ -45,6 +48,7 @@ use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 use rayos_socket::packet::{Direction, Endpoint};
 use rayos_tcp::segment::SendError;
+use serde::{Deserialize, Serialize};
 
 /// The stack's port index for the cards of containers.
 pub const CARD_PORT: usize = usize::MAX;
@@ -75,12 +79,16 @@ pub const fn replica_address(slot: u16) -> Ipv4Addr {
     Ipv4Addr::new(10, 79, high, low)
 }
 
+const fn is_replica_address(address: Ipv4Addr) -> bool {
+    matches!(address.octets(), [10, 79, _, _])
+}
+
 pub fn is_name_server(to: SocketAddrV4) -> bool {
     to.port() == crate::names::PORT && [GATEWAY, DOCKER_NAME_SERVER].contains(to.ip())
 }
 
 /// Where packets enter and leave the router.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Side {
     Container,
     /// The node's own sockets.
@@ -157,8 +165,11 @@ impl ContainerEndpoint {
 /// What the scheduler knows about the Linux services of the cluster.
 #[derive(Default, PartialEq)]
 pub struct ClusterRoutes {
+    pub own_node: u8,
     /// The node of each replica.
     pub replicas: SortedMap<Ipv4Addr, u8>,
+    /// The destination of each replica that is migrating.
+    pub migrations: SortedMap<Ipv4Addr, u8>,
     /// The servers for each protocol and published port.
     pub published: SortedMap<(u8, u16), Vec<SocketAddrV4>>,
     pub lost_nodes: SortedSet<u8>,
@@ -193,6 +204,14 @@ pub struct ContainerRouter {
     /// The clients and servers whose flows the next `step` ends.
     disconnected: SortedSet<(Ipv4Addr, Ipv4Addr)>,
     pub connections: Conntrack<Side>,
+    outboxes: SortedMap<u8, Outbox>,
+    last_batch: u32,
+    held: HeldPackets,
+    /// The servers of the ports that replicas had on this node before they left. The mesh turns to a replica's new node
+    /// only when the plan shows the move.
+    former_ports: SortedMap<(u8, u16), SocketAddrV4>,
+    /// Whether containers that have left this node keep their connections to the outside through it.
+    is_relaying: bool,
     /// The flows for which the table had no room.
     pub refused_count: u64,
     are_routes_changed: bool,
@@ -213,6 +232,11 @@ impl ContainerRouter {
             restarted: SortedSet::new(),
             disconnected: SortedSet::new(),
             connections: Conntrack::new(connections_max),
+            outboxes: SortedMap::default(),
+            last_batch: 0,
+            held: HeldPackets::default(),
+            former_ports: SortedMap::default(),
+            is_relaying: true,
             refused_count: 0,
             are_routes_changed: false,
             rules_version: 0,
@@ -246,7 +270,18 @@ impl ContainerRouter {
             .find(|(_, it)| is_on_container_network(*it))
     }
 
-    pub fn set_routes(&mut self, routes: ClusterRoutes) {
+    pub fn set_routes(&mut self, mut routes: ClusterRoutes) {
+        // The source of a migration announces the move before the plan shows it.
+        for (address, node) in &routes.migrations {
+            if self.routes.migrations.get(address) == Some(node)
+                && self.routes.replicas.get(address) == Some(node)
+            {
+                routes.replicas.insert(*address, *node);
+            }
+        }
+
+        self.former_ports
+            .retain(|_, it| routes.replicas.contains_key(it.ip()));
         self.are_routes_changed |= routes != self.routes;
         self.routes = routes;
     }
@@ -328,15 +363,26 @@ impl ContainerRouter {
                 return Some(Vec::from_iter(endpoint.is_ready.then_some(server)));
             }
         }
-        let mut servers = self.routes.published.get(&(protocol, port))?.clone();
+        let mut servers = match self.former_ports.get(&(protocol, port)) {
+            Some(server) => Vec::from([*server]),
+            None => self.routes.published.get(&(protocol, port))?.clone(),
+        };
         servers.retain(|it| self.can_reach(*it.ip()));
         Some(servers)
     }
 
     /// Whether this container is on this node, or behind a tunnel that has keys.
     pub fn can_reach(&self, address: Ipv4Addr) -> bool {
-        let node = self.routes.replicas.get(&address);
-        node.is_some_and(|it| self.peers.contains_key(it)) || self.local_address(address).is_some()
+        match self.tunnel_to(address) {
+            Some(node) => node == self.routes.own_node || self.peers.contains_key(&node),
+            None => self.local_address(address).is_some(),
+        }
+    }
+
+    /// The tunnel that leads to a replica, unless the replica is settled on this node.
+    fn tunnel_to(&self, address: Ipv4Addr) -> Option<u8> {
+        let node = *self.routes.replicas.get(&address)?;
+        (node != self.routes.own_node || self.is_arriving(address)).then_some(node)
     }
 
     /// Notes that a query of `client` is forwarded, and moves the name servers that have failed it to the end.
@@ -368,6 +414,10 @@ impl ContainerRouter {
 
     /// Tells the stack the containers' addresses. Ends the flows that have lost an end, or that the firewall no longer allows.
     pub fn step(&mut self, rx: &mut Rx<'_>) {
+        if !self.outboxes.is_empty() {
+            self.send_batches(&mut rx.tx);
+        }
+
         let rules_version = rx.tx.stack.firewall.rules_version();
         let are_rules_changed = rules_version != self.rules_version;
         if !self.is_due() && !are_rules_changed {
@@ -379,6 +429,8 @@ impl ContainerRouter {
         let local = self.endpoints.iter().map(|it| it.borrow().address);
         let addresses = local.chain(self.routes.replicas.keys().copied());
         rx.tx.stack.container_addresses = addresses.map(IpAddr::V4).collect();
+
+        self.follow_replicas();
         let mut ended = Vec::new();
         for (&ingress, flow) in &self.connections.entries {
             let is_denied = are_rules_changed && !passes_firewall(&mut rx.tx, ingress, flow.egress);
@@ -391,19 +443,26 @@ impl ContainerRouter {
         for ingress in ended {
             self.abort(rx, ingress);
         }
+        self.release_held_packets(rx);
     }
 
     fn has_both_ends(&self, ingress: SideTuple, egress: SideTuple) -> bool {
+        let is_here = |address| self.endpoint(address).is_some() || self.is_arriving(address);
         let has_client = match ingress.interface {
-            Side::Container => self.endpoint(*ingress.tuple.from.ip()).is_some(),
+            Side::Container => is_here(*ingress.tuple.from.ip()),
             Side::Node(node) => !self.routes.lost_nodes.contains(&node),
             _ => true,
         };
         let server = egress.tuple.to.ip();
         let has_server = match egress.interface {
-            Side::Container => self.endpoint(*server).is_some(),
-            Side::Node(node) => self.routes.replicas.get(server) == Some(&node),
-            _ => true,
+            Side::Container => is_here(*server),
+            Side::Node(node) if is_replica_address(*server) => {
+                self.routes.replicas.get(server) == Some(&node)
+            }
+            // The client has left that node, and the server is reached only from there.
+            Side::Node(node) => !self.routes.lost_nodes.contains(&node),
+            Side::Interface(_) => self.is_relaying || !matches!(ingress.interface, Side::Node(_)),
+            Side::Stack => true,
         };
         let is_forgotten = self.restarted.contains(&ingress.interface)
             || self.restarted.contains(&egress.interface);
@@ -457,6 +516,11 @@ impl ContainerRouter {
         rx: &mut Rx<'_>,
         packet: RoutedPacket<'_>,
     ) -> Result<(), SendError> {
+        if self.is_arriving(*packet.tuple.from.ip()) {
+            self.held.push(Side::Container, packet);
+            return Ok(());
+        }
+
         // One socket may ask for names of the project and for others.
         let is_query = packet.tuple.protocol == UDP && is_name_server(packet.tuple.to);
         if !is_query && let Some(result) = self.follow_flow(rx, Side::Container, packet) {
@@ -497,7 +561,13 @@ impl ContainerRouter {
     }
 
     fn inspect(&self, ingress: SideTuple, egress: SideTuple, payload: &[u8]) {
-        if let (Side::Container, Side::Interface(_)) = (ingress.interface, egress.interface)
+        let is_outbound = match egress.interface {
+            Side::Interface(_) => true,
+            Side::Node(_) => !is_on_container_network((*egress.tuple.to.ip()).into()),
+            Side::Container | Side::Stack => false,
+        };
+        if ingress.interface == Side::Container
+            && is_outbound
             && self.connections.entries.contains_key(&ingress)
             && let Some(endpoint) = self.endpoint(*ingress.tuple.from.ip())
         {
@@ -539,13 +609,14 @@ impl ContainerRouter {
 
     fn route(&self, tx: &Tx<'_>, mut tuple: NatTuple) -> Option<SideTuple> {
         let to = *tuple.to.ip();
-        let side = if let Some(address) = self.local_address(to) {
+        let side = if let Some(node) = self.tunnel_to(to) {
+            self.can_reach(to).then_some(Side::Node(node))?
+        } else if let Some(address) = self.local_address(to) {
             self.endpoint(address)?;
             tuple.to.set_ip(address);
             Side::Container
-        } else if let Some(node) = self.routes.replicas.get(&to) {
-            self.peers.get(node)?;
-            Side::Node(*node)
+        } else if self.routes.replicas.contains_key(&to) {
+            return None;
         } else if to == GATEWAY || tx.stack.is_local_address(to.into()) {
             Side::Stack
         } else {
@@ -630,12 +701,38 @@ impl ContainerRouter {
     fn on_tunnel_packet(&mut self, rx: &mut Rx<'_>, outer: RoutedPacket<'_>) -> Option<()> {
         let sender = *outer.tuple.from.ip();
         let (node, peer) = self.peers.iter_mut().find(|(_, it)| it.address == sender)?;
-        let side = Side::Node(*node);
+        let node = *node;
         let mut bytes = outer.payload.to_vec();
         let length = bytes.len().checked_sub(CIPHER_TRAILER_BYTES)?;
         peer.cipher.open(&mut bytes)?;
-        let packet = RoutedPacket::parse(&bytes[..length])?;
-        if self.follow_flow(rx, side, packet).is_none() && !is_barred(&mut rx.tx, side, packet) {
+
+        match &bytes[..length] {
+            [DATAGRAM_MARK, datagram @ ..] => self.on_datagram(rx, node, datagram),
+            packet => self
+                .on_node_packet(rx, node, RoutedPacket::parse(packet)?)
+                .ok()?,
+        }
+        Some(())
+    }
+
+    fn on_node_packet(
+        &mut self,
+        rx: &mut Rx<'_>,
+        node: u8,
+        packet: RoutedPacket<'_>,
+    ) -> Result<(), SendError> {
+        let side = Side::Node(node);
+        if self.is_arriving(*packet.tuple.to.ip()) {
+            self.held.push(side, packet);
+            return Ok(());
+        }
+
+        let followed = self.follow_flow(rx, side, packet);
+        if let Some(result) = followed.or_else(|| self.follow_moving_flow(rx, packet)) {
+            return result;
+        }
+
+        if !is_barred(&mut rx.tx, side, packet) {
             let egress = self.route(&rx.tx, packet.tuple);
             self.open(
                 rx,
@@ -644,7 +741,7 @@ impl ContainerRouter {
                 egress.filter(|it| it.interface == Side::Container),
             );
         }
-        Some(())
+        Ok(())
     }
 
     /// The containers that may take a new flow which has reached the stack; `None` if it is for the node itself.

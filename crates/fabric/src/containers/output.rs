@@ -5,11 +5,12 @@ use crate::headers::{ACK, ETHERNET_BYTES, IPV4, Mac, RST, UDP_BYTES};
 use crate::rewrite::{put_be16, set_macs};
 use crate::router::{UNREACHABLE, ipv4};
 use crate::tunnel::CIPHER_TRAILER_BYTES;
+use alloc::vec::Vec;
 use core::net::SocketAddrV4;
 use rayos_base::tenant::Tenant;
 use rayos_ip::forwarding::{NatTuple, RoutedPacket};
 use rayos_ip::rx::Rx;
-use rayos_ip::tx::{Hop, Tx};
+use rayos_ip::tx::{Hop, Tx, TxPath};
 use rayos_socket::ip::IPV4_HEADER_BYTES;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 use rayos_socket::packet_buffer::VmFrame;
@@ -19,6 +20,13 @@ use smoltcp::wire::{TcpPacket, TcpSeqNumber};
 const TCP_BYTES: usize = 20;
 const TUNNEL_OVERHEAD_BYTES: usize = IPV4_HEADER_BYTES + UDP_BYTES + CIPHER_TRAILER_BYTES;
 const PORT_UNREACHABLE: [u8; 8] = [UNREACHABLE, 3, 0, 0, 0, 0, 0, 0];
+
+/// The way to another node's end of the tunnel.
+pub(super) struct TunnelPath {
+    node: u8,
+    path: TxPath,
+    outer: NatTuple,
+}
 
 impl ContainerRouter {
     /// Sends a packet with the addresses of `egress`.
@@ -45,6 +53,9 @@ impl ContainerRouter {
                     }
                     _ => Err(SendError::Unreachable),
                 }
+            }
+            Side::Node(node) if node == self.routes.own_node => {
+                self.on_node_packet(rx, node, packet)
             }
             Side::Node(node) => self.send_to_node(&mut rx.tx, node, packet),
         }
@@ -83,24 +94,43 @@ impl ContainerRouter {
         node: u8,
         packet: RoutedPacket<'_>,
     ) -> Result<(), SendError> {
-        let peer = self.peers.get_mut(&node).ok_or(SendError::Unreachable)?;
-        let path = tx.path(Tenant::KERNEL, None, peer.address.into(), None);
-        let path = path.ok_or(SendError::Unreachable)?;
-        let source = ipv4(path.source).ok_or(SendError::Unreachable)?;
-        let outer = NatTuple {
-            protocol: UDP,
-            from: SocketAddrV4::new(source, TUNNEL_PORT),
-            to: SocketAddrV4::new(peer.address, TUNNEL_PORT),
-        };
-        let mtu = path.mtu.saturating_sub(TUNNEL_OVERHEAD_BYTES);
+        let tunnel = self.tunnel_path(tx, node).ok_or(SendError::Unreachable)?;
+        let mtu = tunnel.path.mtu.saturating_sub(TUNNEL_OVERHEAD_BYTES);
         packet.send_segments(mtu, &mut |segment| {
             // The seal takes the place of the inner checksum.
-            let (mut frame, _) = segment.to_frame(true);
-            frame.extend([0; CIPHER_TRAILER_BYTES]);
-            let sealed = &mut frame[ETHERNET_BYTES..];
-            peer.cipher.seal(0, sealed);
-            tx.forward(path, RoutedPacket::new(outer, &[0; UDP_BYTES], sealed))
+            let (frame, _) = segment.to_frame(true);
+            self.send_sealed(tx, &tunnel, frame, ETHERNET_BYTES)
         })
+    }
+
+    pub(super) fn tunnel_path(&self, tx: &Tx<'_>, node: u8) -> Option<TunnelPath> {
+        let address = self.peers.get(&node)?.address;
+        let path = tx.path(Tenant::KERNEL, None, address.into(), None)?;
+        let outer = NatTuple {
+            protocol: UDP,
+            from: SocketAddrV4::new(ipv4(path.source)?, TUNNEL_PORT),
+            to: SocketAddrV4::new(address, TUNNEL_PORT),
+        };
+        Some(TunnelPath { node, path, outer })
+    }
+
+    /// Sends the bytes from `start` on through a tunnel.
+    pub(super) fn send_sealed(
+        &mut self,
+        tx: &mut Tx<'_>,
+        tunnel: &TunnelPath,
+        mut bytes: Vec<u8>,
+        start: usize,
+    ) -> Result<(), SendError> {
+        let peer = self
+            .peers
+            .get_mut(&tunnel.node)
+            .ok_or(SendError::Unreachable)?;
+        bytes.extend([0; CIPHER_TRAILER_BYTES]);
+        let sealed = &mut bytes[start..];
+        peer.cipher.seal(0, sealed);
+        let packet = RoutedPacket::new(tunnel.outer, &[0; UDP_BYTES], sealed);
+        tx.forward(tunnel.path, packet)
     }
 
     /// Answers as a closed port does (RFC 9293 3.10.7.1, RFC 1122 3.2.2.1).

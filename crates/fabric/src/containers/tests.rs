@@ -1,5 +1,7 @@
 //! Crafted frames through the router and a real stack.
 
+mod handover;
+
 use super::*;
 use crate::headers::FIN;
 use rayos_base::buffer::Buffer;
@@ -128,6 +130,10 @@ struct Node {
 
 impl Node {
     fn new(number: u8) -> Self {
+        Self::one_of(2, number)
+    }
+
+    fn one_of(count: u8, number: u8) -> Self {
         let mut router = ContainerRouter::new(64, [7; 16]);
         let endpoint = router
             .add_endpoint(replica_address(number.into()), "web")
@@ -135,12 +141,15 @@ impl Node {
         endpoint.borrow_mut().gateway_mac = GATEWAY_MAC;
         endpoint.borrow_mut().card = Some(CARD);
 
-        let other = 3 - number;
-        let peer = TunnelPeer {
-            address: Ipv4Addr::new(10, 0, 0, other),
-            cipher: Box::new(Stub),
-        };
-        router.peers.insert(other, peer);
+        router.routes.own_node = number;
+        let others = Vec::from_iter((1..=count).filter(|it| *it != number));
+        for &other in &others {
+            let peer = TunnelPeer {
+                address: Ipv4Addr::new(10, 0, 0, other),
+                cipher: Box::new(Stub),
+            };
+            router.peers.insert(other, peer);
+        }
 
         let mut node = Self {
             stack: Box::new(Stack::new(1, FlowLimits::MIN, Box::new(Stub))),
@@ -163,7 +172,7 @@ impl Node {
         };
         NicLinks::new(config).poll(&mut node.rx());
 
-        for host in [other, 9] {
+        for host in others.into_iter().chain([9]) {
             let request = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
             node.receive(
                 [
@@ -228,10 +237,12 @@ impl Node {
         let address = replica_address(node.into());
         let servers = vec![SocketAddrV4::new(address, 80)];
         let router = self.router.clone();
+        let own_node = router.borrow().routes.own_node;
         router.borrow_mut().set_routes(ClusterRoutes {
+            own_node,
             replicas: [(address, node)].into(),
             published: [TCP, UDP].map(|it| ((it, 8080), servers.clone())).into(),
-            lost_nodes: SortedSet::new(),
+            ..ClusterRoutes::default()
         });
         router.borrow_mut().step(&mut self.rx());
     }
@@ -362,11 +373,12 @@ fn a_replica_behind_a_tunnel_without_keys_gets_no_clients() {
     let servers = [1, 2, 3].map(|it| SocketAddrV4::new(replica_address(it), 80));
     let mut router = node.router.borrow_mut();
     router.set_routes(ClusterRoutes {
+        own_node: 1,
         replicas: [1u8, 2, 3]
             .map(|it| (replica_address(it.into()), it))
             .into(),
         published: [((TCP, 8080), servers.to_vec())].into(),
-        lost_nodes: SortedSet::new(),
+        ..ClusterRoutes::default()
     });
     assert_eq!(router.published(TCP, 8080), Some(servers[..2].to_vec()));
 }

@@ -9,7 +9,7 @@ use rayos_base::fixed::Full;
 use rayos_base::network_port::Offload;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
-use rayos_fabric::containers::{CARD_PORT, ContainerRouter, Decision};
+use rayos_fabric::containers::{CARD_PORT, ContainerRouter, Decision, HandOverCounts};
 use rayos_ip::floating::FloatingRoutes;
 use rayos_ip::forwarding::RoutedPacket;
 use rayos_ip::nics::Nics;
@@ -72,6 +72,28 @@ impl Network {
         self.container_router
             .borrow_mut()
             .decide(&mut rx, packet, decision);
+    }
+
+    /// Gives the flows of the containers in a sandbox to `node`, at the commit of the sandbox's migration.
+    pub fn hand_over_sandbox(
+        &mut self,
+        cx: &mut KernelContext,
+        mac: [u8; 6],
+        node: u8,
+    ) -> HandOverCounts {
+        let mut rx = self
+            .stack
+            .rx(&mut self.tcp, cx.now(), &mut cx.machine, &mut *cx.handlers);
+        let mut router = self.container_router.borrow_mut();
+        router.hand_over_card(&mut rx, mac, node)
+    }
+
+    pub(crate) fn hand_over_cluster_flows(&mut self, cx: &mut KernelContext, holder: u8) {
+        let mut rx = self
+            .stack
+            .rx(&mut self.tcp, cx.now(), &mut cx.machine, &mut *cx.handlers);
+        let mut router = self.container_router.borrow_mut();
+        router.hand_over_cluster_flows(&mut rx, holder);
     }
 
     pub fn detach_vm_nic(&mut self, mac: [u8; 6]) {

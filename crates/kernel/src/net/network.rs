@@ -176,6 +176,7 @@ impl Network {
             self.quic.http3.quic.next_deadline(),
             self.mdns.responder().and_then(|it| it.next_deadline()),
             self.netio.as_ref().and_then(|it| it.next_deadline(stack)),
+            self.container_router.borrow().resend_at(),
             stack.next_deadline(),
         ];
         own.into_iter().flatten().min()

@@ -119,6 +119,10 @@ impl Subsystem for Network {
         Network::next_deadline(self)
     }
 
+    fn stop_workloads(&mut self, _: &KernelContext) {
+        self.container_router.borrow_mut().stop_relaying();
+    }
+
     fn save(&self, saved: &mut SavedSettings) {
         self.save_lease(saved);
         if let Some(netio) = &self.netio {

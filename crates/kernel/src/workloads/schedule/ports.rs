@@ -229,6 +229,7 @@ fn is_dormant(state: &ScheduleState, service: &str) -> bool {
 /// Brings this node's routes and its service directory in line with `state`.
 pub(super) fn update_network(
     state: &ScheduleState,
+    own_node: NodeNumber,
     names: &NamesByService,
     projects: &KnownProjects,
     suspected: &SortedSet<NodeNumber>,
@@ -264,7 +265,7 @@ pub(super) fn update_network(
     let floating = addresses.filter(|it| network.is_floating(*it));
     entries.cluster_addresses.extend(floating);
 
-    let routes = container_routes(state, suspected, &entries);
+    let routes = container_routes(state, own_node, suspected, &entries);
     network.container_router.borrow_mut().set_routes(routes);
     disconnect_former_peers(network, &entries);
     network.directory.replace(entries);
@@ -300,6 +301,7 @@ fn is_routed(state: &ScheduleState, replica: &Replica) -> bool {
 
 fn container_routes(
     state: &ScheduleState,
+    own_node: NodeNumber,
     suspected: &SortedSet<NodeNumber>,
     entries: &DirectoryEntries,
 ) -> ClusterRoutes {
@@ -322,8 +324,18 @@ fn container_routes(
             published.insert((UDP, port), servers);
         }
     }
+
+    // A replica whose source is lost is included, because the source may have handed it over already.
+    let linux = state
+        .plan
+        .replicas
+        .iter()
+        .filter(|it| state.is_linux(it.revision));
+    let migrations = linux.filter_map(|it| Some((routed_address(it), it.migration?.to)));
     ClusterRoutes {
+        own_node,
         replicas: replicas.map(|it| (routed_address(it), it.node)).collect(),
+        migrations: migrations.collect(),
         published,
         lost_nodes: state.lost_nodes(),
     }
@@ -426,14 +438,15 @@ fn route(state: &ScheduleState, network: &mut Network) {
 }
 
 /// Returns the address at which other nodes reach a replica. That is the replica's own address if this node has a route
-/// to it, and otherwise the address of the replica's node.
+/// to it, and otherwise the address of the replica's node. A Linux replica is always reached at its node, whose router
+/// keeps the connections and relays them if the replica migrates.
 fn reachable_address(
     state: &ScheduleState,
     network: &Network,
     replica: &Replica,
 ) -> Option<IpAddr> {
     let own = address_of(replica.id);
-    if network.is_floating(own) {
+    if network.is_floating(own) && !state.is_linux(replica.revision) {
         return Some(own);
     }
     state.reports.get(&replica.node)?.address

@@ -339,6 +339,7 @@ impl Scheduler {
             self.suspected = suspected;
             super::ports::update_network(
                 &self.state,
+                node(cx),
                 &self.container_names,
                 &self.projects,
                 &self.suspected,

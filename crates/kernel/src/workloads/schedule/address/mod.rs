@@ -4,7 +4,8 @@
 //! nodes at once. A node *claims* the address by a conditional write to the replicated store, and becomes its *holder*.
 //! The holder has a *lease*: it may answer at the address for a limited time, and extends that time by reading the
 //! store. The leader deletes the claim of a holder that has gone silent. A node that has handed the address over is
-//! called the *predecessor* until its connections have ended.
+//! called the *predecessor* until its connections have ended. Connections to the published ports of Linux containers do
+//! not end at the node, but are flows of its container router, which the predecessor gives to the new holder.
 //!
 //! `rayos_workloads::address` has the rules of the lease, and `rayos_ip::cluster_address` answers at the address.
 
@@ -38,11 +39,24 @@ const ROUND: Duration = Duration::from_millis(50);
 /// How often the predecessor checks whether it still has connections. It also waits this long before the first check,
 /// so that pending TCP handshakes can complete.
 const LINGER_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a former holder keeps its flows after the new holder has received them. The new holder announces the
+/// address four times in this time.
+const FLOW_LINGER: Duration = Duration::from_secs(1);
 /// How long after the return of its own link the leader leaves a silent holder its claim. If the switch was off, the
 /// holder needs this time to find the leader, and it has the state of all open connections.
 const LINK_GRACE: Duration = Duration::from_secs(4);
 /// How long a shutdown waits for the handover, and for the connections to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Where the container router's flows are that this node has opened at the address.
+#[derive(Clone, Copy, Default)]
+enum FlowLocation {
+    #[default]
+    Elsewhere,
+    Here,
+    /// The new holder has been sent a copy. This node serves late packets until the given time.
+    Copied(Instant),
+}
 
 #[derive(Default)]
 pub(super) struct AddressAgent {
@@ -54,6 +68,7 @@ pub(super) struct AddressAgent {
     sent_at: Instant,
     retry_at: Instant,
     linger_until: Instant,
+    flows: FlowLocation,
     /// Only on the leader: the ID of another node's claim to the address, and when that node was last heard from.
     watched: Option<(u64, Instant)>,
     /// The last time at which this node had no link to the other nodes.
@@ -100,6 +115,7 @@ impl AddressAgent {
         }
 
         self.update_network(interface.ok(), cx);
+        self.hand_over_flows(cx);
         self.update_shutdown(cx);
     }
 
@@ -179,7 +195,7 @@ impl AddressAgent {
 
         if is_predecessor(cx) && now >= self.linger_until {
             self.linger_until = now + LINGER_INTERVAL;
-            if connection_count(cx) == 0 {
+            if !has_connections(cx) {
                 return Some(if_unchanged(PREDECESSOR, cx).delete(PREDECESSOR));
             }
         }
@@ -220,6 +236,30 @@ impl AddressAgent {
             };
             let text = format_args!("this node {verb} the cluster's address");
             cx.write_log(Level::Info, "cluster", text);
+        }
+    }
+
+    fn hand_over_flows(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        match self.flows {
+            _ if self.is_held => self.flows = FlowLocation::Here,
+            FlowLocation::Here => {
+                if let Some(next) = holder(cx).filter(|it| *it != node(cx)) {
+                    cx.with(|network: &mut Network, cx| network.hand_over_cluster_flows(cx, next));
+                    self.flows = FlowLocation::Copied(now + FLOW_LINGER);
+                }
+            }
+            FlowLocation::Copied(until) => {
+                let network = cx.get::<Network>();
+                let mut router = network.container_router.borrow_mut();
+                if router.resend_at().is_some() {
+                    self.flows = FlowLocation::Copied(now + FLOW_LINGER);
+                } else if now >= until {
+                    router.forget_cluster_flows(network.stack());
+                    self.flows = FlowLocation::Elsewhere;
+                }
+            }
+            FlowLocation::Elsewhere => {}
         }
     }
 
@@ -313,12 +353,12 @@ fn is_predecessor(cx: &KernelContext) -> bool {
     predecessor(cx).is_some_and(|(former, _)| former == node(cx))
 }
 
-/// The number of this node's connections at the cluster's address.
-fn connection_count(cx: &KernelContext) -> usize {
+/// Whether this node has connections or flows at the cluster's address.
+fn has_connections(cx: &KernelContext) -> bool {
     let network = cx.get::<Network>();
     let addresses = network.stack().cluster.configured();
-    let connections = network.tcp().connections();
-    connections
-        .filter(|(_, it)| it.state != TcpState::Closed && addresses.contains(&it.local.address))
-        .count()
+    let router = network.container_router.borrow();
+    let mut connections = network.tcp().connections();
+    connections.any(|(_, it)| it.state != TcpState::Closed && addresses.contains(&it.local.address))
+        || router.has_cluster_flows(network.stack())
 }
