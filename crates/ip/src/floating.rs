@@ -27,7 +27,7 @@ pub type FloatingRoutes = SortedMap<IpAddr, IpAddr>;
 #[derive(Default)]
 pub struct FloatingAddresses {
     pub routes: FloatingRoutes,
-    /// The interface of the cluster network.
+    /// The interface of the link that the nodes share.
     interface: usize,
     held: Option<HeldSegments>,
 }
@@ -39,7 +39,7 @@ struct HeldSegments {
 }
 
 impl Stack {
-    /// Updates the routes. `own` is this node's address on the cluster network.
+    /// Updates the routes. `own` is this node's address on the link that the nodes share.
     pub fn update_floating_routes(
         &mut self,
         tcp: &mut Tcp,
@@ -61,6 +61,16 @@ impl Stack {
             interface.floating = here.map(|(address, _)| *address).collect();
             interface.floating.extend(self.cluster.held_on(index));
             floating.interface = index;
+        }
+    }
+
+    /// Removes all routes, even if this node no longer has the address that they were made for.
+    pub fn clear_floating_routes(&mut self, tcp: &mut Tcp) {
+        let gone = core::mem::take(&mut self.floating.routes);
+        if !gone.is_empty() {
+            tcp.fail_unreachable(|address| gone.contains_key(&address));
+            let interface = &mut self.interfaces[self.floating.interface];
+            interface.floating.retain(|it| !gone.contains_key(it));
         }
     }
 

@@ -145,7 +145,7 @@ pub fn evacuation_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'
     // Such a replica finishes its requests while its successor takes the new ones.
     let can_drain = !replica.needs.is_machine() && !replica.needs.is_exclusive;
     if can_drain && state.cluster_address(replica.node).is_none() {
-        return Some("outside the cluster network, a migration would reset its connections");
+        return Some("a migration would reset its connections; see cluster address add");
     }
     None
 }
@@ -696,7 +696,7 @@ impl Planner {
         } else if let Some(why) = migration_blocker(state, replica) {
             why
         } else if state.migration_address(replica.node, to).is_none() {
-            "that node is not on the cluster network"
+            "that node is not in the subnet of the others"
         } else if !self.is_open(to, request) {
             "that node is reserved for a replica of higher priority"
         } else {

@@ -514,6 +514,8 @@ pub struct NodeReport {
     /// The number of the plan that the node follows.
     pub plan: u64,
     pub address: Option<IpAddr>,
+    /// Whether `address` is in the subnet of the cluster's own address.
+    pub is_in_cluster_subnet: bool,
     pub region: Option<String>,
     /// Resources available to the scheduler, excluding those used by manually started containers.
     pub capacity: Resources,
@@ -670,15 +672,16 @@ impl ScheduleState {
             .as_ref()
     }
 
-    /// A node's address, if replica addresses can be routed to it.
+    /// A node's address, if replica addresses can be routed to it. That takes a link that carries packets with any
+    /// address, which those of clouds do not. The cluster's own address needs such a link too, so its subnet qualifies.
     pub fn cluster_address(&self, node: NodeNumber) -> Option<IpAddr> {
-        self.reports
-            .get(&node)?
+        let report = self.reports.get(&node)?;
+        report
             .address
-            .filter(|it| is_on_cluster_network(*it))
+            .filter(|it| report.is_in_cluster_subnet || is_on_cluster_network(*it))
     }
 
-    /// The address of `to`, if replicas can migrate there. Those with a floating address need the cluster network.
+    /// The address of `to`, if replicas can migrate there. Those with a floating address need a `cluster_address`.
     pub fn migration_address(&self, from: NodeNumber, to: NodeNumber) -> Option<IpAddr> {
         match self.cluster_address(from) {
             Some(_) => self.cluster_address(to),

@@ -13,6 +13,7 @@ use rayos_fabric::containers::{CARD_PORT, ContainerRouter, Decision, HandOverCou
 use rayos_ip::floating::FloatingRoutes;
 use rayos_ip::forwarding::RoutedPacket;
 use rayos_ip::nics::Nics;
+use rayos_socket::address::Prefix;
 use rayos_socket::packet_buffer::VmFrame;
 
 impl Network {
@@ -136,9 +137,28 @@ impl Network {
         })
     }
 
-    /// Updates the routes; does nothing on a machine without a cluster interface.
+    /// Returns the subnet in which floating addresses are routed from now on: the cluster network if this node has a
+    /// NIC for it, and otherwise the subnet of `own`, the address to which the other nodes route them.
+    pub(crate) fn choose_floating_subnet(&mut self, own: Option<IpAddr>) -> Option<Prefix> {
+        let candidates = [self.stack.peer_network(), self.floating_subnet];
+        let mut candidates = candidates.into_iter().flatten();
+        let of_own = candidates.find(|it| Some(it.address) == own);
+        self.floating_subnet = self.links.config.lan.or(of_own);
+
+        if self.floating_subnet.is_none() {
+            self.stack.clear_floating_routes(&mut self.tcp);
+        }
+        self.floating_subnet
+    }
+
+    /// Whether a node at this address has routes to the floating addresses on this node.
+    pub(crate) fn is_in_floating_subnet(&self, address: IpAddr) -> bool {
+        self.floating_subnet.is_some_and(|it| it.contains(address))
+    }
+
+    /// Updates the routes; does nothing on a machine without a subnet for them.
     pub fn update_floating_routes(&mut self, change: impl FnOnce(&mut FloatingRoutes)) {
-        if let Some(own) = self.links.config.lan {
+        if let Some(own) = self.floating_subnet {
             self.stack
                 .update_floating_routes(&mut self.tcp, own.address, change);
         }

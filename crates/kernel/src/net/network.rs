@@ -71,6 +71,8 @@ pub struct Network {
     pub mdns: Mdns,
     pub(super) test_host: Box<TestServiceHost>,
     pub links: NicLinks,
+    /// This node's address and subnet on the link over which the floating addresses of replicas are routed.
+    pub(super) floating_subnet: Option<Prefix>,
     /// The DHCP lease as it is, or is about to be, on disk.
     pub(super) saved_lease: Option<SavedLease>,
     /// Whether `saved_lease` comes from the disk, and the DHCP client has not seen it yet.
@@ -106,6 +108,7 @@ impl Network {
                 gateway: config.gateway,
                 lan: config.lan,
             }),
+            floating_subnet: config.lan,
             saved_lease: None,
             is_lease_restorable: false,
             has_more: false,

@@ -134,8 +134,8 @@ fn admit(world: &mut World, machine: usize) {
     world.run_for(SETTLE);
 }
 
-#[test]
-fn a_container_migrates_on_an_ordinary_lan() {
+/// Two nodes on an ordinary LAN. The first runs the program `visits` as `one-1`.
+fn lan_with_container() -> World {
     let mut world = in_subnet("192.168.1", &Segment::new(0), &[148; 2], "");
     (0..2).for_each(|machine| install(&mut world, machine));
     world.run_for(SETTLE);
@@ -145,6 +145,25 @@ fn a_container_migrates_on_an_ordinary_lan() {
     world.exec_ok(0, "schedule run one.wasm --expose 80");
     world.run_for(SETTLE);
     admit(&mut world, 1);
+    world
+}
+
+#[test]
+fn a_connection_migrates_on_a_lan_that_has_the_clusters_address() {
+    let mut world = lan_with_container();
+    world.exec_ok(0, "cluster address add 192.168.1.50");
+    world.run_for(SETTLE);
+    // The second count is that of the requests on the mesh's connection.
+    for (count, node) in [(1, 2), (2, 1), (3, 2)] {
+        let page = format!("visits {count} {count} {count}");
+        expect(&mut world, 0, "net fetch http://one.mesh:8000/", &page);
+        world.exec_ok(0, &format!("schedule migrate one {node}"));
+    }
+}
+
+#[test]
+fn a_container_migrates_on_an_ordinary_lan() {
+    let mut world = lan_with_container();
     let fetch = "net fetch http://one.mesh:8000/";
     expect(&mut world, 0, fetch, "visits 1 ");
     world.exec_ok(0, "schedule migrate one 2");

@@ -235,7 +235,7 @@ pub(super) fn update_network(
     suspected: &SortedSet<NodeNumber>,
     network: &mut Network,
 ) {
-    route(state, network);
+    route(state, own_node, network);
     let mut entries = DirectoryEntries {
         listings: listings(state, names, suspected, network),
         published: published_ports(state, suspected, network),
@@ -420,7 +420,8 @@ fn linux_replicas(
 /// Updates the routes to the replicas' own IP addresses. While a replica migrates, an existing route is kept if it
 /// leads to the source or the destination node. Those two nodes switch the route before the plan shows the move, so the
 /// plan may be behind.
-fn route(state: &ScheduleState, network: &mut Network) {
+fn route(state: &ScheduleState, own_node: NodeNumber, network: &mut Network) {
+    let subnet = network.choose_floating_subnet(state.cluster_address(own_node));
     network.update_floating_routes(|routes| {
         let planned = state.plan.replicas.iter().filter_map(|replica| {
             let address = address_of(replica.id);
@@ -431,7 +432,7 @@ fn route(state: &ScheduleState, network: &mut Network) {
             };
             let known = routes.get(&address).copied().filter(|hop| is_host(*hop));
             let next_hop = known.or(state.cluster_address(replica.node))?;
-            Some((address, next_hop))
+            subnet?.contains(next_hop).then_some((address, next_hop))
         });
         *routes = planned.collect();
     });

@@ -496,6 +496,7 @@ impl Scheduler {
                 }
                 None => Some(Ipv4Addr::LOCALHOST.into()),
             },
+            is_in_cluster_subnet: self.is_in_cluster_subnet(cx),
             region: config.cluster.region.as_ref().map(ToString::to_string),
             capacity: self.gauge.capacity(cx),
             load: self.gauge.load,
@@ -518,6 +519,24 @@ impl Scheduler {
                 .collect(),
             is_ready_for_power_off: false,
         }
+    }
+
+    /// Without a link, the last report stays valid, as for the node's address.
+    fn is_in_cluster_subnet(&self, cx: &KernelContext) -> bool {
+        let stack = cx.get::<Network>().stack();
+        let Some(subnet) = stack.peer_network() else {
+            let reported = self.state.reports.get(&node(cx));
+            return reported.is_some_and(|it| it.is_in_cluster_subnet);
+        };
+
+        // In a subnet that includes the addresses of replicas, those could belong to other hosts.
+        cx.get::<Cluster>().node_id().is_some()
+            && !subnet.contains(state::address_of(0))
+            && stack
+                .cluster
+                .configured()
+                .iter()
+                .any(|it| subnet.contains(*it))
     }
 
     fn report(&mut self, report: NodeReport, cx: &mut KernelContext) {

@@ -35,7 +35,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
-use rayos_base::membership::is_on_cluster_network;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::BulkService;
 use rayos_wasi::transit::{DirtyPageScanner, EngineMigration, MigrationGoal};
@@ -185,7 +184,7 @@ impl Container {
                 .get::<Cluster>()
                 .peers()
                 .any(|it| it.address.address == to);
-        let has_route = network.is_floating(to) || (is_node && is_on_cluster_network(to));
+        let has_route = network.is_floating(to) || (is_node && network.is_in_floating_subnet(to));
         self.address
             .filter(|own| has_route && network.stack().is_local_address(*own))
     }
