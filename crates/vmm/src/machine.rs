@@ -3,8 +3,8 @@
 //! Invariant: the control loop never waits for the VM's lock, because the loop may have pre-empted the thread that
 //! holds the lock.
 
-use super::apic::{Apic, ApicMessage, VcpuActivity};
-use super::clock;
+use super::apic::{Apic, ApicMessage, TSC_DEADLINE, VcpuActivity};
+use super::clock::{self, GuestClock};
 use super::devices::{self, VmDevices};
 use super::firmware::GuestFwCfg;
 use super::io_apic::IoApic;
@@ -50,8 +50,9 @@ pub struct VmChipset {
     pub pit: GuestPit,
     pub fw_cfg: GuestFwCfg,
     pub devices: VmDevices,
-    /// The TSC frequency reported to the guest.
+    /// The TSC frequency that the guest has found at its boot.
     pub hz: u64,
+    pub(crate) clock: GuestClock,
     /// The wall-clock time at which the guest's TSC was 0, in nanoseconds since the Unix epoch.
     pub started_ns: u64,
     /// The address of each vCPU's paravirtual clock, while the guest has that enabled.
@@ -122,6 +123,7 @@ impl VmBoard {
                 fw_cfg: GuestFwCfg::default(),
                 devices,
                 hz,
+                clock: GuestClock::new(hz),
                 started_ns,
                 clock_addresses: processors.iter().map(|_| None).collect(),
             },
@@ -142,6 +144,26 @@ impl VmBoard {
             let flags = address.wrapping_add(clock::FLAGS_OFFSET);
             // An address outside the guest's memory has raised a fault when the guest set it.
             let _ = self.memory.write(flags, &[clock::FLAGS_AFTER_PAUSE]);
+        }
+    }
+
+    /// Adapts the guest's clock and timers to a TSC that goes on from `tsc` at the rate `hz`.
+    fn set_tsc_rate(&mut self, tsc: u64, hz: u64) {
+        let chipset = &mut self.chipset;
+        if chipset.clock.hz == hz {
+            return;
+        }
+        chipset.clock = chipset.clock.with_rate(tsc, hz);
+        for address in chipset.clock_addresses.iter().flatten() {
+            // An address outside the guest's memory has raised a fault when the guest set it.
+            let _ = self.memory.write(*address, &chipset.clock.system_time());
+        }
+
+        // Let the timers expire. The guest finds that nothing is due yet, and sets them again.
+        for apic in &mut chipset.apics {
+            if apic.deadline().is_some() {
+                apic.write(TSC_DEADLINE, 1);
+            }
         }
     }
 
@@ -251,7 +273,8 @@ impl VmParts {
         }
     }
 
-    /// Restores a saved state. The state is untrusted: a guest may have used the snapshot's volume as a disk.
+    /// Restores a saved state. The state is untrusted: a guest may have used the snapshot's volume as a disk. The
+    /// guest's memory must have been restored already.
     pub fn restore(&mut self, saved: &[u8]) -> Result<(), &'static str> {
         let saved: SavedVm<VmChipset> = postcard::from_bytes(saved).map_err(|_| STATE_DAMAGED)?;
         let own = &self.board.chipset;
@@ -280,6 +303,8 @@ impl VmParts {
             .memory
             .set_ballooned_pages(self.board.chipset.devices.balloon.pages as usize);
         self.set_tsc(saved.tsc);
+        let hz = self.processors[0].inner.time().hz;
+        self.board.set_tsc_rate(saved.tsc, hz);
         Ok(())
     }
 }

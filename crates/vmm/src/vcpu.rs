@@ -357,10 +357,16 @@ impl Vcpu {
                 let needs_core = board.send_interrupt(Some(self.index), ApicMessage(value));
                 self.must_wake_node |= needs_core;
             }
+            apic::TSC_DEADLINE if board.chipset.clock.hz != board.chipset.hz => {
+                let chipset = &mut board.chipset;
+                let tsc = self.time().count;
+                let deadline = chipset.clock.correct_deadline(value, tsc, chipset.hz);
+                chipset.apics[self.index].write(register, deadline);
+            }
             clock::MSR_SYSTEM_TIME => {
                 let is_enabled = value & 1 != 0;
                 if is_enabled {
-                    put(&clock::system_time(board.chipset.hz));
+                    put(&board.chipset.clock.system_time());
                 }
                 board.chipset.clock_addresses[self.index] = is_enabled.then_some(value & !1);
             }

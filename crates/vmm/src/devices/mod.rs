@@ -84,6 +84,7 @@ pub enum DiskAddress {
     Slot(usize),
 }
 
+#[derive(Serialize, Deserialize)]
 pub(crate) struct SlotDisk {
     pub transport: GuestTransport,
     config: [u32; 15],
@@ -105,8 +106,7 @@ pub struct VmDevices {
     pub card: NetworkCard,
     #[serde(skip)]
     disk_configs: [[u32; 15]; DISKS.len()],
-    /// The slots that are not empty. No machine is saved while it has any.
-    #[serde(skip)]
+    /// The slots that are not empty.
     pub(crate) slots: SortedMap<usize, SlotDisk>,
     pub balloon: Balloon,
     pub gpu: GuestGpu,
@@ -140,7 +140,10 @@ impl VmDevices {
     /// within their limits.
     pub fn can_replace(&self, own: &Self) -> bool {
         let mut pairs = self.transports.iter().zip(own.transports.iter());
-        pairs.all(|(one, other)| one.device_id == other.device_id) && self.gpu.can_replace(&own.gpu)
+        let has_slots = own.transports[VmDeviceKind::Vsock as usize].device_id != 0;
+        pairs.all(|(one, other)| one.device_id == other.device_id)
+            && self.slots.keys().all(|it| has_slots && *it < DISK_SLOTS)
+            && self.gpu.can_replace(&own.gpu)
     }
 
     #[inline]

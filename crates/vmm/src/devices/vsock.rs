@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use core::cell::RefCell;
 use rayos_base::sorted::SortedMap;
 use rayos_platform::memory::guest::GuestMemory;
+use serde::{Deserialize, Serialize};
 
 pub(crate) const GUEST_CID: u32 = 3;
 const HOST_CID: u32 = 2;
@@ -33,7 +34,7 @@ const OP_CREDIT_REQUEST: u32 = 7;
 const SHUTDOWN_RECEIVE: u32 = 1;
 const SHUTDOWN_SEND: u32 = 2;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Ports {
     node: u32,
     guest: u32,
@@ -54,7 +55,7 @@ struct SocketTable {
     is_closed: bool,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct VsockSocket {
     received: VecDeque<u8>,
     unsent: VecDeque<u8>,
@@ -69,6 +70,14 @@ struct VsockSocket {
     is_finished: bool,
     has_sent_shutdown: bool,
     is_ready: bool,
+}
+
+/// The node's ends of a guest's streams, on their way to another node.
+#[derive(Serialize, Deserialize)]
+pub struct SavedVsock {
+    kept: Vec<(Ports, VsockSocket)>,
+    resets: Vec<Ports>,
+    next_port: u32,
 }
 
 /// The node's end of a stream. Dropping it resets the stream.
@@ -172,6 +181,45 @@ impl Vsock {
             vsock: self.clone(),
             ports,
         })
+    }
+
+    /// Saves the streams `kept` for `restore`, which resets all others. No packet may pass after this call, or after
+    /// the guest's memory has been copied.
+    pub fn save(&self, kept: &[&VsockStream]) -> SavedVsock {
+        let table = self.0.borrow();
+        let save = |stream: &&VsockStream| {
+            let socket = table.sockets.get(&stream.ports).cloned();
+            (stream.ports, socket.unwrap_or_default())
+        };
+        let dropped = table
+            .ready
+            .iter()
+            .filter(|it| !table.sockets.contains_key(*it));
+        let mut resets = Vec::from_iter(dropped.chain(table.sockets.keys()).copied());
+        resets.retain(|ports| kept.iter().all(|it| it.ports != *ports));
+        SavedVsock {
+            kept: kept.iter().map(save).collect(),
+            resets,
+            next_port: table.next_port,
+        }
+    }
+
+    /// Continues the streams that `save` has kept, and returns them in the same order. There must be no streams yet.
+    pub fn restore(&self, saved: SavedVsock) -> Vec<VsockStream> {
+        let mut table = self.0.borrow_mut();
+        table.next_port = saved.next_port % FIRST_EPHEMERAL_PORT;
+        table.ready.extend(saved.resets);
+
+        let mut streams = Vec::new();
+        for (ports, mut socket) in saved.kept {
+            socket.is_ready = false;
+            table.update(ports, |it| *it = socket);
+            streams.push(VsockStream {
+                vsock: self.clone(),
+                ports,
+            });
+        }
+        streams
     }
 
     /// Ends all streams, because the guest is gone.
@@ -414,6 +462,24 @@ mod tests {
         assert_eq!(packets(&vsock), [(OP_RW, 2), (OP_SHUTDOWN, 0)]);
         drop(stream);
         assert_eq!(packets(&vsock), [(OP_RST, 0)]);
+    }
+
+    #[test]
+    fn a_kept_stream_goes_on_at_another_node_and_the_others_are_reset() {
+        let source = Vsock::default();
+        let [kept, _other] = [8, 9].map(|port| {
+            send(&source, port, OP_REQUEST, 0, &[]);
+            source.accept().unwrap()
+        });
+        send(&source, 8, OP_RW, 0, b"unread");
+        kept.write(b"1234567");
+        packets(&source);
+
+        let destination = Vsock::default();
+        let streams = destination.restore(source.save(&[&kept]));
+        send(&destination, 8, OP_CREDIT_UPDATE, 5, &[]);
+        assert_eq!(packets(&destination), [(OP_RST, 0), (OP_RW, 2)]);
+        assert_eq!(streams[0].read(<[u8]>::len), 6);
     }
 
     #[test]
