@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
 
-/// Migrates one kind of workload to another node.
+/// Migrates one kind of workload to another node. If several replicas share a migration, `replica` is the first.
 pub trait WorkloadMigration {
     fn has(&self, replica: &Replica) -> bool;
     /// Tries to begin the migration, and returns whether it has begun. If not, this method is called again.
@@ -80,6 +80,7 @@ impl Migrator {
         let own = state.plan.replicas_on(node).filter(|it| !it.is_leaving());
         let mut own: Vec<_> = own.filter_map(|it| Some((it, it.migration?))).collect();
         own.sort_indirect_by_key(|(_, it)| it.number);
+        own.dedup_by_key(|(_, it)| it.number);
 
         self.known.retain(|number, outcome| {
             let planned = own.iter().find(|(_, it)| it.number == *number);

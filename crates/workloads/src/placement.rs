@@ -245,7 +245,17 @@ impl<'a> PlacementRequest<'a> {
         state: &ScheduleState,
         is_allowed: &dyn Fn(NodeNumber) -> bool,
     ) -> Option<NodeNumber> {
-        let nodes = self.candidates(state, &|_| false);
+        self.choose_node_without(state, &|_| false, is_allowed)
+    }
+
+    /// Like `choose_node`, as if the `ignored` replicas had stopped.
+    pub(crate) fn choose_node_without(
+        self,
+        state: &ScheduleState,
+        ignored: &dyn Fn(&Replica) -> bool,
+        is_allowed: &dyn Fn(NodeNumber) -> bool,
+    ) -> Option<NodeNumber> {
+        let nodes = self.candidates(state, ignored);
         let fitting = nodes
             .iter()
             .filter(|it| it.rejection.is_none() && is_allowed(it.node));

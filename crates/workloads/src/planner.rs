@@ -111,14 +111,44 @@ impl Plan {
     }
 }
 
+/// Returns the replicas that migrate as one with `replica`, including that replica. Linux containers that share volumes
+/// run in one virtual machine, even if only a stopped service connects them.
+fn migration_group<'a>(state: &'a ScheduleState, replica: &'a Replica) -> Vec<&'a Replica> {
+    if !state.is_linux(replica.revision) {
+        return Vec::from([replica]);
+    }
+    let group = ColocationGroup::with_dormant(&state.plan, &[&replica.needs]);
+    let neighbours = state.plan.replicas_on(replica.node);
+    neighbours
+        .filter(|it| it.id == replica.id || group.contains(&it.needs))
+        .collect()
+}
+
 /// Returns the reason, if any, why a replica cannot migrate to any node.
-fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
+pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
+    if let Some(why) = own_blocker(state, replica) {
+        return Some(why);
+    }
+    let mut others = migration_group(state, replica);
+    others.retain(|it| it.id != replica.id);
+    let is_blocked = |it: &&Replica| it.migration.is_some() || own_blocker(state, it).is_some();
+    if others.iter().any(is_blocked) {
+        return Some("it shares a machine with a container that cannot migrate");
+    }
+    None
+}
+
+/// Like `migration_blocker`, but ignores the replicas that share a virtual machine with `replica`.
+fn own_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
+    let is_linux = state.is_linux(replica.revision);
     let report = state.reports.get(&replica.node);
     let rollout = state.plan.rollouts.get(&replica.service);
     let reason = if replica.needs.node.is_some() {
         "--node pins it to its node"
-    } else if state.plan.retained_of(replica).is_some() {
+    } else if !is_linux && state.plan.retained_of(replica).is_some() {
         "it is retained"
+    } else if state.desired.jobs.contains(&replica.service) {
+        "it is a job"
     } else if replica.needs.pod.is_some() {
         "it is part of a pod"
     } else if rollout.is_none_or(|it| it.target.revision != replica.revision)
@@ -127,20 +157,30 @@ fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'stati
         "it is being replaced"
     } else if !state.is_ready(replica) {
         "it is not ready"
-    } else if !replica.needs.is_machine()
-        && report.is_none_or(|it| !it.savable.contains(&replica.id))
+    } else if replica.needs.is_machine()
+        || report.is_some_and(|it| it.savable.contains(&replica.id))
     {
-        "it has --volume or --network, or its program cannot be saved; see cargo xtask migratable"
-    } else {
         return None;
+    } else if is_linux {
+        "it has --network"
+    } else {
+        "it has --volume or --network, or its program cannot be saved; see cargo xtask migratable"
     };
     Some(reason)
+}
+
+/// Whether the replica's address can follow it to the node `to`. That of a Linux container is routed to any node.
+fn is_routable(state: &ScheduleState, replica: &Replica, to: NodeNumber) -> bool {
+    state.is_linux(replica.revision) || state.migration_address(replica.node, to).is_some()
 }
 
 /// Returns the reason, if any, why a replica that must leave its node is replaced instead of migrated.
 pub fn evacuation_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
     if let Some(why) = migration_blocker(state, replica) {
         return Some(why);
+    }
+    if state.is_linux(replica.revision) {
+        return None;
     }
     // Such a replica finishes its requests while its successor takes the new ones.
     let can_drain = !replica.needs.is_machine() && !replica.needs.is_exclusive;
@@ -613,6 +653,12 @@ impl Planner {
                     resolution.clone(),
                 );
 
+                if let MigrationResult::Migrated { .. } = resolution {
+                    let service = self.state.plan.replicas[index].service.clone();
+                    retained::on_migrated(&mut self.state, &service, migration.to);
+                    rebalance::on_placed(&mut self.state, &service, migration.to);
+                }
+
                 let replica = &mut self.state.plan.replicas[index];
                 match resolution {
                     MigrationResult::Migrated { .. } => {
@@ -681,11 +727,11 @@ impl Planner {
             return None;
         }
         let is_allowed = |node| {
-            node != replica.node
-                && self.is_open(node, request)
-                && state.migration_address(replica.node, node).is_some()
+            node != replica.node && self.is_open(node, request) && is_routable(state, replica, node)
         };
-        request.choose_node(state, &is_allowed)
+        let group = migration_group(state, replica);
+        let is_member = |other: &Replica| group.iter().any(|it| it.id == other.id);
+        request.choose_node_without(state, &is_member, &is_allowed)
     }
 
     fn rejection_reason(&self, replica: &Replica, to: NodeNumber) -> Option<String> {
@@ -695,25 +741,34 @@ impl Planner {
             "it is already there"
         } else if let Some(why) = migration_blocker(state, replica) {
             why
-        } else if state.migration_address(replica.node, to).is_none() {
+        } else if !is_routable(state, replica, to) {
             "that node is not in the subnet of the others"
         } else if !self.is_open(to, request) {
             "that node is reserved for a replica of higher priority"
         } else {
-            return request.rejection_on(state, to).map(|it| it.to_string());
+            let group = migration_group(state, replica);
+            let nodes =
+                request.candidates(state, &|other| group.iter().any(|it| it.id == other.id));
+            let target = nodes.iter().find(|it| it.node == to)?;
+            return target.rejection.map(|it| it.to_string());
         };
         Some(why.into())
     }
 
     fn begin_migration(&mut self, index: usize, to: NodeNumber, request_id: Option<u32>) {
+        let group = migration_group(&self.state, &self.state.plan.replicas[index]);
+        let ids = Vec::from_iter(group.iter().map(|it| it.id));
+
         let plan = &mut self.state.plan;
         plan.last_migration += 1;
-        plan.replicas[index].migration = Some(PlannedMigration {
-            number: plan.last_migration,
-            to,
-            request_id,
-        });
-        plan.replicas[index].phase = ReplicaPhase::Active;
+        for replica in plan.replicas.iter_mut().filter(|it| ids.contains(&it.id)) {
+            replica.migration = Some(PlannedMigration {
+                number: plan.last_migration,
+                to,
+                request_id,
+            });
+            replica.phase = ReplicaPhase::Active;
+        }
     }
 
     /// Records why a replica is being replaced instead of migrated.

@@ -1,7 +1,7 @@
 //! Returns replicas to the nodes from which they have failed over.
 //!
-//! A move is a restart, so nothing moves back by itself. The plan remembers a service's *homes*, the nodes with which
-//! the service has lost replicas, and the planner places the service's next replica there.
+//! A move is a pause or a restart, so nothing moves back by itself. The plan remembers a service's *homes*, the nodes
+//! with which the service has lost replicas, and the planner places the service's next replica there.
 
 use super::colocation::ColocationGroup;
 use super::placement::PlacementRequest;

@@ -17,7 +17,7 @@ const REMOVED_MAX: usize = 16;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RetainedReplica {
-    /// It gets a new one when it changes its node, as any replica does.
+    /// It gets a new one when it starts on another node, as any replica does. A migration keeps it.
     pub id: ReplicaId,
     pub node: NodeNumber,
     /// Its number is the last that the planner has accepted.
@@ -197,12 +197,26 @@ impl ScheduleState {
 pub(crate) fn follow_reports(state: &mut ScheduleState) {
     let lost = state.lost_nodes();
     for replica in &state.plan.replicas {
+        // The source's report says nothing about a run that may have moved. The result of the migration decides.
+        if replica.migration.is_some() && !replica.is_leaving() {
+            continue;
+        }
         if let Some(retained) = state.plan.retained.get_mut(&replica.service)
             && retained.id == replica.id
             && let Some(report) = state.reports.get(&replica.node)
         {
             retained.on_report(report, lost.contains(&replica.node), replica.is_leaving());
         }
+    }
+}
+
+/// Records that the run of a retained service goes on at `node`. Does nothing for other services.
+pub(crate) fn on_migrated(state: &mut ScheduleState, service: &str, node: NodeNumber) {
+    if let Some(retained) = state.plan.retained.get_mut(service)
+        && let Some(report) = state.reports.get(&node)
+    {
+        retained.node = node;
+        retained.boot = report.boot;
     }
 }
 

@@ -224,22 +224,21 @@ impl Model {
         }
 
         let mut succeeds = || !(may_fail && self.prng.one_in(5));
-        if succeeds()
-            && let Some((replica, status)) = from.running.remove(&id)
-        {
+        let planned = from.state.plan.replicas.iter();
+        let group = planned.filter(|it| it.id != id && it.migration == migration);
+        let ids = Vec::from_iter(group.map(|it| it.id).chain([id]));
+        if succeeds() && ids.iter().all(|id| from.running.contains_key(id)) {
             from.transfer.as_mut()?.outcome = Some(MigrationOutcome::Left(None));
-            if succeeds() {
-                to.running.insert(
-                    id,
-                    (
-                        Replica {
-                            node: to.number,
-                            ..replica
-                        },
-                        status,
-                    ),
-                );
-                to.transfer.as_mut()?.outcome = Some(MigrationOutcome::Arrived { broken: 0 });
+            let arrives = succeeds();
+            for id in ids {
+                let (mut replica, status) = from.running.remove(&id)?;
+                let run = from.runs.remove(&id);
+                if arrives {
+                    replica.node = to.number;
+                    to.running.insert(id, (replica, status));
+                    to.runs.extend(run.map(|it| (id, it)));
+                    to.transfer.as_mut()?.outcome = Some(MigrationOutcome::Arrived { broken: 0 });
+                }
             }
         }
 
@@ -320,14 +319,16 @@ impl Node {
         if bug == Some(Bug::ResumesWithoutPlan) && !self.is_cut {
             self.running.extend(was_paused);
         }
-        for replica in self
-            .state
-            .plan
-            .replicas
-            .iter()
-            .filter(|it| it.is_on(number))
-        {
+        let plan = &self.state.plan;
+        self.runs.retain(|id, _| {
+            let mut own = plan.retained.values().filter(|it| it.node == number);
+            own.any(|it| it.id == *id) || plan.replicas_on(number).any(|it| it.id == *id)
+        });
+        for replica in plan.replicas_on(number) {
             if let Some(retained) = self.state.plan.retained_of(replica) {
+                if replica.migration.is_some() && !self.runs.contains_key(&replica.id) {
+                    continue;
+                }
                 let boot = match bug {
                     Some(Bug::RebootsAreIgnored) => retained.boot,
                     _ => self.boot,
