@@ -9,7 +9,8 @@ use rayos_base::machine::PowerAction;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
+/// A drain copies the memory and the files of each Linux container.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const DRAIN: Argument = flag("--drain");
 const FORCE: Argument = flag("--force");
 const CLUSTER: Argument = flag("--cluster");

@@ -7,6 +7,7 @@ mod docker;
 mod history;
 mod hostile;
 mod leaks;
+mod migration;
 mod network;
 mod options;
 mod postgres;

@@ -202,6 +202,9 @@ pub struct Container {
     pub is_provisional: bool,
     /// Whether the node has paused the container automatically, to relieve an overload.
     pub is_shed: bool,
+    /// Whether this Linux container only stands in for one that runs on another node: it is still migrating here, or
+    /// has just migrated away.
+    pub is_placeholder: bool,
     /// A Linux container's endpoint in the container network, while it starts or runs.
     pub(super) endpoint: Option<EndpointHandle>,
     /// Set while the container must not act, because the node has lost its lease. It holds the attachments that the

@@ -187,6 +187,7 @@ pub struct Containers {
     /// entry, and may read once all earlier tasks have dropped theirs.
     program_readers: Vec<Weak<()>>,
     pub(super) migration: wasm::migration::MigrationSlot,
+    machine_migration: Option<linux::migration::MachineMigration>,
     slices: subsystem::SliceScheduler,
     network: network::ContainerNetwork,
     pub(super) memory: MemoryBudget,

@@ -23,6 +23,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_http::probe::{HealthThresholds, ProbeError, ProbeExchange, ProbeIo, ServerHealth};
 use rayos_service::health::{self, Health, ProbeAction};
 use rayos_socket::stream::StreamState;
+use serde::{Deserialize, Serialize};
 
 /// How long a WebAssembly program may take to become ready. After that, the deployment (rollout) of its service fails.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
@@ -94,6 +95,14 @@ pub(super) type BeginAttempt<'a> = dyn FnMut(&ProbeSettings) -> Option<ProbeAtte
 
 #[derive(Default)]
 pub struct Probes(pub Vec<Probe>);
+
+/// What a probe has found so far, for the node to which its container migrates.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedProbe {
+    has_passed: bool,
+    is_healthy: bool,
+    failures: u32,
+}
 
 pub struct Probe {
     pub settings: ProbeSettings,
@@ -187,6 +196,23 @@ impl Probes {
         for probe in &mut self.0 {
             probe.attempt = None;
             probe.draining = None;
+        }
+    }
+
+    pub(super) fn save(&self) -> Vec<SavedProbe> {
+        let save = |probe: &Probe| SavedProbe {
+            has_passed: probe.last_passed.is_some(),
+            is_healthy: probe.health.is_healthy,
+            failures: probe.health.failures,
+        };
+        self.0.iter().map(save).collect()
+    }
+
+    pub(super) fn restore(&mut self, now: Instant, saved: &[SavedProbe]) {
+        for (probe, saved) in self.0.iter_mut().zip(saved) {
+            probe.last_passed = saved.has_passed.then_some(now);
+            probe.health = ServerHealth::with_initial_state(saved.is_healthy);
+            probe.health.failures = saved.failures;
         }
     }
 

@@ -109,7 +109,10 @@ impl Containers {
         cx: &mut KernelContext,
     ) -> Result<Option<Box<Instance>>, ProgramError> {
         let table = &mut self.table;
-        if matches!(table.all[index].linux, LinuxState::Starting { .. }) {
+        if matches!(
+            table.all[index].linux,
+            LinuxState::Starting { .. } | LinuxState::Arriving(_)
+        ) {
             return table.all[index].linux.poll_start();
         }
 
@@ -497,6 +500,14 @@ impl Subsystem for Containers {
             if container.state != State::Running {
                 continue;
             }
+            if container.has_outdated_linux() {
+                visit(
+                    "containers",
+                    format_args!(
+                        "{name} has migrated, and still runs on another Linux than this node has; restart it"
+                    ),
+                );
+            }
             if container.is_silent() {
                 visit(
                     "vm list",
@@ -561,6 +572,9 @@ impl Subsystem for Containers {
         self.loader.step(table, &self.disk_key, cx);
         self.start_programs(cx);
         self.migration.step(&mut self.table, cx);
+        if let Some(migration) = &mut self.machine_migration {
+            migration.step(&mut self.table, cx);
+        }
         self.slices.start_slices(&mut self.table.all, cx);
 
         self.report_exits(cx);
@@ -604,6 +618,7 @@ impl Subsystem for Containers {
         self.table.all.is_empty()
             && self.table.machines.is_empty()
             && self.migration.is_empty()
+            && self.machine_migration.is_none()
             && self.loader.is_idle()
             && self.volumes.is_idle()
             && self.logs.next_deadline().is_none()

@@ -7,17 +7,20 @@ use crate::cluster::kv::Database;
 use crate::cluster::timeline::{EventKind, TimelineEvent};
 use crate::subsystem::*;
 use crate::workloads::containers::command_task;
+use crate::workloads::containers::linux::migration::MIGRATION_TIMEOUT;
 use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_base::job::JobOptions;
 use rayos_base::oneshot::channel;
 use rayos_base::report::{Report, Value};
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_workloads::placement::PlacementRequest;
-use rayos_workloads::planner::evacuation_blocker;
+use rayos_workloads::planner::{evacuation_blocker, migration_blocker};
 use rayos_workloads::rebalance::moves_home;
 use rayos_workloads::state::{
-    Binding, DesiredEntry, MigrationResult, NodeNumber, Replica, ScheduleState, UNKNOWN_CONNECTIONS,
+    Binding, DesiredEntry, MigrationResult, NodeNumber, Replica, ReplicaId, ScheduleState,
+    UNKNOWN_CONNECTIONS,
 };
 
 /// Timeout of these commands. It is long because other migrations may have to finish first.
@@ -32,7 +35,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
         "migration" [] "list the latest migrations", READ_ONLY, read_only(migrations);
         "move" [required("CONTAINER", ArgumentKind::Text), NODE]
             "replace a container by a new one on another node", ADMINISTER, mutating(move_replica);
-        "rebalance" [] "restart the containers that have failed over on the nodes that have returned", ADMINISTER, mutating(rebalance);
+        "rebalance" [] "move the containers that have failed over back to the nodes that have returned", ADMINISTER, mutating(rebalance);
         "drain" [NODE] "move all scheduled containers off a node", ADMINISTER, mutating(drain);
         "undrain" [NODE] "place containers on a drained node again", ADMINISTER, mutating(enable);
     },
@@ -64,58 +67,76 @@ fn replica<'a>(state: &'a ScheduleState, name: &str) -> Result<&'a Replica, Fail
     }
 }
 
+/// Asks the planner to migrate the replica `id`, which is called `name`, and waits for the result.
+async fn request_migration(
+    cx: &mut TaskContext,
+    id: ReplicaId,
+    name: &str,
+    node: NodeNumber,
+) -> Result<MigrationResult, Failure> {
+    let request_id = cx.with(|kernel, _| u32::from_le_bytes(kernel.random_bytes()));
+    store(
+        cx,
+        DesiredEntry::Migrate(id, (node, request_id)).to_update(),
+    )
+    .await?;
+    watch(cx, |kernel| {
+        let state = &kernel.get::<Scheduler>().state;
+        let history = &state.plan.past_migrations;
+        if let Some(past) = history.iter().find(|it| it.request_id == Some(request_id)) {
+            Some(past.result.clone())
+        } else if replica(state, name).is_err() {
+            Some(MigrationResult::Replaced("it has stopped".into()))
+        } else {
+            None
+        }
+    })
+    .await
+}
+
 fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let request_id = u32::from_le_bytes(kernel.random_bytes());
     let state = refreshed_state(kernel);
     let chosen = replica(state, call.text(0).unwrap_or_default())?;
     let node = node(call, 1, state)?;
+    let id = chosen.id;
     let name = chosen.name();
-    let request = DesiredEntry::Migrate(chosen.id, (node, request_id)).to_update();
+    let is_linux = state.is_linux(chosen.revision);
+    let timeout = if is_linux {
+        MIGRATION_TIMEOUT
+    } else {
+        COMMAND_TIMEOUT
+    };
 
     let event = request_event(call, chosen, node);
     subsystem::record_of_service(kernel, event);
 
-    Ok(CommandOutcome::wait(
-        COMMAND_TIMEOUT,
-        async move |mut cx| {
-            store(&mut cx, request).await?;
-            let result = watch(&mut cx, |kernel| {
-                let state = &kernel.get::<Scheduler>().state;
-                let history = &state.plan.past_migrations;
-                if let Some(past) = history.iter().find(|it| it.request_id == Some(request_id)) {
-                    Some(past.result.clone())
-                } else if replica(state, &name).is_err() {
-                    Some(MigrationResult::Replaced("it has stopped".into()))
-                } else {
-                    None
-                }
-            });
-
-            match result.await? {
-                MigrationResult::Stayed(why) => {
-                    Err(format!("cannot migrate {name} to node {node}: {why}").into())
-                }
-                MigrationResult::Replaced(why) => {
-                    Err(format!("{name} could not migrate and is being replaced: {why}").into())
-                }
-                MigrationResult::Migrated { stats, broken } => {
-                    let pause = stats.map(|it| {
-                        format!(", with a pause of {}", Duration::from_nanos(it.pause_ns))
-                    });
-                    cx.print_line(format_args!(
-                        "migrated {name} to node {node}{}",
-                        pause.unwrap_or_default()
-                    ));
-                    if let Some(broken) = counted(broken)
-                        && broken > 0
-                    {
-                        cx.print_line(format_args!("connections reset: {broken}"));
-                    }
-                    Ok(())
-                }
+    Ok(CommandOutcome::wait(timeout, async move |mut cx| {
+        if is_linux {
+            cx.set_progress(format!("migrating {name} to node {node}"));
+        }
+        match request_migration(&mut cx, id, &name, node).await? {
+            MigrationResult::Stayed(why) => {
+                Err(format!("cannot migrate {name} to node {node}: {why}").into())
             }
-        },
-    ))
+            MigrationResult::Replaced(why) => {
+                Err(format!("{name} could not migrate and is being replaced: {why}").into())
+            }
+            MigrationResult::Migrated { stats, broken } => {
+                let pause = stats
+                    .map(|it| format!(", with a pause of {}", Duration::from_nanos(it.pause_ns)));
+                cx.print_line(format_args!(
+                    "migrated {name} to node {node}{}",
+                    pause.unwrap_or_default()
+                ));
+                if let Some(broken) = counted(broken)
+                    && broken > 0
+                {
+                    cx.print_line(format_args!("connections reset: {broken}"));
+                }
+                Ok(())
+            }
+        }
+    }))
 }
 
 /// Returns the timeline event that names the user who has asked for a move. The leader records the move itself, but
@@ -215,23 +236,61 @@ fn rebalance(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRes
     let options = JobOptions::normal(Duration::from_millis(1));
     let search = kernel.start_job(options, move || moves_home(state))?;
 
-    command_task(async move |mut cx| {
-        let moves = search.await?;
-        let entries = moves
-            .iter()
-            .map(|(id, node)| DesiredEntry::Move(*id, *node));
-        let update = DesiredEntry::update_of(entries);
-        cx.with(|kernel, report| {
-            let plan = &kernel.get::<Scheduler>().state.plan;
-            let mut table = report.table("moves", columns![container from to]);
-            for replica in &plan.replicas {
-                if let Some(&to) = moves.get(&replica.id) {
-                    table.row(cells! { replica.name().as_str(), replica.node, to });
+    Ok(CommandOutcome::wait(
+        MIGRATION_TIMEOUT,
+        async move |mut cx| {
+            let mut moves = search.await?;
+            cx.with(|kernel, report| {
+                let plan = &kernel.get::<Scheduler>().state.plan;
+                let mut table = report.table("moves", columns![container from to]);
+                for replica in &plan.replicas {
+                    if let Some(&to) = moves.get(&replica.id) {
+                        table.row(cells! { replica.name().as_str(), replica.node, to });
+                    }
                 }
-            }
+            });
+
+            migrate_home(&mut cx, &mut moves).await?;
+            let entries = moves
+                .iter()
+                .map(|(id, node)| DesiredEntry::Move(*id, *node));
+            store(&mut cx, DesiredEntry::update_of(entries)).await
+        },
+    ))
+}
+
+/// Migrates the Linux containers in `moves`, one machine at a time. Afterwards, `moves` has the replicas that must be
+/// replaced instead.
+async fn migrate_home(
+    cx: &mut TaskContext,
+    moves: &mut SortedMap<ReplicaId, NodeNumber>,
+) -> Result<(), Failure> {
+    for (&id, &node) in &*moves {
+        let away = cx.with(|kernel, _| {
+            let state = &kernel.get::<Scheduler>().state;
+            let replica = state.plan.replicas.iter().find(|it| it.id == id)?;
+            let is_due = replica.node != node && state.is_linux(replica.revision);
+            is_due.then(|| (replica.name(), migration_blocker(state, replica)))
         });
-        store(&mut cx, update).await
-    })
+        let Some((name, blocker)) = away else {
+            continue;
+        };
+
+        cx.set_progress(format!("migrating {name} to node {node}"));
+        let result = match blocker {
+            Some(why) => MigrationResult::Stayed(why.into()),
+            None => request_migration(cx, id, &name, node).await?,
+        };
+        if let MigrationResult::Stayed(why) | MigrationResult::Replaced(why) = result {
+            cx.print_line(format_args!("{name} will be replaced: {why}"));
+        }
+    }
+
+    cx.with(|kernel, _| {
+        let replicas = &kernel.get::<Scheduler>().state.plan.replicas;
+        moves.retain(|id, node| replicas.iter().any(|it| it.id == *id && it.node != *node));
+    });
+    Ok(())
 }
 
 fn drain(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {

@@ -14,6 +14,7 @@
 //! container table while it is stopped, and each start that a client requests is a numbered *run*.
 
 use crate::net::network::Network;
+use crate::workloads::containers::linux::migration::MachineTicket;
 use crate::workloads::containers::wasm::migration::MigrationTicket;
 use crate::workloads::containers::{
     Container, ContainerSettings, ContainerState, ContainerTable, Containers, ScheduledReplica,
@@ -90,7 +91,14 @@ impl Reconciler<'_> {
             .replicas_on(self.node)
             .filter(|it| !it.needs.is_machine() && plan.retained_of(it).is_none());
 
-        let retained = plan.retained.iter().filter(|(_, it)| it.node == self.node);
+        let migrating = plan
+            .replicas_on(self.node)
+            .filter(|it| it.migration.is_some());
+        let migrating = Vec::from_iter(migrating.map(|it| it.id));
+        let retained = plan
+            .retained
+            .iter()
+            .filter(|(_, it)| it.node == self.node || migrating.contains(&it.id));
         let retained = SortedMap::from_iter(
             retained.map(|(service, it)| (replica_name(service, it.id), service)),
         );
@@ -127,6 +135,10 @@ impl Reconciler<'_> {
 
         for (name, service) in retained {
             let replica = &plan.retained[service];
+            // Only the migration adds such a container. A new one would begin the run again.
+            if migrating.contains(&replica.id) && !present.contains(&name) {
+                continue;
+            }
             // Report a failure only if no container is retiring. Otherwise a later pass may succeed, once the retiring
             // container has made room.
             if let Err(failure) = self.follow_retained(&name, service, replica, &retiring)
@@ -190,6 +202,11 @@ impl Reconciler<'_> {
             ReplicaAction::Drain => {
                 let since = *container.draining_since.get_or_insert(now);
                 return now.since(since) < drain_timeout(container, self.network);
+            }
+            // The node has lost its lease during a migration. A fence ends the migration of a Linux container, so the
+            // container can be paused as at any other time.
+            ReplicaAction::Stop if container.is_linux() && !replica.is_leaving() => {
+                fence(container, self.catalog);
             }
             // Keep the container if its program has already ended and the plan still has the replica. Nothing runs, so
             // the missing lease does no harm. If the container were removed, it would later be added again and run a
@@ -507,6 +524,77 @@ pub(super) struct ContainerMover<'a> {
     pub unavailable: Vec<Digest>,
 }
 
+impl ContainerMover<'_> {
+    /// Returns the template of a replica that is to migrate here, or `None` while this node fetches its image.
+    fn arriving_template<'s>(
+        &self,
+        plan: &'s Plan,
+        replica: &Replica,
+    ) -> Result<Option<&'s ServiceTemplate>, &'static str> {
+        let template = plan.template(replica).ok_or("it is being replaced")?;
+        if self.containers.programs.contains(&template.digest) {
+            Ok(Some(template))
+        } else if self.unavailable.contains(&template.digest) {
+            Err("the destination cannot fetch the image")
+        } else {
+            Ok(None)
+        }
+    }
+
+    fn add_arriving(
+        &mut self,
+        replica: &Replica,
+        template: &ServiceTemplate,
+    ) -> Result<&mut Container, String> {
+        let added = add(self.now, replica, template, &mut self.containers.table);
+        let container = added.map_err(|failure| failure.text)?;
+        container.is_enabled = true;
+        container.start(self.now, None)?;
+        Ok(container)
+    }
+
+    /// Like `maybe_begin`, for the Linux containers that share `migration`. They all leave the node `from`.
+    fn maybe_begin_linux(
+        &mut self,
+        from: NodeNumber,
+        migration: PlannedMigration,
+    ) -> Result<bool, String> {
+        let state = self.state;
+        let plan = &state.plan;
+        let replicas = plan.replicas.iter();
+        let group = Vec::from_iter(replicas.filter(|it| it.migration == Some(migration)));
+        let is_source = from == self.node;
+
+        if is_source && !group.iter().all(|it| self.has(it)) {
+            return Err("the container has stopped".into());
+        } else if !is_source {
+            let mut templates = Vec::new();
+            for replica in &group {
+                match self.arriving_template(plan, replica)? {
+                    Some(template) => templates.push(template),
+                    None => return Ok(false),
+                }
+            }
+            for (replica, template) in group.iter().zip(templates) {
+                let container = self.add_arriving(replica, template)?;
+                container.is_placeholder = true;
+                if let Some(retained) = plan.retained_of(replica) {
+                    container.settings.is_retained = true;
+                    container.history.run = retained.status.run;
+                }
+            }
+        }
+
+        self.containers.begin_machine_migration(MachineTicket {
+            number: migration.number,
+            names: group.iter().map(|it| it.name()).collect(),
+            is_source,
+            other_node: if is_source { migration.to } else { from },
+        });
+        Ok(true)
+    }
+}
+
 impl WorkloadMigration for ContainerMover<'_> {
     fn has(&self, replica: &Replica) -> bool {
         self.containers
@@ -520,8 +608,13 @@ impl WorkloadMigration for ContainerMover<'_> {
         replica: &Replica,
         migration: PlannedMigration,
     ) -> Result<bool, String> {
+        let state = self.state;
+        if state.is_linux(replica.revision) {
+            return self.maybe_begin_linux(replica.node, migration);
+        }
+
         let is_source = replica.node == self.node;
-        let destination = self.state.migration_address(replica.node, migration.to);
+        let destination = state.migration_address(replica.node, migration.to);
         let ticket = MigrationTicket {
             number: migration.number,
             container: replica.name(),
@@ -535,21 +628,10 @@ impl WorkloadMigration for ContainerMover<'_> {
         };
 
         if !is_source {
-            let template = self
-                .state
-                .plan
-                .template(replica)
-                .ok_or("it is being replaced")?;
-            if !self.containers.programs.contains(&template.digest) {
-                if self.unavailable.contains(&template.digest) {
-                    return Err("the destination cannot fetch the image".into());
-                }
+            let Some(template) = self.arriving_template(&state.plan, replica)? else {
                 return Ok(false);
-            }
-            let added = add(self.now, replica, template, &mut self.containers.table);
-            let container = added.map_err(|failure| failure.text)?;
-            container.is_enabled = true;
-            container.start(self.now, None)?;
+            };
+            self.add_arriving(replica, template)?;
         } else if !self.has(replica) {
             return Err("the container has stopped".into());
         }
@@ -559,11 +641,13 @@ impl WorkloadMigration for ContainerMover<'_> {
     }
 
     fn cancel(&mut self, why: String) {
-        self.containers.migration.cancel(why);
+        self.containers.migration.cancel(why.clone());
+        self.containers.cancel_machine_migration(why);
     }
 
     fn take_outcome(&mut self) -> Option<MigrationOutcome> {
-        self.containers.migration.take_outcome()
+        let outcome = self.containers.migration.take_outcome();
+        outcome.or_else(|| self.containers.take_machine_outcome())
     }
 }
 

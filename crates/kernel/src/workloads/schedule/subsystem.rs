@@ -367,7 +367,10 @@ impl Scheduler {
         let before = self.migrator.known.clone();
         let unavailable = self.images.failures.keys().copied().collect();
 
-        cx.with(|containers, cx| {
+        cx.with(|containers: &mut Containers, cx| {
+            if !self.leases.is_held(now) {
+                containers.on_lease_lost();
+            }
             let mut movers = Movers {
                 containers: &mut ContainerMover {
                     now,

@@ -535,10 +535,15 @@ pub(super) struct VmClaim {
 
 impl VmClaim {
     pub(super) fn new(cx: &mut KernelContext, name: &str) -> Result<Self, Failure> {
-        let guest = cx.get_mut::<Guests>().find(name)?;
-        if guest.settings.is_sandbox {
+        if cx.get::<Guests>().get(name)?.settings.is_sandbox {
             return Err(super::sandbox::OF_CONTAINER.into());
         }
+        Self::of_any(cx, name)
+    }
+
+    /// Like `new`, but also claims a sandbox (a VM that runs Linux containers), which no user's command may do.
+    pub(super) fn of_any(cx: &mut KernelContext, name: &str) -> Result<Self, Failure> {
+        let guest = cx.get_mut::<Guests>().find(name)?;
         let running = guest.running_mut()?;
         if running.claim.strong_count() > 0 || running.has_migrated {
             return Err("the machine is busy with another command; try again".into());

@@ -13,7 +13,7 @@
 
 use super::commands::name_argument;
 use super::guest::{
-    COPY_TIMEOUT, SLOW_POLL, VmClaim, change_volumes, next_tick, poll_guests, read_chunk,
+    COPY_TIMEOUT, SLOW_POLL, VmClaim, change_volumes, next_tick, poll_guests, read_chunk, transfer,
     with_guests,
 };
 use super::records::{
@@ -24,6 +24,7 @@ use super::settings::VmSettings;
 use super::zones::parse_rules;
 use super::{Guests, Lookup, scheduled};
 use crate::cluster::Cluster;
+use crate::storage::Storage;
 use crate::storage::volume_client::{
     self, CHUNK_BLOCKS, SizedVolume, VolumeTransfer, VolumeTransferResult, WRITE,
 };
@@ -34,6 +35,8 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::ops::Range;
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
 use rayos_base::network_port::Offload;
@@ -44,15 +47,20 @@ use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::{BulkService, BulkStreamId, BulkStreams};
 use rayos_platform::memory::guest::{PAGE_BYTES, PageBatch};
 use rayos_socket::packet_buffer::VmFrame;
+use rayos_vmm::devices::DiskAddress;
 use rayos_vmm::devices::network_card::FRAMES_MAX;
 use rayos_vmm::{SLICE, STATE_DAMAGED, VmParts};
-use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeError, VolumeName, VolumeOwner};
+use rayos_volumes::{
+    BLOCK_BYTES, ChangeBase, VolumeChange, VolumeError, VolumeName, VolumeOperation, VolumeOwner,
+};
 
 const ROUNDS_MAX: u64 = 20;
 /// Once a round has taken no longer than this, little enough data remains to suspend the VM for the last round.
 const SHORT_ROUND: Duration = Duration::from_millis(25);
 /// Maximum number of sent pages to cache, so that later rounds can send only their changes.
 const CACHED_PAGES_MAX: usize = 4096;
+/// The low bits of a `Disk` record's number, which hold the chunk.
+const CHUNK_BITS: u32 = 48;
 
 pub(super) fn bulk_streams(cx: &mut KernelContext) -> Result<&mut BulkStreams, &'static str> {
     cx.get_mut::<Cluster>()
@@ -67,13 +75,121 @@ pub(crate) struct MigrationStats {
     pub downtime: Duration,
 }
 
-pub(super) struct OutgoingMigration {
-    claim: VmClaim,
-    stream: BulkStreamId,
-    /// Keeps the stream open. Dropping this receiver closes the stream.
+/// The stream of a migration that runs as a task. Dropping it closes the stream.
+pub(super) struct MigrationStream {
+    pub id: BulkStreamId,
     _open: Receiver<()>,
-    disk: Option<SizedVolume>,
-    unsent: VmRecordBuffer,
+}
+
+impl MigrationStream {
+    pub(super) fn new(cx: &mut KernelContext, id: BulkStreamId) -> Self {
+        let (sender, open) = channel();
+        cx.get_mut::<Guests>().outgoing.push((id, sender));
+        Self { id, _open: open }
+    }
+}
+
+/// Returns the number of the `Disk` record for a chunk of the disk `index`, counted among the disks that are copied.
+const fn disk_number(index: usize, chunk: u64) -> u64 {
+    (index as u64) << CHUNK_BITS | chunk
+}
+
+pub(super) const fn split_disk_number(number: u64) -> (usize, u64) {
+    ((number >> CHUNK_BITS) as usize, number % (1 << CHUNK_BITS))
+}
+
+/// Returns the write or discard that applies the `bytes` of a `Disk` record.
+pub(super) fn chunk_transfer(
+    volume: SizedVolume,
+    chunk: u64,
+    bytes: &[u8],
+) -> Result<VolumeTransfer, &'static str> {
+    if bytes.is_empty() {
+        return Ok(VolumeTransfer::for_chunk(
+            volume,
+            VolumeOperation::Discard,
+            chunk,
+        ));
+    }
+    let write = VolumeTransfer::for_chunk(volume, WRITE, chunk);
+    if bytes.len() != write.blocks as usize * BLOCK_BYTES {
+        return Err(STATE_DAMAGED);
+    }
+    Ok(write)
+}
+
+/// Queues a frame that the source has forwarded to the VM `name`. `number` is that of the `Frame` record.
+pub(super) fn queue_frame(
+    guests: &mut Guests,
+    name: &str,
+    number: u64,
+    bytes: &[u8],
+) -> Result<(), &'static str> {
+    let link = guests.find(name)?.running_mut()?.link.as_mut();
+    let offload = if number == 0 {
+        Offload::None
+    } else {
+        Offload::Checksum {
+            start: 0,
+            offset: 0,
+        }
+    };
+    if let Some(link) = link.filter(|it| it.rx_queue.len() < FRAMES_MAX) {
+        link.rx_queue.push_back(VmFrame {
+            bytes: bytes.into(),
+            offload,
+        });
+    }
+    Ok(())
+}
+
+/// Sends a record to the source. The write always fits into the stream's buffer, because the source waits for each
+/// answer before it asks for another.
+pub(super) fn answer(
+    cx: &mut KernelContext,
+    stream: BulkStreamId,
+    kind: VmRecordKind,
+    text: &str,
+) -> Result<usize, Failure> {
+    let mut answer = VmRecordBuffer::default();
+    answer.put_record(kind, 0, text.as_bytes());
+    Ok(bulk_streams(cx)?.write(stream, &answer.bytes)?)
+}
+
+/// Returns the chunks of a local volume that have been written. A root disk is far larger than its contents.
+async fn mapped_chunks(
+    cx: &mut TaskContext,
+    volume: SizedVolume,
+) -> Result<BTreeSet<u64>, Failure> {
+    // The pool lists only the writes that have reached its maps.
+    let commit = VolumeTransfer::new(volume.id, VolumeOperation::Commit, &(0..0));
+    transfer(cx, commit, &[]).await?;
+
+    let mut chunks = BTreeSet::new();
+    let mut rest = 0..volume.blocks;
+    while !rest.is_empty() {
+        let mut found = |blocks: Range<u64>, _: bool| {
+            chunks.extend(blocks.start / CHUNK_BLOCKS..blocks.end.div_ceil(CHUNK_BLOCKS));
+        };
+        let listed = cx.with(|kernel, _| {
+            let volumes = &mut kernel.get_mut::<Storage>().volumes;
+            volumes.list_changes(volume.id, ChangeBase::Empty, &mut rest, &mut found)
+        });
+        match listed {
+            Ok(()) => next_tick(cx, Duration::ZERO).await?,
+            Err(VolumeError::Busy) => next_tick(cx, SLOW_POLL).await?,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(chunks)
+}
+
+pub(super) struct OutgoingMigration {
+    pub claim: VmClaim,
+    stream: MigrationStream,
+    /// The disks that are copied.
+    disks: Vec<(DiskAddress, SizedVolume)>,
+    pub unsent: VmRecordBuffer,
     responses: VmRecordBuffer,
     page_cache: BTreeMap<u32, Box<[u8; PAGE_BYTES]>>,
     cached_pages_max: usize,
@@ -82,6 +198,10 @@ pub(super) struct OutgoingMigration {
     /// migration's current turn began. `None` on other nodes, and once the VM is suspended.
     busy_since: Option<Instant>,
     sent_bytes: usize,
+    started_at: Instant,
+    suspended_at: Instant,
+    /// The value of `sent_bytes` when the VM was suspended.
+    pre_copy_bytes: usize,
 }
 
 pub(super) fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -150,14 +270,25 @@ impl OutgoingMigration {
         let disk_blocks = disk.map_or(0, |it| it.blocks);
         let unsent = VmRecordBuffer::with_manifest(&manifest(cx, &claim, disk_blocks));
         let stream = bulk_streams(cx)?.open(now, node, BulkService::Machines)?;
-        let (reply, open) = channel();
-        cx.get_mut::<Guests>().outgoing.push((stream, reply));
+        let stream = MigrationStream::new(cx, stream);
+        let disks = Vec::from_iter(disk.map(|it| (DiskAddress::Fixed(0), it)));
+        Ok(Self::with_stream(cx, claim, stream, disks, unsent))
+    }
+
+    /// `unsent` has the first record.
+    pub(super) fn with_stream(
+        cx: &KernelContext,
+        claim: VmClaim,
+        stream: MigrationStream,
+        disks: Vec<(DiskAddress, SizedVolume)>,
+        unsent: VmRecordBuffer,
+    ) -> Self {
+        let now = cx.now();
         let cached_pages_max = CACHED_PAGES_MAX.min(cx.spare_heap_bytes() / 4 / PAGE_BYTES);
-        Ok(Self {
+        Self {
             claim,
             stream,
-            _open: open,
-            disk,
+            disks,
             unsent,
             responses: VmRecordBuffer::default(),
             page_cache: BTreeMap::new(),
@@ -165,11 +296,41 @@ impl OutgoingMigration {
             rounds: 0,
             busy_since: (cx.cpu().cores_present == 1).then_some(now),
             sent_bytes: 0,
-        })
+            started_at: now,
+            suspended_at: now,
+            pre_copy_bytes: 0,
+        }
     }
 
     pub(super) async fn run(&mut self, cx: &mut TaskContext) -> Result<MigrationStats, Failure> {
-        let started_at = now(cx);
+        self.pre_copy(cx).await?;
+
+        let saved = self.suspend(cx).await?;
+        self.send_round(cx).await?;
+        self.unsent.put_record(VmRecordKind::State, 0, &saved);
+        self.sync(cx).await?;
+
+        self.forward_frames(cx).await?;
+        let is_paused = with_guests(cx, |guests, _| self.give_up(guests))?;
+        let committed = self.commit(cx, is_paused.into()).await;
+        let stats = committed.map_err(|Failure { text, .. }| {
+            Failure::new(format_args!(
+                "{text}; the machine has left this node, and may need vm resume on node {}",
+                self.stream.id.node
+            ))
+        })?;
+
+        self.forward_frames(cx).await?;
+        self.send(cx, false).await?;
+        if !self.disks.is_empty() {
+            let name = VolumeName::truncated(&self.claim.settings.volume);
+            change_volumes(cx, VolumeOwner::Users, VolumeChange::Delete { name }).await?;
+        }
+        Ok(stats)
+    }
+
+    /// Sends rounds while the VM runs, until little remains.
+    pub(super) async fn pre_copy(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.sync(cx).await?;
 
         let mut shortest = COPY_TIMEOUT;
@@ -187,63 +348,59 @@ impl OutgoingMigration {
             }
             shortest = shortest.min(elapsed);
         }
+        Ok(())
+    }
 
-        // The downtime begins: the VM stays suspended for the last round and the commit.
-        let stopped = now(cx);
-        let sent_before = self.sent_bytes;
+    /// Begins the downtime: the VM stays suspended for the last round and the commit. Returns the VM's saved state.
+    pub(super) async fn suspend(&mut self, cx: &mut TaskContext) -> Result<Vec<u8>, Failure> {
+        self.suspended_at = now(cx);
+        self.pre_copy_bytes = self.sent_bytes;
         self.busy_since = None;
-        let saved = self.claim.suspend(cx).await?;
-        self.send_round(cx).await?;
-        self.unsent.put_record(VmRecordKind::State, 0, &saved);
-        self.sync(cx).await?;
-        self.commit(cx).await?;
-        let ended = now(cx);
-
-        self.forward_frames(cx).await?;
-        self.send(cx, false).await?;
-        if self.disk.is_some() {
-            let name = VolumeName::truncated(&self.claim.settings.volume);
-            change_volumes(cx, VolumeOwner::Users, VolumeChange::Delete { name }).await?;
-        }
-
-        Ok(MigrationStats {
-            elapsed: ended.since(started_at),
-            last_round_bytes: self.sent_bytes - sent_before,
-            sent_bytes: self.sent_bytes,
-            downtime: ended.since(stopped),
-        })
+        self.claim.suspend(cx).await
     }
 
     /// Sends everything in the first round, and afterwards the data dirtied since the previous round.
-    async fn send_round(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+    pub(super) async fn send_round(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.rounds += 1;
         let is_first = self.rounds == 1;
-        if let Some(disk) = self.disk {
-            let dirty = self
-                .claim
-                .with_board(cx, |running, _, _| {
-                    let first_disk = running.disks.first_mut()?;
-                    first_disk.dirty_chunks.replace(BTreeSet::new())
-                })
-                .await?;
-            let all = if is_first {
-                0..disk.blocks.div_ceil(CHUNK_BLOCKS)
-            } else {
-                0..0
-            };
-            for number in all.chain(dirty.into_iter().flatten()) {
-                let chunk = read_chunk(cx, disk, number).await?;
-                let (blocks, _) = chunk.bytes().as_chunks();
-                if !is_first || blocks.iter().any(|block| block != EMPTY_PAGE) {
-                    self.unsent
-                        .put_record(VmRecordKind::Disk, number, chunk.bytes());
-                }
-                self.send_and_yield(cx).await?;
-            }
+        for index in 0..self.disks.len() {
+            self.send_disk(cx, index).await?;
         }
-
         for batch in self.claim.batches(cx, !is_first).await? {
             self.send_pages(cx, &batch).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_disk(&mut self, cx: &mut TaskContext, index: usize) -> Result<(), Failure> {
+        let is_first = self.rounds == 1;
+        let (address, volume) = self.disks[index];
+        let dirty = with_guests(cx, |guests, _| {
+            let mut disks = self.claim.running(guests)?.disks.iter_mut();
+            let disk = disks.find(|it| it.address == address && it.volume.id == volume.id);
+            let disk = disk.ok_or("a disk has been detached")?;
+            Ok::<_, Failure>(disk.dirty_chunks.replace(BTreeSet::new()))
+        })?;
+
+        let mut all = 0..0;
+        let mut listed = dirty.unwrap_or_default();
+        match address {
+            DiskAddress::Fixed(_) if is_first => all = 0..volume.blocks.div_ceil(CHUNK_BLOCKS),
+            DiskAddress::Slot(_) if is_first => listed = mapped_chunks(cx, volume).await?,
+            _ => {}
+        }
+
+        for chunk in all.chain(listed) {
+            let data = read_chunk(cx, volume, chunk).await?;
+            let number = disk_number(index, chunk);
+            let (blocks, _) = data.bytes().as_chunks();
+            if blocks.iter().any(|block| block != EMPTY_PAGE) {
+                self.unsent
+                    .put_record(VmRecordKind::Disk, number, data.bytes());
+            } else if !is_first {
+                self.unsent.put_record(VmRecordKind::Disk, number, &[]);
+            }
+            self.send_and_yield(cx).await?;
         }
         Ok(())
     }
@@ -302,31 +459,38 @@ impl OutgoingMigration {
         Ok(())
     }
 
-    async fn commit(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
-        self.forward_frames(cx).await?;
-        let is_paused = with_guests(cx, |guests, _| {
-            // Refuse to commit if this node is shutting down. The node may already have pressed the VM's power button,
-            // and the guest would then shut down on the destination.
-            guests.check_node_stays_on()?;
-            guests.check_childless(&self.claim.settings.name)?;
-            guests.is_changed = true;
-            let running = self.claim.running(guests)?;
-            running.has_migrated = true;
-            Ok::<_, Failure>(running.is_paused)
-        })?;
-        self.unsent
-            .put_record(VmRecordKind::Commit, is_paused.into(), &[]);
-        self.sync(cx).await.map_err(|Failure { text, .. }| {
-            Failure::new(format_args!(
-                "{text}; the machine has left this node, and may need vm resume on node {}",
-                self.stream.node
-            ))
+    /// Makes sure that the VM never runs on this node again. Returns whether a user has paused it.
+    pub(super) fn give_up(&self, guests: &mut Guests) -> Result<bool, Failure> {
+        // Refuse if this node is shutting down. The node may already have pressed the VM's power button, and the guest
+        // would then shut down on the destination.
+        guests.check_node_stays_on()?;
+        guests.check_childless(&self.claim.settings.name)?;
+        guests.is_changed = true;
+        let running = self.claim.running(guests)?;
+        running.has_migrated = true;
+        Ok(running.is_paused)
+    }
+
+    /// Sends the `Commit` record with `number`, and waits until the destination runs the VM. Call after `give_up`.
+    pub(super) async fn commit(
+        &mut self,
+        cx: &mut TaskContext,
+        number: u64,
+    ) -> Result<MigrationStats, Failure> {
+        self.unsent.put_record(VmRecordKind::Commit, number, &[]);
+        self.sync(cx).await?;
+        let ended = now(cx);
+        Ok(MigrationStats {
+            elapsed: ended.since(self.started_at),
+            last_round_bytes: self.sent_bytes - self.pre_copy_bytes,
+            sent_bytes: self.sent_bytes,
+            downtime: ended.since(self.suspended_at),
         })
     }
 
     /// Queues for the destination the network frames that reached this node but were not delivered to the suspended VM.
     /// Otherwise the frames would be lost, and their senders would retransmit them only after a timeout.
-    async fn forward_frames(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+    pub(super) async fn forward_frames(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         let frames = self.claim.with_board(cx, |running, board, kernel| {
             let link = running.link.as_mut()?;
             Some(link.take_undelivered(kernel, board))
@@ -342,7 +506,7 @@ impl OutgoingMigration {
     }
 
     /// Waits until the destination has applied all records.
-    async fn sync(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+    pub(super) async fn sync(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.unsent.put_record(VmRecordKind::Sync, 0, &[]);
         self.send(cx, true).await
     }
@@ -351,20 +515,20 @@ impl OutgoingMigration {
         poll_guests(cx, SLOW_POLL, |_, kernel| {
             let bulk = bulk_streams(kernel)?;
             let mut bytes = [0; 512];
-            let count = bulk.read(self.stream, &mut bytes)?;
+            let count = bulk.read(self.stream.id, &mut bytes)?;
             self.responses.feed(&bytes[..count]);
             match self.responses.next_record()? {
                 Some((VmRecordKind::Done, ..)) if awaits_ack => return Ok(Some(())),
                 Some((.., reason)) => {
                     return Err(Failure::new(format_args!(
                         "node {}: {}",
-                        self.stream.node,
+                        self.stream.id.node,
                         String::from_utf8_lossy(reason)
                     )));
                 }
                 None => {}
             }
-            let count = bulk.write(self.stream, &self.unsent.bytes)?;
+            let count = bulk.write(self.stream.id, &self.unsent.bytes)?;
             self.unsent.bytes.drain(..count);
             self.sent_bytes += count;
             let is_done = self.unsent.bytes.is_empty() && !awaits_ack;
@@ -461,7 +625,7 @@ impl IncomingMigration {
         while self.is_disk_ready(guests, cx)? {
             if self.is_ack_due {
                 self.is_ack_due = false;
-                self.answer(cx, VmRecordKind::Done, "")?;
+                answer(cx, self.stream, VmRecordKind::Done, "")?;
             }
             match records.next_record()? {
                 Some(record) => self.on_record(guests, cx, record)?,
@@ -519,15 +683,9 @@ impl IncomingMigration {
                     None => volume_client::find(cx, VolumeOwner::Users, &machine.settings.volume)?,
                 };
                 self.written = Some(volume);
-                let transfer = VolumeTransfer::for_chunk(volume, WRITE, number);
-                let data = bytes
-                    .get(..transfer.blocks as usize * BLOCK_BYTES)
-                    .ok_or(STATE_DAMAGED)?;
-                self.transfer = Some(
-                    guests
-                        .volume_client
-                        .submit(cx, transfer, |into| into.copy_from_slice(data)),
-                );
+                let request = chunk_transfer(volume, number, bytes)?;
+                let fill = |into: &mut [u8]| into.copy_from_slice(bytes);
+                self.transfer = Some(guests.volume_client.submit(cx, request, fill));
                 self.is_flushed = false;
             }
             (VmRecordKind::Sync, _) => {
@@ -536,21 +694,7 @@ impl IncomingMigration {
             }
             (VmRecordKind::State, Stage::Copying(_)) => self.finish(guests, cx, bytes)?,
             (VmRecordKind::Frame, Stage::Complete(name) | Stage::Committed(name)) => {
-                let link = guests.find(name)?.running_mut()?.link.as_mut();
-                let offload = if number == 0 {
-                    Offload::None
-                } else {
-                    Offload::Checksum {
-                        start: 0,
-                        offset: 0,
-                    }
-                };
-                if let Some(link) = link.filter(|it| it.rx_queue.len() < FRAMES_MAX) {
-                    link.rx_queue.push_back(VmFrame {
-                        bytes: bytes.into(),
-                        offload,
-                    });
-                }
+                queue_frame(guests, name, number, bytes)?;
             }
             (VmRecordKind::Commit, Stage::Complete(name)) => {
                 let settings = guests.get(name)?.settings.clone();
@@ -671,22 +815,9 @@ impl IncomingMigration {
         Ok(())
     }
 
-    /// Sends a record to the source. The write always fits into the stream's buffer, because the source waits for each
-    /// answer before it asks for another.
-    fn answer(
-        &self,
-        cx: &mut KernelContext,
-        kind: VmRecordKind,
-        text: &str,
-    ) -> Result<usize, Failure> {
-        let mut answer = VmRecordBuffer::default();
-        answer.put_record(kind, 0, text.as_bytes());
-        Ok(bulk_streams(cx)?.write(self.stream, &answer.bytes)?)
-    }
-
     fn end(&mut self, guests: &mut Guests, cx: &mut KernelContext, reason: &str) {
         // Ignore errors, because the stream itself may have failed.
-        let _ = self.answer(cx, VmRecordKind::Refused, reason);
+        let _ = answer(cx, self.stream, VmRecordKind::Refused, reason);
         if let Ok(streams) = bulk_streams(cx) {
             streams.close(self.stream);
         }

@@ -150,8 +150,8 @@ pub struct Guests {
     /// Migrations of any other scheduled VM to this node are refused.
     expected: Option<(Name, bool)>,
     incoming: Vec<IncomingMigration>,
-    /// The network streams of outgoing migrations. Each migration holds the receiver for its `Sender`. When the
-    /// migration ends and drops the receiver, its stream is closed.
+    /// The network streams of the migrations that run as tasks. Each `MigrationStream` holds the receiver for its
+    /// `Sender`. When the migration ends and drops the receiver, its stream is closed.
     outgoing: Vec<(BulkStreamId, Sender<()>)>,
     /// The async tasks that wait for the next tick. Each entry holds the latest time for that tick, and the sender that
     /// wakes the task.
@@ -580,6 +580,7 @@ impl Subsystem for Guests {
     fn is_idle(&self, _: &KernelContext) -> bool {
         self.all.is_empty()
             && self.incoming.is_empty()
+            && self.outgoing.is_empty()
             && self.sandboxes.is_empty()
             && self.roots.is_empty()
             && self.volume_client.is_idle()

@@ -28,7 +28,7 @@ pub enum VmRecordKind {
     Manifest = 1,
     /// Guest memory contents. The record's number is their guest-physical address.
     Memory,
-    /// A chunk (a range of blocks) of the VM's disk. The record's number is the index of the chunk.
+    /// A chunk (a range of blocks) of a disk; see `disk_number`. In a migration, an empty payload stands for zeros.
     Disk,
     /// State of vCPUs and devices; the last record of a snapshot.
     State,
@@ -36,13 +36,15 @@ pub enum VmRecordKind {
     /// frame's checksum has yet to be computed.
     Frame,
     /// The source will never run the VM again, so the destination may run it. The record's number is 1 if the VM was
-    /// paused.
+    /// paused. For a sandbox, it is the number of lost connections.
     Commit,
     /// Asks the destination to answer with `Done` once it has applied all earlier records and flushed the disk.
     Sync,
     Done,
     /// The destination has aborted the migration. The payload is the reason.
     Refused,
+    /// Describes a sandbox, in place of a `Manifest`. The record's number holds the format version.
+    Offer,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -142,7 +144,9 @@ impl VmRecordBuffer {
 
     /// The next record, once it is complete.
     pub fn next_record(&mut self) -> Result<Option<VmRecord<'_>>, &'static str> {
-        use VmRecordKind::{Commit, Disk, Done, Frame, Manifest, Memory, Refused, State, Sync};
+        use VmRecordKind::{
+            Commit, Disk, Done, Frame, Manifest, Memory, Offer, Refused, State, Sync,
+        };
         let Some((header, rest)) = self.bytes[self.taken..].split_first_chunk::<HEADER_BYTES>()
         else {
             return Ok(None);
@@ -153,7 +157,7 @@ impl VmRecordBuffer {
             return Err(STATE_DAMAGED);
         }
         let mut kinds = [
-            Manifest, Memory, Disk, State, Frame, Commit, Sync, Done, Refused,
+            Manifest, Memory, Disk, State, Frame, Commit, Sync, Done, Refused, Offer,
         ]
         .into_iter();
         let kind = kinds.find(|it| *it as u8 == kind).ok_or(STATE_DAMAGED)?;

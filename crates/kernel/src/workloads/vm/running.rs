@@ -247,10 +247,13 @@ impl RunningVm {
             || self.is_fenced
             || self.has_migrated
             || self.stop_reason.is_some()
-            || self
-                .claim
-                .upgrade()
-                .is_some_and(|it| it.get() == ClaimMode::Suspended)
+            || self.is_held()
+    }
+
+    /// Whether the holder of a `VmClaim` keeps the VM still in order to save it.
+    fn is_held(&self) -> bool {
+        let mode = self.claim.upgrade();
+        mode.is_some_and(|it| it.get() == ClaimMode::Suspended)
     }
 
     /// The number of vCPUs that are queued or running.
@@ -373,6 +376,7 @@ impl RunningVm {
         statistics: &mut VmStatistics,
     ) {
         let is_suspended = self.is_suspended();
+        let is_held = self.is_held();
         let Some(mut guard) = self.machine.try_lock() else {
             return;
         };
@@ -414,7 +418,8 @@ impl RunningVm {
             self.gpu_quota.serve(cx, account, board);
             entropy::serve(cx, account, board);
         }
-        if let Some(vsock) = &self.vsock {
+        // A packet would change the memory and the queues of a VM whose state has been saved.
+        if !is_held && let Some(vsock) = &self.vsock {
             let transport = board.chipset.devices.transport(VmDeviceKind::Vsock);
             let has_more = vsock.serve(transport, &mut board.memory);
             if has_more {
@@ -452,7 +457,7 @@ impl RunningVm {
 
     fn devices_due(&self, network: &Network) -> Option<Instant> {
         let needs_service = self.machine.needs_service.load(SeqCst)
-            || self.vsock.as_ref().is_some_and(Vsock::has_packets)
+            || (self.vsock.as_ref().is_some_and(Vsock::has_packets) && !self.is_held())
             || self.disks.iter().any(GuestDisk::needs_service)
             || self
                 .link

@@ -10,16 +10,18 @@
 //! - The *runtime* (`LinuxRuntime`) is the file with the Linux kernel and the init.
 //! - The *template* is the booted and frozen VM from which sandboxes are cloned.
 //!
-//! Invariants: dropping a `Sandbox` kills its VM. All sandboxes are clones of one template, but each gets its own
-//! random seed and the current time before it serves any request.
+//! Invariants: dropping a `Sandbox` kills its VM. All sandboxes that start on a node are clones of one template, but
+//! each gets its own random seed and the current time before it serves any request.
 
 mod hotplug;
 mod limits;
+mod migration;
 mod template;
 
 pub use self::hotplug::RootDisk;
 pub(super) use self::hotplug::RootDisks;
 pub use self::limits::{SandboxLimits, with_overhead, worker_count};
+pub(crate) use self::migration::{IncomingSandbox, OutgoingSandbox, ReceivedSandbox};
 pub(super) use self::template::TemplateCache;
 
 use self::limits::{CacheNotifier, machine_size};
@@ -141,7 +143,9 @@ impl Sandbox {
         let mut settings = settings.clone();
         settings.name = self.name.clone();
         with_guests(cx, |guests, cx| {
-            settings.assign_mac(cx.random_bytes());
+            if settings.mac.is_none() {
+                settings.assign_mac(cx.random_bytes());
+            }
             guests.add(cx.now(), settings)?;
             let running = guests.power_on(cx, &self.name, parts, Subject::KERNEL, digest)?;
             running.vsock = Some(self.vsock.clone());

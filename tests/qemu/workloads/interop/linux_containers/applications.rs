@@ -3,6 +3,7 @@
 //! The clients know only the cluster's address.
 
 mod compose;
+mod drain;
 mod job;
 mod load;
 mod prometheus;

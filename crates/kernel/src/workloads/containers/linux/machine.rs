@@ -45,11 +45,16 @@ use rayos_vmm::devices::vsock::VsockStream;
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 /// A machine gets the time at once if the node has corrected its own clock by this much since the last `SetTime`.
 const CLOCK_CORRECTION_MAX: Duration = Duration::from_millis(20);
+/// How long the destination of a migration may need to take the volumes over. Without a quorum, it gives up sooner.
+const HANDOVER_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct SharedMachines {
     all: Vec<SharedMachine>,
     unplaced: Vec<Rc<Member>>,
+    /// The disks of machines that have migrated away, each with the time until which no machine here may attach it.
+    /// Mounting a volume writes to it, and the migrated machine's caches would then no longer match.
+    handed_over: Vec<(DiskName, Instant)>,
 }
 
 struct SharedMachine {
@@ -110,7 +115,7 @@ impl SharedMachines {
     }
 
     pub(crate) const fn is_empty(&self) -> bool {
-        self.all.is_empty() && self.unplaced.is_empty()
+        self.all.is_empty() && self.unplaced.is_empty() && self.handed_over.is_empty()
     }
 
     /// Asks the virtual machine that has the volume to flush it. Returns `None` if no machine has the volume.
@@ -154,6 +159,7 @@ impl SharedMachines {
         self.all
             .iter()
             .filter_map(SharedMachine::next_deadline)
+            .chain(self.handed_over.iter().map(|(_, until)| *until))
             .min()
     }
 
@@ -171,7 +177,8 @@ impl SharedMachines {
                 cx.wake_all();
             }
         }
-        let mut taken = Vec::new();
+        self.handed_over.retain(|(_, until)| cx.now() < *until);
+        let mut taken = Vec::from_iter(self.handed_over.iter().map(|(name, _)| name.clone()));
         for machine in self.all.iter().filter(|it| it.is_closing) {
             taken.extend(machine.disks.borrow().iter().map(|it| it.name.clone()));
         }
@@ -184,6 +191,82 @@ impl SharedMachines {
             cx.wake_all();
             false
         });
+    }
+
+    fn find(&self, init: &Rc<Init>) -> Option<&SharedMachine> {
+        self.all.iter().find(|it| Rc::ptr_eq(&it.init, init))
+    }
+
+    /// Returns the init of the machine that is to migrate. Fails unless its containers are exactly `members`.
+    pub(super) fn leaving_init(&self, members: &[Rc<Member>]) -> Result<Rc<Init>, Failure> {
+        let init = members.first().ok_or("it has no containers")?.init()?;
+        let machine = self.find(&init).filter(|it| !it.is_closing);
+        let machine = machine.ok_or("its machine is being replaced")?;
+        let mut count = 0;
+        for own in machine.members.iter().filter(|it| it.container.is_some()) {
+            if !members.iter().any(|it| Rc::ptr_eq(it, own)) {
+                return Err("another container or docker cp is using its machine".into());
+            }
+            count += 1;
+        }
+        if count < members.len() {
+            return Err("the containers that share its volumes run in several machines".into());
+        }
+        Ok(init)
+    }
+
+    /// Whether the machine has exactly the disks that its members need.
+    pub(super) fn is_settled(&self, init: &Rc<Init>) -> bool {
+        self.find(init).is_some_and(|machine| {
+            let disks = machine.disks.borrow();
+            machine.task.is_none() && disks.iter().all(|it| machine.is_used(&it.name))
+        })
+    }
+
+    pub(super) fn trust_of(&self, init: &Rc<Init>) -> Option<&TrustDomain> {
+        self.find(init)?.trust.as_ref()
+    }
+
+    /// Forgets a machine that has migrated away, without unmounting its disks.
+    pub(super) fn hand_over(&mut self, now: Instant, init: &Rc<Init>) {
+        for machine in self.all.extract_if(.., |it| Rc::ptr_eq(&it.init, init)) {
+            for disk in machine.disks.take() {
+                self.handed_over.push((disk.name, now + HANDOVER_TIME));
+            }
+        }
+    }
+
+    /// Adds a machine that has migrated here, and attaches the disks of its `members` in their slots.
+    pub(super) fn adopt(
+        &mut self,
+        cx: &mut KernelContext,
+        init: Rc<Init>,
+        members: Vec<Rc<Member>>,
+        trust: TrustDomain,
+    ) -> Result<(), Failure> {
+        let mut machine = SharedMachine::new(cx, init);
+        for claim in members.iter().flat_map(|it| &it.disks) {
+            if machine.slot_of(&claim.name).is_some() {
+                continue;
+            }
+            let disk = AttachedDisk {
+                name: claim.name.clone(),
+                pool_name: claim.name.pool_name(),
+                slot: claim.slot.get(),
+                has_writers: members.iter().any(|it| it.writes(&claim.name)),
+            };
+            let sandbox = &machine.init.sandbox;
+            sandbox.reattach_disk(cx, &disk.pool_name, disk.slot)?;
+            machine.disks.borrow_mut().push(disk);
+        }
+
+        machine.members = members;
+        machine.trust = Some(trust);
+        machine.has_booted = true;
+        // The guest's clock has stood still during the pause.
+        machine.set_clock_at = cx.now();
+        self.all.push(machine);
+        Ok(())
     }
 
     /// Adds `member` to a suitable machine or to a new one, and closes the other machines that have its volumes or its
@@ -229,10 +312,17 @@ impl SharedMachine {
             booting.boot(&mut cx).await
         });
         Self {
+            task: Some(task),
+            ..Self::new(cx, init)
+        }
+    }
+
+    fn new(cx: &KernelContext, init: Rc<Init>) -> Self {
+        Self {
             init,
             members: Vec::new(),
             disks: Rc::default(),
-            task: Some(task),
+            task: None,
             has_booted: false,
             is_closing: false,
             trust: None,
@@ -362,7 +452,7 @@ impl SharedMachine {
             .min()
     }
 
-    /// Advances the machine. `taken` lists the disks of closing machines, which cannot be attached yet.
+    /// Advances the machine. `taken` lists the disks of closing or migrated machines, which cannot be attached yet.
     fn step(&mut self, cx: &mut KernelContext, taken: &[DiskName]) -> Result<(), Failure> {
         self.end_members(cx)?;
         if let Some(result) = self.task.as_ref().and_then(Receiver::try_recv) {
@@ -395,7 +485,7 @@ impl SharedMachine {
             );
         }
         let is_shutting_down = cx.get::<Guests>().is_shutting_down();
-        if is_shutting_down || self.is_closing {
+        if is_shutting_down || self.is_closing || self.init.departure().is_some() {
             for lease in self.members.extract_if(.., |it| it.container.is_none()) {
                 lease.fail("the volume is being unmounted; try again");
             }

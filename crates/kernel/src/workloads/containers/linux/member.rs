@@ -13,7 +13,7 @@ use super::sharing;
 use super::trust::TrustDomain;
 use super::{INIT_LIMITS, INIT_TIMEOUT, Init, NO_ANSWER, PROTOCOL_ERROR, check_event, receive};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::volumes::DiskOptions;
+use crate::workloads::containers::volumes::{DiskOptions, storage_names};
 use crate::workloads::containers::{ContainerSettings, Containers, Lookup};
 use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
@@ -35,6 +35,19 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) enum DiskName {
     Root(VolumeName),
     Volume(Name),
+}
+
+impl DiskName {
+    /// The name of the disk's block volume.
+    pub(super) fn pool_name(&self) -> String {
+        match self {
+            Self::Root(root) => root.as_str().into(),
+            Self::Volume(volume) => {
+                let [_, linux] = storage_names(volume);
+                linux
+            }
+        }
+    }
 }
 
 pub(super) struct DiskClaim {

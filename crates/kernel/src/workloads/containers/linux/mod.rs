@@ -23,6 +23,7 @@ pub(super) mod layers;
 pub(crate) mod load;
 pub(super) mod machine;
 pub(crate) mod member;
+pub(crate) mod migration;
 pub(super) mod progress;
 pub(crate) mod replication;
 mod resources;
@@ -39,6 +40,7 @@ pub(super) mod unpack_queue;
 use self::health::Watchdog;
 use self::image::LinuxImage;
 use self::member::{Member, MemberPhase};
+use self::migration::MachineTransfer;
 use self::stdio::{ExecProcess, FlowControl, output_of};
 use super::container::{Container, State};
 use super::process::NOT_RUNNING;
@@ -52,9 +54,9 @@ use crate::workloads::vm::Guests;
 use crate::workloads::vm::sandbox::{Sandbox, SandboxLimits, worker_count};
 use alloc::boxed::Box;
 use alloc::format;
-use alloc::rc::Rc;
+use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
-use core::cell::Cell;
+use core::cell::{Cell, RefCell};
 use core::mem::take;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
@@ -93,6 +95,10 @@ struct Init {
     is_fenced: Cell<bool>,
     /// Whether the current disk change is taking a distributed volume over, and has not touched the machine yet.
     is_taking_over: Cell<bool>,
+    /// The migration that is taking the virtual machine to another node.
+    departure: RefCell<Weak<MachineTransfer>>,
+    /// Whether the virtual machine has migrated here, and has booted another runtime than this node has.
+    is_outdated: Cell<bool>,
     next_container: Cell<u32>,
     usage: Cell<MachineUsage>,
     /// If the virtual machine unpacks an image, the time by which it must be done.
@@ -117,6 +123,8 @@ pub(super) enum LinuxState {
         process: Receiver<LinuxProcess>,
         task: Receiver<Result<(), Failure>>,
     },
+    /// The container is a placeholder that waits for its process to migrate to this node.
+    Arriving(Box<Instance>),
     Running(Box<LinuxProcess>),
     /// This entry of the container table is an exec probe: a health check that runs a command inside another container.
     /// The stream carries the command's output and exit code.
@@ -208,6 +216,8 @@ impl Init {
             limits: Cell::new(limits),
             is_fenced: Cell::new(false),
             is_taking_over: Cell::new(false),
+            departure: RefCell::default(),
+            is_outdated: Cell::new(false),
             next_container: Cell::new(0),
             usage: Cell::default(),
             unpack_deadline: None,
@@ -220,6 +230,10 @@ impl Init {
         // Box these large futures, or each caller's stack frame would hold copies of them.
         let runtime = Box::pin(image::runtime(cx)).await?;
         Box::pin(self.sandbox.boot(cx, runtime)).await
+    }
+
+    fn departure(&self) -> Option<Rc<MachineTransfer>> {
+        self.departure.borrow().upgrade()
     }
 
     fn is_pool_short(&self, cx: &KernelContext) -> bool {
@@ -282,6 +296,28 @@ impl Init {
 }
 
 impl LinuxProcess {
+    /// Begins to watch the running container `id`, whose cgroup has the limits `resources`.
+    fn new(init: &Init, id: u32, member: Rc<Member>, resources: ContainerResources) -> Self {
+        Self {
+            id,
+            member,
+            reports: init.request(&HostRequest::Watch { container: id }),
+            watch_again_at: Instant::ZERO,
+            watchdog: Watchdog::default(),
+            reported_cpu_us: 0,
+            unreclaimable_bytes: 0,
+            resources,
+            is_frozen: false,
+            is_moving: false,
+            stop_signal: None,
+            is_stop_requested: false,
+            kill_at: None,
+            flow: FlowControl::default(),
+            execs: Vec::new(),
+            queries: Rc::default(),
+        }
+    }
+
     async fn start(
         cx: &mut TaskContext,
         image: LinuxImage,
@@ -326,26 +362,10 @@ impl LinuxProcess {
             .expect_event(cx, |it| matches!(it, Event::Spawned(_)))
             .await?;
 
-        let reports = member
-            .init()?
-            .request(&HostRequest::Watch { container: id });
+        let init = member.init()?;
         Ok(Self {
-            id,
-            member,
-            reports,
-            watch_again_at: Instant::ZERO,
-            watchdog: Watchdog::default(),
-            reported_cpu_us: 0,
-            unreclaimable_bytes: 0,
-            resources,
-            is_frozen: false,
-            is_moving: false,
             stop_signal,
-            is_stop_requested: false,
-            kill_at: None,
-            flow: FlowControl::default(),
-            execs: Vec::new(),
-            queries: Rc::default(),
+            ..Self::new(&init, id, member, resources)
         })
     }
 
@@ -434,6 +454,12 @@ impl LinuxState {
         {
             return Err(NO_ANSWER);
         }
+        // The stream may have been saved already, and the destination would then never see the signal.
+        let departure = process.member.init().ok().and_then(|it| it.departure());
+        if departure.is_some_and(|it| it.paused_at.get().is_some()) {
+            return Err("the container is migrating; try again");
+        }
+
         process.member.send(&ContainerCommand::Signal(signal));
         process.is_stop_requested |= process.stop_signal == Some(signal);
         Ok(())
@@ -498,7 +524,7 @@ impl LinuxState {
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         match self {
-            Self::None | Self::Probing(_) => None,
+            Self::None | Self::Arriving(_) | Self::Probing(_) => None,
             Self::Starting { task, .. } => task.is_ready().then_some(Instant::ZERO),
             Self::Running(process) => {
                 let deadlines = [process.kill_at, process.watchdog.next_deadline()];
@@ -532,6 +558,12 @@ impl ContainerTable {
             return Ok(Some(instance));
         }
 
+        if self.all[index].is_placeholder {
+            self.all[index].linux = LinuxState::Arriving(instance);
+            self.all[index].due = None;
+            return Ok(None);
+        }
+
         let endpoint = self.add_endpoint(index, cx)?;
         let container = &mut self.all[index];
         let wasi = instance.wasi_mut();
@@ -546,13 +578,6 @@ impl ContainerTable {
             spec.io.terminal = Some(container.clients.new_size.unwrap_or_default());
         }
 
-        let limits = SandboxLimits {
-            cpu_percent: container.cpu_share(0, cx),
-            is_paused: false,
-            memory_reservation_bytes: resources.memory_reservation_bytes as usize,
-            memory_limit_bytes: resources.memory_limit_bytes.map(|it| it as usize),
-        };
-
         if !container.has_run
             && let Some(line) = rootfs::warning(cx, &settings)
         {
@@ -562,6 +587,7 @@ impl ContainerTable {
         }
 
         let root = rootfs::root_disk(cx, &settings);
+        let limits = container.initial_limits(cx);
         let member = Member::of_container(cx, &settings, root, container.tenant(), limits);
         let member = Rc::new(member);
         container.member = Rc::downgrade(&member);
@@ -670,6 +696,16 @@ impl Container {
                 self.memory_bytes as u64,
                 Some(self.memory_bytes_max() as u64),
             ),
+        }
+    }
+
+    fn initial_limits(&self, cx: &KernelContext) -> SandboxLimits {
+        let resources = self.settings.linux_resources(cx);
+        SandboxLimits {
+            cpu_percent: self.cpu_share(0, cx),
+            is_paused: false,
+            memory_reservation_bytes: resources.memory_reservation_bytes as usize,
+            memory_limit_bytes: resources.memory_limit_bytes.map(|it| it as usize),
         }
     }
 

@@ -35,11 +35,17 @@ fn retained_id(cx: &KernelContext, settings: &ContainerSettings) -> Option<Strin
     Some(service.container?.id)
 }
 
+/// Returns the root disk of a retained container, or `None` for any other container.
+pub(super) fn retained_disk(
+    cx: &mut KernelContext,
+    settings: &ContainerSettings,
+) -> Option<RootDisk> {
+    let name = RootDisk::retained_name(&retained_id(cx, settings)?, &settings.digest);
+    Some(RootDisk::named(cx, name))
+}
+
 pub(super) fn root_disk(cx: &mut KernelContext, settings: &ContainerSettings) -> RootDisk {
-    match retained_id(cx, settings) {
-        Some(id) => RootDisk::named(cx, RootDisk::retained_name(&id, &settings.digest)),
-        None => RootDisk::new(cx),
-    }
+    retained_disk(cx, settings).unwrap_or_else(|| RootDisk::new(cx))
 }
 
 /// Returns the disk space that a container on this node uses in addition to its image. `id` is the container's Docker

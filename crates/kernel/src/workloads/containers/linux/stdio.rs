@@ -16,13 +16,14 @@ use rayos_oci::{
     ContainerCommand, Event, ExecSpec, SIGKILL, encode, signal_exit_code, start_failure_code,
 };
 use rayos_vmm::devices::vsock::VsockStream;
+use serde::{Deserialize, Serialize};
 
 /// The most `exec` commands in one container, including those whose client has detached.
 const EXECS_MAX: usize = 32;
 
 /// The flow control state of a process's standard streams: how much of the sent input the init has yet to confirm, and
 /// whether the node has told the init to close the input or to hold back the output.
-#[derive(Default)]
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct FlowControl {
     unconfirmed_bytes: usize,
     is_input_closed: bool,
@@ -74,7 +75,7 @@ impl FlowControl {
             self.is_output_held = clients.holds_output();
             send(ContainerCommand::HoldOutput(self.is_output_held));
         }
-        let input = clients.take_input(INPUT_BYTES_MAX - self.unconfirmed_bytes);
+        let input = clients.take_input(INPUT_BYTES_MAX.saturating_sub(self.unconfirmed_bytes));
         if let Some(size) = clients.new_size.take() {
             send(ContainerCommand::Resize(size));
         }

@@ -26,8 +26,8 @@ pub(super) struct TrustDomain {
     tenant: Tenant,
     /// The container's project. Without a project, this is its pod, and without a pod, its service. `None` if the value
     /// describes containers of several applications.
-    application: Option<String>,
-    is_privileged: bool,
+    pub application: Option<String>,
+    pub is_privileged: bool,
 }
 
 impl TrustDomain {

@@ -142,6 +142,11 @@ impl GuestDisk {
         }
     }
 
+    /// Makes the guest read the disk's size again, because the volume may have grown during a migration.
+    pub(crate) const fn refresh_size(&mut self) {
+        self.has_grown = true;
+    }
+
     /// Splits off the end of the volume, which holds cloud-init's seed data, and returns it as a second, read-only
     /// disk.
     pub(crate) fn split_off_seed(&mut self) -> Self {
@@ -235,6 +240,9 @@ impl GuestDisk {
     ) {
         let (transport, _) = board.chipset.devices.disk(self.address);
         let (DiskAddress::Fixed(index) | DiskAddress::Slot(index)) = self.address;
+        // A hot-plugged disk offers `WRITE_ZEROES`, which arrives as a discard and must not be skipped.
+        let skips_discards =
+            self.dirty_chunks.is_some() && matches!(self.address, DiskAddress::Fixed(_));
         let memory = &mut board.memory;
         transport.set_notification(0, memory, true);
 
@@ -248,8 +256,7 @@ impl GuestDisk {
             for part in RequestPart::split(chain, index, self.block_count(), transport, memory) {
                 if self.is_read_only && part.operation.is_change() {
                     part.on_transferred(None, transport, memory);
-                } else if part.operation == VolumeOperation::Discard && self.dirty_chunks.is_some()
-                {
+                } else if part.operation == VolumeOperation::Discard && skips_discards {
                     // During a live migration, report success without discarding. That is allowed because a discard is
                     // only a hint. A real discard would change the blocks, and the migration would have to send them
                     // all again.

@@ -11,13 +11,14 @@ use super::{Sandbox, change_pool};
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::vm::devices::disk::GuestDisk;
-use crate::workloads::vm::guest::{COPY_TIMEOUT, with_guests};
+use crate::workloads::vm::guest::COPY_TIMEOUT;
 use crate::workloads::vm::{Guests, Lookup};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::oneshot::Receiver;
 use rayos_base::subject::UserId;
+use rayos_vmm::STATE_DAMAGED;
 use rayos_vmm::devices::{DISK_SLOTS, DiskAddress};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
@@ -179,7 +180,31 @@ impl Sandbox {
         // Wait until the volume is free, because a sandbox that is still stopping may hold it.
         cx.wait_until(|it| it.get::<Guests>().check_volume_unused(name).is_ok())
             .await;
-        with_guests(cx, |guests, cx| {
+        cx.with(|cx, _| {
+            let running = cx.get_mut::<Guests>().find(&self.name)?.running_mut()?;
+            let slot = self.take_slot(&running.disks)?;
+            self.plug(cx, name, slot)?;
+            Ok(slot)
+        })
+    }
+
+    /// Attaches the volume `name` to a sandbox that has migrated here, in the slot in which its guest knows the disk.
+    pub fn reattach_disk(
+        &self,
+        cx: &mut KernelContext,
+        name: &str,
+        slot: usize,
+    ) -> Result<(), Failure> {
+        if slot >= DISK_SLOTS || self.disk(cx, slot).is_ok() {
+            return Err(STATE_DAMAGED.into());
+        }
+        self.plug(cx, name, slot)?;
+        self.disk(cx, slot)?.refresh_size();
+        Ok(())
+    }
+
+    fn plug(&self, cx: &mut KernelContext, name: &str, slot: usize) -> Result<(), Failure> {
+        cx.with(|guests: &mut Guests, cx| {
             guests.check_volume_unused(name)?;
             let (owner, name) = match guests.roots.find(name) {
                 Some(root) => (VolumeOwner::Containers, root.clone()),
@@ -187,11 +212,10 @@ impl Sandbox {
             };
             let volume = volume_client::find(cx, owner, &name)?;
             let running = guests.find(&self.name)?.running_mut()?;
-            let slot = self.take_slot(&running.disks)?;
             let disk = GuestDisk::new(name, volume, DiskAddress::Slot(slot));
             running.disks.push(disk);
             running.account.schedule_retry(cx.now());
-            Ok(slot)
+            Ok(())
         })
     }
 
@@ -231,7 +255,7 @@ impl Sandbox {
         Ok(())
     }
 
-    fn disk<'a>(
+    pub(super) fn disk<'a>(
         &self,
         cx: &'a mut KernelContext,
         slot: usize,

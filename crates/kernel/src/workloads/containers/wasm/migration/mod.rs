@@ -1,7 +1,7 @@
 //! Live migration of a running container to another node.
 //!
 //! The program must move with its memory and its TCP connections, pause only briefly, and never run on both nodes, even
-//! if one of them fails midway. Only WebAssembly programs can migrate. The scheduler starts a migration on both nodes,
+//! if one of them fails midway. This module moves WebAssembly programs. The scheduler starts a migration on both nodes,
 //! the *source* and the *destination*, and each node reports whether it ends up with the container.
 //!
 //! While the program runs, the source copies its memory in *passes*, each of which sends the pages that have changed
@@ -160,9 +160,12 @@ impl MigrationSlot {
 }
 
 impl Container {
-    /// Whether the container can migrate. It must be an HTTP handler, or its program must have been built with
+    /// Whether the container can migrate. A WebAssembly program must be an HTTP handler, or must have been built with
     /// Asyncify, which lets the program save its own call stack.
     pub fn can_migrate(&self) -> bool {
+        if self.is_linux() {
+            return self.settings.spec.network.virtual_network.is_none();
+        }
         let is_prepared = self
             .program
             .as_ref()

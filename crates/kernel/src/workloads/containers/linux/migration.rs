@@ -1,0 +1,654 @@
+//! Live migration of the Linux containers that share a virtual machine.
+//!
+//! The scheduler starts a migration on both nodes, the *source* and the *destination*. The destination prepares each
+//! container as for a start, but runs no process. Such a container is a *placeholder*, and so is the source's container
+//! once the machine has left. The machine itself moves as `OutgoingSandbox` describes.
+//!
+//! Of the streams between the node and the machine's init, only those of the containers' main processes move. So `exec`
+//! commands end, and the destination opens the streams for reports anew.
+//!
+//! Invariants: a placeholder never runs. The source keeps the containers after any failure before the commit, and
+//! never after it. The destination takes the volumes over only after the commit, and not while it lacks its lease.
+
+use super::member::{DiskName, Member, MemberPhase};
+use super::stdio::FlowControl;
+use super::trust::TrustDomain;
+use super::{INIT_LIMITS, Init, LinuxProcess, LinuxState, image, rootfs};
+use crate::storage::{Storage, volume_client};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::container::{Container, State};
+use crate::workloads::containers::probe::SavedProbe;
+use crate::workloads::containers::{ContainerTable, Containers, Lookup, volumes};
+use crate::workloads::vm::sandbox::{
+    IncomingSandbox, OutgoingSandbox, ReceivedSandbox, RootDisk, change_pool,
+};
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cell::Cell;
+use rayos_base::digest::Digest;
+use rayos_base::oneshot::Receiver;
+use rayos_base::time::{Duration, Instant};
+use rayos_oci::ContainerResources;
+use rayos_vmm::STATE_DAMAGED;
+use rayos_vmm::devices::vsock::VsockStream;
+use rayos_volumes::{DistributedAction, VolumeChange, VolumeName, VolumeOwner};
+use rayos_workloads::state::{MigrationOutcome, MigrationStats, UNKNOWN_CONNECTIONS};
+use serde::{Deserialize, Serialize};
+
+/// It is long enough to move gigabytes over a slow network.
+pub(crate) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The longest time for which a migration may keep the containers paused.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
+const ENDED: &str = "the container has stopped";
+const NO_LEASE: &str = "the node has lost its lease";
+const CHANGED: &str = "its service has changed since the container started";
+
+/// What the scheduler tells one of the two nodes about a migration.
+pub(crate) struct MachineTicket {
+    pub number: u32,
+    /// The containers, in the same order on both nodes.
+    pub names: Vec<String>,
+    pub is_source: bool,
+    pub other_node: u8,
+}
+
+/// This node's side of a migration.
+pub(crate) struct MachineMigration {
+    transfer: Rc<MachineTransfer>,
+    task: Option<Receiver<Result<(), Failure>>>,
+    cancellation: Option<String>,
+    has_lost_lease: bool,
+    outcome: Option<MigrationOutcome>,
+    has_placeholders: bool,
+}
+
+/// The part of a `MachineMigration` that its task shares.
+pub(super) struct MachineTransfer {
+    ticket: MachineTicket,
+    pub paused_at: Cell<Option<Instant>>,
+    /// Whether the source has given the machine up, as far as this node knows.
+    is_committed: Cell<bool>,
+    success: Cell<Option<MigrationOutcome>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SavedMachine {
+    next_container: u32,
+    /// What `TrustDomain` remembers of all containers that have ever run in the machine.
+    application: Option<String>,
+    is_privileged: bool,
+    containers: Vec<SavedContainer>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SavedContainer {
+    name: String,
+    image: Digest,
+    /// The volume and the slot of each of the member's disks. The root disk has no name.
+    disks: Vec<(String, usize)>,
+    gateway_mac: [u8; 6],
+    /// The secret of the container's credential, which the program still has in its environment.
+    secret: Option<String>,
+    id: u32,
+    reported_cpu_us: u64,
+    resources: ContainerResources,
+    stop_signal: Option<i32>,
+    is_stop_requested: bool,
+    flow: FlowControl,
+    uptime_ns: u64,
+    starts: u32,
+    restarts: u32,
+    exit_code: Option<u8>,
+    probes: Vec<SavedProbe>,
+}
+
+impl Containers {
+    /// At the destination, the placeholders must have been added and started.
+    pub(crate) fn begin_machine_migration(&mut self, ticket: MachineTicket) {
+        let transfer = MachineTransfer {
+            ticket,
+            paused_at: Cell::new(None),
+            is_committed: Cell::new(false),
+            success: Cell::new(None),
+        };
+        self.machine_migration = Some(MachineMigration {
+            transfer: Rc::new(transfer),
+            task: None,
+            cancellation: None,
+            has_lost_lease: false,
+            outcome: None,
+            has_placeholders: false,
+        });
+    }
+
+    /// Has no effect after the commit.
+    pub(crate) fn cancel_machine_migration(&mut self, why: String) {
+        if let Some(migration) = &mut self.machine_migration {
+            migration.cancellation.get_or_insert(why);
+        }
+    }
+
+    /// Ends the migration of a machine, even at a destination that has the commit. The cluster may give the volumes to
+    /// another node now, and a container without a restart policy gets no fence that would keep it from taking them.
+    pub(crate) const fn on_lease_lost(&mut self) {
+        if let Some(migration) = &mut self.machine_migration {
+            migration.has_lost_lease = true;
+        }
+    }
+
+    pub(crate) fn take_machine_outcome(&mut self) -> Option<MigrationOutcome> {
+        let is_over = |it: &mut MachineMigration| it.outcome.is_some() && !it.has_placeholders;
+        self.machine_migration.take_if(is_over)?.outcome
+    }
+}
+
+impl MachineMigration {
+    /// Advances the migration. Call after starting programs and before reporting their exits.
+    pub(crate) fn step(&mut self, table: &mut ContainerTable, cx: &mut KernelContext) {
+        let transfer = self.transfer.clone();
+        let ticket = &transfer.ticket;
+        if self.outcome.is_none() {
+            self.outcome = transfer.success.take();
+        }
+        if self.outcome.is_none()
+            && let Err(Failure { text, .. }) = self.advance(table, cx)
+        {
+            self.outcome = Some(if !ticket.is_source {
+                MigrationOutcome::Missed(text)
+            } else if transfer.is_committed.get() {
+                MigrationOutcome::Left(None)
+            } else {
+                MigrationOutcome::Kept(text)
+            });
+        }
+
+        // Cancelling the task resumes a machine that the source has kept, and ends one that has not arrived.
+        if self.outcome.is_some() {
+            self.task = None;
+        }
+        if ticket.is_source || self.outcome.is_some() {
+            self.remove_placeholders(table, cx.now());
+        }
+    }
+
+    fn advance(&mut self, table: &ContainerTable, cx: &mut KernelContext) -> Result<(), Failure> {
+        let transfer = self.transfer.clone();
+        if let Some(result) = self.task.as_ref().and_then(Receiver::try_recv) {
+            result??;
+        }
+        let is_committed = transfer.is_committed.get();
+        if !is_committed && let Some(why) = self.cancellation.take() {
+            return Err(why.into());
+        }
+        let has_left = is_committed && transfer.ticket.is_source;
+        if self.has_lost_lease && !has_left {
+            return Err(NO_LEASE.into());
+        }
+        let paused_at = transfer.paused_at.get();
+        if paused_at.is_some_and(|at| cx.now() >= at + PAUSE_TIMEOUT) {
+            return Err("the pause has taken too long".into());
+        }
+
+        let ticket = &transfer.ticket;
+        if !ticket.is_source {
+            let are_prepared = check_placeholders(table, ticket)?;
+            if are_prepared && self.task.is_none() {
+                self.task = Some(cx.start_task(MIGRATION_TIMEOUT, async move |mut cx| {
+                    Box::pin(receive(&mut cx, &transfer)).await
+                }));
+            }
+        } else if !is_committed {
+            let members = leaving_members(table, ticket)?;
+            let init = table.machines.leaving_init(&members)?;
+            if self.task.is_none() {
+                self.task = maybe_begin_sending(cx, transfer, init, &members)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_placeholders(&mut self, table: &mut ContainerTable, now: Instant) {
+        self.has_placeholders = false;
+        for name in &self.transfer.ticket.names {
+            let Some(container) = table.find(name).ok().filter(|it| it.is_placeholder) else {
+                continue;
+            };
+            // The program goes on running on the other node, so the end of this copy must not be logged as an exit.
+            container.stdout.log = None;
+            let is_removed = table.maybe_stop_and_remove(now, name);
+            self.has_placeholders |= !is_removed;
+        }
+    }
+}
+
+fn with_table<R>(
+    cx: &mut TaskContext,
+    work: impl FnOnce(&mut ContainerTable, &mut KernelContext) -> R,
+) -> R {
+    cx.with(|kernel, _| kernel.with(|own: &mut Containers, kernel| work(&mut own.table, kernel)))
+}
+
+fn running<'a>(
+    table: &'a ContainerTable,
+    name: &str,
+) -> Result<(&'a Container, &'a LinuxProcess), &'static str> {
+    let container = table.get(name).ok_or(ENDED)?;
+    match &container.linux {
+        _ if container.is_fenced() || container.pause.is_some() => Err(NO_LEASE),
+        LinuxState::Running(process) if container.state == State::Running => {
+            Ok((container, process))
+        }
+        _ => Err(ENDED),
+    }
+}
+
+/// Fails unless all containers run.
+fn leaving_members(
+    table: &ContainerTable,
+    ticket: &MachineTicket,
+) -> Result<Vec<Rc<Member>>, &'static str> {
+    let mut members = Vec::new();
+    for name in &ticket.names {
+        let (_, process) = running(table, name)?;
+        members.push(process.member.clone());
+    }
+    Ok(members)
+}
+
+/// Starts the source's task if the destination has just connected.
+fn maybe_begin_sending(
+    cx: &mut KernelContext,
+    transfer: Rc<MachineTransfer>,
+    init: Rc<Init>,
+    members: &[Rc<Member>],
+) -> Result<Option<Receiver<Result<(), Failure>>>, Failure> {
+    let mut root_slots = Vec::new();
+    for member in members {
+        root_slots.push(member.slot_of(&DiskName::Root(member.root()?.clone()))?);
+    }
+    let node = transfer.ticket.other_node;
+    let number = transfer.ticket.number;
+    let Some(outgoing) = OutgoingSandbox::accept(cx, node, number, &init.sandbox, &root_slots)?
+    else {
+        return Ok(None);
+    };
+
+    init.departure.replace(Rc::downgrade(&transfer));
+    let task = cx.start_task(MIGRATION_TIMEOUT, async move |mut cx| {
+        Box::pin(send(&mut cx, &transfer, &init, outgoing)).await
+    });
+    Ok(Some(task))
+}
+
+async fn send(
+    cx: &mut TaskContext,
+    transfer: &MachineTransfer,
+    init: &Rc<Init>,
+    mut outgoing: OutgoingSandbox,
+) -> Result<(), Failure> {
+    let ticket = &transfer.ticket;
+    outgoing.pre_copy(cx).await?;
+    let is_settled = |it: &KernelContext| it.get::<Containers>().table.machines.is_settled(init);
+    cx.wait_until(is_settled).await;
+    if !cx.with(|kernel, _| is_settled(kernel)) {
+        return Err("its machine is still changing its disks".into());
+    }
+
+    transfer.paused_at.set(Some(cx.with(|it, _| it.now())));
+    outgoing.stop(cx).await?;
+    with_table(cx, |table, kernel| {
+        save(table, kernel, ticket, init, &mut outgoing)
+    })?;
+    outgoing.wait_for_destination(cx).await?;
+
+    with_table(cx, |table, kernel| {
+        // A container may have been stopped or fenced in this very tick.
+        let members = leaving_members(table, ticket)?;
+        table.machines.leaving_init(&members)?;
+        outgoing.give_up(kernel)?;
+        transfer.is_committed.set(true);
+        on_left(table, kernel, ticket, init);
+        Ok::<_, Failure>(())
+    })?;
+    let stats = outgoing.commit(cx, UNKNOWN_CONNECTIONS).await?;
+
+    let outcome = MigrationOutcome::Left(Some(MigrationStats {
+        pause_ns: stats.downtime.as_nanos(),
+        sent_bytes: stats.sent_bytes as u64,
+        connections: UNKNOWN_CONNECTIONS,
+    }));
+    transfer.success.set(Some(outcome));
+    Ok(())
+}
+
+fn save(
+    table: &ContainerTable,
+    cx: &mut KernelContext,
+    ticket: &MachineTicket,
+    init: &Rc<Init>,
+    outgoing: &mut OutgoingSandbox,
+) -> Result<(), Failure> {
+    let mut containers = Vec::new();
+    let mut streams = Vec::new();
+    for name in &ticket.names {
+        let (container, process) = running(table, name)?;
+        streams.push(process.member.events.get().ok_or(ENDED)?);
+        containers.push(SavedContainer {
+            name: name.clone(),
+            image: container.settings.digest,
+            disks: disks_of(&process.member),
+            gateway_mac: container
+                .endpoint
+                .as_ref()
+                .ok_or(ENDED)?
+                .borrow()
+                .gateway_mac,
+            secret: container.credential.as_ref().map(|it| it.secret.clone()),
+            id: process.id,
+            reported_cpu_us: process.reported_cpu_us,
+            resources: process.resources,
+            stop_signal: process.stop_signal,
+            is_stop_requested: process.is_stop_requested,
+            flow: process.flow,
+            uptime_ns: container.uptime(cx.now()).as_nanos(),
+            starts: container.history.starts,
+            restarts: container.restarts,
+            exit_code: container.exit_code,
+            probes: container.probes.save(),
+        });
+    }
+
+    let trust = table.machines.trust_of(init).ok_or(ENDED)?;
+    let saved = SavedMachine {
+        next_container: init.next_container.get(),
+        application: trust.application.clone(),
+        is_privileged: trust.is_privileged,
+        containers,
+    };
+    let bytes = postcard::to_allocvec(&saved).unwrap_or_default();
+    outgoing.put_state(cx, &init.sandbox, &streams, bytes)
+}
+
+fn disks_of(member: &Member) -> Vec<(String, usize)> {
+    let mut disks = Vec::new();
+    for claim in &member.disks {
+        let volume = match &claim.name {
+            DiskName::Root(_) => "",
+            DiskName::Volume(name) => name.as_str(),
+        };
+        disks.push((volume.into(), claim.slot.get()));
+    }
+    disks
+}
+
+/// Turns the source's containers into placeholders.
+fn on_left(
+    table: &mut ContainerTable,
+    cx: &KernelContext,
+    ticket: &MachineTicket,
+    init: &Rc<Init>,
+) {
+    let node = ticket.other_node;
+    table.machines.hand_over(cx.now(), init);
+    for name in &ticket.names {
+        if let Ok(container) = table.find(name) {
+            container.is_placeholder = true;
+            container.state = State::Stopping;
+            let why = format_args!("migrated to node {node}");
+            container.on_program_ended(cx.now(), State::Stopped, why);
+        }
+    }
+}
+
+/// Fails if a placeholder at the destination has ended or is fenced. Returns whether all are ready for the machine.
+fn check_placeholders(table: &ContainerTable, ticket: &MachineTicket) -> Result<bool, Failure> {
+    let mut are_prepared = true;
+    for name in &ticket.names {
+        let container = table.get(name).ok_or(ENDED)?;
+        if container.is_fenced() {
+            return Err(NO_LEASE.into());
+        } else if container.state != State::Starting || container.is_waiting {
+            return Err(format!("at the destination: {}", container.exit_reason).into());
+        }
+        are_prepared &= matches!(container.linux, LinuxState::Arriving(_));
+    }
+    Ok(are_prepared)
+}
+
+/// What the destination has built from the source's state, and installs after the commit.
+struct ArrivingMachine {
+    trust: TrustDomain,
+    containers: Vec<(LinuxProcess, SavedContainer)>,
+    /// The copies of retained root disks, each with the name that it gets.
+    renames: Vec<(RootDisk, VolumeName)>,
+    /// The names of the distributed volumes in the pool.
+    volumes: Vec<String>,
+}
+
+async fn receive(cx: &mut TaskContext, transfer: &MachineTransfer) -> Result<(), Failure> {
+    let ticket = &transfer.ticket;
+    let runtime = Box::pin(image::runtime(cx)).await?;
+    let mut users = Vec::new();
+    let mut retained_roots = Vec::new();
+    for name in &ticket.names {
+        let root = with_table(cx, |table, kernel| {
+            let settings = &table.get(name).ok_or(ENDED)?.settings;
+            users.push(volumes::user_of(kernel, settings));
+            Ok::<_, Failure>(rootfs::retained_disk(kernel, settings))
+        })?;
+        if let Some(root) = &root {
+            delete_old_root(cx, root.name()).await?;
+        }
+        retained_roots.push(root);
+    }
+
+    let owner = ticket.names.first().ok_or(ENDED)?;
+    let init = Rc::new(cx.with(|kernel, _| Init::new(kernel, owner, INIT_LIMITS)));
+    let mut incoming = cx.with(|kernel, _| IncomingSandbox::connect(kernel, ticket.other_node))?;
+    let reserve_bytes = init.pool_reserve_bytes;
+    let received = incoming
+        .receive(cx, ticket.number, &init.sandbox, &users, reserve_bytes)
+        .await;
+    let restored = with_table(cx, |table, kernel| {
+        let received = received?;
+        init.is_outdated.set(received.runtime != runtime.digest);
+        restore(table, kernel, ticket, &init, received, retained_roots)
+    });
+    let machine = match restored {
+        Ok(machine) => machine,
+        Err(failure) => {
+            cx.with(|kernel, _| incoming.refuse(kernel, &failure.text));
+            return Err(failure);
+        }
+    };
+
+    let broken = incoming.wait_for_commit(cx, &init.sandbox).await?;
+    transfer.is_committed.set(true);
+    transfer.paused_at.set(Some(cx.with(|it, _| it.now())));
+    take_disks_over(cx, &machine).await?;
+
+    with_table(cx, |table, kernel| {
+        check_placeholders(table, ticket)?;
+        let members = machine.containers.iter().map(|(it, _)| it.member.clone());
+        let machines = &mut table.machines;
+        machines.adopt(kernel, init.clone(), members.collect(), machine.trust)?;
+        incoming.resume(kernel, &init.sandbox)?;
+        for (process, saved) in machine.containers {
+            let container = table.find(&saved.name)?;
+            container.on_arrived(kernel.now(), process, &saved);
+        }
+        transfer
+            .success
+            .set(Some(MigrationOutcome::Arrived { broken }));
+        Ok(())
+    })
+}
+
+/// Deletes the root disk that a container has left behind when it last ran on this node.
+async fn delete_old_root(cx: &mut TaskContext, name: &VolumeName) -> Result<(), Failure> {
+    let exists =
+        |it: &KernelContext| volume_client::find(it, VolumeOwner::Containers, name).is_ok();
+    if !cx.with(|kernel, _| exists(kernel)) {
+        return Ok(());
+    }
+    let result = change_pool(cx, VolumeChange::Delete { name: name.clone() }).await;
+    // The scheduler deletes such disks too, and may have been faster.
+    if cx.with(|kernel, _| exists(kernel)) {
+        return result;
+    }
+    Ok(())
+}
+
+/// Does all that can fail before the commit, while the source can still keep the containers.
+fn restore(
+    table: &mut ContainerTable,
+    cx: &mut KernelContext,
+    ticket: &MachineTicket,
+    init: &Rc<Init>,
+    received: ReceivedSandbox,
+    retained_roots: Vec<Option<RootDisk>>,
+) -> Result<ArrivingMachine, Failure> {
+    check_placeholders(table, ticket)?;
+    let saved: SavedMachine =
+        postcard::from_bytes(&received.containers).map_err(|_| STATE_DAMAGED)?;
+    let names = saved.containers.iter().map(|it| &it.name);
+    if !names.eq(&ticket.names) || received.streams.len() != ticket.names.len() {
+        return Err("the two nodes follow different plans".into());
+    }
+    init.next_container.set(saved.next_container);
+
+    let first = ticket.names.first().and_then(|it| table.get(it));
+    let mut machine = ArrivingMachine {
+        trust: TrustDomain::of(&first.ok_or(ENDED)?.settings),
+        containers: Vec::new(),
+        renames: Vec::new(),
+        volumes: Vec::new(),
+    };
+    machine.trust.application = saved.application;
+    machine.trust.is_privileged = saved.is_privileged;
+
+    let roots = received.roots.into_iter().zip(retained_roots);
+    let containers = saved.containers.into_iter().zip(received.streams);
+    for ((saved, events), (copy, retained)) in containers.zip(roots) {
+        let root = match retained {
+            Some(root) => {
+                machine.renames.push((copy, root.name().clone()));
+                root
+            }
+            None => copy,
+        };
+        let process = restore_process(table, cx, init, &saved, root, events)?;
+        for claim in &process.member.disks {
+            let name = claim.name.pool_name();
+            if matches!(claim.name, DiskName::Volume(_)) && !machine.volumes.contains(&name) {
+                machine.volumes.push(name);
+            }
+        }
+        machine.containers.push((process, saved));
+    }
+
+    for name in &machine.volumes {
+        let volume = cx.get::<Storage>().volumes.find_distributed(name);
+        if volume.is_none_or(|it| it.writer != ticket.other_node) {
+            return Err(format!("it cannot take the volume {name} over").into());
+        }
+    }
+    Ok(machine)
+}
+
+fn restore_process(
+    table: &mut ContainerTable,
+    cx: &mut KernelContext,
+    init: &Rc<Init>,
+    saved: &SavedContainer,
+    root: RootDisk,
+    events: VsockStream,
+) -> Result<LinuxProcess, Failure> {
+    let has_name = |it: &Container| it.is_placeholder && it.settings.name.as_str() == saved.name;
+    let index = table.all.iter().position(has_name).ok_or(ENDED)?;
+    let endpoint = table.add_endpoint(index, cx)?;
+    endpoint.borrow_mut().card = Some(init.sandbox.mac(cx)?);
+    endpoint.borrow_mut().gateway_mac = saved.gateway_mac;
+
+    let container = &mut table.all[index];
+    if let Some(secret) = &saved.secret {
+        container.issue_credential(secret, cx);
+    }
+
+    let settings = &container.settings;
+    let limits = container.initial_limits(cx);
+    let member = Member::of_container(cx, settings, root, container.tenant(), limits);
+    for (claim, (_, slot)) in member.disks.iter().zip(&saved.disks) {
+        claim.slot.set(*slot);
+    }
+    if settings.digest != saved.image || disks_of(&member) != saved.disks {
+        return Err(CHANGED.into());
+    }
+    member.phase.set(MemberPhase::Running);
+    member.init.get_or_init(|| Rc::downgrade(init));
+    member.events.get_or_init(|| events);
+
+    Ok(LinuxProcess {
+        reported_cpu_us: saved.reported_cpu_us,
+        stop_signal: saved.stop_signal,
+        is_stop_requested: saved.is_stop_requested,
+        flow: saved.flow,
+        ..LinuxProcess::new(init, saved.id, Rc::new(member), saved.resources)
+    })
+}
+
+/// Attaches the volumes to this node, which fences the source, and makes the copies of the root disks permanent. All
+/// changes run at once, because the containers are paused.
+async fn take_disks_over(cx: &mut TaskContext, machine: &ArrivingMachine) -> Result<(), Failure> {
+    let mut attachments = Vec::new();
+    for name in &machine.volumes {
+        attachments.push(cx.with(|kernel, _| {
+            let volumes = &mut kernel.get_mut::<Storage>().volumes;
+            volumes.change_distributed(VolumeName::truncated(name), DistributedAction::Attach)
+        })?);
+    }
+    for (copy, name) in &machine.renames {
+        let rename = VolumeChange::Rename {
+            volume: copy.name().clone(),
+            name: name.clone(),
+        };
+        change_pool(cx, rename).await?;
+    }
+
+    for (attachment, name) in attachments.into_iter().zip(&machine.volumes) {
+        attachment.await??;
+        cx.wait_until(|it| volume_client::find(it, VolumeOwner::Users, name).is_ok())
+            .await;
+    }
+    Ok(())
+}
+
+impl Container {
+    /// Lets a placeholder go on with the run that the source has begun.
+    fn on_arrived(&mut self, now: Instant, process: LinuxProcess, saved: &SavedContainer) {
+        let LinuxState::Arriving(instance) = core::mem::take(&mut self.linux) else {
+            return;
+        };
+        self.member = Rc::downgrade(&process.member);
+        self.linux = LinuxState::Running(Box::new(process));
+        self.is_placeholder = false;
+        self.finish_start(now, Ok(instance));
+
+        self.started = Instant::from_nanos(now.as_nanos().saturating_sub(saved.uptime_ns));
+        self.history.starts = saved.starts;
+        self.restarts = saved.restarts;
+        self.exit_code = saved.exit_code;
+        self.probes.restore(now, &saved.probes);
+    }
+
+    /// Whether the container has migrated here with another Linux kernel or init than this node would start.
+    pub(crate) fn has_outdated_linux(&self) -> bool {
+        let LinuxState::Running(process) = &self.linux else {
+            return false;
+        };
+        process.member.init().is_ok_and(|it| it.is_outdated.get())
+    }
+}

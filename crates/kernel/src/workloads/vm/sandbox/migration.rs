@@ -1,0 +1,457 @@
+//! Live migration of a sandbox: what it needs beyond that of any VM.
+//!
+//! The source copies a sandbox with the pre-copy loop of `OutgoingMigration`. Both nodes go through the steps one by
+//! one, because the containers in the sandbox have work to do in between. The destination opens the stream, and only
+//! when the scheduler has told it to, so no other node can send it a sandbox.
+//!
+//! A *root disk* is copied block by block, including its image, because two nodes do not unpack an image into the same
+//! blocks. Distributed volumes are not copied. The source flushes them, and the destination attaches them after the
+//! commit. Disk requests that the source has begun end before the state is saved, and all others wait in the guest's
+//! queues for the destination.
+
+use super::limits::CacheNotifier;
+use super::{RootDisk, Sandbox, change_pool};
+use crate::storage::Storage;
+use crate::storage::volume_client::{self, SizedVolume, VolumeTransfer};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::vm::guest::{
+    SLOW_POLL, VmClaim, poll_guests, submit_transfer, transfer, with_guests,
+};
+use crate::workloads::vm::migration::{
+    MigrationStats, MigrationStream, OutgoingMigration, answer, bulk_streams, chunk_transfer,
+    queue_frame, split_disk_number,
+};
+use crate::workloads::vm::pressure::RECLAIMING;
+use crate::workloads::vm::records::{FORMAT, VmRecordBuffer, VmRecordKind};
+use crate::workloads::vm::settings::{PROCESSORS_MAX, VmSettings};
+use crate::workloads::vm::{Guests, Lookup};
+use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_base::subject::UserId;
+use rayos_peer::bulk::BulkService;
+use rayos_platform::memory::guest::{BYTES_MAX, GuestMemory, NO_MEMORY, PAGE_BYTES};
+use rayos_vmm::devices::vsock::{SavedVsock, VsockStream};
+use rayos_vmm::devices::{DISK_SLOTS, DiskAddress};
+use rayos_vmm::{STATE_DAMAGED, SliceOutcome};
+use rayos_volumes::{BLOCK_BYTES, VolumeError, VolumeOwner};
+use serde::{Deserialize, Serialize};
+
+/// The first record of the stream.
+#[derive(Serialize, Deserialize)]
+struct SandboxOffer {
+    /// The version of the protocol that the sandbox's init speaks.
+    init_version: u32,
+    /// The number that the scheduler has given to the migration.
+    migration: u32,
+    runtime: Digest,
+    memory_bytes: usize,
+    used_bytes: usize,
+    processors: usize,
+    mac: Option<[u8; 6]>,
+    /// The size of each root disk.
+    root_blocks: Vec<u64>,
+    /// The space that all root disks take.
+    root_bytes: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SavedSandbox {
+    board: Vec<u8>,
+    vsock: SavedVsock,
+    next_slot: usize,
+    read_only_slots: Vec<usize>,
+    /// How far the sandbox is below its memory limit. The limit itself would be too low at the destination, where the
+    /// sandbox no longer shares pages with a template.
+    headroom_bytes: usize,
+    containers: Vec<u8>,
+}
+
+pub(crate) struct OutgoingSandbox {
+    migration: OutgoingMigration,
+    /// The state of the vCPUs and devices, once the sandbox is suspended.
+    board: Vec<u8>,
+}
+
+impl OutgoingSandbox {
+    /// Begins the migration `number` if `node` has opened its stream in this tick. `root_slots` has the slot of each
+    /// container's root disk.
+    pub(crate) fn accept(
+        cx: &mut KernelContext,
+        node: u8,
+        number: u32,
+        sandbox: &Sandbox,
+        root_slots: &[usize],
+    ) -> Result<Option<Self>, Failure> {
+        let Some(id) = bulk_streams(cx)?.accept(BulkService::Containers) else {
+            return Ok(None);
+        };
+        let stream = MigrationStream::new(cx, id);
+        if id.node != node {
+            return Ok(None);
+        }
+
+        let claim = VmClaim::of_any(cx, &sandbox.name)?;
+        let mut disks = Vec::new();
+        let mut root_bytes = 0;
+        for &slot in root_slots {
+            let volume = sandbox.disk(cx, slot)?.volume;
+            let volumes = &cx.get::<Storage>().volumes;
+            root_bytes += volumes.referenced_bytes(volume.id).unwrap_or(0);
+            disks.push((DiskAddress::Slot(slot), volume));
+        }
+
+        let offer = SandboxOffer {
+            init_version: rayos_oci::VERSION,
+            migration: number,
+            runtime: claim.digest,
+            memory_bytes: claim.settings.memory_bytes,
+            used_bytes: cx.get::<Guests>().get(&sandbox.name)?.statistics.used_bytes,
+            processors: claim.settings.processors,
+            mac: claim.settings.mac,
+            root_blocks: disks.iter().map(|(_, it)| it.blocks).collect(),
+            root_bytes,
+        };
+        let mut unsent = VmRecordBuffer::default();
+        let bytes = postcard::to_allocvec(&offer).unwrap_or_default();
+        unsent.put_record(VmRecordKind::Offer, FORMAT, &bytes);
+        Ok(Some(Self {
+            migration: OutgoingMigration::with_stream(cx, claim, stream, disks, unsent),
+            board: Vec::new(),
+        }))
+    }
+
+    pub(crate) async fn pre_copy(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+        self.migration.pre_copy(cx).await
+    }
+
+    /// Suspends the sandbox, sends the last round, and makes all writes to its volumes durable.
+    pub(crate) async fn stop(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+        self.board = self.migration.suspend(cx).await?;
+        let claim = &self.migration.claim;
+        let volumes = with_guests(cx, |guests, _| {
+            let disks = claim.running(guests)?.disks.iter();
+            Ok::<_, Failure>(Vec::from_iter(disks.map(|it| it.volume.id)))
+        })?;
+        let mut flushes = Vec::new();
+        for volume in volumes.into_iter().filter(|it| it.is_distributed()) {
+            flushes.push(submit_transfer(cx, VolumeTransfer::flush(volume), &[]).await?);
+        }
+
+        self.migration.send_round(cx).await?;
+        for flush in flushes {
+            if let Err(error) = flush.await? {
+                with_guests(cx, |guests, _| self.on_flush_failed(guests, &error));
+                return Err(error.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// A volume reports lost writes only once. The guest would never learn of them now, so it must not go on.
+    fn on_flush_failed(&self, guests: &mut Guests, error: &VolumeError) {
+        let is_transient = matches!(
+            error,
+            VolumeError::Busy | VolumeError::Mounting | VolumeError::Unreachable(_)
+        );
+        if !is_transient && let Ok(running) = self.migration.claim.running(guests) {
+            running.stop_reason = Some(SliceOutcome::Failed("a volume has failed"));
+        }
+    }
+
+    /// Queues the state of the stopped sandbox, with that of its `containers`. The vsock streams `kept` go on at the
+    /// destination, and all others are reset.
+    pub(crate) fn put_state(
+        &mut self,
+        cx: &mut KernelContext,
+        sandbox: &Sandbox,
+        kept: &[&VsockStream],
+        containers: Vec<u8>,
+    ) -> Result<(), Failure> {
+        let guests = cx.get_mut::<Guests>();
+        let used_bytes = guests.get(&sandbox.name)?.statistics.used_bytes;
+        let running = self.migration.claim.running(guests)?;
+        let mut read_only_slots = Vec::new();
+        for disk in running.disks.iter().filter(|it| it.is_read_only) {
+            let (DiskAddress::Fixed(slot) | DiskAddress::Slot(slot)) = disk.address;
+            read_only_slots.push(slot);
+        }
+
+        let limit_bytes = running.memory_quota.limit_bytes.unwrap_or(0);
+        let saved = SavedSandbox {
+            board: core::mem::take(&mut self.board),
+            vsock: sandbox.vsock.save(kept),
+            next_slot: sandbox.next_slot.get(),
+            read_only_slots,
+            headroom_bytes: limit_bytes.saturating_sub(used_bytes),
+            containers,
+        };
+        let bytes = postcard::to_allocvec(&saved).unwrap_or_default();
+        let unsent = &mut self.migration.unsent;
+        unsent.put_record(VmRecordKind::State, 0, &bytes);
+        Ok(())
+    }
+
+    /// Waits until the destination has accepted the state.
+    pub(crate) async fn wait_for_destination(
+        &mut self,
+        cx: &mut TaskContext,
+    ) -> Result<(), Failure> {
+        self.migration.sync(cx).await?;
+        self.migration.forward_frames(cx).await
+    }
+
+    /// Makes sure that the sandbox never runs on this node again.
+    pub(crate) fn give_up(&self, cx: &mut KernelContext) -> Result<(), Failure> {
+        self.migration.give_up(cx.get_mut()).map(drop)
+    }
+
+    /// Lets the destination run the sandbox, and waits until it does. `broken` is the number of lost connections.
+    pub(crate) async fn commit(
+        &mut self,
+        cx: &mut TaskContext,
+        broken: usize,
+    ) -> Result<MigrationStats, Failure> {
+        self.migration.commit(cx, broken as u64).await
+    }
+}
+
+/// A sandbox that is complete, and paused without disks.
+pub(crate) struct ReceivedSandbox {
+    /// The digest of the Linux kernel and the init that the sandbox has booted.
+    pub runtime: Digest,
+    /// The copies of the root disks. They are temporary, so that no container ever starts with half a copy.
+    pub roots: Vec<RootDisk>,
+    pub streams: Vec<VsockStream>,
+    pub containers: Vec<u8>,
+}
+
+pub(crate) struct IncomingSandbox {
+    stream: MigrationStream,
+    records: VmRecordBuffer,
+    roots: Vec<SizedVolume>,
+    /// The indices of the `roots` that have been written since their last flush.
+    unflushed: Vec<usize>,
+    read_only_slots: Vec<usize>,
+}
+
+struct OwnedRecord {
+    kind: VmRecordKind,
+    number: u64,
+    bytes: Vec<u8>,
+}
+
+impl IncomingSandbox {
+    pub(crate) fn connect(cx: &mut KernelContext, node: u8) -> Result<Self, Failure> {
+        let now = cx.now();
+        let id = bulk_streams(cx)?.open(now, node, BulkService::Containers)?;
+        Ok(Self {
+            stream: MigrationStream::new(cx, id),
+            records: VmRecordBuffer::default(),
+            roots: Vec::new(),
+            unflushed: Vec::new(),
+            read_only_slots: Vec::new(),
+        })
+    }
+
+    /// Receives the VM of the migration `number` into `sandbox`. `users` has the user whose quota each root disk counts
+    /// against. The disks must leave `pool_reserve_bytes` free.
+    pub(crate) async fn receive(
+        &mut self,
+        cx: &mut TaskContext,
+        number: u32,
+        sandbox: &Sandbox,
+        users: &[Option<UserId>],
+        pool_reserve_bytes: u64,
+    ) -> Result<ReceivedSandbox, Failure> {
+        let offer = SandboxOffer::parse(&self.next_record(cx, None).await?)?;
+        if offer.migration != number || offer.root_blocks.len() != users.len() {
+            return Err("the two nodes follow different plans".into());
+        }
+        let settings = VmSettings {
+            memory_bytes: offer.memory_bytes,
+            processors: offer.processors,
+            mac: offer.mac,
+            is_scheduled: true,
+            is_sandbox: true,
+            ..VmSettings::default()
+        };
+        let mut parts = with_guests(cx, |guests, kernel| {
+            offer.check_room(guests, kernel, pool_reserve_bytes)?;
+            guests.new_parts(kernel, &settings)
+        })?;
+
+        let mut roots = Vec::new();
+        for (blocks, user) in offer.root_blocks.iter().zip(users) {
+            let root = cx.with(|kernel, _| RootDisk::new(kernel));
+            let bytes = blocks.saturating_mul(BLOCK_BYTES as u64);
+            change_pool(cx, volume_client::creation(root.name(), bytes, *user)).await?;
+            let owner = VolumeOwner::Containers;
+            let volume = cx.with(|kernel, _| volume_client::find(kernel, owner, root.name()))?;
+            self.roots.push(volume);
+            roots.push(root);
+        }
+
+        let record = self.next_record(cx, Some(&mut parts.board.memory)).await?;
+        let saved: SavedSandbox = match record.kind {
+            VmRecordKind::State => {
+                postcard::from_bytes(&record.bytes).map_err(|_| STATE_DAMAGED)?
+            }
+            _ => return Err(STATE_DAMAGED.into()),
+        };
+        parts.restore(&saved.board)?;
+        let used_bytes = parts.board.memory.used_bytes();
+        let streams = sandbox.vsock.restore(saved.vsock);
+        sandbox.next_slot.set(saved.next_slot.min(DISK_SLOTS));
+        self.read_only_slots = saved.read_only_slots;
+
+        // Nothing is awaited from here on, so the VM is paused before it gets its first slice.
+        sandbox.power_on(cx, &settings, parts, offer.runtime)?;
+        with_guests(cx, |guests, _| {
+            let running = guests.find(&sandbox.name)?.running_mut()?;
+            running.is_fenced = true;
+            running.memory_quota.limit_bytes =
+                Some(used_bytes.saturating_add(saved.headroom_bytes));
+            Ok::<_, Failure>(())
+        })?;
+        Ok(ReceivedSandbox {
+            runtime: offer.runtime,
+            roots,
+            streams,
+            containers: saved.containers,
+        })
+    }
+
+    /// Tells the source that this node can run the sandbox, and waits until the source has given it up. Returns the
+    /// number of lost connections.
+    pub(crate) async fn wait_for_commit(
+        &mut self,
+        cx: &mut TaskContext,
+        sandbox: &Sandbox,
+    ) -> Result<usize, Failure> {
+        loop {
+            let record = self.next_record(cx, None).await?;
+            match record.kind {
+                VmRecordKind::Frame => with_guests(cx, |guests, _| {
+                    queue_frame(guests, &sandbox.name, record.number, &record.bytes)
+                })?,
+                VmRecordKind::Commit => return Ok(record.number as usize),
+                _ => return Err(STATE_DAMAGED.into()),
+            }
+        }
+    }
+
+    /// Lets the sandbox run, and tells the source. All its disks must be attached.
+    pub(crate) fn resume(&self, cx: &mut KernelContext, sandbox: &Sandbox) -> Result<(), Failure> {
+        for &slot in &self.read_only_slots {
+            sandbox.write_protect(cx, slot, true)?;
+        }
+        let caches = CacheNotifier::connect(&sandbox.vsock, cx.now());
+        sandbox.caches.replace(Some(caches));
+        sandbox.set_fenced(cx, false);
+
+        // Ignore errors, because the sandbox no longer depends on the source.
+        let _ = answer(cx, self.stream.id, VmRecordKind::Done, "");
+        Ok(())
+    }
+
+    pub(crate) fn refuse(&self, cx: &mut KernelContext, reason: &str) {
+        // Ignore errors, because the stream itself may have failed.
+        let _ = answer(cx, self.stream.id, VmRecordKind::Refused, reason);
+    }
+
+    /// Applies the records of the pre-copy rounds, and returns the first record of another kind.
+    async fn next_record(
+        &mut self,
+        cx: &mut TaskContext,
+        mut memory: Option<&mut GuestMemory>,
+    ) -> Result<OwnedRecord, Failure> {
+        loop {
+            let read = poll_guests(cx, SLOW_POLL, |_, kernel| {
+                self.read(kernel, memory.as_deref_mut())
+            });
+            let record = read.await?;
+            match record.kind {
+                VmRecordKind::Disk => {
+                    let (index, chunk) = split_disk_number(record.number);
+                    let volume = *self.roots.get(index).ok_or(STATE_DAMAGED)?;
+                    let request = chunk_transfer(volume, chunk, &record.bytes)?;
+                    transfer(cx, request, &record.bytes).await?;
+                    if !self.unflushed.contains(&index) {
+                        self.unflushed.push(index);
+                    }
+                }
+                VmRecordKind::Sync => {
+                    while let Some(index) = self.unflushed.pop() {
+                        transfer(cx, VolumeTransfer::flush(self.roots[index].id), &[]).await?;
+                    }
+                    cx.with(|kernel, _| answer(kernel, self.stream.id, VmRecordKind::Done, ""))?;
+                }
+                _ => return Ok(record),
+            }
+        }
+    }
+
+    /// Writes the pages that have arrived to `memory`, up to the next record of another kind. The stream's receive
+    /// window bounds the work of one call.
+    fn read(
+        &mut self,
+        cx: &mut KernelContext,
+        mut memory: Option<&mut GuestMemory>,
+    ) -> Result<Option<OwnedRecord>, Failure> {
+        let mut buffer = [0; 8192];
+        loop {
+            match self.records.next_record()? {
+                Some((VmRecordKind::Memory, address, bytes)) => {
+                    let memory = memory.as_deref_mut().ok_or(STATE_DAMAGED)?;
+                    if memory.write(address, bytes).is_none() || memory.must_wait() {
+                        return Err(NO_MEMORY.into());
+                    }
+                }
+                Some((kind, number, bytes)) => {
+                    return Ok(Some(OwnedRecord {
+                        kind,
+                        number,
+                        bytes: bytes.into(),
+                    }));
+                }
+                None => match bulk_streams(cx)?.read(self.stream.id, &mut buffer)? {
+                    0 => return Ok(None),
+                    count => self.records.feed(&buffer[..count]),
+                },
+            }
+        }
+    }
+}
+
+impl SandboxOffer {
+    fn parse(record: &OwnedRecord) -> Result<Self, &'static str> {
+        if record.kind != VmRecordKind::Offer || record.number != FORMAT {
+            return Err("its version of RayOS saves machines in another format");
+        }
+        let offer: Self = postcard::from_bytes(&record.bytes).map_err(|_| STATE_DAMAGED)?;
+        if offer.init_version != rayos_oci::VERSION {
+            return Err("its version of RayOS needs another Linux runtime");
+        }
+        if offer.memory_bytes < PAGE_BYTES || !(1..=PROCESSORS_MAX).contains(&offer.processors) {
+            return Err(STATE_DAMAGED);
+        }
+        Ok(offer)
+    }
+
+    fn check_room(
+        &self,
+        guests: &mut Guests,
+        cx: &KernelContext,
+        pool_reserve_bytes: u64,
+    ) -> Result<(), &'static str> {
+        let free_bytes = cx.get::<Storage>().volumes.writable_blocks() * BLOCK_BYTES as u64;
+        if free_bytes < self.root_bytes.saturating_add(pool_reserve_bytes) {
+            return Err("the pool has no room for the container's files; see storage status");
+        }
+        match guests.check_free_memory(cx.now(), self.used_bytes.min(BYTES_MAX)) {
+            // The other sandboxes shrink their caches while the memory arrives.
+            Err(RECLAIMING) => Ok(()),
+            result => result,
+        }
+    }
+}
