@@ -14,6 +14,7 @@ use super::member::{DiskName, Member, MemberPhase};
 use super::stdio::FlowControl;
 use super::trust::TrustDomain;
 use super::{INIT_LIMITS, Init, LinuxProcess, LinuxState, image, rootfs};
+use crate::net::Network;
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::container::{Container, State};
@@ -35,7 +36,7 @@ use rayos_oci::ContainerResources;
 use rayos_vmm::STATE_DAMAGED;
 use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{DistributedAction, VolumeChange, VolumeName, VolumeOwner};
-use rayos_workloads::state::{MigrationOutcome, MigrationStats, UNKNOWN_CONNECTIONS};
+use rayos_workloads::state::{MigrationOutcome, MigrationStats};
 use serde::{Deserialize, Serialize};
 
 /// It is long enough to move gigabytes over a slow network.
@@ -304,21 +305,26 @@ async fn send(
     })?;
     outgoing.wait_for_destination(cx).await?;
 
-    with_table(cx, |table, kernel| {
+    let connections = with_table(cx, |table, kernel| {
         // A container may have been stopped or fenced in this very tick.
         let members = leaving_members(table, ticket)?;
         table.machines.leaving_init(&members)?;
+        let mac = init.sandbox.mac(kernel)?;
         outgoing.give_up(kernel)?;
         transfer.is_committed.set(true);
+
+        let node = ticket.other_node;
+        let counts = kernel
+            .with(|network: &mut Network, kernel| network.hand_over_sandbox(kernel, mac, node));
         on_left(table, kernel, ticket, init);
-        Ok::<_, Failure>(())
+        Ok::<_, Failure>(counts)
     })?;
-    let stats = outgoing.commit(cx, UNKNOWN_CONNECTIONS).await?;
+    let stats = outgoing.commit(cx, connections.reset).await?;
 
     let outcome = MigrationOutcome::Left(Some(MigrationStats {
         pause_ns: stats.downtime.as_nanos(),
         sent_bytes: stats.sent_bytes as u64,
-        connections: UNKNOWN_CONNECTIONS,
+        connections: connections.moved,
     }));
     transfer.success.set(Some(outcome));
     Ok(())
