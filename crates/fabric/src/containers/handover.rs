@@ -183,9 +183,12 @@ impl ContainerRouter {
         self.send_batches(&mut rx.tx);
     }
 
-    pub fn has_cluster_flows(&self, stack: &Stack) -> bool {
-        let mut flows = self.connections.entries.keys();
-        flows.any(|it| is_at_cluster_address(stack, *it))
+    /// The number of unfinished flows at the cluster's address.
+    pub fn cluster_flow_count(&self, stack: &Stack) -> usize {
+        let flows = self.connections.entries.iter();
+        flows
+            .filter(|(ingress, it)| !it.is_finished && is_at_cluster_address(stack, **ingress))
+            .count()
     }
 
     /// Drops the flows at the cluster's address without resetting them.

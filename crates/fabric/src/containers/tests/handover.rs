@@ -286,7 +286,7 @@ fn connections_live_while_each_node_is_drained_and_rebooted() {
             // The new holder's stack passes the client's segments to the old holder until the flow has arrived.
             site.deliver_from(drained);
             let has_flow = |site: &mut Site| {
-                site.with_router(site.holder, |it, rx| it.has_cluster_flows(rx.tx.stack))
+                site.with_router(site.holder, |it, rx| it.cluster_flow_count(rx.tx.stack) > 0)
             };
             let busy = if has_flow(&mut site) {
                 &ends[..]

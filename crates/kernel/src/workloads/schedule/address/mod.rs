@@ -195,7 +195,7 @@ impl AddressAgent {
 
         if is_predecessor(cx) && now >= self.linger_until {
             self.linger_until = now + LINGER_INTERVAL;
-            if !has_connections(cx) {
+            if connection_count(cx) == 0 {
                 return Some(if_unchanged(PREDECESSOR, cx).delete(PREDECESSOR));
             }
         }
@@ -353,12 +353,13 @@ fn is_predecessor(cx: &KernelContext) -> bool {
     predecessor(cx).is_some_and(|(former, _)| former == node(cx))
 }
 
-/// Whether this node has connections or flows at the cluster's address.
-fn has_connections(cx: &KernelContext) -> bool {
+/// The number of this node's connections at the cluster's address, including the flows of Linux containers.
+fn connection_count(cx: &KernelContext) -> usize {
     let network = cx.get::<Network>();
     let addresses = network.stack().cluster.configured();
+    let connections = network.tcp().connections();
+    let own = connections
+        .filter(|(_, it)| it.state != TcpState::Closed && addresses.contains(&it.local.address));
     let router = network.container_router.borrow();
-    let mut connections = network.tcp().connections();
-    connections.any(|(_, it)| it.state != TcpState::Closed && addresses.contains(&it.local.address))
-        || router.has_cluster_flows(network.stack())
+    own.count() + router.cluster_flow_count(network.stack())
 }
