@@ -27,7 +27,7 @@ use rayos_objects::DISTSTORE_SHARDS;
 use rayos_objects::node::ReplicaState;
 use rayos_peer::bulk::BulkService;
 use rayos_workloads::state::{self, NodeNumber};
-use rayos_workloads::update::{ClusterUpdate, SlotState, UpdateStep, UpdateView};
+use rayos_workloads::update::{ClusterUpdate, SlotState, TurnStage, UpdateStep, UpdateView};
 
 /// Besides `RECORD`, the table has a field for each node, which says what that node is waiting for.
 const TABLE: &str = "cluster-update";
@@ -43,7 +43,10 @@ pub(super) struct RollingUpdate {
     /// This node's copy of the record.
     pub update: Option<ClusterUpdate>,
     table_version: u64,
+    /// When the record has last changed, or this node's drain has last made progress.
     changed_at: Instant,
+    /// The number of the migration that this node's drain is waiting for.
+    migration: Option<u32>,
     /// When this node last completed a round, which takes a working store.
     pub synced_at: Instant,
     failed_steps: u32,
@@ -73,6 +76,21 @@ impl RollingUpdate {
         }
     }
 
+    /// Gives each migration of this node's drain the whole timeout. Migrations run one at a time, and each copies
+    /// gigabytes, so no fixed time is enough for all of them.
+    fn follow_drain(&mut self, cx: &KernelContext) {
+        let stage = self.active().and_then(|it| it.stage_of(own_node(cx)));
+        if stage != Some(TurnStage::Draining) {
+            return;
+        }
+
+        let migration = maintenance::current_migration(cx);
+        if migration != self.migration {
+            self.migration = migration;
+            self.changed_at = cx.now();
+        }
+    }
+
     pub(super) fn step(&mut self, cx: &mut KernelContext) {
         self.refresh(cx);
         if self.active().is_none() {
@@ -91,6 +109,7 @@ impl RollingUpdate {
             return;
         }
         self.due = Some(cx.now() + ROUND);
+        self.follow_drain(cx);
         if self.round.as_ref().is_none_or(Receiver::is_ready) && !cx.is_shutting_down() {
             let task = cx.start_task(TASK_TIMEOUT, async move |mut cx| run_round(&mut cx).await);
             self.round = Some(task);

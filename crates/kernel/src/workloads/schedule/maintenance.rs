@@ -57,6 +57,13 @@ pub(crate) fn running_job(cx: &KernelContext) -> Option<String> {
     table.jobs.keys().find(runs_here).cloned()
 }
 
+/// Returns the number of the first migration in this node's queue.
+pub(crate) fn current_migration(cx: &KernelContext) -> Option<u32> {
+    let replicas = cx.get::<Scheduler>().state.plan.replicas_on(node(cx));
+    let migrations = replicas.filter_map(|it| it.migration);
+    migrations.map(|it| it.number).min()
+}
+
 /// Fails while a replica of one of `services` has yet to leave this node, or its replacement is not ready.
 pub(crate) fn check_drained(services: &ReadyCounts, cx: &KernelContext) -> Result<(), String> {
     let state = &cx.get::<Scheduler>().state;
