@@ -83,6 +83,7 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem
     found.check_replicated_data(cx, cluster);
     found.check_container_network(cx);
     found.check_workloads(cluster);
+    found.check_outdated_linux(cx);
     found.check_log_flood(cx);
     found.check_machine(cx);
     if let Some(note) = cx.get::<Notary>().end_note(cx) {
@@ -442,6 +443,16 @@ impl Problems {
                 format!("{} {} has failed", it.kind.name(), it.name),
                 next,
             );
+        }
+    }
+
+    /// This is only advice, because every update leaves all Linux containers in this state.
+    fn check_outdated_linux(&mut self, cx: &KernelContext) {
+        let names = Containers::with_outdated_linux(cx);
+        if !names.is_empty() {
+            let names = names.join(", ");
+            let text = format!("stop and start these to give them this node's Linux: {names}");
+            self.add(Info, text, "containers");
         }
     }
 

@@ -500,14 +500,6 @@ impl Subsystem for Containers {
             if container.state != State::Running {
                 continue;
             }
-            if container.has_outdated_linux() {
-                visit(
-                    "containers",
-                    format_args!(
-                        "{name} has migrated, and still runs on another Linux than this node has; restart it"
-                    ),
-                );
-            }
             if container.is_silent() {
                 visit(
                     "vm list",

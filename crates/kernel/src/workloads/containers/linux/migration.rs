@@ -140,6 +140,13 @@ impl Containers {
         }
     }
 
+    /// Returns the names of the containers that run on another Linux kernel or init than this node would start.
+    pub(crate) fn with_outdated_linux(cx: &KernelContext) -> Vec<&str> {
+        let containers = cx.get::<Self>().table.listed();
+        let outdated = containers.filter(|it| it.has_outdated_linux());
+        outdated.map(|it| it.settings.name.as_str()).collect()
+    }
+
     pub(crate) fn take_machine_outcome(&mut self) -> Option<MigrationOutcome> {
         let is_over = |it: &mut MachineMigration| it.outcome.is_some() && !it.has_placeholders;
         self.machine_migration.take_if(is_over)?.outcome
@@ -651,7 +658,7 @@ impl Container {
     }
 
     /// Whether the container has migrated here with another Linux kernel or init than this node would start.
-    pub(crate) fn has_outdated_linux(&self) -> bool {
+    fn has_outdated_linux(&self) -> bool {
         let LinuxState::Running(process) = &self.linux else {
             return false;
         };
