@@ -18,6 +18,9 @@ pub(super) const FEATURE_WORDS: [(u32, usize); 7] = [
     (0x8000_0008, 1),
 ];
 
+/// OSXSAVE and OSPKE in the `FEATURE_WORDS`. They mirror bits of CR4, and say nothing about the node's processor.
+const MIRRORED_BITS: [u32; 7] = [1 << 27, 0, 0, 1 << 4, 0, 0, 0];
+
 /// SSE3, PCLMULQDQ, SSSE3, FMA, CX16, PCID, SSE4.1, SSE4.2, MOVBE, POPCNT, AES, XSAVE, OSXSAVE, AVX, F16C, RDRAND.
 const LEAF_1_ECX: u32 = bits(&[0, 1, 9, 12, 13, 17, 19, 20, 22, 23, 25, 26, 27, 28, 29, 30]);
 /// FPU to PAE; CX8, APIC, SEP, PGE, CMOV, PAT, PSE36, CLFLUSH, MMX, FXSR, SSE, SSE2, self-snoop.
@@ -41,6 +44,11 @@ const fn bits(numbers: &[u32]) -> u32 {
         [] => 0,
         [first, rest @ ..] => 1 << *first | bits(rest),
     }
+}
+
+/// Whether a processor with the `FEATURE_WORDS` `supported` can take over a guest that has seen `used`.
+pub(super) fn has_features(supported: [u32; 7], used: [u32; 7]) -> bool {
+    (0..used.len()).all(|word| used[word] & !supported[word] & !MIRRORED_BITS[word] == 0)
 }
 
 /// Returns the CPUID result that the guest sees. `host` is the back end's result for the same leaf and subleaf.
@@ -79,7 +87,15 @@ pub(super) fn filter(processor: u32, leaf: u32, subleaf: u32, host: [u32; 4]) ->
 
 #[cfg(test)]
 mod tests {
-    use super::{bits, filter};
+    use super::{bits, filter, has_features};
+
+    #[test]
+    fn a_processor_that_has_not_run_yet_has_the_features_of_a_booted_guest() {
+        let fresh = [bits(&[26]), 0, 0, bits(&[3]), 0, 0, 0];
+        let booted = [bits(&[26, 27]), 0, 0, bits(&[3, 4]), 0, 0, 0];
+        assert!(has_features(fresh, booted));
+        assert!(!has_features([0; 7], booted));
+    }
 
     #[test]
     fn a_guest_sees_one_processor_and_no_unsupported_features() {

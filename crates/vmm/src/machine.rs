@@ -5,6 +5,7 @@
 
 use super::apic::{Apic, ApicMessage, TSC_DEADLINE, VcpuActivity};
 use super::clock::{self, GuestClock};
+use super::cpuid;
 use super::devices::{self, VmDevices};
 use super::firmware::GuestFwCfg;
 use super::io_apic::IoApic;
@@ -273,6 +274,14 @@ impl VmParts {
         }
     }
 
+    /// Fails unless this node's processor has the features `used`, which are the `cpuid_features` of another node.
+    pub fn check_features(&self, used: [u32; 7]) -> Result<(), &'static str> {
+        if !cpuid::has_features(self.processors[0].cpuid_features(), used) {
+            return Err("this node's processor lacks features that the machine uses");
+        }
+        Ok(())
+    }
+
     /// Restores a saved state. The state is untrusted: a guest may have used the snapshot's volume as a disk. The
     /// guest's memory must have been restored already.
     pub fn restore(&mut self, saved: &[u8]) -> Result<(), &'static str> {
@@ -290,14 +299,7 @@ impl VmParts {
             processor.inner.restore(&rest)?;
             *processor.inner.state() = state;
         }
-        // This comes second, because some of the bits mirror registers.
-        let mut features = saved
-            .features
-            .into_iter()
-            .zip(self.processors[0].cpuid_features());
-        if features.any(|(used, supported)| used & !supported != 0) {
-            return Err("this node's processor lacks features that the machine uses");
-        }
+        self.check_features(saved.features)?;
         self.board.chipset = saved.chipset;
         self.board
             .memory

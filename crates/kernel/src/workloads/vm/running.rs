@@ -111,6 +111,8 @@ impl MemoryWait {
 pub(super) struct RunningVm {
     pub machine: Arc<VirtualMachine>,
     processors: Vec<(VcpuSlot, Arc<Doorbell>)>,
+    /// The CPUID feature bits that the guest sees.
+    pub features: [u32; 7],
     pub account: VmAccount,
     pub console: GuestConsole,
     pub keys: KeyQueue,
@@ -177,6 +179,7 @@ impl RunningVm {
             .set_quota(now, tenant, Resource::BlockSpace, None);
         board.chipset.devices.has_work = true;
 
+        let features = processors.first().map_or([0; 7], |it| it.cpuid_features());
         let shares_core = processors.iter().any(|it| it.shares_core);
         let processors = processors
             .into_iter()
@@ -184,6 +187,7 @@ impl RunningVm {
         Ok(Box::new(Self {
             processors: processors.zip(board.doorbells.clone()).collect(),
             machine: Arc::new(VirtualMachine::new(board)),
+            features,
             account: VmAccount {
                 tenant,
                 retry_at: None,

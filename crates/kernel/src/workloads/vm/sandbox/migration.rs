@@ -47,6 +47,8 @@ struct SandboxOffer {
     memory_bytes: usize,
     used_bytes: usize,
     processors: usize,
+    /// The CPUID feature bits, so that an older processor refuses the sandbox before anything is copied.
+    features: [u32; 7],
     mac: Option<[u8; 6]>,
     /// The size of each root disk.
     root_blocks: Vec<u64>,
@@ -100,6 +102,7 @@ impl OutgoingSandbox {
             disks.push((DiskAddress::Slot(slot), volume));
         }
 
+        let features = claim.running(cx.get_mut::<Guests>())?.features;
         let offer = SandboxOffer {
             init_version: rayos_oci::VERSION,
             migration: number,
@@ -107,6 +110,7 @@ impl OutgoingSandbox {
             memory_bytes: claim.settings.memory_bytes,
             used_bytes: cx.get::<Guests>().get(&sandbox.name)?.statistics.used_bytes,
             processors: claim.settings.processors,
+            features,
             mac: claim.settings.mac,
             root_blocks: disks.iter().map(|(_, it)| it.blocks).collect(),
             root_bytes,
@@ -279,6 +283,7 @@ impl IncomingSandbox {
             offer.check_room(guests, kernel, pool_reserve_bytes)?;
             guests.new_parts(kernel, &settings)
         })?;
+        parts.check_features(offer.features)?;
 
         let mut roots = Vec::new();
         for (blocks, user) in offer.root_blocks.iter().zip(users) {
