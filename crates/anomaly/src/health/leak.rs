@@ -32,6 +32,11 @@ pub struct StartDetector {
 }
 
 impl StartDetector {
+    /// Notes that a workload is taking its memory, although it does not run yet.
+    pub const fn on_arrival(&mut self, now: Instant) {
+        self.started = Some(now);
+    }
+
     /// Takes the number of running workloads, and returns when it has last grown.
     pub fn update(&mut self, now: Instant, workloads: usize) -> Option<Instant> {
         if workloads > self.record {

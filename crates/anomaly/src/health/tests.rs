@@ -127,6 +127,24 @@ fn worst_of_node(workloads: fn(u64) -> u64, used: fn(u64) -> u64) -> Option<Seve
 }
 
 #[test]
+fn memory_that_migrates_here_is_no_leak() {
+    let mut starts = StartDetector::default();
+    let started = Vec::from_iter((0..150).map(|sample| {
+        if (30..93).contains(&sample) {
+            starts.on_arrival(at(sample));
+        }
+        starts.update(at(sample), 1)
+    }));
+    let seen = watched(Signal::Memory, 150, |sample| SignalReading::Run {
+        used: 20 + 2 * sample.saturating_sub(30).min(63),
+        limit: 150,
+        started: started[sample as usize].unwrap(),
+        is_linux: false,
+    });
+    assert_eq!(seen.into_iter().max().unwrap(), None);
+}
+
+#[test]
 fn starting_many_is_no_leak_and_a_crash_loop_hides_none() {
     let slowly = |sample: u64| 1 + sample.saturating_sub(30).min(63);
     let quickly = |sample: u64| 1 + 21 * sample.saturating_sub(30).min(3);

@@ -146,7 +146,11 @@ impl SignalReader {
         // Linux containers give their caches back when anything else grows.
         let used = (limit - spare).saturating_sub(guests.reclaimable_bytes() as u64);
 
-        let workloads = guests.running_count() + cx.get::<Containers>().table.programs().count();
+        let containers = cx.get::<Containers>();
+        if containers.is_receiving_machine() {
+            self.starts.on_arrival(cx.now());
+        }
+        let workloads = guests.running_count() + containers.table.programs().count();
         match self.starts.update(cx.now(), workloads) {
             Some(started) => SignalReading::Run {
                 used,

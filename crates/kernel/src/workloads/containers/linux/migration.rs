@@ -147,6 +147,12 @@ impl Containers {
         outdated.map(|it| it.settings.name.as_str()).collect()
     }
 
+    /// Whether a machine is being copied to this node.
+    pub(crate) fn is_receiving_machine(&self) -> bool {
+        let migration = self.machine_migration.as_ref();
+        migration.is_some_and(|it| !it.transfer.ticket.is_source && it.task.is_some())
+    }
+
     pub(crate) fn take_machine_outcome(&mut self) -> Option<MigrationOutcome> {
         let is_over = |it: &mut MachineMigration| it.outcome.is_some() && !it.has_placeholders;
         self.machine_migration.take_if(is_over)?.outcome
