@@ -83,10 +83,20 @@ impl RealTime {
             self.delete(id, cores, cx);
         }
 
+        // `docker update` raises a reservation without a new placement, so the node must keep to its offer by itself.
+        let served = wanted.iter().filter(|(name, _)| self.named(name).is_ok());
+        let served_percent: u64 = served.map(|(_, it)| it.percent).sum();
+        let mut free_percent = self.offered_percent(cx).saturating_sub(served_percent);
+
         self.unserved.clear();
         for (machine, reservation) in wanted {
-            let has_task = self.named(&machine).is_ok();
-            if !has_task && !self.maybe_reserve(&machine, spec_of(reservation), cx) {
+            if self.named(&machine).is_ok() {
+                continue;
+            }
+            let is_offered = reservation.percent <= free_percent;
+            if is_offered && self.maybe_reserve(&machine, spec_of(reservation), cx) {
+                free_percent -= reservation.percent;
+            } else {
                 self.unserved.push(machine);
             }
         }
