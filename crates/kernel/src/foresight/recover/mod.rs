@@ -501,6 +501,16 @@ fn leaking_container(memory: &SignalTracker, health: &Health) -> Option<Name> {
     is_to_blame.then(|| fastest.key.subject.clone())
 }
 
+/// Whether the containers together account for most of the growth of the node's memory.
+fn do_containers_leak(memory: &SignalTracker, health: &Health) -> bool {
+    let growth = |it: &SignalTracker| it.growth(memory.is_slow_leak()).max(0);
+    let containers = health
+        .watches
+        .iter()
+        .filter(|it| it.key.signal == Signal::ContainerMemory);
+    containers.map(growth).sum::<i128>() > growth(memory) / 2
+}
+
 /// Chooses what a strategy should act on to clear a warning. Returns `None` if the cause cannot be identified.
 fn target(
     strategy: RecoveryStrategy,
@@ -512,9 +522,9 @@ fn target(
         (RecoveryStrategy::RestartContainer | RecoveryStrategy::ShedLoad, Signal::Memory) => {
             leaking_container(watch, health)
         }
-        // The leak of a container would move with it.
+        // A leak would move with its containers, also if it is spread over so many that none of them is to blame.
         (RecoveryStrategy::Drain, Signal::Memory) => {
-            leaking_container(watch, health).is_none().then(Name::new)
+            (!do_containers_leak(watch, health)).then(Name::new)
         }
         (RecoveryStrategy::ShedLoad, _) => {
             let computing = cx
