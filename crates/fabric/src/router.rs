@@ -434,6 +434,10 @@ impl<I: Copy + Ord> Conntrack<I> {
         reply.or_else(|| Some(self.entries.get(&ingress)?.egress))
     }
 
+    pub(super) fn is_reply(&self, ingress: InterfaceTuple<I>) -> bool {
+        self.replies.contains_key(&ingress)
+    }
+
     /// Tracks a reply and returns its egress tuple; `None` if the packet is not a reply.
     pub(super) fn on_reply(
         &mut self,

@@ -496,10 +496,17 @@ impl ContainerRouter {
         let is_busy = router.borrow_mut().on_container_packet(rx, packet) == Err(SendError::Busy);
         if is_busy {
             endpoint.borrow_mut().refund(frame.len());
-        } else {
+        } else if !router.borrow().is_udp_reply(packet.tuple) {
             endpoint.borrow_mut().contacts.on_sent(&packet);
         }
         !is_busy
+    }
+
+    /// Whether a container's datagram answers a client. Such a datagram is no evidence against the container, or a
+    /// stranger could make a server look like a scanner by asking from many forged addresses.
+    fn is_udp_reply(&self, tuple: NatTuple) -> bool {
+        let ingress = SideTuple::new(Side::Container, tuple);
+        tuple.protocol == UDP && self.connections.is_reply(ingress)
     }
 
     fn check_source(&self, frame: &[u8]) -> Option<(IpHeader, EndpointHandle)> {

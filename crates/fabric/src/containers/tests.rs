@@ -291,6 +291,25 @@ fn a_container_scans_the_lan_only_if_its_destinations_do_not_answer() {
 }
 
 #[test]
+fn a_server_that_answers_forgotten_clients_is_no_scanner() {
+    let mut node = Node::new(1);
+    node.router.borrow_mut().connections = Conntrack::new(4096);
+    node.publish(1);
+    let mut queries = Vec::new();
+    for host in 1..=150 {
+        let outer = tuple(UDP, &format!("192.168.1.{host}:1000"), "10.0.0.1:8080");
+        node.receive(frame(outer, 0, 10));
+        queries.push(parse(&node.delivered()).tuple);
+    }
+
+    node.endpoint.borrow_mut().contacts = ContactWatch::default();
+    for query in queries {
+        node.send(&frame(query.reversed(), 0, 10));
+    }
+    assert_eq!(node.endpoint.borrow().contacts.scan(), None);
+}
+
+#[test]
 fn masquerading_reaches_neither_the_node_nor_a_container() {
     let mut node = Node::new(1);
     node.publish(2);
