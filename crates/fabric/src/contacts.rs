@@ -20,6 +20,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_ip::forwarding::RoutedPacket;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 
+const IPV4_SOURCE_OFFSET: usize = 26;
 const ARP: u16 = 0x0806;
 const ARP_OPERATION_OFFSET: usize = 20;
 const ARP_SENDER_OFFSET: usize = 28;
@@ -140,8 +141,6 @@ impl ContactWatch {
         match packet.tuple.protocol {
             TCP if flags & RST != 0 => self.counts.endings += 1,
             TCP if flags & (SYN | ACK) == SYN | ACK => self.on_answer(*from.ip(), from.port()),
-            // The guest will ask for this client's hardware address, even if the client's address is forged.
-            TCP if flags & SYN != 0 => self.on_answer(*from.ip(), 0),
             ICMP if flags != ECHO_REPLY => {}
             ICMP | UDP => {
                 self.counts.received_datagrams += 1;
@@ -164,6 +163,13 @@ impl ContactWatch {
 
     /// Takes an Ethernet frame for a virtual machine.
     pub fn on_received_frame(&mut self, frame: &[u8]) {
+        // Any packet may make the guest ask for the sender's hardware address, even if the sender's address is forged.
+        if be16_at(frame, 12) == Some(IPV4)
+            && let Some(source) = array_at::<4>(frame, IPV4_SOURCE_OFFSET)
+        {
+            self.on_answer(Ipv4Addr::from(source), 0);
+        }
+
         if let Some(packet) = packet_of(frame) {
             self.on_received(&packet);
         } else if let Some(sender) = arp_address(frame, ARP_SENDER_OFFSET) {
@@ -322,6 +328,17 @@ mod tests {
             let found = run(100, 2, scan);
             assert!(matches!(found, Some(SuspectAction::Scan(_))), "{index}");
         }
+    }
+
+    #[test]
+    fn pings_from_forged_addresses_do_not_make_a_machine_a_scanner() {
+        let found = run(100, 2, |watch, host| {
+            watch.receive(ICMP, ECHO_REQUEST, lan(host, 0));
+            let header = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
+            let target = lan(host, 0).ip().octets();
+            watch.on_sent_frame(&[&[0; 12][..], &header, &[0; 16], &target].concat());
+        });
+        assert_eq!(found, None);
     }
 
     #[test]
