@@ -153,14 +153,12 @@ impl ThreatMonitor {
         self.events.iter()
     }
 
-    /// Returns the container that has just scanned or flooded other hosts, if the mode allows a response.
-    pub(crate) fn attacking_container(&self, now: Instant) -> Option<&Name> {
-        if self.mode != ThreatMode::Respond {
-            return None;
-        }
+    /// Returns the containers that have just scanned or flooded other hosts, if the mode allows a response.
+    pub(crate) fn attacking_containers(&self, now: Instant) -> impl Iterator<Item = &Name> {
+        let may_respond = self.mode == ThreatMode::Respond;
         let newest_first = self.events.iter().rev();
-        let mut recent = newest_first.take_while(|it| now < it.at + RESTART_WINDOW);
-        recent.find_map(|event| match &event.suspect {
+        let recent = newest_first.take_while(move |it| may_respond && now < it.at + RESTART_WINDOW);
+        recent.filter_map(|event| match &event.suspect {
             Suspect::Container(name)
                 if !event.is_accepted && event.sign.is_some_and(Sign::is_outgoing_attack) =>
             {

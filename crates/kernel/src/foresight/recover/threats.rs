@@ -18,14 +18,13 @@ impl Foresight {
             return None;
         }
 
-        let target = cx.get::<ThreatMonitor>().attacking_container(now)?;
         let containers = &cx.get::<Containers>().table;
-        let may_restart = containers.may_restart_preventively(now, target)
-            && recovery.has_cooled_down(now, RestartContainer, target)
-            && actions::check_preconditions(RestartContainer, target, cx).is_ok();
-        if !may_restart {
-            return None;
-        }
+        let mut attackers = cx.get::<ThreatMonitor>().attacking_containers(now);
+        let target = attackers.find(|&name| {
+            containers.may_restart_preventively(now, name)
+                && recovery.has_cooled_down(now, RestartContainer, name)
+                && actions::check_preconditions(RestartContainer, name, cx).is_ok()
+        })?;
 
         recovery.begin(now, RestartContainer, target.clone(), None);
         recovery.history.back_mut()?.is_for_threat = true;
