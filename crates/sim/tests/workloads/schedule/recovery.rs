@@ -2,6 +2,8 @@
 
 use super::kernels::containers;
 use crate::assert_contains;
+use rayos_base::evidence::{Suspect, SuspectAction};
+use rayos_base::fixed::Text;
 use rayos_base::time::Duration;
 use rayos_sim::drill::{programs, rig};
 use rayos_sim::segment::Segment;
@@ -60,6 +62,45 @@ fn a_program_that_only_looks_like_a_leak_is_restarted_three_times() {
     let program = table.programs().next().unwrap();
     assert!(!table.may_restart_preventively(now, program.name));
     assert_eq!((rig::crash_count(&mut world), attempts(&mut world)), (0, 3));
+}
+
+/// Reports a scan by the only container, and then by one that does not exist and so cannot be restarted.
+fn report_scans(world: &mut World) {
+    let table = &containers(world, 0).table;
+    let running = table.programs().next().unwrap().name.clone();
+    let cx = world.kernel(0).cx();
+    let now = cx.now();
+    for name in [running, Text::truncated("decoy")] {
+        let suspect = Suspect::Container(name);
+        cx.evidence.push(now, suspect, SuspectAction::Scan(200));
+    }
+}
+
+#[test]
+fn a_container_that_scans_is_restarted_once_if_threats_get_a_response() {
+    let nodes = Settings::founding_nodes(&Segment::new(0), 1, "");
+    let mut world = World::with_formatted_disks(nodes, SECOND);
+    let program = rayos_sim::programs::compile("sleep").unwrap();
+    world.put_file(0, "sleep.wasm", &program).unwrap();
+    world.exec_ok(0, "schedule run sleep.wasm --memory 256K --restart always");
+    world.exec_ok(0, "recover auto restart-container");
+    world.run_for(Duration::from_secs(5));
+
+    let started = |world: &mut World| {
+        let table = &containers(world, 0).table;
+        table.programs().next().unwrap().started
+    };
+    let first_start = started(&mut world);
+    report_scans(&mut world);
+    world.run_for(Duration::from_secs(70));
+    assert_eq!(attempts(&mut world), 0);
+
+    world.exec_ok(0, "threat mode respond");
+    report_scans(&mut world);
+    world.run_for(Duration::from_secs(90));
+    assert_eq!((rig::crash_count(&mut world), attempts(&mut world)), (0, 1));
+    assert!(started(&mut world) > first_start);
+    assert_contains(&world.exec_ok(0, "recover history"), "threat");
 }
 
 #[test]
