@@ -391,6 +391,11 @@ impl ContainerRouter {
     }
 
     fn redirect(&mut self, rx: &mut Rx<'_>, ingress: SideTuple, node: u8, hops: u8) {
+        // Any other half could then lead from this node's own tunnel back into it, and a packet would circle for ever.
+        if !matches!(ingress.interface, Side::Node(_)) {
+            return;
+        }
+
         let redirected = SideTuple::new(Side::Node(node), ingress.tuple);
         if let Some(flow) = self.connections.entries.get(&ingress) {
             let egress = flow.egress;
