@@ -4,17 +4,24 @@ use crate::{Harness, accepted, messages, padded};
 use rayos_base::network_port::NetworkPort;
 use rayos_base::time::{Duration, Instant};
 use rayos_dns::update::{TsigKey, UpdateRequest};
+use rayos_fabric::containers::{
+    ClusterRoutes, ContainerRouter, TUNNEL_PORT, TunnelPeer, replica_address,
+};
 use rayos_fabric::names::NameQuery;
 use rayos_fabric::spanning_tree::Bpdu;
+use rayos_fabric::tunnel::{CIPHER_TRAILER_BYTES, TunnelCipher};
+use rayos_ip::forwarding::{NatTuple, PacketHook, RoutedPacket};
 use rayos_ip::mdns;
 use rayos_ip::nics::Nics;
+use rayos_ip::rx::Rx;
 use rayos_kernel::config::Config;
 use rayos_kernel::handlers::DeviceHandlers;
 use rayos_kernel::net::network::{Network, NetworkConfig};
 use rayos_ntp::NtpKey;
 use rayos_sim::segment::{Segment, SegmentPort};
 use rayos_socket::checksum::{InternetChecksum, checksum};
-use std::net::IpAddr;
+use rayos_tcp::Tcp;
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("frames", frames),
@@ -39,9 +46,11 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("tsig-key", |it| {
         accepted(TsigKey::parse(str::from_utf8(it).ok()?))
     }),
+    ("container-tunnel", container_tunnel),
 ];
 
 const TCP: u8 = 6;
+const UDP: u8 = 17;
 
 fn ntp_reply(input: &[u8]) -> Option<()> {
     let key = NtpKey {
@@ -84,11 +93,9 @@ impl Nics for OnePort {
     }
 }
 
-/// Each message is an Ethernet frame without its addresses. An empty message advances time. Returns `Some` if, after
-/// the last frame, the node sends the peer an IP packet other than a TCP reset.
-fn frames(input: &[u8]) -> Option<()> {
+fn new_network() -> Network {
     let config = Config::parse("ip=10.0.0.1/24 gateway=10.0.0.2 services=echo,discard");
-    let mut network = Network::new(NetworkConfig {
+    Network::new(NetworkConfig {
         secret: [7; 32],
         memory_bytes: 16 << 20,
         tcp_buffer_bytes: 1 << 20,
@@ -98,8 +105,78 @@ fn frames(input: &[u8]) -> Option<()> {
         gateway: config.gateway,
         lan: None,
         services: config.services,
-    });
+    })
+}
 
+struct NullCipher;
+
+impl TunnelCipher for NullCipher {
+    fn seal(&mut self, _: u8, _: &mut [u8]) {}
+
+    fn open(&mut self, _: &mut [u8]) -> Option<()> {
+        Some(())
+    }
+}
+
+/// Each message comes from node 2 through the containers' tunnel: an IP packet, or a datagram that hands flows over.
+/// Replica 1 runs on this node, and replica 2 is migrating to it. Returns `Some` if the router has had a flow.
+fn container_tunnel(input: &[u8]) -> Option<()> {
+    let mut network = new_network();
+    let segment = Segment::new(0);
+    let mut port = OnePort(segment.add_port("eth0"));
+    let mut handlers = DeviceHandlers::new();
+    let mut now = Instant::ZERO;
+
+    // Advance time first, so that the node can finish probing its addresses.
+    for _ in 0..6 {
+        now = now + Duration::from_secs(1);
+        port.0.advance(now);
+        network.receive(now, &mut port, &mut handlers);
+        network.step(now, &mut port, &mut handlers);
+        network.transmit(now, &mut port, &mut handlers);
+    }
+
+    let outer = NatTuple {
+        protocol: UDP,
+        from: SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 2), TUNNEL_PORT),
+        to: SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 1), TUNNEL_PORT),
+    };
+    let peer = TunnelPeer {
+        address: *outer.from.ip(),
+        cipher: Box::new(NullCipher),
+    };
+    let mut router = ContainerRouter::new(16, [7; 16]);
+    router.peers.insert(2, peer);
+    router.set_routes(ClusterRoutes {
+        own_node: 1,
+        replicas: [(replica_address(1), 1), (replica_address(2), 2)].into(),
+        migrations: [(replica_address(2), 1)].into(),
+        ..ClusterRoutes::default()
+    });
+    let endpoint = router.add_endpoint(replica_address(1), "web")?;
+    endpoint.borrow_mut().card = Some([2; 6]);
+
+    let mut tcp = Tcp::new([7; 16], 1 << 20);
+    let mut rx = Rx {
+        tx: network.tx(now, &mut port, &mut handlers),
+        tcp: &mut tcp,
+    };
+    let mut has_had_flow = false;
+    for message in messages(input).take(64) {
+        let mut sealed = message.to_vec();
+        fix_up_packet(&mut sealed, 0);
+        sealed.extend([0; CIPHER_TRAILER_BYTES]);
+        router.on_packet(&mut rx, 1, RoutedPacket::new(outer, &[0; 8], &sealed));
+        has_had_flow |= !router.connections.entries.is_empty();
+        router.step(&mut rx);
+    }
+    has_had_flow.then_some(())
+}
+
+/// Each message is an Ethernet frame without its addresses. An empty message advances time. Returns `Some` if, after
+/// the last frame, the node sends the peer an IP packet other than a TCP reset.
+fn frames(input: &[u8]) -> Option<()> {
+    let mut network = new_network();
     let segment = Segment::new(0);
     let mut port = OnePort(segment.add_port("eth0"));
     let mut peer = segment.add_port("peer");
@@ -194,7 +271,7 @@ pub fn fix_up_packet(packet: &mut [u8], initial_sequence: u32) -> Option<()> {
     let (mut sum, at) = match protocol {
         1 => (InternetChecksum::new(), 2),
         TCP => (pseudo_header, 16),
-        17 => (pseudo_header, 6),
+        UDP => (pseudo_header, 6),
         58 => (pseudo_header, 2),
         _ => return None,
     };
