@@ -8,7 +8,8 @@ use rayos_platform::memory::guest::GuestMemory;
 use rayos_vmm::devices::disk_request::RequestPart;
 use rayos_vmm::devices::gpu::GuestGpu;
 use rayos_vmm::devices::virtio::GuestTransport;
-use rayos_vmm::devices::{VmDeviceKind, VmDevices};
+use rayos_vmm::devices::vsock::Vsock;
+use rayos_vmm::devices::{DISK_SLOTS, DiskAddress, VmDeviceKind, VmDevices};
 use rayos_vmm::image::ImageMap;
 use rayos_vmm::{Apic, GuestFwCfg, GuestPit, GuestUart, IoApic};
 use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
@@ -24,6 +25,8 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("saved-vm", saved_vm),
     ("vm-disk", vm_disk),
     ("vm-gpu", vm_gpu),
+    ("saved-vsock", saved_vsock),
+    ("saved-devices", saved_devices),
 ];
 
 /// Calls WASI functions. The first message is the program's memory; each later one is a function index and arguments.
@@ -212,4 +215,46 @@ fn saved_vm(input: &[u8]) -> Option<()> {
         }
     }
     has_record.then_some(())
+}
+
+/// The first message is the saved streams of a machine that migrates; each later one is a packet of its guest.
+fn saved_vsock(input: &[u8]) -> Option<()> {
+    let mut messages = messages(input);
+    let saved = postcard::from_bytes(messages.next()?).ok()?;
+    let vsock = Vsock::default();
+    let streams = vsock.restore(saved);
+
+    for packet in messages.take(64) {
+        accepted(vsock.on_packet(packet));
+    }
+    for stream in &streams {
+        stream.read(|bytes| bytes.len());
+        stream.write(b"data");
+        stream.finish();
+    }
+    for _ in 0..64 {
+        accepted(vsock.next_packet(4096));
+    }
+    Some(())
+}
+
+/// The first message is the saved devices of a machine with disk slots; each later one is a register write.
+fn saved_devices(input: &[u8]) -> Option<()> {
+    let mut messages = messages(input);
+    let mut devices: VmDevices = postcard::from_bytes(messages.next()?).ok()?;
+    if !devices.can_replace(&VmDevices::new(&[VmDeviceKind::Vsock], None)) {
+        return None;
+    }
+
+    let mut memory = GuestMemory::new(2 << 20).ok()?;
+    for (register, value) in writes(messages) {
+        devices.write(register.into(), value as u32);
+        devices.process(&mut memory);
+        black_box(devices.read(register.into()));
+    }
+    for slot in 0..DISK_SLOTS {
+        let (transport, _) = devices.disk(DiskAddress::Slot(slot));
+        accepted(transport.pop_available(0, &memory));
+    }
+    Some(())
 }
