@@ -181,6 +181,14 @@ impl KernelContext {
         self.machine.boot()
     }
 
+    /// Fails unless `debug=1` allows commands that do harm on purpose.
+    pub(crate) fn check_debug(&self) -> Result<(), &'static str> {
+        if !self.boot_view().config.is_debug {
+            return Err("debug commands are disabled; boot with debug=1 to enable them");
+        }
+        Ok(())
+    }
+
     pub fn log(&self) -> &Log {
         self.machine.log()
     }

@@ -37,16 +37,13 @@ pub(crate) const COMMANDS: CommandTable = &[Command {
 
 /// Only detects a job that never runs, so it is far above the delays of a busy emulator.
 const JOB_TIMEOUT: Duration = Duration::from_secs(50);
-const OFF: &str = "debug commands are disabled; boot with debug=1 to enable them";
 
 fn inject_failure(
     action: DebugAction,
     cx: &mut KernelContext,
     report: &mut Report,
 ) -> CommandResult {
-    if !cx.boot_view().config.is_debug {
-        return Err(OFF.into());
-    }
+    cx.check_debug()?;
     report.text("").line("failing on purpose");
     Ok(CommandOutcome::AfterOutput(Box::new(move |cx| {
         cx.machine.debug(action);
@@ -54,9 +51,7 @@ fn inject_failure(
 }
 
 fn job(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    if !kernel.boot_view().config.is_debug {
-        return Err(OFF.into());
-    }
+    kernel.check_debug()?;
     let job =
         kernel.start_job::<()>(JobOptions::normal(Duration::ZERO), || panic!("on purpose"))?;
     Ok(CommandOutcome::wait(JOB_TIMEOUT, async |mut cx| {
@@ -69,9 +64,7 @@ fn job(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn busy(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    if !kernel.boot_view().config.is_debug {
-        return Err(OFF.into());
-    }
+    kernel.check_debug()?;
     let job = kernel.start_job(JobOptions::normal(Duration::ZERO), || ())?;
     Ok(CommandOutcome::wait(JOB_TIMEOUT, async move |mut cx| {
         let spin = poll_fn(|task| {

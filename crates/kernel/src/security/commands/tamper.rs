@@ -27,8 +27,6 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-const OFF: &str = "debug commands are disabled; boot with debug=1 to enable them";
-
 /// Corrupts an audit entry; requires `debug=1`.
 fn tamper_with_trail(
     how: TamperKind,
@@ -36,9 +34,7 @@ fn tamper_with_trail(
     cx: &mut KernelContext,
     report: &mut Report,
 ) -> CommandResult {
-    if !cx.boot_view().config.is_debug {
-        return Err(OFF.into());
-    }
+    cx.check_debug()?;
     let number = call.number(0).unwrap_or_default();
     let trail = &mut cx.get_mut::<Security>().audit;
     trail.tamper(how, number)?;

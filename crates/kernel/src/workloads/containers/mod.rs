@@ -111,6 +111,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         images::COMMANDS,
         images::pull::COMMANDS,
         process::exec::COMMANDS,
+        linux::failpoint::COMMANDS,
         pods::COMMANDS,
         secrets::COMMANDS,
         volumes::commands::COMMANDS,
@@ -188,6 +189,8 @@ pub struct Containers {
     program_readers: Vec<Weak<()>>,
     pub(super) migration: wasm::migration::MigrationSlot,
     machine_migration: Option<linux::migration::MachineMigration>,
+    /// The step at which `debug migration` stalls the next migration.
+    failpoint: Option<linux::failpoint::MigrationStep>,
     slices: subsystem::SliceScheduler,
     network: network::ContainerNetwork,
     pub(super) memory: MemoryBudget,

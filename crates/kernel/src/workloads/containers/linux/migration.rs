@@ -10,6 +10,7 @@
 //! Invariants: a placeholder never runs. The source keeps the containers after any failure before the commit, and
 //! never after it. The destination takes the volumes over only after the commit, and not while it lacks its lease.
 
+use super::failpoint::{self, MigrationStep};
 use super::member::{DiskName, Member, MemberPhase};
 use super::stdio::FlowControl;
 use super::trust::TrustDomain;
@@ -305,6 +306,7 @@ async fn send(
 ) -> Result<(), Failure> {
     let ticket = &transfer.ticket;
     outgoing.pre_copy(cx).await?;
+    failpoint::pass(cx, MigrationStep::Copied).await;
     let is_settled = |it: &KernelContext| it.get::<Containers>().table.machines.is_settled(init);
     cx.wait_until(is_settled).await;
     if !cx.with(|kernel, _| is_settled(kernel)) {
@@ -317,6 +319,7 @@ async fn send(
         save(table, kernel, ticket, init, &mut outgoing)
     })?;
     outgoing.wait_for_destination(cx).await?;
+    failpoint::pass(cx, MigrationStep::Saved).await;
 
     let connections = with_table(cx, |table, kernel| {
         // A container may have been stopped or fenced in this very tick.
@@ -332,6 +335,7 @@ async fn send(
         on_left(table, kernel, ticket, init);
         Ok::<_, Failure>(counts)
     })?;
+    failpoint::pass(cx, MigrationStep::GivenUp).await;
     let stats = outgoing.commit(cx, connections.reset).await?;
 
     let outcome = MigrationOutcome::Left(Some(MigrationStats {
@@ -488,7 +492,9 @@ async fn receive(cx: &mut TaskContext, transfer: &MachineTransfer) -> Result<(),
     let broken = incoming.wait_for_commit(cx, &init.sandbox).await?;
     transfer.is_committed.set(true);
     transfer.paused_at.set(Some(cx.with(|it, _| it.now())));
+    failpoint::pass(cx, MigrationStep::Committed).await;
     take_disks_over(cx, &machine).await?;
+    failpoint::pass(cx, MigrationStep::Attached).await;
 
     with_table(cx, |table, kernel| {
         check_placeholders(table, ticket)?;

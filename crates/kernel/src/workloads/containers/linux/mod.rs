@@ -15,6 +15,7 @@
 pub mod archive;
 pub(crate) mod copy;
 mod download;
+pub(super) mod failpoint;
 pub(crate) mod files;
 mod health;
 pub mod image;
