@@ -135,8 +135,11 @@ impl Reconciler<'_> {
 
         for (name, service) in retained {
             let replica = &plan.retained[service];
-            // Only the migration adds such a container. A new one would begin the run again.
-            if migrating.contains(&replica.id) && !present.contains(&name) {
+            // No run begins during a migration, because the other node may be running it. This node can have the
+            // container without its run, if it has rebooted and has then followed an older plan.
+            let container = self.containers.table.find_scheduled(&name);
+            let has_run = container.is_some_and(|it| it.history.run == replica.status.run);
+            if migrating.contains(&replica.id) && !has_run {
                 continue;
             }
             // Report a failure only if no container is retiring. Otherwise a later pass may succeed, once the retiring
