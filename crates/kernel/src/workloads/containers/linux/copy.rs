@@ -43,6 +43,7 @@ impl FileCopy {
     ) -> Result<Self, Failure> {
         let image = read_image(cx, &settings.digest).await?;
         let mut member = cx.with(|cx, _| new_member(cx, replica, settings))?;
+        member.is_copy = true;
         if operation == ArchiveOperation::Changes {
             member.claim_image(cx.with(|cx, _| RootDisk::new(cx)));
         }

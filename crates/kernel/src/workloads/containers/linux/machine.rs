@@ -45,15 +45,16 @@ use rayos_vmm::devices::vsock::VsockStream;
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 /// A machine gets the time at once if the node has corrected its own clock by this much since the last `SetTime`.
 const CLOCK_CORRECTION_MAX: Duration = Duration::from_millis(20);
-/// How long the destination of a migration may need to take the volumes over. Without a quorum, it gives up sooner.
-const HANDOVER_TIME: Duration = Duration::from_secs(10);
+/// How long requests for a container's files may still come to this node after the container has migrated away. The
+/// destination may need `PAUSE_TIMEOUT` to take the volumes over, and only then does the plan show the move.
+const HANDOVER_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct SharedMachines {
     all: Vec<SharedMachine>,
     unplaced: Vec<Rc<Member>>,
-    /// The disks of machines that have migrated away, each with the time until which no machine here may attach it.
-    /// Mounting a volume writes to it, and the migrated machine's caches would then no longer match.
+    /// The disks of machines that have migrated away, each with the time until which only a container may claim it. A
+    /// lease or a copy would take the volume from the migrated machine, or change it behind that machine's caches.
     handed_over: Vec<(DiskName, Instant)>,
 }
 
@@ -171,14 +172,14 @@ impl SharedMachines {
     }
 
     pub(super) fn step(&mut self, cx: &mut KernelContext) {
+        self.handed_over.retain(|(_, until)| cx.now() < *until);
         while let Some(member) = self.unplaced.pop() {
             if let Err(why) = self.place(cx, &member) {
                 member.fail(why);
                 cx.wake_all();
             }
         }
-        self.handed_over.retain(|(_, until)| cx.now() < *until);
-        let mut taken = Vec::from_iter(self.handed_over.iter().map(|(name, _)| name.clone()));
+        let mut taken = Vec::new();
         for machine in self.all.iter().filter(|it| it.is_closing) {
             taken.extend(machine.disks.borrow().iter().map(|it| it.name.clone()));
         }
@@ -260,6 +261,8 @@ impl SharedMachines {
             machine.disks.borrow_mut().push(disk);
         }
 
+        self.handed_over
+            .retain(|(name, _)| machine.slot_of(name).is_none());
         machine.members = members;
         machine.trust = Some(trust);
         machine.has_booted = true;
@@ -272,6 +275,13 @@ impl SharedMachines {
     /// Adds `member` to a suitable machine or to a new one, and closes the other machines that have its volumes or its
     /// pod.
     fn place(&mut self, cx: &mut KernelContext, member: &Rc<Member>) -> Result<(), &'static str> {
+        if member.container.is_some() && !member.is_copy {
+            // The scheduler starts a container with these disks only once the migrated machine has ended.
+            self.handed_over.retain(|(name, _)| !member.uses(name));
+        } else if self.handed_over.iter().any(|(name, _)| member.uses(name)) {
+            return Err("the container is migrating; try again");
+        }
+
         let open = || self.all.iter().enumerate().filter(|(_, it)| !it.is_closing);
         // All machines that share a volume or a pod with the member will be merged into one. Check first that their
         // containers may share a kernel, so that none is stopped in vain.
@@ -452,7 +462,7 @@ impl SharedMachine {
             .min()
     }
 
-    /// Advances the machine. `taken` lists the disks of closing or migrated machines, which cannot be attached yet.
+    /// Advances the machine. `taken` lists the disks of closing machines, which cannot be attached yet.
     fn step(&mut self, cx: &mut KernelContext, taken: &[DiskName]) -> Result<(), Failure> {
         self.end_members(cx)?;
         if let Some(result) = self.task.as_ref().and_then(Receiver::try_recv) {

@@ -84,6 +84,8 @@ pub(crate) struct Member {
     pub(super) container: Option<ContainerClaim>,
     /// For `docker diff`, a fresh clone of the image to compare the root disk with.
     pub(super) image: Option<RootDisk>,
+    /// Whether the member belongs to a `FileCopy`, and runs no program.
+    pub(super) is_copy: bool,
     pub(super) disks: Vec<DiskClaim>,
     pub(super) disk_options: DiskOptions,
     pub(super) limits: Cell<SandboxLimits>,
@@ -150,6 +152,7 @@ impl Member {
         Self {
             container: None,
             image: None,
+            is_copy: false,
             disks: Vec::new(),
             disk_options,
             limits: Cell::new(limits),
