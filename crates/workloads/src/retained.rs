@@ -195,6 +195,8 @@ impl ScheduleState {
 
 /// Records how runs go. This must see each replica before it leaves the plan.
 pub(crate) fn follow_reports(state: &mut ScheduleState) {
+    follow_stopped_migrations(state);
+
     let lost = state.lost_nodes();
     for replica in &state.plan.replicas {
         // The source's report says nothing about a run that may have moved. The result of the migration decides.
@@ -203,10 +205,30 @@ pub(crate) fn follow_reports(state: &mut ScheduleState) {
         }
         if let Some(retained) = state.plan.retained.get_mut(&replica.service)
             && retained.id == replica.id
-            && let Some(report) = state.reports.get(&replica.node)
+            && let Some(report) = state.reports.get(&retained.node)
         {
-            retained.on_report(report, lost.contains(&replica.node), replica.is_leaving());
+            let is_gone = lost.contains(&retained.node);
+            retained.on_report(report, is_gone, replica.is_leaving());
         }
+    }
+}
+
+/// A migration gets no result if its replica is stopped meanwhile, but the run may have moved. The destination reports
+/// the run only in that case, and then has the run's exit code and the latest files.
+fn follow_stopped_migrations(state: &mut ScheduleState) {
+    let mut arrivals = Vec::new();
+    for replica in state.plan.replicas.iter().filter(|it| it.is_leaving()) {
+        if let Some(migration) = replica.migration
+            && let Some(retained) = state.plan.retained_of(replica)
+            && let Some(report) = state.reports.get(&migration.to)
+            && let Some(reported) = report.runs.get(&replica.id)
+            && reported.run == retained.status.run
+        {
+            arrivals.push((replica.service.clone(), migration.to));
+        }
+    }
+    for (service, node) in arrivals {
+        on_migrated(state, &service, node);
     }
 }
 

@@ -76,6 +76,34 @@ fn a_machine_is_replaced_if_one_of_its_containers_cannot_migrate() {
     assert_eq!(past[0].result, MigrationResult::Replaced(why.into()));
 }
 
+#[test]
+fn a_container_that_is_stopped_right_after_it_has_moved_ends_on_its_new_node() {
+    let mut model = cluster(1, &["db"], true);
+    let id = retained(&model, "db").id;
+    model.update_desired(|desired| desired.migrations.extend([(id, (3, 7))]));
+    for _ in 0..100 {
+        model.step(false);
+        if model.nodes[0].running.is_empty() {
+            break;
+        }
+    }
+    assert_eq!(model.nodes[2].running.len(), 1);
+
+    // The migration has no result without the source's report, so the stop comes first.
+    model.nodes[0].is_cut = true;
+    model.update_desired(|desired| desired.services.get_mut("db").unwrap().replicas = 0);
+    for _ in 0..3 {
+        model.step(false);
+    }
+    model.nodes[0].is_cut = false;
+    settle(&mut model);
+
+    let stopped = retained(&model, "db");
+    assert_eq!(stopped.node, 3);
+    assert_eq!(stopped.status.state, RunState::Exited);
+    assert!(!stopped.status.is_lost());
+}
+
 /// The stream between the nodes also breaks at random, before or after the source has given the machine up.
 #[test]
 fn a_volume_never_has_two_users_whenever_a_node_or_a_link_fails() {
