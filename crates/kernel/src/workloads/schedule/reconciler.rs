@@ -109,7 +109,10 @@ impl Reconciler<'_> {
 
         let mut retiring = Vec::new();
         present.retain(|name| {
-            if retained.contains_key(name) || self.follow(name, by_name.get(name).copied()) {
+            if retained.contains_key(name)
+                || self.containers.is_about_to_arrive(name)
+                || self.follow(name, by_name.get(name).copied())
+            {
                 return true;
             }
             let is_removed = self.maybe_remove(name);
@@ -140,6 +143,9 @@ impl Reconciler<'_> {
             let container = self.containers.table.find_scheduled(&name);
             let has_run = container.is_some_and(|it| it.history.run == replica.status.run);
             if migrating.contains(&replica.id) && !has_run {
+                continue;
+            }
+            if self.containers.is_about_to_arrive(&name) {
                 continue;
             }
             // Report a failure only if no container is retiring. Otherwise a later pass may succeed, once the retiring

@@ -44,6 +44,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) const MIGRATION_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The longest time for which a migration may keep the containers paused.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a destination that has accepted the machine ignores a cancellation. The source may have given the machine
+/// up already, and its commit is then on the way.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 const ENDED: &str = "the container has stopped";
 const NO_LEASE: &str = "the node has lost its lease";
 const CHANGED: &str = "its service has changed since the container started";
@@ -70,6 +73,7 @@ pub(crate) struct MachineMigration {
 /// The part of a `MachineMigration` that its task shares.
 pub(super) struct MachineTransfer {
     ticket: MachineTicket,
+    /// At the destination, this is set once it has accepted the machine's state.
     pub paused_at: Cell<Option<Instant>>,
     /// Whether the source has given the machine up, as far as this node knows.
     is_committed: Cell<bool>,
@@ -154,9 +158,27 @@ impl Containers {
         migration.is_some_and(|it| !it.transfer.ticket.is_source && it.task.is_some())
     }
 
+    /// Whether this node has accepted the machine of the placeholder `name`. To stop the placeholder would then end the
+    /// whole machine without a shutdown, so a stop must wait until the container has arrived.
+    pub(crate) fn is_about_to_arrive(&self, name: &str) -> bool {
+        self.machine_migration.as_ref().is_some_and(|it| {
+            it.outcome.is_none()
+                && !it.has_lost_lease
+                && it.transfer.accepted_at().is_some()
+                && it.transfer.ticket.names.iter().any(|own| own == name)
+        })
+    }
+
     pub(crate) fn take_machine_outcome(&mut self) -> Option<MigrationOutcome> {
         let is_over = |it: &mut MachineMigration| it.outcome.is_some() && !it.has_placeholders;
         self.machine_migration.take_if(is_over)?.outcome
+    }
+}
+
+impl MachineTransfer {
+    /// When the destination has accepted the machine's state. The source gets `None`.
+    fn accepted_at(&self) -> Option<Instant> {
+        self.paused_at.get().filter(|_| !self.ticket.is_source)
     }
 }
 
@@ -195,7 +217,12 @@ impl MachineMigration {
             result??;
         }
         let is_committed = transfer.is_committed.get();
-        if !is_committed && let Some(why) = self.cancellation.take() {
+        let accepted_at = transfer.accepted_at();
+        let awaits_commit = accepted_at.is_some_and(|at| cx.now() < at + COMMIT_TIMEOUT);
+        if !is_committed
+            && !awaits_commit
+            && let Some(why) = self.cancellation.take()
+        {
             return Err(why.into());
         }
         let has_left = is_committed && transfer.ticket.is_source;
@@ -489,9 +516,9 @@ async fn receive(cx: &mut TaskContext, transfer: &MachineTransfer) -> Result<(),
         }
     };
 
+    transfer.paused_at.set(Some(cx.with(|it, _| it.now())));
     let broken = incoming.wait_for_commit(cx, &init.sandbox).await?;
     transfer.is_committed.set(true);
-    transfer.paused_at.set(Some(cx.with(|it, _| it.now())));
     failpoint::pass(cx, MigrationStep::Committed).await;
     take_disks_over(cx, &machine).await?;
     failpoint::pass(cx, MigrationStep::Attached).await;
