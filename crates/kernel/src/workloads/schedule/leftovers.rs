@@ -113,7 +113,15 @@ async fn collect(mut cx: TaskContext, deletes_files: bool) -> Result<(), Failure
     })
     .await?;
     let next_root = |kernel: &KernelContext| {
-        let inventory = &kernel.get::<Scheduler>().inventory;
+        let Scheduler {
+            inventory, state, ..
+        } = kernel.get();
+        // A container that has just migrated here has its root disk before `inventory` shows the move.
+        let mut replicas = state.plan.replicas_on(node(kernel));
+        if inventory.is_stale || replicas.any(|it| it.migration.is_some()) {
+            return None;
+        }
+
         // Delete no root disk unless `inventory` lists every Docker container. The inventory omits a container whose
         // configuration this kernel cannot parse, so that container's root disk would seem unused.
         let is_complete = ids
