@@ -497,11 +497,12 @@ async fn receive(cx: &mut TaskContext, transfer: &MachineTransfer) -> Result<(),
 
     let owner = ticket.names.first().ok_or(ENDED)?;
     let init = Rc::new(cx.with(|kernel, _| Init::new(kernel, owner, INIT_LIMITS)));
-    let mut incoming = cx.with(|kernel, _| IncomingSandbox::connect(kernel, ticket.other_node))?;
     // Containers are killed when the pool falls below its reserve, so the copies must leave room above that.
     let reserve_bytes = 2 * init.pool_reserve_bytes;
+    let mut incoming =
+        cx.with(|kernel, _| IncomingSandbox::connect(kernel, ticket.other_node, reserve_bytes))?;
     let received = incoming
-        .receive(cx, ticket.number, &init.sandbox, &users, reserve_bytes)
+        .receive(cx, ticket.number, &init.sandbox, &users)
         .await;
     let restored = with_table(cx, |table, kernel| {
         let received = received?;

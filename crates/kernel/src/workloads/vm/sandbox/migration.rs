@@ -235,6 +235,8 @@ pub(crate) struct IncomingSandbox {
     roots: Vec<SizedVolume>,
     /// The indices of the `roots` that have been written since their last flush.
     unflushed: Vec<usize>,
+    /// The space that the `roots` must leave free in the pool.
+    pool_reserve_bytes: u64,
     read_only_slots: Vec<usize>,
 }
 
@@ -245,7 +247,11 @@ struct OwnedRecord {
 }
 
 impl IncomingSandbox {
-    pub(crate) fn connect(cx: &mut KernelContext, node: u8) -> Result<Self, Failure> {
+    pub(crate) fn connect(
+        cx: &mut KernelContext,
+        node: u8,
+        pool_reserve_bytes: u64,
+    ) -> Result<Self, Failure> {
         let now = cx.now();
         let id = bulk_streams(cx)?.open(now, node, BulkService::Containers)?;
         Ok(Self {
@@ -253,19 +259,19 @@ impl IncomingSandbox {
             records: VmRecordBuffer::default(),
             roots: Vec::new(),
             unflushed: Vec::new(),
+            pool_reserve_bytes,
             read_only_slots: Vec::new(),
         })
     }
 
     /// Receives the VM of the migration `number` into `sandbox`. `users` has the user whose quota each root disk counts
-    /// against. The disks must leave `pool_reserve_bytes` free.
+    /// against.
     pub(crate) async fn receive(
         &mut self,
         cx: &mut TaskContext,
         number: u32,
         sandbox: &Sandbox,
         users: &[Option<UserId>],
-        pool_reserve_bytes: u64,
     ) -> Result<ReceivedSandbox, Failure> {
         let offer = SandboxOffer::parse(&self.next_record(cx, None).await?)?;
         if offer.migration != number || offer.root_blocks.len() != users.len() {
@@ -280,7 +286,7 @@ impl IncomingSandbox {
             ..VmSettings::default()
         };
         let mut parts = with_guests(cx, |guests, kernel| {
-            offer.check_room(guests, kernel, pool_reserve_bytes)?;
+            offer.check_room(guests, kernel, self.pool_reserve_bytes)?;
             guests.new_parts(kernel, &settings)
         })?;
         parts.check_features(offer.features)?;
@@ -377,6 +383,8 @@ impl IncomingSandbox {
             let record = read.await?;
             match record.kind {
                 VmRecordKind::Disk => {
+                    // The guest may have filled its root disks since the offer.
+                    cx.with(|kernel, _| check_free_space(kernel, self.pool_reserve_bytes))?;
                     let (index, chunk) = split_disk_number(record.number);
                     let volume = *self.roots.get(index).ok_or(STATE_DAMAGED)?;
                     let request = chunk_transfer(volume, chunk, &record.bytes)?;
@@ -428,6 +436,14 @@ impl IncomingSandbox {
     }
 }
 
+fn check_free_space(cx: &KernelContext, bytes: u64) -> Result<(), &'static str> {
+    let free_bytes = cx.get::<Storage>().volumes.writable_blocks() * BLOCK_BYTES as u64;
+    if free_bytes < bytes {
+        return Err("the pool has no room for the container's files; see storage status");
+    }
+    Ok(())
+}
+
 impl SandboxOffer {
     fn parse(record: &OwnedRecord) -> Result<Self, &'static str> {
         if record.kind != VmRecordKind::Offer || record.number != FORMAT {
@@ -449,10 +465,7 @@ impl SandboxOffer {
         cx: &KernelContext,
         pool_reserve_bytes: u64,
     ) -> Result<(), &'static str> {
-        let free_bytes = cx.get::<Storage>().volumes.writable_blocks() * BLOCK_BYTES as u64;
-        if free_bytes < self.root_bytes.saturating_add(pool_reserve_bytes) {
-            return Err("the pool has no room for the container's files; see storage status");
-        }
+        check_free_space(cx, self.root_bytes.saturating_add(pool_reserve_bytes))?;
         match guests.check_free_memory(cx.now(), self.used_bytes.min(BYTES_MAX)) {
             // The other sandboxes shrink their caches while the memory arrives.
             Err(RECLAIMING) => Ok(()),
