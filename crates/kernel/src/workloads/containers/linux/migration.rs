@@ -21,6 +21,7 @@ use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::container::{Container, State};
 use crate::workloads::containers::probe::SavedProbe;
 use crate::workloads::containers::{ContainerTable, Containers, Lookup, volumes};
+use crate::workloads::vm::Guests;
 use crate::workloads::vm::sandbox::{
     IncomingSandbox, OutgoingSandbox, ReceivedSandbox, RootDisk, change_pool,
 };
@@ -609,6 +610,7 @@ fn restore(
         if volume.is_none_or(|it| it.writer != ticket.other_node) {
             return Err(format!("it cannot take the volume {name} over").into());
         }
+        cx.get::<Guests>().check_volume_unused(name)?;
     }
     Ok(machine)
 }
