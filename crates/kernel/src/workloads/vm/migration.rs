@@ -59,6 +59,9 @@ const ROUNDS_MAX: u64 = 20;
 const SHORT_ROUND: Duration = Duration::from_millis(25);
 /// Maximum number of sent pages to cache, so that later rounds can send only their changes.
 const CACHED_PAGES_MAX: usize = 4096;
+/// The most changed chunks of a root disk that one round sends. A guest can change far more by discarding them, which
+/// costs it nothing, and would hold up a drain for hours.
+const DIRTY_CHUNKS_MAX: usize = 1 << 15;
 /// The low bits of a `Disk` record's number, which hold the chunk.
 const CHUNK_BITS: u32 = 48;
 
@@ -387,6 +390,9 @@ impl OutgoingMigration {
         match address {
             DiskAddress::Fixed(_) if is_first => all = 0..volume.blocks.div_ceil(CHUNK_BLOCKS),
             DiskAddress::Slot(_) if is_first => listed = mapped_chunks(cx, volume).await?,
+            DiskAddress::Slot(_) if listed.len() > DIRTY_CHUNKS_MAX => {
+                return Err("its files change faster than they can be copied".into());
+            }
             _ => {}
         }
 

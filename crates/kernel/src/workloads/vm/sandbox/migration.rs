@@ -141,14 +141,15 @@ impl OutgoingSandbox {
             flushes.push(submit_transfer(cx, VolumeTransfer::flush(volume), &[]).await?);
         }
 
-        self.migration.send_round(cx).await?;
+        // Wait for every flush even after a failure, because each may report lost writes.
+        let mut result = self.migration.send_round(cx).await;
         for flush in flushes {
             if let Err(error) = flush.await? {
                 with_guests(cx, |guests, _| self.on_flush_failed(guests, &error));
-                return Err(error.into());
+                result = Err(error.into());
             }
         }
-        Ok(())
+        result
     }
 
     /// A volume reports lost writes only once. The guest would never learn of them now, so it must not go on.
