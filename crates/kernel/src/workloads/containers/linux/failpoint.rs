@@ -13,6 +13,7 @@ const STALL: Duration = Duration::from_secs(10);
 
 named_enum! {
     /// The source has the first three steps, and the destination the other two.
+    #[derive(Clone, Copy, PartialEq, Eq)]
     pub(crate) enum MigrationStep {
         Copied => "copied",
         Saved => "saved",
@@ -45,7 +46,7 @@ pub(super) async fn pass(cx: &mut TaskContext, step: MigrationStep) {
     });
     if armed.is_some() {
         let text = format_args!("a migration stalls on purpose at the step {step}");
-        cx.with(|kernel, _| kernel.write_log(Level::Warning, "containers", text));
+        cx.with(|kernel, _| kernel.write_log(Level::Warn, "containers", text));
         cx.sleep(STALL).await;
     }
 }
