@@ -5,7 +5,8 @@ use anyhow::{Result, ensure};
 use super::RegistrySite;
 
 /// `leak` keeps 256 KiB more each second, in shared memory, which its restart frees. `cache` reads holes, which take
-/// room in the page cache like any data. Both would be at their limits after about four minutes.
+/// room in the page cache like any data. Both would be at their limits after about four minutes. The image's stop
+/// signal is SIGUSR1.
 const FILE: &str = "x-common: &common {image: 'busybox:1', mem_limit: 64M}
 services:
   leak:
@@ -14,7 +15,7 @@ services:
     command:
       - sh
       - -c
-      - trap 'echo stopped in order; exit' TERM; while sleep 1; do head -c 262144 /dev/zero >> /dev/shm/leak; done
+      - trap 'echo stopped in order; exit' USR1; while sleep 1; do head -c 262144 /dev/zero >> /dev/shm/leak; done
   cache:
     <<: *common
     command:

@@ -101,8 +101,6 @@ fn drain_and_reboot(applications: &ApplicationSite, pcs: &mut Vec<Pc>, number: u
         Ok(is_empty.then_some(()))
     })?;
 
-    // The pauses depend on the host's speed, so they are only printed.
-    applications.log(&pc.run("schedule migration")?);
     pc.retry("poweroff --drain")?;
     pcs.retain(|it| it.number != number);
 
@@ -113,7 +111,7 @@ fn drain_and_reboot(applications: &ApplicationSite, pcs: &mut Vec<Pc>, number: u
 }
 
 #[test]
-#[ignore = "it takes half an hour"]
+#[ignore = "it takes ten minutes"]
 fn a_connection_to_a_database_lives_while_each_node_is_drained_and_rebooted() -> Result<()> {
     with_cluster(|applications, pcs| {
         applications.deploy()?;
@@ -137,6 +135,9 @@ fn a_connection_to_a_database_lives_while_each_node_is_drained_and_rebooted() ->
             let after = containers(pcs)?;
             ensure!(after == before, "{before:?} have become {after:?}");
         }
+
+        // The pauses depend on the host's speed, so they are only printed.
+        applications.log(&pcs[0].retry("schedule migration")?);
         applications.verify()
     })
 }

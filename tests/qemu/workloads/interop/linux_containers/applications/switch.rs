@@ -73,7 +73,7 @@ fn finish_request(mut stream: TcpStream) -> Result<()> {
 }
 
 #[test]
-#[ignore = "it takes half an hour"]
+#[ignore = "it takes a quarter of an hour"]
 fn no_process_restarts_or_moves_when_the_switch_is_off() -> Result<()> {
     with_cluster(|applications, pcs| {
         applications.deploy()?;
