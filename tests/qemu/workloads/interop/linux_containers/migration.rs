@@ -215,7 +215,7 @@ fn a_linux_container_migrates_with_its_memory_files_and_volume() -> Result<()> {
 }
 
 #[test]
-#[ignore = "it takes a quarter of an hour"]
+#[ignore = "it takes 20 minutes"]
 fn a_container_never_runs_twice_or_loses_a_write_whichever_step_of_its_migration_fails()
 -> Result<()> {
     let mut plan = ClusterConfig::new(3);

@@ -55,7 +55,7 @@ impl Rotel {
     fn spans(&self, trace: &str) -> Result<Vec<String>> {
         let log = fs::read_to_string(self.files.path().join("log"))?;
         let spans = log.split("\nSpan #").filter(|it| {
-            field(it, "Trace ID") == trace && field(it, "Status code") == "STATUS_CODE_UNSET"
+            field(it, "Trace ID") == trace && field(it, "Status code") != "STATUS_CODE_ERROR"
         });
         Ok(spans.map(String::from).collect())
     }
