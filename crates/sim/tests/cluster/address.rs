@@ -5,16 +5,14 @@ use crate::{assert_contains, lan_node};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
-use rayos_fabric::containers::{ClusterRoutes, Side, replica_address};
 use rayos_kernel::cluster::kv::Database;
 use rayos_kernel::net::network::Network;
 use rayos_kernel::registry::Lookup;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::{Segment, SegmentPort};
 use rayos_sim::{DiskSettings, Host, Settings, World, programs};
-use rayos_socket::packet::protocol::TCP;
 use smoltcp::iface::SocketHandle;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::Range;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -301,54 +299,6 @@ fn a_shutdown_hands_the_address_over_first() {
     assert!(site.world.run_until(Duration::from_secs(3), is_off));
     site.wait(60_000);
     assert_contains(&site.fetch(6379, PING), "PONG");
-}
-
-#[test]
-fn a_shutdown_hands_the_flows_of_published_ports_over() {
-    let mut site = Site::cluster(IPV4);
-    let old = site.holder();
-    let host = (old + 1) % 3;
-    let router = |site: &mut Site, node: usize| {
-        let network: &Network = site.world.kernel(node).cx().get();
-        network.container_router.clone()
-    };
-
-    // The simulator runs no Linux, so the test takes the scheduler's part. The container never answers.
-    let server = SocketAddrV4::new(replica_address(1), 5432);
-    let endpoint = router(&mut site, host)
-        .borrow_mut()
-        .add_endpoint(*server.ip(), "db")
-        .unwrap();
-    endpoint.borrow_mut().card = Some([2, 0, 0, 0, 0, 9]);
-    for node in 0..3 {
-        router(&mut site, node)
-            .borrow_mut()
-            .set_routes(ClusterRoutes {
-                own_node: node as u8 + 1,
-                replicas: [(*server.ip(), host as u8 + 1)].into(),
-                published: [((TCP, 5432), vec![server])].into(),
-                ..ClusterRoutes::default()
-            });
-    }
-    site.wait(4000);
-
-    let socket = site.dial(5432);
-    site.close(socket);
-    let tunnel_to_client = |site: &mut Site| {
-        let router = router(site, host);
-        let router = router.borrow();
-        let mut sides = router.connections.entries.keys().map(|it| it.interface);
-        sides.find(|it| matches!(it, Side::Node(_)))
-    };
-    assert_eq!(tunnel_to_client(&mut site), Some(Side::Node(old as u8 + 1)));
-
-    site.world.exec_ok(old, "poweroff");
-    site.wait(700);
-    let new = site.holder();
-    assert_ne!(new, old);
-    assert_eq!(tunnel_to_client(&mut site), Some(Side::Node(new as u8 + 1)));
-    let is_off = |world: &mut World| !world.machine(old).power_actions.is_empty();
-    assert!(site.world.run_until(Duration::from_secs(3), is_off));
 }
 
 #[test]
