@@ -82,6 +82,11 @@ const COMMANDS = {
     await audit("node-down");
     return seen;
   },
+  async logIn(token) {
+    await open("");
+    await board.evaluate((token) => sessionStorage.setItem("token", token), token);
+    await board.reload();
+  },
   async judge(path, picture = path.replace("/", "-") || "visitor") {
     await open(path);
     if (path === "profile") await board.locator("main :is(.card, .empty)").first().waitFor();

@@ -159,6 +159,11 @@ mod interop {
         let mut browser = Browser::open(cluster.host_port(witness, 80).context("no port")?)?;
         browser.run("moves")?;
         browser.run("visit")?;
+        // A visitor sees no spans.
+        run(cluster, witness, "user create rita")?;
+        let token = run(cluster, witness, "user token create rita")?;
+        let token = token.lines().next().context("no token")?;
+        browser.run(&format!("logIn {token}"))?;
         for page in ["traces", "profile", &format!("nodes/{witness}")] {
             browser.run(&format!("judge {page}"))?;
         }

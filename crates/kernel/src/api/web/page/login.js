@@ -9,6 +9,8 @@ export const user = {};
 // Only users with limits have a list of projects, and they reach nothing else.
 export const reaches = (project) => user.projects == null || (Boolean(project) && user.projects.split(",").includes(project));
 export const mayReadLogs = (project) => user.role !== "none" && reaches(project);
+// Spans hold the paths of every project's requests.
+export const mayReadTraces = () => user.role !== "none" && user.projects == null;
 export const mayReadTimeline = () => user.role !== "none" && user.projects !== "";
 export const mayOperate = (project) => ["operator", "admin"].includes(user.role) && reaches(project);
 

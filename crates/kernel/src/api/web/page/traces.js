@@ -2,6 +2,7 @@
 import { rowsOf, run } from "./api.js";
 import { byId, count, duration as time, make, percent } from "./dom.js";
 import { card, chip, choice, gauge, heading, link, notFound, table } from "./layout.js";
+import { mayReadTraces, notAllowed } from "./login.js";
 import { refresh, report, stateOf } from "./view.js";
 
 const TICKS = 4;
@@ -10,6 +11,8 @@ const COLOURS = 7;
 // ---- The list ----------------------------------------------------------------------------
 
 function requestsTable(order) {
+  if (!mayReadTraces()) return notAllowed();
+
   // The list holds still, so that a row can be chosen.
   const answer = report("trace spans --count 500", Infinity);
   const requests = rowsOf(answer, "requests").reverse().filter((it) => order !== "Failed" || it.error);
@@ -179,6 +182,8 @@ function traceNodes(rows) {
 
 // `isWanted` says whether anybody still looks at the page.
 export async function showTrace(trace, isWanted) {
+  if (!mayReadTraces()) return byId("main").replaceChildren(heading("Trace"), notAllowed());
+
   const answer = await run(`trace show ${trace}`);
   const rows = rowsOf(answer, "tree");
   if (isWanted()) byId("main").replaceChildren(...rows.length ? traceNodes(rows) : notFound("Trace", answer));
