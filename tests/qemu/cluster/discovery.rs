@@ -160,8 +160,7 @@ mod interop {
         browser.run("moves")?;
         browser.run("visit")?;
         // A visitor sees no spans.
-        run(cluster, witness, "user create rita")?;
-        let token = run(cluster, witness, "user token create rita")?;
+        let token = run(cluster, witness, "user token create admin")?;
         let token = token.lines().next().context("no token")?;
         browser.run(&format!("logIn {token}"))?;
         for page in ["traces", "profile", &format!("nodes/{witness}")] {
