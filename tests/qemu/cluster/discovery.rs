@@ -160,7 +160,12 @@ mod interop {
         browser.run("moves")?;
         browser.run("visit")?;
         // A visitor sees no spans.
-        let token = run(cluster, witness, "user token create admin")?;
+        let token = poll::until("a reader's token", SEEN_WITHIN, || {
+            // This fails if an earlier attempt has created the user.
+            cluster.run(witness, "user create rita")?;
+            let answer = cluster.run(witness, "user token create rita")?;
+            Ok(answer.ok.then_some(answer.output))
+        })?;
         let token = token.lines().next().context("no token")?;
         browser.run(&format!("logIn {token}"))?;
         for page in ["traces", "profile", &format!("nodes/{witness}")] {
