@@ -85,7 +85,7 @@ async function applyWithFiles(user) {
     "PUT /projects/shop/.env",
     "PUT /projects/shop/run%20%231.sh?mode=755",
     "PUT /projects/shop/compose.yaml",
-    "POST /api/v1/schedule/apply/%2Fprojects%2Fshop%2Fcompose.yaml/--detach",
+    "POST /api/v1/schedule/apply/%2Fprojects%2Fshop%2Fcompose.yaml/--detach/--name/shop",
   ]);
   await user.page.unrouteAll();
 }
