@@ -562,6 +562,14 @@ fn a_volume_grows_under_postgresql_and_a_deleted_file_leaves_all_pools() -> Resu
     site.run("storage resize ext4.db --size 20G")?;
     site.wait_for(&format!("{exec} df -BG --output=size {DATA}"), "20G")?;
     site.wait_for_pools(|index, bytes| bytes < small[index] + (100 << 20))?;
+    // The init limits the free space only when the file system has finished growing.
+    site.wait_until(&format!("{exec} df -BG --output=avail {DATA}"), |output| {
+        let avail = output.split_whitespace().nth(1).unwrap_or_default();
+        avail
+            .trim_end_matches('G')
+            .parse()
+            .is_ok_and(|gib: u32| gib <= 8)
+    })?;
     let too_much = format!("{exec} sh -c 'fallocate -l 10G {DATA}/huge; rm {DATA}/huge; sync'");
     site.expect(&too_much, true, "No space left")?;
 
