@@ -5,13 +5,16 @@
 //! The metadata of objects, which includes the digests of their data, alone determines the boundaries and IDs of their
 //! chunks. So a chunk that the repository has is not read. Small objects share a chunk.
 
-use crate::archive::{HEADER_BYTES, data_header, entry_header};
-use crate::{ArchiveEntry, ArchiveReader, ArchiveWriter, Backend, Result};
+use crate::stream::{HEADER_BYTES, data_header, entry_header};
+use crate::writer::PackKind;
+use crate::{BackupWriter, Pending, Result, SectionKind, StreamEntry, StreamReader, StreamWriter};
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::mem::take;
 use core::ops::Range;
+use rayos_base::failure::Failure;
 use rayos_objects::catalog::decode;
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::node::ObjectNode;
@@ -21,17 +24,18 @@ use rayos_objects::objects::{ObjectName, ObjectReader, ObjectRecord, ObjectWrite
 const PIECE_BYTES: u64 = 256 * 1024;
 /// Added to the weight of each object, which bounds the records in memory.
 const RECORD_WEIGHT: u64 = 1024;
+const NAMED_FAILURES_MAX: usize = 16;
 
 struct ListedObject {
     path: String,
     record: ObjectRecord,
-    /// The encoded `ArchiveEntry`.
+    /// The encoded `StreamEntry`.
     entry: Vec<u8>,
 }
 
 impl ListedObject {
     fn new(path: String, record: ObjectRecord) -> Result<Self> {
-        let entry = postcard::to_allocvec(&ArchiveEntry::Object {
+        let entry = postcard::to_allocvec(&StreamEntry::Object {
             path: path.clone(),
             bytes: record.size_bytes(),
             etag: record.etag.clone(),
@@ -54,37 +58,77 @@ impl ListedObject {
     }
 }
 
-pub(crate) async fn run<T: 'static>(
-    node: &ObjectNode,
-    work: impl AsyncFnOnce(ObjectNode) -> ObjectStoreResult<T> + 'static,
-) -> Result<T> {
-    Ok(node.spawn(work).await??)
+/// Marks the errors that pass when the nodes reach each other again.
+fn to_failure(error: ObjectStoreError) -> Failure {
+    match error {
+        ObjectStoreError::NoQuorum | ObjectStoreError::NoCatalog => {
+            Failure::unavailable(format_args!("{error}"))
+        }
+        _ => error.into(),
+    }
 }
 
-pub async fn save(node: &ObjectNode, archive: &mut ArchiveWriter<'_, impl Backend>) -> Result {
+/// Starts `work` in the node's executor.
+pub(crate) fn run<T: 'static>(
+    node: &ObjectNode,
+    work: impl AsyncFnOnce(ObjectNode) -> ObjectStoreResult<T> + 'static,
+) -> Pending<T> {
+    let result = node.spawn(work);
+    Box::pin(async move { result.await?.map_err(to_failure) })
+}
+
+enum SaveError {
+    /// Distributed storage does not answer. Each of the other objects would wait as long.
+    Source(Failure),
+    Repository(Failure),
+}
+
+impl From<Failure> for SaveError {
+    fn from(failure: Failure) -> Self {
+        Self::Repository(failure)
+    }
+}
+
+type SaveResult = core::result::Result<(), SaveError>;
+
+/// Writes the section of buckets and objects. The inner error concerns only this section.
+pub async fn save(node: &ObjectNode, writer: &mut BackupWriter<'_>) -> Result<Result> {
     run(node, async |node| node.catalog.refresh().await).await?;
-    archive.manifest.replicas = Some(node.map().replicas);
+    let mut stream = StreamWriter::new(writer, SectionKind::Objects).await?;
+    match save_entries(node, &mut stream).await {
+        Ok(()) => stream.finish().await.map(Ok),
+        Err(SaveError::Repository(failure)) => Err(failure),
+        Err(SaveError::Source(failure)) => {
+            // If the whole cluster is cut off, this fails too, and the backup waits rather than leaves anything out.
+            run(node, async |node| node.catalog.refresh().await).await?;
+            Ok(Err(failure))
+        }
+    }
+}
+
+async fn save_entries(node: &ObjectNode, stream: &mut StreamWriter<'_, '_>) -> SaveResult {
     let mut group = Vec::new();
     for folder in ["b/", "o/"] {
         let mut next = Some(String::new());
         while let Some(after) = next.take() {
             let list =
                 async move |it: ObjectNode| it.list_records(folder, String::new(), after).await;
-            for (name, record) in run(node, list).await? {
+            for (name, record) in run(node, list).await.map_err(SaveError::Source)? {
                 next = Some(name.clone());
                 if folder == "o/" {
-                    let object = ListedObject::new(name, decode(&record)?.0)?;
-                    add_object(node, object, &mut group, archive).await?;
+                    let object =
+                        ListedObject::new(name, decode(&record).map_err(Failure::from)?.0)?;
+                    add_object(node, object, &mut group, stream).await?;
                 } else {
-                    let created_secs = decode(&record)?.0;
-                    archive
-                        .add(ArchiveEntry::Bucket { name, created_secs })
+                    let created_secs = decode(&record).map_err(Failure::from)?.0;
+                    stream
+                        .add(StreamEntry::Bucket { name, created_secs })
                         .await?;
                 }
             }
         }
     }
-    save_group(node, group, archive).await
+    save_group(node, group, stream).await
 }
 
 /// Adds an object to `group`, and saves that if it ends here.
@@ -92,24 +136,24 @@ async fn add_object(
     node: &ObjectNode,
     object: ListedObject,
     group: &mut Vec<ListedObject>,
-    archive: &mut ArchiveWriter<'_, impl Backend>,
-) -> Result {
+    stream: &mut StreamWriter<'_, '_>,
+) -> SaveResult {
     let mut extents = object.record.extents.iter();
     if extents.any(|it| node.map().has_lost_since(it, it.epoch)) {
-        // One note covers them all, so that the manifest stays small.
-        let note = String::from("objects that were lost in a rescue");
-        if !archive.manifest.left_out.contains(&note) {
-            archive.manifest.left_out.push(note);
-        }
+        note_failure(stream, "objects that were lost in a rescue");
         return Ok(());
     }
     // Boundaries that depend on the path keep an insertion from shifting all later groups.
-    let hash = archive.repository.key.hash("path", object.path.as_bytes()) as u64;
+    let hash = stream
+        .writer
+        .repository
+        .key
+        .hash_u64("path", object.path.as_bytes());
     let is_boundary = hash % PIECE_BYTES < object.weight();
     group.push(object);
     let weight: u64 = group.iter().map(ListedObject::weight).sum();
     if is_boundary || weight >= PIECE_BYTES {
-        save_group(node, take(group), archive).await?;
+        save_group(node, take(group), stream).await?;
     }
     Ok(())
 }
@@ -118,11 +162,11 @@ async fn add_object(
 async fn save_group(
     node: &ObjectNode,
     group: Vec<ListedObject>,
-    archive: &mut ArchiveWriter<'_, impl Backend>,
-) -> Result {
-    if try_save_group(node, &group, archive).await?.is_err() {
+    stream: &mut StreamWriter<'_, '_>,
+) -> SaveResult {
+    if try_save_group(node, &group, stream).await?.is_err() {
         for object in group {
-            save_current_version(node, object.path, archive).await?;
+            save_current_version(node, object.path, stream).await?;
         }
     }
     Ok(())
@@ -131,36 +175,56 @@ async fn save_group(
 async fn save_current_version(
     node: &ObjectNode,
     path: String,
-    archive: &mut ArchiveWriter<'_, impl Backend>,
-) -> Result {
+    stream: &mut StreamWriter<'_, '_>,
+) -> SaveResult {
     const ATTEMPTS: usize = 3;
     let mut failure = ObjectStoreError::Lost;
     for _ in 0..ATTEMPTS {
         let name = ObjectName::parse(&path);
-        let record = match node.spawn(async |it| it.find_object(name).await).await? {
+        let found = node.spawn(async |it| it.find_object(name).await).await;
+        let record = match found.map_err(Failure::from)? {
             Err(ObjectStoreError::NoObject | ObjectStoreError::NoBucket) => return Ok(()),
-            found => found?,
+            found => found.map_err(|it| SaveError::Source(it.into()))?,
         };
         let group = [ListedObject::new(path.clone(), record)?];
-        match try_save_group(node, &group, archive).await? {
+        match try_save_group(node, &group, stream).await? {
             Ok(()) => return Ok(()),
+            Err(error @ ObjectStoreError::NoQuorum) => return Err(SaveError::Source(error.into())),
             Err(error) => failure = error,
         }
     }
-    Err(format!("object {path:?}: {failure}").into())
+
+    // One object that cannot be read must not prevent the backup of everything else.
+    let manifest = &mut stream.writer.manifest;
+    if manifest.failures.len() < NAMED_FAILURES_MAX {
+        manifest
+            .failures
+            .push(format!("object {path:?} ({failure})"));
+    } else {
+        note_failure(stream, "further objects");
+    }
+    Ok(())
+}
+
+/// One note covers many objects, so that the manifest stays small.
+fn note_failure(stream: &mut StreamWriter<'_, '_>, note: &str) {
+    let failures = &mut stream.writer.manifest.failures;
+    if !failures.iter().any(|it| it == note) {
+        failures.push(note.into());
+    }
 }
 
 /// Saves objects of which only the last may have more than one piece. The inner error is that of a read.
 async fn try_save_group(
     node: &ObjectNode,
     group: &[ListedObject],
-    archive: &mut ArchiveWriter<'_, impl Backend>,
+    stream: &mut StreamWriter<'_, '_>,
 ) -> Result<ObjectStoreResult<()>> {
     let Some(last) = group.last() else {
         return Ok(Ok(()));
     };
 
-    archive.end_chunk().await?;
+    stream.end_chunk().await?;
     for offset in (0..last.record.size_bytes().max(1)).step_by(PIECE_BYTES as usize) {
         let members = if offset == 0 {
             group
@@ -179,21 +243,24 @@ async fn try_save_group(
         }
 
         // The ID comes from the entries and not from the data, so unchanged objects are not read again.
-        let id = archive.repository.key.hash("objects", &identity);
-        if !archive.is_stored(id).await? {
+        let id = stream.writer.repository.key.hash("objects", &identity);
+        stream.seek(format!("{}\0{offset:016x}", last.path)).await?;
+        let blob = if let Some(blob) = stream.find(&id) {
+            blob
+        } else {
             let mut chunk = Vec::with_capacity(bytes);
             for object in members {
                 if let Err(error) = read_piece(node, object, offset, &mut chunk).await? {
                     return Ok(Err(error));
                 }
             }
-            archive.manifest.added_bytes += archive.repository.write_chunk(id, chunk).await?;
-        }
-        archive.append_chunk(id, bytes).await?;
+            stream.writer.store(PackKind::Data, id, chunk).await?
+        };
+        stream.append_chunk(blob, bytes).await?;
     }
 
     for _ in group {
-        archive.manifest.count(Some("object"));
+        stream.writer.manifest.count(Some("object"));
     }
     Ok(Ok(()))
 }
@@ -225,20 +292,16 @@ async fn read_piece(
 }
 
 /// Restores a bucket or an object, and replaces one of the same name.
-pub async fn restore(
-    node: &ObjectNode,
-    entry: ArchiveEntry,
-    archive: &mut ArchiveReader<'_, impl Backend>,
-) -> Result {
+pub async fn restore(node: &ObjectNode, entry: StreamEntry, stream: &mut StreamReader) -> Result {
     match entry {
-        ArchiveEntry::Bucket { name, created_secs } => {
+        StreamEntry::Bucket { name, created_secs } => {
             let name = ObjectName::parse(&name);
             run(node, async move |it| {
                 it.create_bucket(name, created_secs).await
             })
             .await
         }
-        ArchiveEntry::Object {
+        StreamEntry::Object {
             path,
             bytes,
             etag,
@@ -248,7 +311,7 @@ pub async fn restore(
             let begin = async move |it| ObjectWriter::begin(&it, bytes).await;
             let mut writer = run(node, begin).await?;
             while let Some(length) = writer.next_chunk_len() {
-                let data = archive.read(length).await?;
+                let data = stream.read(length).await?;
                 if data.len() < length {
                     return Ok(());
                 }

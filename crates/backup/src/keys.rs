@@ -1,17 +1,17 @@
-//! Key files, and the encryption of a repository's files.
+//! Key files, and the encryption of a repository's files and blobs.
 //!
-//! A file is a version byte, a random salt, and its length and LZ4 block under ChaCha20-Poly1305. The salt gives each
-//! file its own key, so no nonce is needed. The name is authenticated, so one file cannot pass for another.
+//! Each is a version byte, a random salt, and its length and LZ4 block under ChaCha20-Poly1305. The salt gives each its
+//! own key, so no nonce is needed. A file's name or a blob's ID is authenticated, so one cannot pass for another.
 
 use crate::{FILE_BYTES_MAX, Result};
 use alloc::string::String;
 use alloc::{vec, vec::Vec};
-use rayos_base::digest::{Digest, parse_hex};
+use rayos_base::digest::{Digest, parse_hex, sha256};
 use rayos_config::{Kind, Resource};
 use rayos_peer::cipher;
 use serde::{Deserialize, Serialize};
 
-pub(crate) const VERSION: u8 = 5;
+pub(crate) const VERSION: u8 = 6;
 const HEADER_BYTES: usize = 1 + size_of::<Digest>();
 
 /// The secrets of a target. Those that are not known are empty.
@@ -57,39 +57,55 @@ impl KeyFile {
     }
 }
 
+/// Stands for the contents of a blob.
+pub(crate) type BlobId = [u8; 16];
+
 #[derive(Clone, Copy)]
 pub struct RepositoryKey(pub Digest);
 
 impl RepositoryKey {
-    /// HMAC-SHA-256 with a separate key for each purpose.
-    fn mac(self, purpose: &str, data: &[u8]) -> Digest {
-        let hmac = |key: Digest, data| hkdf::Hkdf::<sha2::Sha256>::extract(Some(&key), data).0;
-        hmac(hmac(self.0, purpose.as_bytes()).into(), data).into()
+    /// HMAC-SHA-256.
+    fn derive(self, purpose: &[u8]) -> Digest {
+        let (key, _) = hkdf::Hkdf::<sha2::Sha256>::extract(Some(&self.0), purpose);
+        key.into()
     }
 
-    /// A hash that nobody without the key can match against known data, or find collisions for.
-    pub(crate) fn hash(self, purpose: &str, data: &[u8]) -> u128 {
-        let mac = self.mac(purpose, data);
-        u128::from_be_bytes(core::array::from_fn(|index| mac[index]))
+    /// A hash that nobody without the key can match against known data, or find collisions for. Half of the digest is
+    /// dropped, which rules out length extension.
+    pub(crate) fn hash(self, purpose: &str, data: &[u8]) -> BlobId {
+        let digest = sha256(&[&self.derive(purpose.as_bytes()), data]);
+        core::array::from_fn(|index| digest[index])
     }
 
-    pub(crate) fn seal(self, name: &str, salt: Digest, plain: &[u8]) -> Option<Vec<u8>> {
+    /// Like `hash`, as a number.
+    pub(crate) fn hash_u64(self, purpose: &str, data: &[u8]) -> u64 {
+        u128::from_le_bytes(self.hash(purpose, data)) as u64
+    }
+
+    /// Returns `None` if `plain` is too large.
+    pub(crate) fn seal(self, name: &[u8], salt: Digest, plain: &[u8]) -> Option<Vec<u8>> {
         let mut file = [&[VERSION], &salt[..], &(plain.len() as u32).to_le_bytes()].concat();
         let start = file.len();
         let block_bytes_max = lz4_flex::block::get_maximum_output_size(plain.len());
         file.resize(start + block_bytes_max + cipher::TAG_BYTES, 0);
         let block_bytes = lz4_flex::compress_into(plain, &mut file[start..]).ok()?;
         file.truncate(start + block_bytes);
+
         let (header, body) = file.split_at_mut(HEADER_BYTES);
-        let tag = cipher::seal(&self.mac("file", header), 0, name.as_bytes(), body);
+        let tag = cipher::seal(&self.derive(header), 0, name, body);
         file.extend(tag);
         (file.len().max(plain.len()) <= FILE_BYTES_MAX).then_some(file)
     }
 
-    pub(crate) fn open(self, name: &str, mut file: Vec<u8>) -> Option<Vec<u8>> {
+    /// Returns `None` if the file is damaged.
+    pub(crate) fn open(self, name: &[u8], mut file: Vec<u8>) -> Option<Vec<u8>> {
         let (header, body) = file.split_at_mut_checked(HEADER_BYTES)?;
-        let body = cipher::open(&self.mac("file", header), 0, name.as_bytes(), body)?;
-        let (length, block) = body.split_first_chunk().filter(|_| header[0] == VERSION)?;
+        if header[0] != VERSION {
+            return None;
+        }
+        let body = cipher::open(&self.derive(header), 0, name, body)?;
+
+        let (length, block) = body.split_first_chunk()?;
         let length = u32::from_le_bytes(*length) as usize;
         let mut plain = vec![0; length.min(FILE_BYTES_MAX)];
         (lz4_flex::decompress_into(block, &mut plain).ok()? == length).then_some(plain)

@@ -1,50 +1,76 @@
-//! The manifest of a backup, which lists the sections of its archive.
+//! The manifest of a backup, which lists its sections.
 
+use crate::index::TableEntry;
+use crate::pack::PackSet;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt;
+use core::mem::discriminant;
+use rayos_base::digest::{Digest, Hex};
 use rayos_base::sorted::SortedMap;
 use rayos_objects::map::Consistency;
 use serde::{Deserialize, Serialize};
 
-pub(crate) type ChunkId = u128;
-
-/// Describes a complete backup.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Manifest {
     pub node: u8,
+    /// When the backup began.
     pub unix_secs: u64,
-    pub size_bytes: u64,
-    /// The size of the chunks that the repository did not have yet.
+    /// The size of the packs that the backup has written.
     pub added_bytes: u64,
     /// The number of entries and volumes of each kind.
     pub contents: SortedMap<String, u64>,
+    /// What the backup was never meant to have, or may lack.
     pub left_out: Vec<String>,
+    /// What the backup should have, and could not save. If there is any, the backup is *incomplete*.
+    pub failures: Vec<String>,
     /// The number of replicas, if distributed storage was started.
     pub replicas: Option<usize>,
     pub sections: Vec<Section>,
+    /// These cannot be restored. The next backup finishes them.
+    pub(crate) partial_sections: Vec<PartialSection>,
+    /// The number of the newest backup when this one began.
+    pub(crate) follows: u64,
 }
 
-/// A part of an archive that can be read without the others.
+/// A part of a backup that can be read without the others.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Section {
     pub kind: SectionKind,
-    pub(crate) bytes: u64,
-    /// The size before later backups appended to it.
-    pub(crate) initial_bytes: u64,
-    /// The index chunks.
-    pub(crate) pages: Vec<ChunkId>,
+    /// When it was saved. An earlier backup may have done that.
+    pub unix_secs: u64,
+    pub(crate) tables: Vec<TableEntry>,
+    /// All packs that the section needs, so that pruning reads no index.
+    pub(crate) packs: PackSet,
+}
+
+/// A section as far as an interrupted backup has got.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct PartialSection {
+    pub section: Section,
+    /// For a volume, the first block that was not saved. For a stream, the number of bytes that were.
+    pub position: u64,
+    /// The earlier state of the volume that the blocks from `position` on still have, if that is known.
+    pub rest: Option<SectionKind>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub enum SectionKind {
-    /// The store, buckets and objects.
-    ClusterData,
-    DistributedVolume(DistributedVolume),
-    LocalVolume(LocalVolume),
+    Configuration,
+    Programs,
+    /// The clients' keys, in the format of a snapshot.
+    Store,
     /// The initial files of containers' volumes.
     Files,
-    Programs,
-    Configuration,
+    /// Buckets and objects.
+    Objects,
+    DistributedVolume(DistributedVolume),
+    LocalVolume(LocalVolume),
+    /// A layer of Linux images, as the registry sent it.
+    Layer {
+        digest: Digest,
+        bytes: u64,
+    },
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -65,13 +91,12 @@ pub struct LocalVolume {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct DistributedVolume {
     pub name: String,
-    pub(crate) id: u64,
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     pub(crate) consistency: Consistency,
     pub(crate) writer: u8,
     /// The snapshot that was saved. Its name is random, so no other cluster has it.
     pub(crate) snapshot: String,
-    pub(crate) unix_secs: u64,
+    pub(crate) id: u64,
 }
 
 impl Manifest {
@@ -81,38 +106,58 @@ impl Manifest {
         }
     }
 
-    pub(crate) fn push(&mut self, section: Section) {
-        self.count(section.kind.label());
-        self.size_bytes = self.size_bytes.saturating_add(section.bytes);
-        self.sections.push(section);
+    pub fn size_bytes(&self) -> u64 {
+        let sizes = self.sections.iter().map(Section::data_bytes);
+        sizes.fold(0, u64::saturating_add)
     }
 
-    /// Whether this snapshot of a distributed volume was saved.
-    pub fn has_snapshot(&self, volume_id: u64, name: &str) -> bool {
-        let mut volumes = self.sections.iter().filter_map(Section::distributed_volume);
-        volumes.any(|it| it.id == volume_id && it.snapshot == name)
+    /// Whether the next backup builds on this snapshot of a distributed volume.
+    pub fn needs_snapshot(&self, volume_id: u64, name: &str) -> bool {
+        let partial = self.partial_sections.iter();
+        let rests = partial.filter_map(|it| it.rest.as_ref());
+        let mut kinds = self.all_sections().map(|it| &it.kind).chain(rests);
+        kinds.any(|kind| {
+            matches!(kind, SectionKind::DistributedVolume(it) if it.id == volume_id && it.snapshot == name)
+        })
+    }
+
+    pub(crate) fn packs(&self) -> PackSet {
+        let mut packs = PackSet::default();
+        for section in self.all_sections() {
+            packs.add_all(&section.packs);
+        }
+        packs
+    }
+
+    /// Keeps those of the complete and of the partial sections for which `is_kept` holds.
+    pub(crate) fn retain(&mut self, is_kept: &dyn Fn(&SectionKind) -> bool) {
+        self.sections.retain(|it| is_kept(&it.kind));
+        self.partial_sections.retain(|it| is_kept(&it.section.kind));
+    }
+
+    pub(crate) fn add_sections_of(&mut self, other: Self) {
+        self.sections.extend(other.sections);
+        self.partial_sections.extend(other.partial_sections);
+    }
+
+    fn all_sections(&self) -> impl Iterator<Item = &Section> {
+        let partial = self.partial_sections.iter().map(|it| &it.section);
+        self.sections.iter().chain(partial)
     }
 }
 
 impl Section {
+    /// The size of the user's data. A volume's holes and blocks of zeros do not count.
+    pub fn data_bytes(&self) -> u64 {
+        let sizes = self.tables.iter().map(|it| it.data_bytes);
+        sizes.fold(0, u64::saturating_add)
+    }
+
     pub const fn local_volume(&self) -> Option<&LocalVolume> {
         match &self.kind {
             SectionKind::LocalVolume(volume) => Some(volume),
             _ => None,
         }
-    }
-
-    pub(crate) const fn distributed_volume(&self) -> Option<&DistributedVolume> {
-        match &self.kind {
-            SectionKind::DistributedVolume(volume) => Some(volume),
-            _ => None,
-        }
-    }
-
-    /// Whether the section holds this distributed volume.
-    pub(crate) fn is_of_volume(&self, id: u64, name: &str) -> bool {
-        self.distributed_volume()
-            .is_some_and(|it| it.id == id && it.name == name)
     }
 }
 
@@ -122,6 +167,21 @@ impl SectionKind {
         match self {
             Self::DistributedVolume(_) => Some("distributed volume"),
             Self::LocalVolume(_) => Some("local volume"),
+            Self::Layer { .. } => Some("layer"),
+            Self::Store => Some("store"),
+            _ => None,
+        }
+    }
+
+    /// Whether the data is that of the node which wrote the backup, and not the cluster's.
+    pub const fn is_local(&self) -> bool {
+        matches!(self, Self::LocalVolume(_) | Self::Files)
+    }
+
+    pub const fn volume_name(&self) -> Option<&String> {
+        match self {
+            Self::DistributedVolume(volume) => Some(&volume.name),
+            Self::LocalVolume(volume) => Some(&volume.name),
             _ => None,
         }
     }
@@ -131,6 +191,31 @@ impl SectionKind {
             Self::DistributedVolume(volume) => Some(&mut volume.name),
             Self::LocalVolume(volume) => Some(&mut volume.name),
             _ => None,
+        }
+    }
+
+    /// Whether both stand for the same thing, perhaps at different times.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        match self.volume_name() {
+            Some(name) => {
+                discriminant(self) == discriminant(other) && other.volume_name() == Some(name)
+            }
+            None => self == other,
+        }
+    }
+}
+
+impl fmt::Display for SectionKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Configuration => f.write_str("the configuration"),
+            Self::Programs => f.write_str("the images"),
+            Self::Store => f.write_str("the store"),
+            Self::Files => f.write_str("the files of containers"),
+            Self::Objects => f.write_str("the objects"),
+            Self::DistributedVolume(DistributedVolume { name, .. })
+            | Self::LocalVolume(LocalVolume { name, .. }) => write!(f, "volume {name}"),
+            Self::Layer { digest, .. } => write!(f, "layer {}", Hex(&digest[..6])),
         }
     }
 }

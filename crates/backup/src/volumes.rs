@@ -1,91 +1,72 @@
-//! Saves volumes from snapshots, and restores distributed ones.
-//!
-//! A volume's section is a log of writes and discards. A backup appends what differs between its snapshot and that of
-//! the previous backup. It names all chunks of the log itself, so it needs no other backup.
-//!
-//! Limits: a log starts again once it has `LOG_GROWTH_MAX` times the size of the data.
+//! Takes the snapshots of distributed volumes for a backup, and restores them.
 
-use crate::archive::{BlockChange, EXTENT_BLOCKS};
 use crate::distributed::run;
+use crate::index::BLOCK_BYTES;
 use crate::{
-    ArchiveEntry, ArchiveReader, ArchiveWriter, Backend, DistributedVolume, Result, Section,
-    SectionKind,
+    BackupWriter, DistributedVolume, Extent, Pending, Result, SectionKind, SnapshotSource,
 };
+use alloc::collections::VecDeque;
+use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::{format, vec, vec::Vec};
 use core::ops::Range;
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedMap;
-use rayos_base::wall_time::WallTime;
-use rayos_objects::chunk::BLOCK_BYTES;
 use rayos_objects::error::ObjectStoreError;
 use rayos_objects::node::ObjectNode;
 use rayos_objects::volume::{ChangeList, SNAPSHOT_VOLUMES_MAX, VolumeRecord};
 
-const LOG_GROWTH_MAX: u64 = 2;
 /// Begins the names of the snapshots of backups.
 pub const SNAPSHOT_PREFIX: &str = "backup:";
 /// Begins the name of a volume while it is being restored. The names of users have no colon.
 const STAGING_PREFIX: &str = "restore:";
 
-/// The outer error is the repository's and ends the backup. The inner one concerns only one volume.
-type VolumeResult = Result<Result>;
-
-#[expect(async_fn_in_trait, reason = "the futures stay on one core")]
-pub trait SnapshotSource {
-    /// Lists the first blocks that differ from the snapshot `base`, or from an empty volume.
-    async fn changes(&self, base: Option<u64>, blocks: Range<u64>) -> Result<ChangeList>;
-    async fn read(&self, blocks: Range<u64>) -> Result<Vec<u8>>;
-}
-
-struct ClusterSnapshot<'a> {
-    node: &'a ObjectNode,
-    id: u64,
+/// A snapshot that a backup has just taken.
+pub struct ClusterSnapshot {
+    node: ObjectNode,
+    record: Rc<VolumeRecord>,
+    volume: DistributedVolume,
     image: u64,
 }
 
-impl SnapshotSource for ClusterSnapshot<'_> {
-    async fn changes(&self, base: Option<u64>, blocks: Range<u64>) -> Result<ChangeList> {
-        let Self { node, id, image } = *self;
-        let list = async move |it: ObjectNode| it.volumes().changes(id, image, base, blocks).await;
-        run(node, list).await
+impl SnapshotSource for ClusterSnapshot {
+    fn kind(&self) -> SectionKind {
+        SectionKind::DistributedVolume(self.volume.clone())
     }
 
-    async fn read(&self, blocks: Range<u64>) -> Result<Vec<u8>> {
-        let Self { node, id, image } = *self;
-        let read = async move |it: ObjectNode| it.volumes().read_snapshot(id, image, blocks).await;
-        run(node, read).await
+    fn block_count(&self) -> u64 {
+        self.volume.bytes / BLOCK_BYTES as u64
     }
-}
 
-/// A volume's section in the previous backup, and the snapshot that it holds.
-pub struct IncrementalBase<'a> {
-    pub section: &'a Section,
-    /// For a local volume, its generation.
-    pub image: u64,
-    /// What the volume holds now.
-    pub used_bytes: u64,
-}
+    fn used_bytes(&self) -> u64 {
+        self.record.used_bytes
+    }
 
-impl IncrementalBase<'_> {
-    fn is_compact(&self) -> bool {
-        // A restore needs space for the deleted data of a log, too. Only a local volume's use is known exactly.
-        let data_bytes = match self.section.kind {
-            SectionKind::LocalVolume(_) => self.used_bytes,
-            _ => self.used_bytes.max(self.section.initial_bytes),
+    fn base_of(&self, earlier: &SectionKind) -> Option<u64> {
+        let SectionKind::DistributedVolume(earlier) = earlier else {
+            return None;
         };
-        self.section.bytes / LOG_GROWTH_MAX <= data_bytes
+        // The volumes of one backup have snapshots of the same name. A rollback can shrink a volume.
+        if earlier.id != self.volume.id || earlier.bytes > self.volume.bytes {
+            return None;
+        }
+        Some(self.record.snapshot(&earlier.snapshot).ok()?.image)
     }
-}
 
-/// Returns the local volumes of this node's last backup that the next can build on.
-pub async fn previous_local(archive: &mut ArchiveWriter<'_, impl Backend>) -> Result<Vec<Section>> {
-    let Ok(Some((_, mut own))) = archive.repository.newest_of(archive.manifest.node).await else {
-        return Ok(Vec::new());
-    };
-    own.sections.retain(|it| it.local_volume().is_some());
-    archive.repository.keep_intact(own.sections).await
+    fn changes(&self, base: Option<u64>, blocks: Range<u64>) -> Pending<ChangeList> {
+        let id = self.volume.id;
+        let image = self.image;
+        let list = async move |it: ObjectNode| it.volumes().changes(id, image, base, blocks).await;
+        run(&self.node, list)
+    }
+
+    fn read(&self, blocks: Range<u64>) -> Pending<Vec<u8>> {
+        let id = self.volume.id;
+        let image = self.image;
+        let read = async move |it: ObjectNode| it.volumes().read_snapshot(id, image, blocks).await;
+        run(&self.node, read)
+    }
 }
 
 /// Returns the volumes, except those that are being restored.
@@ -95,19 +76,19 @@ pub fn names(node: &ObjectNode) -> Vec<String> {
     complete.cloned().collect()
 }
 
-/// Saves all volumes, and returns the names of those that could not be read.
+/// Takes a snapshot of each volume. The backup leaves out a volume for which that fails.
 ///
 /// The snapshots are named after `series`. Volumes with the same value in `groups` are taken at one instant.
-pub async fn save(
+pub async fn take_snapshots(
     node: &ObjectNode,
     series: &str,
     groups: &SortedMap<String, String>,
-    archive: &mut ArchiveWriter<'_, impl Backend>,
-) -> Result<Vec<String>> {
-    let previous = archive.repository.intact_volumes().await?;
-    let random = archive.repository.backend.random();
+    writer: &mut BackupWriter<'_>,
+) -> Result<Vec<ClusterSnapshot>> {
+    let random = writer.repository.backend.random();
     let snapshot = format!("{SNAPSHOT_PREFIX}{series}:{}", Hex(&random[..8]));
     run(node, async |node| node.catalog.refresh().await).await?;
+    writer.manifest.replicas = Some(node.map().replicas);
 
     let mut members: SortedMap<String, Vec<String>> = SortedMap::new();
     for name in names(node) {
@@ -128,73 +109,49 @@ pub async fn save(
                     take_snapshot(node, vec![name.clone()], &snapshot).await
                 };
                 outcomes.push((name, outcome));
-                archive.repository.refresh_lock().await?;
+                writer.refresh_lock().await?;
             }
         }
 
         if !is_atomic && names.len() > 1 {
             let note =
                 format!("some writes of {group}, whose volumes were not taken at one instant");
-            archive.manifest.left_out.push(note);
+            writer.manifest.left_out.push(note);
         }
     }
 
     run(node, async |node| node.catalog.refresh().await).await?;
-    let mut skipped = Vec::new();
-    for (name, mut outcome) in outcomes {
+    let mut taken = Vec::new();
+    for (name, outcome) in outcomes {
         // It may have been deleted meanwhile.
         let Ok(record) = node.volumes().get(name) else {
             continue;
         };
+        let mut volume = DistributedVolume {
+            name: name.clone(),
+            bytes: record.bytes,
+            consistency: record.consistency,
+            writer: record.writer,
+            snapshot: snapshot.clone(),
+            id: record.id,
+        };
 
-        let earlier = previous.iter().find(|it| it.is_of_volume(record.id, name));
-        if outcome.is_ok() {
-            let base = earlier.and_then(|section| {
-                let saved = section.distributed_volume()?;
-                Some(IncrementalBase {
-                    section,
-                    image: record.snapshot(&saved.snapshot).ok()?.image,
-                    used_bytes: record.used_bytes,
-                })
-            });
-            outcome = save_volume(node, name, &record, &snapshot, base, archive).await?;
-        }
-
-        if let Err(failure) = outcome {
-            carry_over(archive, record.id, name, earlier, &failure.text).await?;
-            skipped.push(name.clone());
+        match outcome.and_then(|()| Ok(record.snapshot(&snapshot)?.clone())) {
+            Ok(snapshot) => {
+                volume.bytes = snapshot.bytes;
+                taken.push(ClusterSnapshot {
+                    node: node.clone(),
+                    record,
+                    volume,
+                    image: snapshot.image,
+                });
+            }
+            Err(failure) => {
+                writer.leave_out(&SectionKind::DistributedVolume(volume), &failure.text)
+            }
         }
     }
-    Ok(skipped)
-}
-
-/// Gives the backup the last saved state of a volume that could not be read. Otherwise retention would remove the last
-/// copy of the volume that needs it most.
-///
-/// `earlier` is the volume's section in the previous backup. If there is none, older backups are searched.
-pub(crate) async fn carry_over(
-    archive: &mut ArchiveWriter<'_, impl Backend>,
-    id: u64,
-    name: &str,
-    earlier: Option<&Section>,
-    reason: &str,
-) -> Result {
-    archive.reset_section();
-    let section = match earlier {
-        Some(section) => Some(section.clone()),
-        None => archive.repository.last_intact_volume(id, name).await?,
-    };
-
-    let mut note = format!("volume {name} ({reason})");
-    if let Some(section) = section
-        && let Some(saved) = section.distributed_volume()
-    {
-        let time = WallTime::from_secs(saved.unix_secs);
-        note += &format!("; the backup has its state of {time}");
-        archive.manifest.push(section);
-    }
-    archive.manifest.left_out.push(note);
-    Ok(())
+    Ok(taken)
 }
 
 async fn take_snapshot(node: &ObjectNode, names: Vec<String>, snapshot: &str) -> Result {
@@ -206,85 +163,6 @@ async fn take_snapshot(node: &ObjectNode, names: Vec<String>, snapshot: &str) ->
     let snapshot = String::from(snapshot);
     let take = async move |it: ObjectNode| it.volumes().snapshot(names, snapshot, false).await;
     run(node, take).await
-}
-
-async fn save_volume(
-    node: &ObjectNode,
-    name: &str,
-    record: &VolumeRecord,
-    snapshot: &str,
-    base: Option<IncrementalBase<'_>>,
-    archive: &mut ArchiveWriter<'_, impl Backend>,
-) -> VolumeResult {
-    let snapshot = match record.snapshot(snapshot) {
-        Ok(snapshot) => snapshot,
-        Err(error) => return Ok(Err(error.into())),
-    };
-
-    let source = ClusterSnapshot {
-        node,
-        id: record.id,
-        image: snapshot.image,
-    };
-    let volume = DistributedVolume {
-        name: name.into(),
-        id: record.id,
-        bytes: snapshot.bytes,
-        consistency: record.consistency,
-        writer: record.writer,
-        snapshot: snapshot.name.clone(),
-        unix_secs: archive.manifest.unix_secs,
-    };
-
-    // A rollback can shrink a volume.
-    let saved = base.as_ref().and_then(|it| it.section.distributed_volume());
-    let has_shrunk = saved.is_some_and(|it| it.bytes > volume.bytes);
-    let base = base.filter(|_| !has_shrunk);
-
-    let block_count = volume.bytes / BLOCK_BYTES as u64;
-    let kind = SectionKind::DistributedVolume(volume);
-    save_changes(&source, kind, block_count, base, archive).await
-}
-
-/// Writes the section of a volume.
-pub async fn save_changes(
-    source: &impl SnapshotSource,
-    kind: SectionKind,
-    block_count: u64,
-    base: Option<IncrementalBase<'_>>,
-    archive: &mut ArchiveWriter<'_, impl Backend>,
-) -> VolumeResult {
-    let base = base.filter(IncrementalBase::is_compact);
-    if let Some(base) = &base {
-        archive.resume_section(base.section).await?;
-    }
-    let base_image = base.map(|it| it.image);
-
-    let mut rest = 0..block_count;
-    while !rest.is_empty() {
-        let changes = match source.changes(base_image, rest.clone()).await {
-            Ok(changes) => changes,
-            Err(failure) => return Ok(Err(failure)),
-        };
-        rest.start = changes.end;
-
-        for extent in changes.extents {
-            if extent.is_hole {
-                archive.add(ArchiveEntry::Hole(extent.blocks)).await?;
-                continue;
-            }
-            for first in extent.blocks.clone().step_by(EXTENT_BLOCKS) {
-                let end = extent.blocks.end.min(first + EXTENT_BLOCKS as u64);
-                match source.read(first..end).await {
-                    Ok(data) => archive.write_blocks(first, &data).await?,
-                    Err(failure) => return Ok(Err(failure)),
-                }
-            }
-        }
-        archive.repository.refresh_lock().await?;
-    }
-
-    archive.end_section(kind).await.map(Ok)
 }
 
 /// A snapshot that a backup has taken.
@@ -326,52 +204,95 @@ pub fn delete_snapshots(
     })
 }
 
-/// The volume into which a node restores. It gets its real name only when it is complete and durable.
+/// A volume that a restore fills. It gets its real name only when all volumes of the restore are complete and durable.
 pub struct StagingVolume<'a> {
     node: &'a ObjectNode,
     name: String,
+    /// The writes in flight, oldest first.
+    writes: VecDeque<Pending>,
+}
+
+fn staging_prefix(restore: u8) -> String {
+    format!("{STAGING_PREFIX}{restore}:")
+}
+
+/// Returns the volumes that the restore which began on the node `restore` has not published.
+pub fn staging_volumes(node: &ObjectNode, restore: u8) -> Vec<StagingVolume<'_>> {
+    let volumes = node.volumes().list();
+    let prefix = staging_prefix(restore);
+    let own = volumes.keys().filter(|it| it.starts_with(&prefix));
+    Vec::from_iter(own.map(|name| StagingVolume::named(node, name.clone())))
 }
 
 impl<'a> StagingVolume<'a> {
-    pub fn new(node: &'a ObjectNode, number: u8) -> Self {
-        let name = format!("{STAGING_PREFIX}{number}");
-        Self { node, name }
+    /// `index` is the number of the volume's section within the restore.
+    pub fn new(node: &'a ObjectNode, restore: u8, index: usize) -> Self {
+        Self::named(node, format!("{}{index}", staging_prefix(restore)))
     }
 
-    /// Deletes what an unfinished restore has left.
+    const fn named(node: &'a ObjectNode, name: String) -> Self {
+        Self {
+            node,
+            name,
+            writes: VecDeque::new(),
+        }
+    }
+
+    /// Makes this node the writer. Returns `false` if the volume does not exist.
+    pub async fn maybe_attach(&self) -> Result<bool> {
+        let name = self.name.clone();
+        let attach = async move |it: ObjectNode| match it.volumes().attach(name).await {
+            Err(ObjectStoreError::NoVolume) => Ok(false),
+            result => result.map(|()| true),
+        };
+        run(self.node, attach).await
+    }
+
+    pub async fn create(&self, bytes: u64) -> Result {
+        let name = self.name.clone();
+        let create = async move |it: ObjectNode| it.volumes().create(name, bytes, None).await;
+        run(self.node, create).await
+    }
+
     pub async fn delete(&self) -> Result {
-        if self.node.volumes().get(&self.name).is_err() {
+        if !self.maybe_attach().await? {
             return Ok(());
         }
         let name = self.name.clone();
-        let delete = async move |it: ObjectNode| {
-            it.volumes().attach(name.clone()).await?;
-            it.volumes().delete(name).await
-        };
-        run(self.node, delete).await
+        run(self.node, async |it| it.volumes().delete(name).await).await
     }
 
-    pub async fn fill(
-        &self,
-        volume: &DistributedVolume,
-        archive: &mut ArchiveReader<'_, impl Backend>,
-    ) -> Result {
-        self.delete().await?;
-        let name = self.name.clone();
-        let bytes = volume.bytes;
-        let create = async move |it: ObjectNode| it.volumes().create(name, bytes, None).await;
-        run(self.node, create).await?;
-        let id = self.node.volumes().get(&self.name)?.id;
-        while let Some(BlockChange { blocks, data }) = archive.next_change().await? {
-            if blocks.is_empty() || blocks.end > bytes / BLOCK_BYTES as u64 {
-                return Err("the backup has blocks outside a volume".into());
-            }
-            let apply = async move |it: ObjectNode| match data {
-                Some(data) => it.volumes().write(id, blocks, &data).await,
-                None => it.volumes().discard(id, blocks).await,
-            };
-            run(self.node, apply).await?;
+    pub fn record(&self) -> Result<Rc<VolumeRecord>> {
+        Ok(self.node.volumes().get(&self.name)?)
+    }
+
+    /// Starts a write, once fewer than `writes_max` are in flight.
+    pub async fn write(&mut self, extent: Extent, writes_max: usize) -> Result {
+        let record = self.record()?;
+        if extent.blocks.end > record.bytes / BLOCK_BYTES as u64 {
+            return Err("the backup has blocks outside a volume".into());
         }
+        self.wait_for_writes(writes_max - 1).await?;
+
+        let Extent { blocks, data, .. } = extent;
+        let id = record.id;
+        let write = async move |it: ObjectNode| it.volumes().write(id, blocks, &data).await;
+        self.writes.push_back(run(self.node, write));
+        Ok(())
+    }
+
+    async fn wait_for_writes(&mut self, left_count: usize) -> Result {
+        while self.writes.len() > left_count
+            && let Some(write) = self.writes.pop_front()
+        {
+            write.await?;
+        }
+        Ok(())
+    }
+
+    pub async fn flush(&mut self) -> Result {
+        self.wait_for_writes(0).await?;
+        let id = self.record()?.id;
         run(self.node, async move |it| it.volumes().flush(id).await).await
     }
 

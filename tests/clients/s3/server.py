@@ -37,11 +37,13 @@ class Handler(BaseHTTPRequestHandler):
             objects.pop(url.path, None)
             return 204, b""
         if query := dict(parse_qsl(url.query)):
-            keys = (it.split("/", 2)[2] for it in list(objects) if it.startswith(f"{url.path}/{query['prefix']}"))
-            keys = sorted(it for it in keys if it > query["start-after"])
-            page = "".join(f"<Contents><Key>{it}</Key></Contents>" for it in keys[:PAGE])
+            sizes = {path.split("/", 2)[2]: len(data) for path, data in list(objects.items()) if path.startswith(f"{url.path}/")}
+            keys = sorted(it for it in sizes if it.startswith(query["prefix"]) and it > query["start-after"])
+            page = "".join(f"<Contents><Key>{it}</Key><Size>{sizes[it]}</Size></Contents>" for it in keys[:PAGE])
             more = str(len(keys) > PAGE).lower()
             return 200, f"<ListBucketResult><IsTruncated>{more}</IsTruncated>{page}</ListBucketResult>".encode()
+        if url.path in objects and (wanted := re.fullmatch(r"bytes=(\d+)-(\d+)", self.headers.get("Range", ""))):
+            return 206, objects[url.path][int(wanted[1]) : int(wanted[2]) + 1]
         if url.path in objects:
             return 200, objects[url.path]
         return 404, b"<Error><Code>NoSuchKey</Code></Error>"

@@ -1,5 +1,6 @@
 //! The targets and their limits.
 
+mod backup;
 mod cluster;
 mod disk;
 mod firmware;
@@ -31,6 +32,7 @@ macro_rules! targets {
 
 // The limits include what a harness sets up, such as the network stack or the replicas of the store.
 targets! {
+    backup: 64 MiB, 2.0 s;
     cluster: 8 MiB, 1.0 s;
     disk: 2 MiB, 1.0 s;
     firmware: 1 MiB, 1.0 s;

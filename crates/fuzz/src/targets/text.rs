@@ -104,7 +104,6 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         keys.merge(it).ok()?;
         keys.repository_key().ok().map(drop)
     }),
-    ("backup-frame", |it| rayos_backup::parse_frame(it).map(drop)),
     ("s3-location", |it| S3Client::new(text(it)?).ok().map(drop)),
     ("s3-answer", |it| {
         let listing = S3Client::parse_listing(it).map(drop);

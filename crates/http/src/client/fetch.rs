@@ -16,6 +16,7 @@ use rayos_base::file_sink::{FileId, SinkError};
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::heap::TryGrow;
 use rayos_base::time::{Duration, Instant};
+use rayos_base::token_bucket::TokenBucket;
 use rayos_dns::{DnsError, HostLookup};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, ConnectError, StreamId, StreamState};
@@ -30,6 +31,31 @@ const REDIRECTS_MAX: usize = 5;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of reads in one step.
 const READS_PER_STEP: usize = 64;
+/// A fetch with a rate limit moves this much of a body at a time.
+const PACED_BYTES: u64 = 8 << 10;
+
+/// Limits the rate at which bodies are sent and received.
+struct Pacer {
+    tokens: TokenBucket,
+    /// Set while the fetch waits for tokens.
+    resumes_at: Option<Instant>,
+}
+
+/// Returns how many bytes may be moved now. Pass the unused ones to `refund`.
+fn allowance(pacer: &mut Option<Pacer>, now: Instant) -> usize {
+    let Some(pacer) = pacer else {
+        return usize::MAX;
+    };
+    let taken = pacer.tokens.take(now, PACED_BYTES);
+    pacer.resumes_at = taken.err().flatten();
+    taken.map_or(0, |()| PACED_BYTES as usize)
+}
+
+fn refund(pacer: &mut Option<Pacer>, bytes: usize) {
+    if let Some(pacer) = pacer {
+        pacer.tokens.refund(bytes as u64);
+    }
+}
 
 enum Phase {
     /// The host name, if any, has yet to be resolved.
@@ -52,6 +78,8 @@ pub struct Fetch {
     phase: Phase,
     began: Instant,
     last_progress: Instant,
+    idle_timeout: Duration,
+    pacer: Option<Pacer>,
     has_preview: bool,
     /// Whether the connection may come from the pool, and return to it.
     keeps_alive: bool,
@@ -80,6 +108,8 @@ impl Fetch {
             phase: Phase::Start,
             began: now,
             last_progress: now,
+            idle_timeout: IDLE_TIMEOUT,
+            pacer: None,
             has_preview: false,
             keeps_alive: false,
             needs_review: false,
@@ -110,6 +140,22 @@ impl Fetch {
 
     pub const fn with_method(mut self, method: &'static str) -> Self {
         self.method = Some(method);
+        self
+    }
+
+    /// Waits longer than `IDLE_TIMEOUT` for a server that has accepted the connection.
+    pub const fn with_idle_timeout(mut self, timeout: Duration) -> Self {
+        self.idle_timeout = timeout;
+        self
+    }
+
+    /// Sends and receives no more than this many bytes per second. A burst is a twentieth of a second.
+    pub fn with_rate_limit(mut self, bytes_per_s: u64) -> Self {
+        let burst = (bytes_per_s / 20).max(2 * PACED_BYTES);
+        self.pacer = Some(Pacer {
+            tokens: TokenBucket::new(bytes_per_s, burst),
+            resumes_at: None,
+        });
         self
     }
 
@@ -193,18 +239,28 @@ impl Fetch {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
+        let timeout = self.times_out_at()?;
+        let resumes_at = self.pacer.as_ref().and_then(|it| it.resumes_at);
+        Some(resumes_at.map_or(timeout, |it| it.min(timeout)))
+    }
+
+    fn times_out_at(&self) -> Option<Instant> {
         match self.phase {
             Phase::Start | Phase::Resolving(_) | Phase::Saving(_) | Phase::Done(_) => None,
-            _ => Some(self.last_progress + IDLE_TIMEOUT),
+            Phase::Connecting(_) => Some(self.last_progress + IDLE_TIMEOUT),
+            _ => Some(self.last_progress + self.idle_timeout),
         }
     }
 
     /// Advances without blocking. Returns whether more work is ready.
     pub fn step(&mut self, cx: &mut FetchContext<'_>) -> bool {
+        if let Some(pacer) = &mut self.pacer {
+            pacer.resumes_at = None;
+        }
         for _ in 0..READS_PER_STEP {
             let error = match self.advance(cx) {
                 Ok(true) => continue,
-                Ok(false) if self.next_deadline().is_none_or(|at| cx.now < at) => return false,
+                Ok(false) if self.times_out_at().is_none_or(|at| cx.now < at) => return false,
                 Ok(false) => match self.phase {
                     Phase::Connecting(_) => FetchError::NotConnected(CONNECT_TIMED_OUT),
                     _ => FetchError::TimedOut,
@@ -335,7 +391,9 @@ impl Fetch {
         };
         let stream = *stream;
         let body = self.post_body.as_ref().map_or(&[][..], |it| &it.body);
-        let written = request.write(body, stream, cx.streams);
+        let allowed = allowance(&mut self.pacer, cx.now);
+        let written = request.write(body, allowed, stream, cx.streams);
+        refund(&mut self.pacer, allowed.saturating_sub(written));
         // A server that responds early does not want the rest of the request.
         let is_over = request.is_sent(body) || !cx.streams.readable(stream).is_empty();
         if is_over {
@@ -479,12 +537,15 @@ impl Fetch {
             };
         }
 
+        let allowed = allowance(&mut self.pacer, cx.now);
+        let arrived = &arrived[..arrived.len().min(allowed)];
+        refund(&mut self.pacer, allowed - arrived.len());
         let arrived = match self.file {
             Some(file) => &arrived[..arrived.len().min(cx.files.write_space(file))],
             None => arrived,
         };
         if arrived.is_empty() {
-            // Time spent waiting for the disk does not count towards the server's timeout.
+            // Time spent waiting for the disk or the rate limit does not count towards the server's timeout.
             self.last_progress = cx.now;
             return Ok(false);
         }
@@ -594,7 +655,7 @@ pub enum FetchError {
     #[error("{0}")]
     Broken(&'static str),
     /// The server sent nothing for too long.
-    #[error("operation timed out: the server sent nothing for 15 s")]
+    #[error("operation timed out: the server has stopped answering")]
     TimedOut,
     #[error("the server's answer is not valid HTTP/1.x")]
     NotHttp,

@@ -45,10 +45,11 @@ impl OutgoingRequest {
         }
     }
 
-    /// Writes as much as the stream accepts. Returns the number of bytes written.
+    /// Writes as much as the stream accepts, but at most `body_bytes_max` of the body. Returns the number of bytes written.
     pub(crate) fn write(
         &mut self,
         body: &[u8],
+        body_bytes_max: usize,
         stream: StreamId,
         streams: &mut dyn Streams,
     ) -> usize {
@@ -57,7 +58,8 @@ impl OutgoingRequest {
             self.sent += streams.write(stream, &self.head[self.sent..]);
         }
         if self.sent >= self.head.len() && !self.is_sent(body) {
-            self.sent += streams.write(stream, &body[self.sent - self.head.len()..]);
+            let rest = &body[self.sent - self.head.len()..];
+            self.sent += streams.write(stream, &rest[..rest.len().min(body_bytes_max)]);
         }
         self.sent - before
     }

@@ -1,25 +1,33 @@
 //! The `backup` command.
 
-use super::operations;
-use super::selection::RestoreOptions;
+use super::progress::{OUTAGE_MAX, Progress};
+use super::restore::record::RestoreRecord;
+use super::restore::selection::RestoreOptions;
 use super::{
-    BackupTarget, Backups, Lookup, NO_TARGET, TIMEOUT, backend, find_target, record_result,
+    BackupJob, BackupTarget, Backups, LocalWork, Lookup, NO_BACKUP, NO_TARGET, TIMEOUT, backend,
+    describe, find_target,
 };
-use crate::cluster::timeline::EventKind;
+use crate::cluster::Cluster;
+use crate::cluster::kv;
 use crate::storage::commands::files;
 use crate::subsystem::*;
+use alloc::boxed::Box;
 use alloc::format;
+use alloc::rc::Rc;
 use alloc::string::{String, ToString};
-use rayos_backup::{KeyFile, Result};
+use alloc::vec::Vec;
+use rayos_backup::{CHECKPOINT, KeyFile, Result};
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
 use rayos_base::options::{OptionSpec, parse_options};
-use rayos_base::report::{ByteCount, Report};
+use rayos_base::report::Report;
 use rayos_base::sorted::SortedSet;
+use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_config::Configuration;
 
 const KEY_FILE_BYTES_MAX: usize = 4096;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 const LOCATION: Argument = required("LOCATION", ArgumentKind::Text);
 
@@ -32,14 +40,26 @@ const ACCESS: Choices = choices! { it, word;
         "a file" => it.key_files.insert(word.into());
     "--region REGION" "the region of the S3 bucket",
         "a region" => it.target.region = word.into();
+    "--limit-download SIZE" "receive at most this much per second, or none",
+        "a size or none" => it.target.limit_download = word.into();
 };
 const SCHEDULE: Choices = choices! { it, word;
     "--every TIME" "back up at this interval, or never",
         "a time or never" => it.target.every = word.into();
+    "--at TIME" "the time of day, such as 03:30, or any",
+        "a time or any" => it.target.at = word.into();
+    "--time-zone ZONE" "that of --at, such as Europe/Berlin; UTC by default",
+        "a time zone" => it.target.time_zone = word.into();
     "--keep COUNT" "how many backups to keep",
         "a number" => it.target.keep = word.parse().ok()?;
     "--node NODE" "the node that writes the backups",
         "a number" => it.target.node = word.parse().ok()?;
+    "--limit-upload SIZE" "send at most this much per second, or none",
+        "a size or none" => it.target.limit_upload = word.into();
+    "--verify-percent NUMBER" "how much of the newest backup to read back each week",
+        "a number" => it.target.verify_percent = word.parse().ok()?;
+    "--layers on|off" "whether backups have the layers of Linux images",
+        "on or off" => it.target.layers = parse_switch(word)?;
 };
 const SELECT: Choices = choices! { it, word;
     "--id NUMBER" "which backup of backup list; by default the newest",
@@ -72,9 +92,9 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "list" [LOCATION, options_of!(ACCESS)] "list backups", ADMINISTER_FROM_FILE, mutating(list);
         "verify" [LOCATION, options_of!(ACCESS, SELECT)] "read and check a backup", ADMINISTER_FROM_FILE, mutating(verify);
         "restore" [LOCATION, options_of!(ACCESS, SELECT, RESTORE)] "restore a backup", ADMINISTER_FROM_FILE, mutating(restore);
-        "cancel" [] "stop the operation that is running on this node", ADMINISTER, mutating(cancel);
+        "cancel" [] "stop this node's operation, and give up restores that have stopped", ADMINISTER, mutating(cancel);
     },
-).with_examples(&["backup target add daily backups --every 24h --keep 7", "backup create daily", "backup list daily"])];
+).with_examples(&["backup target add daily backups --every 24h --at 03:30 --keep 7", "backup create daily", "backup list daily"])];
 
 #[derive(Default)]
 struct BackupOptions {
@@ -82,6 +102,14 @@ struct BackupOptions {
     keys: KeyFile,
     key_files: SortedSet<String>,
     restore: RestoreOptions,
+}
+
+fn parse_switch(word: &str) -> Option<bool> {
+    match word {
+        "on" => Some(true),
+        "off" => Some(false),
+        _ => None,
+    }
 }
 
 fn first_argument(call: &Call) -> String {
@@ -103,6 +131,9 @@ impl BackupOptions {
             ..Self::default()
         };
         parse_options(call.rest(), choices, &mut options)?;
+        if let Some((field @ "limit-download", problem)) = options.target.problem() {
+            return Err(format!("invalid {field}; {problem}").into());
+        }
         Ok(options)
     }
 
@@ -118,20 +149,49 @@ impl BackupOptions {
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result {
     let backups = cx.get::<Backups>();
     let mut table = report.table("targets", columns![name location every keep node due]);
-    for (name, super::TargetState { target, .. }) in &backups.targets {
-        let due = super::interval_start(cx, name).zip(target.interval_secs());
-        let due = due.map_or(String::new(), |it| {
-            WallTime::from_secs(it.0 + it.1).to_string()
-        });
+    for (name, state) in &backups.targets {
+        let target = &state.target;
+        let due = super::interval_start(cx, name).and_then(|it| state.due_secs(it));
+        let due = due.map_or(String::new(), |it| WallTime::from_secs(it).to_string());
         table.row(cells! {
             name.as_str(), target.location.as_str(), target.every.as_str(), target.keep, target.node, due.as_str()
         });
     }
-    let running = backups.running.as_ref().filter(|it| !it.1.is_ready());
-    let progress = ByteCount(backups.transferred_bytes);
-    let running = running.map(|it| format!("{} is running: {progress} transferred", it.0));
-    for line in running.as_ref().unwrap_or(&backups.last).lines() {
-        report.continue_text("").line(line);
+
+    let own = cx.config.current().node();
+    let mut lines = Vec::from_iter(backups.warnings.iter().cloned());
+    for job in BackupJob::all(cx).iter().filter(|it| it.node != own) {
+        lines.push(format!(
+            "node {} runs the backup to {}",
+            job.node, job.target
+        ));
+    }
+    for record in RestoreRecord::all(cx) {
+        if record.runner != own && record.error.is_none() {
+            lines.push(format!("node {} runs a restore", record.runner));
+        }
+    }
+
+    let now = cx.now();
+    if let Some(operation) = backups.operation() {
+        let progress = &operation.progress;
+        let mut table = report.data_table(
+            "operation",
+            columns![title done_bytes total_bytes bytes_per_s left_s],
+        );
+        table.row(cells! {
+            operation.title.as_str(), progress.done_bytes(), progress.total_bytes(), progress.bytes_per_s(now), progress.left_secs(now)
+        });
+        lines.push(format!(
+            "{} is running: {}",
+            operation.title,
+            progress.line(now)
+        ));
+    } else {
+        lines.extend(backups.last.lines().map(String::from));
+    }
+    for line in &lines {
+        report.continue_text("").line(line.as_str());
     }
     Ok(())
 }
@@ -176,111 +236,205 @@ fn remove_target(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Command
     })
 }
 
+/// Shows the progress of the running operation, and then its answer.
 async fn print_answer(mut task: TaskContext, answer: Receiver<Result<String>>) -> Result {
-    for line in answer.await??.lines() {
-        task.print_line(format_args!("{line}"));
+    loop {
+        task.wait_at_most(PROGRESS_INTERVAL, &|_| answer.is_ready())
+            .await;
+        let line =
+            task.with(|cx, _| Some(cx.get::<Backups>().operation()?.progress.line(cx.now())));
+        match line {
+            Some(line) if !answer.is_ready() => task.set_progress(line),
+            _ => break,
+        }
     }
-    Ok(())
+
+    match answer.await? {
+        Ok(text) => {
+            for line in text.lines() {
+                task.print_line(format_args!("{line}"));
+            }
+            Ok(())
+        }
+        Err(failure) => match failure.text.split_once('\n') {
+            Some((error, details)) => {
+                let details = Vec::from_iter(details.lines().map(String::from));
+                Err(task.fail_with_details(error.into(), &details))
+            }
+            None => Err(failure),
+        },
+    }
 }
 
-/// Reads the key files in the caller's session, runs `work` in the background, and prints its answer.
-fn run(
-    title: &'static str,
-    mut options: BackupOptions,
-    work: impl AsyncFnOnce(TaskContext, BackupOptions) -> Result<String> + 'static,
-) -> CommandResult {
-    Ok(CommandOutcome::wait(TIMEOUT, async move |mut task| {
-        options.read_keys(&mut task).await?;
-        let work = async move |task| work(task, options).await;
-        let start = |it: &mut Backups, cx: &mut KernelContext| it.start(cx, title.into(), work);
-        let answer = task.with(|cx, _| cx.with(start))?;
-        print_answer(task, answer).await
-    }))
+/// Runs `work` in the background, and prints its answer.
+async fn run(
+    mut task: TaskContext,
+    title: &str,
+    work: impl AsyncFnOnce(TaskContext, Rc<Progress>) -> Result<String> + 'static,
+) -> Result {
+    let start = |it: &mut Backups, cx: &mut KernelContext| it.start(cx, title.into(), work);
+    let answer = task.with(|cx, _| cx.with(start))?;
+    print_answer(task, answer).await
 }
 
 fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let user = Some(call.subject.to_string());
-    let answer = cx.with(|it: &mut Backups, cx| it.start_backup(cx, first_argument(call), user))?;
+    let answer =
+        cx.with(|it: &mut Backups, cx| it.start_backup(cx, first_argument(call), user, None))?;
     Ok(CommandOutcome::wait(TIMEOUT, |it| print_answer(it, answer)))
 }
 
 fn prune(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = first_argument(call);
-    let (target, keys) = find_target(cx, &name)?;
-    run(
-        "pruning",
-        BackupOptions::default(),
-        async move |mut task, _| {
-            operations::change_and_prune(&mut task, &name, &target, keys, async |_, it| {
-                if it.has_other_writer() {
-                    return Err("another node has locked the backups; try again later".into());
-                }
-                Ok("removed unused data".into())
-            })
-            .await
-        },
-    )
+    find_target(cx, &name)?;
+    let work =
+        async move |mut task, progress| super::create::prune(&mut task, &name, &progress).await;
+    Ok(CommandOutcome::wait(TIMEOUT, |it| run(it, "pruning", work)))
 }
 
 fn list(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    struct Row {
+        number: u64,
+        unix_secs: u64,
+        node: u8,
+        state: &'static str,
+        size_bytes: u64,
+        added_bytes: u64,
+    }
+
     let mut options = BackupOptions::parse(call, cx, &[ACCESS])?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut task| {
         options.read_keys(&mut task).await?;
-        let mut repository = backend::open(&mut task, &options.target, options.keys).await?;
-        let mut rows = alloc::vec::Vec::new();
-        for number in repository.backups().await? {
-            let Some(manifest) = repository.listed_manifest(number).await.transpose() else {
-                continue;
-            };
-            rows.push((
-                number,
-                manifest.map(|it| (it.unix_secs, it.node, it.size_bytes, it.added_bytes)),
-            ));
+        let repository = backend::open(&mut task, &options.target, options.keys).await?;
+
+        let mut rows = Vec::new();
+        let mut result = Ok(());
+        let mut manifests = repository.manifests(&repository.backups().await?);
+        while let Some((number, manifest)) = manifests.next().await {
+            match manifest {
+                Ok(None) => {}
+                Err(failure) => result = result.and(Err(failure)),
+                Ok(Some(manifest)) => rows.push(Row {
+                    number,
+                    unix_secs: manifest.unix_secs,
+                    node: manifest.node,
+                    state: match number {
+                        CHECKPOINT => "unfinished",
+                        _ if manifest.failures.is_empty() => "complete",
+                        _ => "incomplete",
+                    },
+                    size_bytes: manifest.size_bytes(),
+                    added_bytes: manifest.added_bytes,
+                }),
+            }
         }
+
         task.with_report(|report| {
-            let mut table = report.table("backups", columns![id time node size_bytes added_bytes]);
-            for (number, row) in &rows {
-                if let Ok((secs, node, size, added)) = *row {
-                    table.row(cells! { *number, WallTime::from_secs(secs).text().as_str(), node, size, added });
-                }
+            let mut table = report.table("backups", columns![id time node state size_bytes added_bytes]);
+            for row in &rows {
+                let time = WallTime::from_secs(row.unix_secs).text();
+                table.row(cells! { row.number, time.as_str(), row.node, row.state, row.size_bytes, row.added_bytes });
             }
         });
-        rows.into_iter().try_for_each(|it| it.1.map(drop))
+        result
     }))
 }
 
 fn verify(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let options = BackupOptions::parse(call, cx, &[ACCESS, SELECT])?;
-    run("the verification", options, async |mut task, options| {
-        let repository = backend::open(&mut task, &options.target, options.keys.clone()).await?;
-        operations::verify(repository, options.restore.number).await
-    })
+    let mut options = BackupOptions::parse(call, cx, &[ACCESS, SELECT])?;
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut task| {
+        options.read_keys(&mut task).await?;
+        let work = async move |task, progress| verify_backup(task, options, progress).await;
+        run(task, "the verification", work).await
+    }))
+}
+
+async fn verify_backup(
+    mut task: TaskContext,
+    options: BackupOptions,
+    progress: Rc<Progress>,
+) -> Result<String> {
+    let BackupOptions { target, keys, .. } = options;
+    let repository = backend::open(&mut task, &target, keys.clone()).await?;
+    let selected = repository.select(options.restore.number, None).await?;
+    let (number, manifest) = selected.ok_or(NO_BACKUP)?;
+
+    // The location is right, so from here on it is worth waiting for.
+    let repository =
+        backend::open_patiently(&mut task, &target, keys, OUTAGE_MAX, &progress).await?;
+    task.with(|cx, _| progress.begin(cx.now(), 0, manifest.size_bytes()));
+    let verification = repository.verify(&manifest.sections).await?;
+    match verification.first_error {
+        None => Ok(describe("verified", number, &manifest)),
+        Some(Failure { text, .. }) => Err(format!(
+            "{text}; the next backup sends that data again if the cluster still has it\ndamaged files: {}",
+            verification.damaged_count
+        )
+        .into()),
+    }
 }
 
 fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let options = BackupOptions::parse(call, cx, &[ACCESS, SELECT, RESTORE])?;
+    let mut options = BackupOptions::parse(call, cx, &[ACCESS, SELECT, RESTORE])?;
     options.restore.check()?;
-    let change = ConfigChange::by_caller(call, cx);
-    let user = Some(call.subject.to_string());
-    run("the restore", options, async move |mut task, options| {
-        let result = match backend::open(&mut task, &options.target, options.keys.clone()).await {
-            Ok(repository) => {
-                operations::restore(&mut task, repository, options.restore, change).await
-            }
-            Err(failure) => Err(failure),
-        };
-        let kinds = [EventKind::RestoreDone, EventKind::RestoreFailed];
-        record_result(&mut task, kinds, "backup", user, &result);
-        result
-    })
+    let origin = cx.config.current().node();
+    let user = call.subject.to_string();
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut task| {
+        options.read_keys(&mut task).await?;
+        let BackupOptions {
+            target,
+            keys,
+            restore,
+            ..
+        } = options;
+        let author = user.clone();
+        let begin: LocalWork = Box::new(move |mut task| {
+            Box::pin(async move {
+                super::restore::begin(&mut task, target, keys, restore, author).await
+            })
+        });
+        let start =
+            |it: &mut Backups, cx: &mut KernelContext| it.start_restore(cx, origin, user, begin);
+        let answer = task.with(|cx, _| cx.with(start))?;
+        print_answer(task, answer).await
+    }))
 }
 
-fn cancel(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+fn cancel(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    // A restore that runs on another node is left to that node.
+    let own = cx.config.current().node();
+    let joined = cx.get::<Cluster>().joined_nodes();
+    let mut restores = RestoreRecord::all(cx);
+    restores.retain(|it| it.error.is_some() || !joined.contains(&it.runner));
+
     let running = cx.get_mut::<Backups>().running.take();
-    let (title, _) = running
-        .filter(|it| !it.1.is_ready())
-        .ok_or("no backup operation is running on this node")?;
+    let running = running.filter(|it| !it.task.is_ready());
+    let title = match running {
+        Some(operation) => {
+            restores.clear();
+            operation.title
+        }
+        None if !restores.is_empty() => "the restore".into(),
+        None => return Err("no backup operation is running on this node".into()),
+    };
     cx.with(|backups: &mut Backups, cx| backups.end_span(cx, Some("cancelled")));
-    report.text("").line(format_args!("cancelled {title}"));
-    Ok(CommandOutcome::Done)
+
+    // This is an operation too, so that nothing resumes from the records before they are gone.
+    let work = async move |mut task: TaskContext, _| {
+        kv::update(&mut task, kv::TableUpdate::default()).await?;
+        for job in task.with(|cx, _| BackupJob::all(cx)) {
+            if job.node == own {
+                kv::update(&mut task, job.removal()).await?;
+            }
+        }
+        for record in task.with(|cx, _| RestoreRecord::all(cx)) {
+            let is_own = record.runner == own && record.error.is_none();
+            if is_own || restores.iter().any(|it| it.origin == record.origin) {
+                RestoreRecord::delete(&mut task, record.origin).await?;
+            }
+        }
+        Ok(format!("cancelled {title}"))
+    };
+    let answer = cx.with(|it: &mut Backups, cx| it.start(cx, "the cancellation".into(), work))?;
+    Ok(CommandOutcome::wait(TIMEOUT, |it| print_answer(it, answer)))
 }

@@ -1,19 +1,27 @@
 //! Backups: targets, their schedule, and the operation that is running.
 //!
 //! An operation is a background task, because it may outlast the session that started it; a restore may even end that
-//! session. Limits: one operation at a time on a node.
+//! session. A backup or restore also has a record in the store. From that its node starts it again after a reboot, or
+//! the leader does if the node stays away.
+//!
+//! Limits: one operation at a time on a node.
 
 mod backend;
 mod commands;
 pub(crate) mod coverage;
-mod operations;
-mod selection;
+mod create;
+mod progress;
+mod restore;
+mod target;
 mod volumes;
 
+use self::progress::Progress;
+use self::restore::record::RestoreRecord;
+use self::target::{BackupTarget, DAY_SECS, is_abandoned};
 use crate::clients::NetClients;
 use crate::cluster::Cluster;
-use crate::cluster::kv::{Database, FieldCondition, TableUpdate};
-use crate::cluster::objects::ObjectStore;
+use crate::cluster::kv::{self, Database, FieldCondition, TableUpdate};
+use crate::cluster::objects::{ObjectStore, catalog_of};
 use crate::cluster::timeline::{self, EventKind, TimelineEvent};
 use crate::storage::Storage;
 use crate::subsystem::*;
@@ -21,19 +29,22 @@ use crate::workloads::containers::Containers;
 use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
 use alloc::format;
+use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_backup::volumes::{BackupSnapshot, delete_snapshots};
-use rayos_backup::{KeyFile, Result};
+use rayos_backup::{KeyFile, Manifest, Result};
 use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::oneshot::{Receiver, channel};
-use rayos_base::quantity::parse_duration;
+use rayos_base::report::ByteCount;
 use rayos_base::sorted::SortedMap;
 use rayos_base::span::OpenSpan;
 use rayos_base::time::{Duration, Instant};
-use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
-use serde::{Deserialize, Serialize};
+use rayos_base::wall_time::WallTime;
+use rayos_config::{Configuration, ResourceError, Schema};
+use rayos_cron::Calendar;
+use rayos_objects::node::ObjectNode;
 
 uses!(Backups: Storage, NetClients, Containers, Guests, Cluster, Database, ObjectStore);
 
@@ -41,7 +52,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
     controllers: &[Controller {
         kinds: &[Schema::of::<BackupTarget>(), Schema::of::<KeyFile>()],
-        check,
+        check: target::check,
         apply,
     }],
     ..SubsystemEntry::with_constructor(|_| Box::<Backups>::default())
@@ -49,128 +60,96 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 /// The system table that holds when each target's interval began, so that all nodes notice an overdue backup.
 const TABLE: &str = "backups";
+/// The system table of `BackupJob`s.
+const JOB_TABLE: &str = "backup-jobs";
 /// The targets whose last backup had a problem, so that a reboot does not resolve the alert.
 const SAVED_LIST: &str = "backup-problems";
 /// The targets that this node has locked, so that it can unlock them after a power cut.
 const SAVED_LOCKS: &str = "backup-locks";
 const NO_TARGET: &str = "no such target; see backup status";
+const NO_BACKUP: &str = "no such backup; see backup list";
 const UNLOCK_INTERVAL: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
-/// Large backups take days on a slow link. Each request has its own timeout.
-const TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// How long a node must be down before the leader takes over its backup or restore. After a power cut, PCs do not boot
+/// equally fast.
+const TAKEOVER_AFTER: Duration = Duration::from_secs(30);
+/// `status` warns of an operation that has been waiting for this long.
+const OUTAGE_WARNING_AFTER: Duration = Duration::from_secs(15 * 60);
+/// Large backups take weeks on a slow line. An operation ends by itself if it gets nowhere.
+const TIMEOUT: Duration = Duration::from_secs(365 * DAY_SECS);
 
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(default)]
-struct BackupTarget {
-    location: String,
-    region: String,
-    /// An interval, or `never`.
-    every: String,
-    keep: usize,
-    /// The node that runs the schedule while it is up.
+/// A backup that has begun and not ended.
+struct BackupJob {
+    target: String,
     node: u8,
+    /// Whether it counts as the schedule's backup.
+    is_scheduled: bool,
 }
 
-impl Resource for BackupTarget {
-    const KIND: Kind = Kind::named("backup");
-}
-
-impl Default for BackupTarget {
-    fn default() -> Self {
-        Self {
-            location: String::new(),
-            region: "us-east-1".into(),
-            every: "never".into(),
-            keep: 30,
-            node: 1,
-        }
-    }
-}
-
-impl BackupTarget {
-    fn interval_secs(&self) -> Option<u64> {
-        Some(parse_duration(&self.every)?.as_millis() / 1000)
-    }
-
-    /// Whether this node runs the schedule. The leader stands in for a node that is down.
-    fn is_scheduled_here(&self, cx: &KernelContext) -> bool {
-        let is_up = cx.get::<Cluster>().joined_nodes().contains(&self.node);
-        self.node == cx.config.current().node() || (!is_up && cx.get::<Database>().is_leader())
-    }
-
-    /// Whether all nodes write to one repository. A directory is on each node's own disk.
-    fn is_shared(&self) -> bool {
-        let location = backend::Location::parse(&self.location);
-        matches!(location, Ok(backend::Location::Bucket(_)))
-    }
-
-    /// Whether a person must choose another node. For a shared repository, the leader succeeds one that was removed.
-    fn is_orphaned(&self, cx: &KernelContext) -> bool {
-        let was_member = cx.get::<Cluster>().keyring().nodes.contains_key(&self.node);
-        let has_successor = was_member && self.is_shared();
-        is_outside_cluster(cx, self.node) && !has_successor
-    }
-
-    /// Names the snapshots of one repository, whose lock guards them.
-    fn snapshot_series(&self, name: &str, node: u8) -> String {
-        if self.is_shared() {
-            name.into()
-        } else {
-            format!("{name}:{node}")
-        }
-    }
-}
-
-/// Whether the target of a snapshot is gone, or its repository has fallen out of use, like the directory of a stand-in.
-fn is_abandoned(config: &Configuration, now_secs: u64, snapshot: &BackupSnapshot<'_>) -> bool {
-    let name = snapshot.series.split(':').next().unwrap_or_default();
-    let Some(target) = config.get::<BackupTarget>(name) else {
-        return true;
-    };
-    let age_secs = now_secs.saturating_sub(snapshot.created_secs);
-    let may_be_read = age_secs <= TIMEOUT.as_millis() / 1000;
-    !may_be_read && target.snapshot_series(name, target.node) != snapshot.series
-}
-
-fn is_target(config: &Configuration, directory: &str) -> bool {
-    config.all::<BackupTarget>().any(|(_, it)| {
-        it.location
-            .trim_matches('/')
-            .eq_ignore_ascii_case(directory)
-    })
-}
-
-fn check(config: &Configuration) -> core::result::Result<(), ResourceError> {
-    let is_name = |name| crate::workloads::name::parse(name).is_some();
-    let targets = Vec::from_iter(config.all::<BackupTarget>());
-    for (name, target) in &targets {
-        let is_interval = target.every == "never" || target.interval_secs() >= Some(60);
-        let (field, problem) = match backend::Location::parse(&target.location) {
-            Err(problem) => ("location", problem),
-            _ if !is_name(name) => ("name", "use up to 32 letters, digits, - and _"),
-            _ if !is_name(&target.region) => ("region", "expected a name such as us-east-1"),
-            _ if !is_interval => ("every", "expected never, or at least 1m"),
-            _ if !(1..=1000).contains(&target.keep) => ("keep", "expected 1 to 1000"),
-            _ if !(1..=254).contains(&target.node) => ("node", "expected 1 to 254"),
-            _ => continue,
+impl BackupJob {
+    /// Returns the jobs in this node's copy of the table.
+    fn all(cx: &KernelContext) -> Vec<Self> {
+        let Some((_, Some(table))) = cx.get::<Database>().table(JOB_TABLE) else {
+            return Vec::new();
         };
-        let text = format!("invalid {field}; {problem}");
-        return Err(config.error::<BackupTarget>(name, text).at(field));
+        let mut jobs = Vec::new();
+        for (field, value) in table.iter() {
+            let field = String::from_utf8_lossy(field);
+            if let Some((target, node)) = field.split_once(' ')
+                && let Ok(node) = node.parse()
+            {
+                jobs.push(Self {
+                    target: target.into(),
+                    node,
+                    is_scheduled: **value == [1],
+                });
+            }
+        }
+        jobs
     }
-    Ok(())
+
+    fn field(&self) -> String {
+        format!("{} {}", self.target, self.node)
+    }
+
+    fn removal(&self) -> TableUpdate {
+        TableUpdate::new(JOB_TABLE).delete(&self.field())
+    }
+
+    /// Records the job. It goes on from `earlier` only if that has not ended meanwhile.
+    async fn store(&self, task: &mut TaskContext, earlier: Option<&Self>) -> Result {
+        let mut update = TableUpdate::new(JOB_TABLE);
+        if let Some(earlier) = earlier {
+            update = update.require(&earlier.field(), FieldCondition::Present);
+        }
+        if let Some(earlier) = earlier.filter(|it| it.node != self.node) {
+            update = update.delete(&earlier.field());
+        }
+        let update = update.put(&self.field(), [u8::from(self.is_scheduled)]);
+        if !kv::update(task, update).await? {
+            return Err("it has already ended".into());
+        }
+        Ok(())
+    }
 }
 
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let mut old = core::mem::take(&mut cx.get_mut::<Backups>().targets);
     for (name, target) in config.all() {
         let mut state = old.remove(name).unwrap_or_default();
+        state.calendar = BackupTarget::calendar(&target);
         state.target = target;
         cx.get_mut::<Backups>().targets.insert(name.into(), state);
     }
     for name in old.keys() {
         let update = TableUpdate::new(TABLE).delete(name);
         cx.get_mut::<Database>().update_table(update);
+    }
+    for job in BackupJob::all(cx) {
+        if old.contains_key(&job.target) {
+            cx.get_mut::<Database>().update_table(job.removal());
+        }
     }
     if !old.is_empty()
         && cx.get::<Database>().is_leader()
@@ -185,6 +164,7 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
 #[derive(Default)]
 struct TargetState {
     target: BackupTarget,
+    calendar: Option<Calendar>,
     is_overdue: bool,
     is_orphaned: bool,
     /// What went wrong with this node's last backup, and when that began.
@@ -196,17 +176,36 @@ struct TargetState {
     unlock_at: Instant,
 }
 
+impl TargetState {
+    /// When the next backup is due, if the last one began at `start_secs`.
+    fn due_secs(&self, start_secs: u64) -> Option<u64> {
+        let end_secs = start_secs.saturating_add(self.target.interval_secs()?);
+        let Some(calendar) = &self.calendar else {
+            return Some(end_secs);
+        };
+        let last_day = i64::try_from(end_secs.saturating_sub(DAY_SECS)).ok()?;
+        calendar.next_after(last_day)?.try_into().ok()
+    }
+}
+
+struct Operation {
+    title: String,
+    task: Receiver<Result>,
+    progress: Rc<Progress>,
+}
+
 #[derive(Default)]
 pub struct Backups {
     targets: SortedMap<String, TargetState>,
-    /// What the operation is, and its task.
-    running: Option<(String, Receiver<Result>)>,
+    running: Option<Operation>,
+    /// Since when the nodes that have a backup or restore have been down.
+    down_since: SortedMap<u8, Instant>,
+    /// What `status` says about operations that wait or have stopped.
+    warnings: Vec<String>,
     /// The task that removes an abandoned lock. It gives way to any operation, because its repository may be down.
     unlocking: Option<Receiver<Result>>,
     /// The span of the running operation.
     span: Option<OpenSpan>,
-    /// The progress of the running operation.
-    transferred_bytes: u64,
     /// The answer of the last operation.
     last: String,
     check_at: Instant,
@@ -218,10 +217,37 @@ fn unix_secs(cx: &KernelContext) -> u64 {
     cx.clock.at(cx.now()).map_or(0, |it| it.as_secs())
 }
 
-fn is_outside_cluster(cx: &KernelContext, node: u8) -> bool {
-    let database = cx.get::<Database>();
-    let is_member = database.member_roles().any(|(member, _)| member == node);
-    database.has_leader() && !is_member && node != cx.config.current().node()
+/// Returns distributed storage, unless the cluster has not started it.
+async fn object_node(task: &mut TaskContext) -> Result<Option<ObjectNode>> {
+    if task.with(|cx, _| catalog_of(cx).is_none()) {
+        return Ok(None);
+    }
+    let node = |cx: &KernelContext| cx.get::<ObjectStore>().node().cloned();
+    task.wait_until(|cx| node(cx).is_some()).await;
+    let stopped = || Failure::unavailable(format_args!("distributed storage is not running"));
+    Ok(Some(task.with(|cx, _| node(cx)).ok_or_else(stopped)?))
+}
+
+fn other_nodes_note(node: u8) -> String {
+    format!("local volumes of nodes other than {node}; each node backs up its own")
+}
+
+fn describe(what: &str, number: u64, manifest: &Manifest) -> String {
+    let node = manifest.node;
+    let time = WallTime::from_secs(manifest.unix_secs);
+    let [size, added] = [manifest.size_bytes(), manifest.added_bytes].map(ByteCount);
+    let counted = |(label, &count): (&String, &u64)| {
+        format!("{count} {label}{}", if count == 1 { "" } else { "s" })
+    };
+    let contents = Vec::from_iter(manifest.contents.iter().map(counted)).join(", ");
+
+    let mut text = format!(
+        "{what} backup {number} (node {node}, {time}): {size}, {added} added\ncontents: {contents}"
+    );
+    for note in manifest.failures.iter().chain(&manifest.left_out) {
+        text += &format!("\nleft out: {note}");
+    }
+    text
 }
 
 fn find_target(cx: &KernelContext, name: &str) -> Result<(BackupTarget, KeyFile)> {
@@ -270,26 +296,32 @@ impl Backups {
         targets.any(|it| it.target.interval_secs().is_some())
     }
 
+    fn operation(&self) -> Option<&Operation> {
+        self.running.as_ref().filter(|it| !it.task.is_ready())
+    }
+
     /// Starts an operation. It continues if the receiver of its answer is dropped.
     fn start(
         &mut self,
         cx: &mut KernelContext,
         title: String,
-        work: impl AsyncFnOnce(TaskContext) -> Result<String> + 'static,
+        work: impl AsyncFnOnce(TaskContext, Rc<Progress>) -> Result<String> + 'static,
     ) -> Result<Receiver<Result<String>>> {
-        if let Some((other, _)) = self.running.as_ref().filter(|it| !it.1.is_ready()) {
+        if let Some(Operation { title: other, .. }) = self.operation() {
             return Err(format!("{other} is running; wait, or see backup cancel").into());
         }
 
         self.unlocking = None;
         let (reply, answer) = channel();
         self.last = format!("{title} did not finish");
-        self.transferred_bytes = 0;
         self.begin_span(cx, &title);
 
         let failed = format!("{title} failed");
+        let progress = Rc::<Progress>::default();
+        progress.begin(cx.now(), 0, 0);
+        let shared = progress.clone();
         let task = cx.start_task(TIMEOUT, async move |mut task| {
-            let result = Box::pin(work(task.clone())).await;
+            let result = Box::pin(work(task.clone(), shared)).await;
             let (level, text) = match &result {
                 Ok(text) => (Level::Info, text.clone()),
                 Err(failure) => (Level::Error, format!("{failed}: {}", failure.text)),
@@ -305,7 +337,11 @@ impl Backups {
             Ok(())
         });
 
-        self.running = Some((title, task));
+        self.running = Some(Operation {
+            title,
+            task,
+            progress,
+        });
         Ok(answer)
     }
 
@@ -347,7 +383,7 @@ impl Backups {
                 state.unlock_at = cx.now() + UNLOCK_INTERVAL;
                 let name = name.clone();
                 let task = cx.start_task(TIMEOUT, async move |task| {
-                    Box::pin(operations::remove_lock(task, name, owner)).await
+                    Box::pin(create::remove_lock(task, name, owner)).await
                 });
                 self.unlocking = Some(task);
                 return;
@@ -355,65 +391,108 @@ impl Backups {
         }
     }
 
+    /// `earlier` is the job that the backup goes on with.
     fn start_backup(
         &mut self,
         cx: &mut KernelContext,
         name: String,
         user: Option<String>,
+        earlier: Option<BackupJob>,
     ) -> Result<Receiver<Result<String>>> {
-        let (target, keys) = find_target(cx, &name)?;
-        let began_secs = unix_secs(cx);
-        let update = TableUpdate::new(TABLE).put(&name, began_secs.to_string());
-        let is_scheduler = target.is_scheduled_here(cx);
-
-        self.start(
-            cx,
-            format!("the backup to {name}"),
-            async move |mut task| {
-                let mut skipped = Vec::new();
-                let result =
-                    operations::create(&mut task, &name, &target, keys, &mut skipped).await;
-                let kinds = [EventKind::BackupDone, EventKind::BackupFailed];
-                record_result(&mut task, kinds, &name, user, &result);
-
-                let problem = match &result {
-                    Err(failure) => Some(format!("failed: {}", failure.text)),
-                    Ok(_) => skipped.first().map(|it| format!("left out volume {it}")),
-                };
-                let is_recorded = result.is_ok()
-                    && is_scheduler
-                    && crate::cluster::kv::update(&mut task, update).await.is_ok();
-
-                task.with(|cx, _| {
-                    cx.is_unsaved = true;
-                    if let Some(state) = cx.get_mut::<Self>().targets.get_mut(&name) {
-                        state.problem = problem;
-                        state.began_secs = began_secs;
-                        if is_recorded {
-                            state.is_overdue = false;
-                            state.retry_at = Instant::ZERO;
-                        }
-                    }
-                });
-                result
-            },
-        )
+        let (target, _) = find_target(cx, &name)?;
+        let job = BackupJob {
+            target: name.clone(),
+            node: cx.config.current().node(),
+            is_scheduled: target.is_scheduled_here(cx)
+                || earlier.as_ref().is_some_and(|it| it.is_scheduled),
+        };
+        let work = async move |mut task: TaskContext, progress| {
+            let stored = job.store(&mut task, earlier.as_ref()).await;
+            if earlier.is_some() {
+                stored?;
+            }
+            run_backup(&mut task, &job, user, &progress).await
+        };
+        self.start(cx, format!("the backup to {name}"), work)
     }
-}
 
-impl Subsystem for Backups {
-    fn step(&mut self, cx: &mut KernelContext) {
-        self.running.take_if(|it| it.1.is_ready());
-        if let Some(node) = cx.get::<ObjectStore>().node() {
-            node.state().own.is_backup_running = self.running.is_some();
+    /// Goes on with a restore that has a record. `prepare` runs first, and may make that record.
+    fn start_restore(
+        &mut self,
+        cx: &mut KernelContext,
+        origin: u8,
+        user: String,
+        prepare: LocalWork,
+    ) -> Result<Receiver<Result<String>>> {
+        let work = async move |mut task: TaskContext, progress| {
+            let result = match prepare(task.clone()).await {
+                Ok(()) => restore::resume(&mut task, origin, &progress).await,
+                Err(failure) => Err(failure),
+            };
+            let kinds = [EventKind::RestoreDone, EventKind::RestoreFailed];
+            record_result(&mut task, kinds, "backup", Some(user), &result);
+            result
+        };
+        self.start(cx, "the restore".into(), work)
+    }
+
+    /// Whether this node should go on with the work of `node`.
+    fn is_heir(&mut self, cx: &KernelContext, node: u8, is_movable: bool) -> bool {
+        if node == cx.config.current().node() {
+            return true;
+        }
+        if cx.get::<Cluster>().joined_nodes().contains(&node) {
+            return false;
+        }
+        let since = *self.down_since.entry(node).or_insert(cx.now());
+        is_movable && cx.get::<Database>().is_leader() && cx.now() >= since + TAKEOVER_AFTER
+    }
+
+    /// Starts a restore or backup that a reboot or a dead node has interrupted.
+    fn resume(&mut self, cx: &mut KernelContext) {
+        let joined = cx.get::<Cluster>().joined_nodes();
+        self.down_since.retain(|node, _| !joined.contains(node));
+        let is_free = |backups: &Self, cx: &KernelContext| {
+            backups.running.is_none() && cx.get::<Database>().has_leader()
+        };
+
+        for mut record in RestoreRecord::all(cx) {
+            if let Some(error) = &record.error {
+                self.warnings.push(format!(
+                    "a restore on node {} has stopped: {error}; repeat it there, or run backup cancel",
+                    record.origin
+                ));
+            } else if self.is_heir(cx, record.runner, !record.needs_origin) && is_free(self, cx) {
+                let own = cx.config.current().node();
+                let (origin, user) = (record.origin, record.user.clone());
+                let take_over: LocalWork = Box::new(move |mut task| {
+                    Box::pin(async move { record.change(&mut task, &|it| it.runner = own).await })
+                });
+                // It cannot be refused, because nothing else is running.
+                let _ = self.start_restore(cx, origin, user, take_over);
+            } else if record.needs_origin && self.down_since.contains_key(&record.runner) {
+                let node = record.runner;
+                let text =
+                    format!("a restore waits for node {node}; start it, or run backup cancel");
+                self.warnings.push(text);
+            }
         }
 
-        if cx.now() < self.check_at {
-            return;
+        for job in BackupJob::all(cx) {
+            let Some(state) = self.targets.get(&job.target) else {
+                continue;
+            };
+            let is_shared = state.target.is_shared();
+            if self.is_heir(cx, job.node, is_shared) && is_free(self, cx) {
+                let _ = self.start_backup(cx, job.target.clone(), None, Some(job));
+            }
         }
-        self.check_at = cx.now() + CHECK_INTERVAL;
+    }
 
+    /// Updates the targets' states, and returns one whose backup should start on this node.
+    fn check_schedules(&mut self, cx: &mut KernelContext) -> Option<String> {
         let now_secs = unix_secs(cx);
+        let jobs = BackupJob::all(cx);
         let mut due = None;
         for (name, state) in &mut self.targets {
             state.is_overdue = false;
@@ -438,19 +517,99 @@ impl Subsystem for Backups {
             }
 
             // A clock that was set back must not suspend the schedule.
-            let age = now_secs.abs_diff(start);
-            state.is_overdue = age > 2 * interval;
+            state.is_overdue = now_secs.abs_diff(start) > 2 * interval;
+            let is_due = state.due_secs(start).is_some_and(|it| now_secs >= it)
+                || start.saturating_sub(now_secs) >= interval;
+            let is_running = state.target.is_shared() && jobs.iter().any(|it| it.target == *name);
             let is_own = state.target.is_scheduled_here(cx);
-            let is_free = due.is_none() && self.running.is_none();
-            if age >= interval && is_own && is_free && cx.now() >= state.retry_at {
+            let is_free = due.is_none() && self.running.is_none() && !is_running;
+            if is_due && is_own && is_free && cx.now() >= state.retry_at {
                 state.retry_at = cx.now() + RETRY_INTERVAL.min(Duration::from_secs(interval));
                 due = Some(name.clone());
             }
         }
+        due
+    }
+}
 
-        if let Some(name) = due {
+type LocalWork = Box<dyn FnOnce(TaskContext) -> rayos_backup::Pending>;
+
+/// Writes a backup, and records how that went.
+async fn run_backup(
+    task: &mut TaskContext,
+    job: &BackupJob,
+    user: Option<String>,
+    progress: &Rc<Progress>,
+) -> Result<String> {
+    let name = &job.target;
+    let mut began_secs = task.with(|cx, _| unix_secs(cx));
+    let mut problem = None;
+    let mut is_recorded = false;
+    let result = match create::create(task, name, progress).await {
+        Err(failure) => Err(failure),
+        Ok(created) => {
+            // Even an incomplete backup ends the interval. Repeating it every few minutes would displace all others.
+            began_secs = created.began_secs;
+            let update = TableUpdate::new(TABLE).put(name, began_secs.to_string());
+            is_recorded = job.is_scheduled && kv::update(task, update).await.is_ok();
+            problem = created.warning;
+            match created.error {
+                Some(error) => Err(format!("{error}\n{}", created.answer).into()),
+                None => Ok(created.answer),
+            }
+        }
+    };
+    // If this fails, there is one backup more than was asked for.
+    let _ = kv::update(task, job.removal()).await;
+
+    let kinds = [EventKind::BackupDone, EventKind::BackupFailed];
+    record_result(task, kinds, name, user, &result);
+    if let Err(Failure { text, .. }) = &result {
+        let summary = text.lines().next().unwrap_or_default();
+        problem = Some(format!("failed: {summary}"));
+    }
+    task.with(|cx, _| {
+        cx.is_unsaved = true;
+        let now = cx.now();
+        if let Some(state) = cx.get_mut::<Backups>().targets.get_mut(name) {
+            state.problem = problem;
+            state.began_secs = began_secs;
+            if is_recorded {
+                state.is_overdue = false;
+                state.retry_at = Instant::ZERO;
+            } else if let Some(interval) = state.target.interval_secs() {
+                state.retry_at = now + RETRY_INTERVAL.min(Duration::from_secs(interval));
+            }
+        }
+    });
+    result
+}
+
+impl Subsystem for Backups {
+    fn step(&mut self, cx: &mut KernelContext) {
+        self.running.take_if(|it| it.task.is_ready());
+        if let Some(node) = cx.get::<ObjectStore>().node() {
+            node.state().own.is_backup_running = self.running.is_some();
+        }
+
+        if cx.now() < self.check_at {
+            return;
+        }
+        self.check_at = cx.now() + CHECK_INTERVAL;
+
+        self.warnings.clear();
+        if let Some(operation) = &self.running
+            && let Some(outage) = &*operation.progress.outage.borrow()
+            && cx.now() >= outage.since + OUTAGE_WARNING_AFTER
+        {
+            let text = format!("{} is waiting: {}", operation.title, outage.reason);
+            self.warnings.push(text);
+        }
+
+        self.resume(cx);
+        if let Some(name) = self.check_schedules(cx) {
             // It cannot be refused: the target exists, and nothing else is running.
-            let _ = self.start_backup(cx, name, None);
+            let _ = self.start_backup(cx, name, None, None);
         }
         self.remove_abandoned_lock(cx);
     }
@@ -477,8 +636,9 @@ impl Subsystem for Backups {
         }
     }
 
-    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
-        (!self.targets.is_empty()).then_some(self.check_at)
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        let has_work = !self.targets.is_empty() || !self.warnings.is_empty();
+        (has_work || RestoreRecord::exists(cx)).then_some(self.check_at)
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
@@ -504,6 +664,9 @@ impl Subsystem for Backups {
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        for warning in &self.warnings {
+            visit("backup status", format_args!("{warning}"));
+        }
         for (name, state) in &self.targets {
             let problem = match &state.problem {
                 Some(problem) => problem.clone(),

@@ -1,24 +1,27 @@
 //! Saves and restores this node's volumes, and their containers' directories.
 
-use super::backend::{Reader, Writer};
+use super::target::is_target;
 use super::{Backups, Lookup};
 use crate::storage::Storage;
 use crate::storage::commands::files::access_file;
+use crate::storage::volume_client::CHUNK_BYTES;
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use core::ops::Range;
-use rayos_backup::volumes::{IncrementalBase, SnapshotSource, previous_local, save_changes};
-use rayos_backup::{ArchiveEntry, BlockChange, LocalVolume, Result, Section, SectionKind};
+use rayos_backup::{
+    BackupWriter, Extent, LocalVolume, Pending, Result, SectionKind, SnapshotSource, StreamEntry,
+    StreamWriter, changed_bytes, save_volume,
+};
 use rayos_base::subject::UserId;
 use rayos_base::tenant::Tenant;
 use rayos_fat::files::{FileAction, listing};
 use rayos_objects::volume::ChangeList;
 use rayos_volumes::{
-    ChangeBase, RawVolume, VolumeChange, VolumeCommand, VolumeError, VolumeId, VolumeKind,
-    VolumeLimits, VolumeName, VolumeOperation, VolumeOwner,
+    BLOCK_BYTES, ChangeBase, RawVolume, VolumeChange, VolumeCommand, VolumeError, VolumeId,
+    VolumeKind, VolumeLimits, VolumeName, VolumeOperation, VolumeOwner,
 };
 
 /// The copy through which a volume is read.
@@ -94,30 +97,23 @@ async fn delete_copy(task: &mut TaskContext) -> Result {
     change(task, VolumeOwner::Backup, VolumeChange::Delete { name }).await
 }
 
-pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Result {
-    let previous = previous_local(archive).await?;
+pub(super) async fn save_files(task: &mut TaskContext, writer: &mut BackupWriter<'_>) -> Result {
     // A cancelled backup leaves it behind. This also fails if the pool is not usable, and so might list no volumes.
     delete_copy(task).await?;
 
-    for volume in task.with(|cx, _| list(cx)) {
-        let name = VolumeName::truncated(&volume.name);
-        let saved = save_blocks(task, volume, &previous, archive).await;
-        let saved = saved.and(delete_copy(task).await);
-        saved.map_err(|it| format!("volume {name}: {}", it.text))?;
-    }
-
+    let mut stream = StreamWriter::new(writer, SectionKind::Files).await?;
     let mut directories = task.with(|cx, _| Containers::volume_directories(cx));
     while let Some(directory) = directories.pop_first() {
         // A backup must not contain backups, nor their locks.
-        if task.with(|cx, _| super::is_target(cx.config.current(), &directory)) {
+        if task.with(|cx, _| is_target(cx.config.current(), &directory)) {
             continue;
         }
         let Some(rows) = access_file(task, &directory, FileAction::List, Vec::new()).await? else {
             continue;
         };
 
-        archive
-            .add(ArchiveEntry::Directory(directory.clone()))
+        stream
+            .add(StreamEntry::Directory(directory.clone()))
             .await?;
         for row in listing::parse_rows(&rows) {
             let path = format!("{directory}/{}", row.name);
@@ -128,38 +124,79 @@ pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Re
             } else if let Some(file) =
                 access_file(task, &path, FileAction::Send, Vec::new()).await?
             {
-                archive.add(ArchiveEntry::File(path)).await?;
-                archive.write(&file).await?;
+                stream.add(StreamEntry::File(path)).await?;
+                stream.write(&file).await?;
             }
         }
     }
 
-    archive.end_section(SectionKind::Files).await
+    stream.finish().await
 }
 
-struct VolumeCopy {
+struct LocalSource {
     task: TaskContext,
-    id: VolumeId,
+    volume: LocalVolume,
+    raw: RawVolume,
+    /// That of the volume after the copy was made.
+    lineage: [u64; 3],
 }
 
-impl SnapshotSource for VolumeCopy {
-    async fn changes(&self, base: Option<u64>, mut blocks: Range<u64>) -> Result<ChangeList> {
-        let base = base.map_or(ChangeBase::Empty, ChangeBase::Generation);
-        let mut changes = ChangeList::default();
-        let mut found = |extent, is_hole| changes.push(extent, is_hole);
-        retry_while_busy(&mut self.task.clone(), |it, _| {
-            it.volumes
-                .list_changes(self.id, base, &mut blocks, &mut found)
-        })
-        .await?;
-        changes.end = blocks.start;
-        Ok(changes)
+impl SnapshotSource for LocalSource {
+    fn kind(&self) -> SectionKind {
+        SectionKind::LocalVolume(self.volume.clone())
     }
 
-    async fn read(&self, blocks: Range<u64>) -> Result<Vec<u8>> {
-        let mut task = self.task.clone();
-        transfer(&mut task, (self.id, blocks), VolumeOperation::Read, &[]).await
+    fn block_count(&self) -> u64 {
+        self.raw.blocks
     }
+
+    fn used_bytes(&self) -> u64 {
+        self.raw.data_bytes
+    }
+
+    fn base_of(&self, earlier: &SectionKind) -> Option<u64> {
+        let SectionKind::LocalVolume(earlier) = earlier else {
+            return None;
+        };
+        let is_ancestor = earlier.boot_id == self.volume.boot_id && earlier.lineage == self.lineage;
+        is_ancestor.then_some(earlier.generation)
+    }
+
+    fn changes(&self, base: Option<u64>, mut blocks: Range<u64>) -> Pending<ChangeList> {
+        let mut task = self.task.clone();
+        let id = self.raw.id;
+        let base = base.map_or(ChangeBase::Empty, ChangeBase::Generation);
+        Box::pin(async move {
+            let mut changes = ChangeList::default();
+            let mut found = |extent, is_hole| changes.push(extent, is_hole);
+            retry_while_busy(&mut task, |it, _| {
+                it.volumes.list_changes(id, base, &mut blocks, &mut found)
+            })
+            .await?;
+            changes.end = blocks.start;
+            Ok(changes)
+        })
+    }
+
+    fn read(&self, blocks: Range<u64>) -> Pending<Vec<u8>> {
+        let mut task = self.task.clone();
+        let id = self.raw.id;
+        Box::pin(async move {
+            let mut data = Vec::new();
+            for request in requests(blocks) {
+                data.extend(transfer(&mut task, (id, request), VolumeOperation::Read, &[]).await?);
+            }
+            Ok(data)
+        })
+    }
+}
+
+/// Splits blocks into ranges that each fit into a request.
+fn requests(blocks: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    const BLOCKS: usize = CHUNK_BYTES / BLOCK_BYTES;
+    let end = blocks.end;
+    let starts = blocks.step_by(BLOCKS);
+    starts.map(move |start| start..end.min(start + BLOCKS as u64))
 }
 
 fn find(task: &mut TaskContext, owner: VolumeOwner, name: &str) -> Result<RawVolume> {
@@ -170,100 +207,144 @@ fn find(task: &mut TaskContext, owner: VolumeOwner, name: &str) -> Result<RawVol
     })
 }
 
-async fn save_blocks(
-    task: &mut TaskContext,
-    mut volume: LocalVolume,
-    previous: &[Section],
-    archive: &mut Writer<'_>,
-) -> Result {
-    volume.boot_id = task.with(|cx, _| {
-        let random = u64::from_le_bytes(cx.random_bytes());
-        *cx.get_mut::<Backups>().boot_id.get_or_insert(random)
-    });
-
-    // A rollback may come just before or after the copy. So the earlier lineage is saved, and the later one compared.
-    volume.lineage = find(task, VolumeOwner::Users, &volume.name)?.lineage;
-    let copying = VolumeChange::Copy {
-        volume: VolumeName::truncated(&volume.name),
-        name: VolumeName::truncated(COPY),
-        user: None,
-    };
-    change(task, VolumeOwner::Backup, copying).await?;
-    let lineage = find(task, VolumeOwner::Users, &volume.name)?.lineage;
-
-    let copy = find(task, VolumeOwner::Backup, COPY)?;
-    volume.generation = copy.generation;
-    // It may have grown since it was listed.
-    volume.bytes = copy.size_bytes;
-
-    let base = previous.iter().find_map(|section| {
-        let saved = section.local_volume()?;
-        let is_ancestor = saved.boot_id == volume.boot_id && saved.lineage == lineage;
-        is_ancestor.then_some(IncrementalBase {
-            section,
-            image: saved.generation,
-            used_bytes: copy.data_bytes,
+impl LocalSource {
+    /// Reads the volume itself, which may change meanwhile.
+    fn live(task: &mut TaskContext, volume: &LocalVolume) -> Result<Self> {
+        let raw = find(task, VolumeOwner::Users, &volume.name)?;
+        let boot_id = task.with(|cx, _| {
+            let random = u64::from_le_bytes(cx.random_bytes());
+            *cx.get_mut::<Backups>().boot_id.get_or_insert(random)
+        });
+        Ok(Self {
+            task: task.clone(),
+            volume: LocalVolume {
+                boot_id,
+                lineage: raw.lineage,
+                ..volume.clone()
+            },
+            lineage: raw.lineage,
+            raw,
         })
-    });
+    }
 
-    let source = VolumeCopy {
-        task: task.clone(),
-        id: copy.id,
-    };
-    let kind = SectionKind::LocalVolume(volume);
-    save_changes(&source, kind, copy.blocks, base, archive).await?
+    async fn copy(task: &mut TaskContext, volume: &LocalVolume) -> Result<Self> {
+        // A rollback may come just before or after the copy. So the earlier lineage is saved, and the later one compared.
+        let mut source = Self::live(task, volume)?;
+        let copying = VolumeChange::Copy {
+            volume: VolumeName::truncated(&volume.name),
+            name: VolumeName::truncated(COPY),
+            user: None,
+        };
+        change(task, VolumeOwner::Backup, copying).await?;
+        source.lineage = find(task, VolumeOwner::Users, &volume.name)?.lineage;
+
+        source.raw = find(task, VolumeOwner::Backup, COPY)?;
+        source.volume.generation = source.raw.generation;
+        // It may have grown since it was listed.
+        source.volume.bytes = source.raw.size_bytes;
+        Ok(source)
+    }
 }
 
-/// Restores a volume, and replaces one of the same name if that is forced.
-pub(super) async fn restore(
+/// Estimates how much `save` will read.
+pub(super) async fn estimate(
     task: &mut TaskContext,
-    saved: LocalVolume,
-    is_forced: bool,
-    archive: &mut Reader<'_>,
-) -> Result {
-    let owner = VolumeOwner::Users;
-    let own = || VolumeName::truncated(&saved.name);
-    let kind = VolumeKind::parse(&saved.kind).ok_or("unknown type of volume")?;
-    if is_forced && task.with(|cx, _| list(cx).iter().any(|it| it.name == saved.name)) {
-        change(task, owner, VolumeChange::Detach { volume: own() }).await?;
-        change(task, owner, VolumeChange::Delete { name: own() }).await?;
+    writer: &mut BackupWriter<'_>,
+    volume: &LocalVolume,
+) -> Result<u64> {
+    match LocalSource::live(task, volume) {
+        Ok(source) => changed_bytes(writer, &source).await,
+        Err(_) => Ok(0),
     }
+}
 
-    let creation = |user| VolumeChange::Create {
-        name: own(),
-        kind,
-        bytes: saved.bytes,
-        user,
+/// The inner error concerns only this volume.
+pub(super) async fn save(
+    task: &mut TaskContext,
+    writer: &mut BackupWriter<'_>,
+    volume: &LocalVolume,
+) -> Result<Result> {
+    // It may have been deleted meanwhile.
+    if data_bytes(task, &volume.name).is_none() {
+        return Ok(Ok(()));
+    }
+    let saved = match LocalSource::copy(task, volume).await {
+        Ok(source) => save_volume(writer, &source).await,
+        Err(failure) => Ok(Err(failure)),
     };
-    let user = saved.user.as_deref().and_then(UserId::named);
-    // A user who may have no more volumes must not keep the data from being restored.
-    if change(task, owner, creation(user)).await.is_err() {
-        change(task, owner, creation(None)).await?;
-    }
+    delete_copy(task).await?;
+    saved
+}
 
-    let id = task.with(|cx, _| cx.get::<Storage>().volumes.volume_named(owner, &saved.name))?;
-    while let Some(BlockChange { blocks, data }) = archive.next_change().await? {
-        if blocks.is_empty() {
-            return Err("the backup has blocks outside a volume".into());
+/// What a volume holds, or `None` if there is no such volume.
+pub(super) fn data_bytes(task: &mut TaskContext, name: &str) -> Option<u64> {
+    Some(find(task, VolumeOwner::Users, name).ok()?.data_bytes)
+}
+
+/// A volume that is being restored.
+pub(super) struct RestoredVolume<'a> {
+    saved: &'a LocalVolume,
+    id: VolumeId,
+}
+
+impl<'a> RestoredVolume<'a> {
+    /// Creates an empty volume, in place of one of the same name.
+    pub(super) async fn create(task: &mut TaskContext, saved: &'a LocalVolume) -> Result<Self> {
+        let owner = VolumeOwner::Users;
+        let own = || VolumeName::truncated(&saved.name);
+        let kind = VolumeKind::parse(&saved.kind).ok_or("unknown type of volume")?;
+        if data_bytes(task, &saved.name).is_some() {
+            change(task, owner, VolumeChange::Detach { volume: own() }).await?;
+            change(task, owner, VolumeChange::Delete { name: own() }).await?;
         }
-        let operation = match data {
-            Some(_) => VolumeOperation::Write { is_synced: false },
-            None => VolumeOperation::Discard,
+
+        let creation = |user| VolumeChange::Create {
+            name: own(),
+            kind,
+            bytes: saved.bytes,
+            user,
         };
-        transfer(task, (id, blocks), operation, &data.unwrap_or_default()).await?;
-    }
-    transfer(task, (id, 0..0), VolumeOperation::Flush, &[]).await?;
-
-    let volume = own();
-    let limits = VolumeLimits {
-        requests_per_s: saved.requests_per_s,
-        bytes_per_s: saved.bytes_per_s,
-    };
-    change(task, owner, VolumeChange::Limit { volume, limits }).await?;
-    match (own(), saved.tenant.and_then(Tenant::new)) {
-        (volume, Some(tenant)) => {
-            change(task, owner, VolumeChange::Attach { volume, tenant }).await
+        let user = saved.user.as_deref().and_then(UserId::named);
+        // A user who may have no more volumes must not keep the data from being restored.
+        if change(task, owner, creation(user)).await.is_err() {
+            change(task, owner, creation(None)).await?;
         }
-        (_, None) => Ok(()),
+        Self::open(task, saved)
+    }
+
+    pub(super) fn open(task: &mut TaskContext, saved: &'a LocalVolume) -> Result<Self> {
+        let id = find(task, VolumeOwner::Users, &saved.name)?.id;
+        Ok(Self { saved, id })
+    }
+
+    pub(super) async fn write(&self, task: &mut TaskContext, extent: Extent) -> Result {
+        let write = VolumeOperation::Write { is_synced: false };
+        for (blocks, data) in requests(extent.blocks).zip(extent.data.chunks(CHUNK_BYTES)) {
+            transfer(task, (self.id, blocks), write, data).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn flush(&self, task: &mut TaskContext) -> Result {
+        let flushed = transfer(task, (self.id, 0..0), VolumeOperation::Flush, &[]);
+        flushed.await.map(drop)
+    }
+
+    /// Gives the complete volume its limits and its tenant.
+    pub(super) async fn finish(&self, task: &mut TaskContext) -> Result {
+        let owner = VolumeOwner::Users;
+        let own = || VolumeName::truncated(&self.saved.name);
+        let volume = own();
+        let limits = VolumeLimits {
+            requests_per_s: self.saved.requests_per_s,
+            bytes_per_s: self.saved.bytes_per_s,
+        };
+        change(task, owner, VolumeChange::Limit { volume, limits }).await?;
+
+        let Some(tenant) = self.saved.tenant.and_then(Tenant::new) else {
+            return Ok(());
+        };
+        let volume = own();
+        change(task, owner, VolumeChange::Attach { volume, tenant }).await
     }
 }

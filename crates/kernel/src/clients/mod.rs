@@ -1,6 +1,6 @@
 //! Network clients: DNS, HTTP fetches, mail, pings by name, and SNTP.
 //!
-//! Limits: `DNS_LOOKUPS_MAX` lookups, one update and `HTTP_FETCHES_MAX` fetches at a time, not counting alerts.
+//! Limits: `DNS_LOOKUPS_MAX` lookups, one update and `HTTP_FETCHES_MAX` fetches at a time, not counting alerts and backups.
 //! Invariant: a request abandoned by its caller releases its socket and connection in the next step.
 
 pub(crate) mod commands;
@@ -82,7 +82,7 @@ pub struct NetClients {
     queries: Vec<PendingQuery>,
     update: Option<PendingUpdate>,
     fetches: Table<PendingFetch, HTTP_FETCHES_MAX>,
-    urgent_fetches: Vec<PendingFetch>,
+    reserved_fetches: Vec<PendingFetch>,
     mails: Vec<PendingMail>,
     pool: ConnectionPool,
     has_more: bool,
@@ -115,7 +115,7 @@ impl NetClients {
             queries: Vec::new(),
             update: None,
             fetches: Table::default(),
-            urgent_fetches: Vec::new(),
+            reserved_fetches: Vec::new(),
             mails: Vec::new(),
             pool: ConnectionPool::default(),
             has_more: false,
@@ -176,12 +176,12 @@ impl NetClients {
         pushed.map_err(|_| Self::BUSY_MESSAGE)
     }
 
-    /// Starts a fetch that downloads and backups cannot crowd out. The caller limits how many it runs at a time.
-    pub(crate) fn fetch_urgently(&mut self, fetch: Fetch) -> Receiver<Box<Fetch>> {
+    /// Starts a fetch that neither crowds out downloads nor waits for them. The caller limits how many it runs at a time.
+    pub(crate) fn fetch_reserved(&mut self, fetch: Fetch) -> Receiver<Box<Fetch>> {
         let (reply, response) = channel();
         let fetch = Box::new(fetch);
         let pipe = None;
-        self.urgent_fetches
+        self.reserved_fetches
             .push(PendingFetch { reply, fetch, pipe });
         self.has_more = true;
         response
@@ -269,7 +269,7 @@ impl NetClients {
         self.has_more = false;
 
         let fetches = self
-            .urgent_fetches
+            .reserved_fetches
             .iter_mut()
             .chain(self.fetches.iter_mut());
         for PendingFetch { reply, fetch, pipe } in fetches {
@@ -300,7 +300,7 @@ impl NetClients {
                 pending.reply.send(pending.fetch);
             }
         }
-        for pending in self.urgent_fetches.extract_if(.., |it| is_over(it)) {
+        for pending in self.reserved_fetches.extract_if(.., |it| is_over(it)) {
             pending.reply.send(pending.fetch);
         }
 

@@ -68,7 +68,7 @@ impl Subsystem for NetClients {
         if self.has_more {
             return Some(cx.now());
         }
-        let fetches = self.fetches.iter().chain(&self.urgent_fetches);
+        let fetches = self.fetches.iter().chain(&self.reserved_fetches);
         let fetches = fetches.filter_map(|pending| pending.fetch.next_deadline());
         let others = [
             self.pool.next_deadline(),
@@ -81,7 +81,7 @@ impl Subsystem for NetClients {
 
     fn is_idle(&self, _: &KernelContext) -> bool {
         self.fetches.is_empty()
-            && self.urgent_fetches.is_empty()
+            && self.reserved_fetches.is_empty()
             && self.mails.is_empty()
             && self.update.is_none()
             && self.resolver.next_deadline().is_none()

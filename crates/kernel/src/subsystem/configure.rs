@@ -450,6 +450,12 @@ impl ConfigChange {
         }
     }
 
+    /// Names the admin whose command the kernel finishes, perhaps after a reboot.
+    pub(crate) fn on_behalf_of(mut self, author: &str) -> Self {
+        self.author = author.into();
+        self
+    }
+
     /// Keeps the change even if this node cannot put all of it in force; `status` then shows what is missing.
     pub fn keeping_errors(mut self) -> Self {
         self.keeps_errors = true;

@@ -5,9 +5,8 @@ use super::{signature, xml};
 use crate::objects::ObjectName;
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex};
-use rayos_base::sorted::SortedSet;
+use rayos_base::sorted::SortedMap;
 use rayos_base::wall_time::WallTime;
 use rayos_http::{Url, client::Authority};
 
@@ -20,6 +19,14 @@ pub struct S3Client {
     pub region: String,
     pub access_key: String,
     pub secret_key: String,
+}
+
+/// A page of the files in a folder.
+#[derive(Default)]
+pub struct S3Listing {
+    /// The size of each file, by the last component of its key.
+    pub files: SortedMap<String, u64>,
+    pub has_more: bool,
 }
 
 impl S3Client {
@@ -54,17 +61,22 @@ impl S3Client {
         format!("/{bucket}?list-type=2&max-keys=500&prefix={prefix}&start-after={prefix}{after}")
     }
 
-    /// Returns the last components of the listed keys, and whether more follow.
-    pub fn parse_listing(body: &[u8]) -> Option<(SortedSet<String>, bool)> {
+    pub fn parse_listing(body: &[u8]) -> Option<S3Listing> {
         // A listing that broke off must not pass for a shorter one.
         let text = str::from_utf8(body)
             .ok()?
             .trim_end()
             .strip_suffix("</ListBucketResult>")?;
-        let keys: Vec<_> = xml::elements(text, "Key");
-        let names = keys.iter().filter_map(|it| it.rsplit('/').next());
+
+        let mut files = SortedMap::new();
+        for object in xml::elements(text, "Contents") {
+            let key = xml::element_text(object, "Key")?;
+            let size = xml::element_text(object, "Size")?.parse().ok()?;
+            files.insert(key.rsplit('/').next()?.into(), size);
+        }
+
         let has_more = xml::element_text(text, "IsTruncated")?.parse().ok()?;
-        Some((names.map(String::from).collect(), has_more))
+        Some(S3Listing { files, has_more })
     }
 
     /// Returns the code of an error answer, such as `NoSuchKey`, if it is safe to show.

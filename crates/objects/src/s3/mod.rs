@@ -19,7 +19,7 @@ pub mod xml;
 
 pub use access::{AccessKey, AccessKeys};
 pub use attributes::ObjectAttributes;
-pub use client::S3Client;
+pub use client::{S3Client, S3Listing};
 pub use server::{PORT, S3Server, TLS_PORT, answer_loading};
 
 use crate::error::ObjectStoreError;

@@ -104,7 +104,7 @@ fn each_connection_failure_is_reported_promptly_with_its_own_error() {
         (
             "10.77.0.2:9",
             16,
-            "operation timed out: the server sent nothing for 15 s",
+            "operation timed out: the server has stopped answering",
         ),
     ] {
         ask(&mut world, 1, "net serve discard", 1);

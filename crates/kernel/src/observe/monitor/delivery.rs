@@ -72,7 +72,7 @@ async fn send(
     if receiver.kind != ReceiverKind::Mail {
         let response = task.with(|cx, _| {
             let request = notification.request(cx.now(), receiver);
-            cx.get_mut::<NetClients>().fetch_urgently(request)
+            cx.get_mut::<NetClients>().fetch_reserved(request)
         });
         let fetch = response.await?;
         return Ok(DeliveryError::check_response(&fetch));

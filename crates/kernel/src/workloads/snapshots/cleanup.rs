@@ -31,7 +31,7 @@ const DELETION_WARNING_TIME: Duration = Duration::from_secs(600);
 /// Cleanup begins when less than 1/`FREE_DIVISOR` of a pool is free. Users who stay within their quotas never fill a
 /// pool that far. File systems refuse new data only when less than 1/12 is free (see `room_for_files`), so cleanup
 /// begins before writes fail.
-const FREE_DIVISOR: u64 = 10;
+pub(crate) const FREE_DIVISOR: u64 = 10;
 /// A snapshot is deleted only if that frees at least 1/`HELD_DIVISOR` of the pool.
 const HELD_DIVISOR: u64 = 1000;
 

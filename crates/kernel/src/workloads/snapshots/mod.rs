@@ -20,6 +20,8 @@ mod versions;
 
 pub(crate) use schedule::Snapshots;
 
+pub(crate) use self::cleanup::FREE_DIVISOR;
+
 use crate::cluster::kv::Database;
 use crate::cluster::objects::ObjectStore;
 use crate::storage::Storage;

@@ -13,6 +13,7 @@
 //! - A *report* is an event in which the init tells the node a container's resource usage or listening ports.
 
 pub mod archive;
+pub(crate) mod backup;
 pub(crate) mod copy;
 mod download;
 pub(super) mod failpoint;

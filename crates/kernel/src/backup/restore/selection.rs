@@ -1,7 +1,8 @@
 //! Selects what a restore brings back, and checks what that would replace.
 
-use super::{Lookup, volumes};
+use crate::backup::{Lookup, volumes};
 use crate::subsystem::{Failure, KernelContext};
+use crate::workloads::containers::linux::backup::layers_of;
 use crate::workloads::containers::{
     Containers, ProjectCatalog, ProjectParts, pull_secret_key, storage_names,
 };
@@ -9,16 +10,17 @@ use crate::workloads::vm::Guests;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_backup::{ArchiveEntry, Manifest, Result, SectionKind};
+use rayos_backup::{Manifest, Repository, Result, SectionKind, StreamEntry, StreamReader};
 use rayos_base::digest::Digest;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::Configuration;
 use rayos_objects::node::ObjectNode;
 use rayos_service::project::ProjectName;
 use rayos_volumes::{VolumeError, is_valid_name};
+use serde::{Deserialize, Serialize};
 
-#[derive(Default)]
-pub(super) struct RestoreOptions {
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(in crate::backup) struct RestoreOptions {
     pub number: Option<u64>,
     /// Whether only this node's volumes are restored.
     pub is_local: bool,
@@ -33,7 +35,7 @@ impl RestoreOptions {
         self.project.is_some() || self.volume.is_some()
     }
 
-    pub(super) fn check(&self) -> Result {
+    pub(in crate::backup) fn check(&self) -> Result {
         let problem = if self.project.is_some() && self.volume.is_some() {
             "use either --project or --volume"
         } else if self.new_name.is_some() && !self.is_selective() {
@@ -55,9 +57,9 @@ pub(super) struct Selection {
     pub volumes: Vec<String>,
 }
 
-fn volume_names(manifest: &mut Manifest) -> Vec<String> {
-    let sections = manifest.sections.iter_mut();
-    let names = sections.filter_map(|it| it.kind.volume_name_mut().cloned());
+fn volume_names(manifest: &Manifest) -> Vec<String> {
+    let sections = manifest.sections.iter();
+    let names = sections.filter_map(|it| it.kind.volume_name().cloned());
     names.collect()
 }
 
@@ -69,6 +71,7 @@ impl Selection {
         saved: Configuration,
         manifest: &mut Manifest,
     ) -> Result<Self> {
+        let node = saved.node();
         let mut selection = Self {
             resources: saved,
             missing: None,
@@ -77,11 +80,15 @@ impl Selection {
         };
 
         manifest.sections.retain(|it| match it.kind {
-            SectionKind::ClusterData => !options.is_local && !options.is_selective(),
+            SectionKind::Store | SectionKind::Objects => {
+                !options.is_local && !options.is_selective()
+            }
             SectionKind::DistributedVolume(_) => !options.is_local,
             SectionKind::LocalVolume(_) => true,
             SectionKind::Files => !options.is_selective(),
-            SectionKind::Programs => !options.is_local && options.volume.is_none(),
+            SectionKind::Programs | SectionKind::Layer { .. } => {
+                !options.is_local && options.volume.is_none()
+            }
             SectionKind::Configuration => false,
         });
 
@@ -110,7 +117,7 @@ impl Selection {
             .iter()
             .any(|it| matches!(it.kind, SectionKind::LocalVolume(_)));
         let author = manifest.node;
-        let is_foreign = author != cx.config.current().node() && options.number.is_none();
+        let is_foreign = author != node && options.number.is_none();
         if options.is_selective() && has_local_volume && is_foreign {
             return Err(format!("the newest backup has the local volumes of node {author}; add --local-volumes for this node's, or --id").into());
         }
@@ -118,7 +125,7 @@ impl Selection {
         let needs_cluster = manifest.sections.iter().any(|it| {
             matches!(
                 it.kind,
-                SectionKind::ClusterData | SectionKind::DistributedVolume(_)
+                SectionKind::Objects | SectionKind::DistributedVolume(_)
             )
         });
         if !needs_cluster {
@@ -199,15 +206,43 @@ impl Selection {
             .any(|it| self.volumes.contains(it))
     }
 
-    pub(super) fn includes(&self, entry: &ArchiveEntry) -> bool {
+    pub(super) fn includes(&self, entry: &StreamEntry) -> bool {
         match (entry, &self.programs) {
-            (ArchiveEntry::Program(digest), Some(programs)) => programs.contains(digest),
+            (StreamEntry::Program(digest), Some(programs)) => programs.contains(digest),
             _ => true,
         }
     }
 
+    /// For a project, leaves in `manifest` only the layers of its programs, and adds the secrets that those name.
+    pub(super) async fn read_programs(
+        &mut self,
+        repository: &Repository,
+        manifest: &mut Manifest,
+    ) -> Result {
+        let mut sections = manifest.sections.iter();
+        let section = sections.find(|it| it.kind == SectionKind::Programs);
+        let Some(section) = section.filter(|_| self.programs.is_some()) else {
+            return Ok(());
+        };
+
+        let mut layers = Vec::new();
+        let mut stream = StreamReader::new(repository, section);
+        while let Some(entry) = stream.next_entry().await? {
+            if self.includes(&entry) {
+                let program = stream.read(usize::MAX).await?;
+                self.add_pull_secret(&program);
+                layers.extend(layers_of(&program));
+            }
+        }
+
+        let is_layer = |kind: &SectionKind| matches!(kind, SectionKind::Layer { .. });
+        let sections = &mut manifest.sections;
+        sections.retain(|it| !is_layer(&it.kind) || layers.contains(&it.kind));
+        Ok(())
+    }
+
     /// Adds the secret that a project's program names, if the cluster lacks it.
-    pub(super) fn add_pull_secret(&mut self, program: &[u8]) {
+    fn add_pull_secret(&mut self, program: &[u8]) {
         if let Some(missing) = &self.missing
             && let Some(key) = pull_secret_key(missing, program)
             && let Some(json) = missing.raw(&key)
