@@ -514,9 +514,9 @@ impl BlockPool {
         self.rows_max().clamp(SNAPSHOTS_MIN, VOLUME_SNAPSHOTS_MAX)
     }
 
-    /// Most volumes of distributed storage are snapshots, so it has as many.
+    /// Most volumes of distributed storage are snapshots, so it has as many in a small log.
     pub(crate) fn diststore_volumes_max(&self) -> usize {
-        self.snapshots_max().min(VOLUMES_DISTSTORE_MAX)
+        self.rows_max().clamp(SNAPSHOTS_MIN, VOLUMES_DISTSTORE_MAX)
     }
 
     /// The number of volumes that count towards the same limit as those of `owner`.

@@ -6,7 +6,7 @@ limits! {
     /// Number of further volumes that only the store, backups and history may create.
     VOLUMES_RESERVED = 4;
     /// Number of further volumes for the replicas of distributed volumes and their snapshots. A small disk has fewer.
-    VOLUMES_DISTSTORE_MAX = 1280;
+    VOLUMES_DISTSTORE_MAX = 6144;
     /// Maximum number of snapshots, across all volumes. A small disk has fewer, too.
     VOLUME_SNAPSHOTS_MAX = 4096;
     /// Maximum number of disks that mirror the pool.

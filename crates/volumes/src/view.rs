@@ -148,7 +148,27 @@ impl Volumes {
         }
     }
 
+    /// The number of volumes that distributed storage may have, or `None` unless the pool is mounted.
+    pub fn diststore_volumes_max(&self) -> Option<usize> {
+        self.is_ready().then(|| self.pool.diststore_volumes_max())
+    }
+
     pub fn visit_volumes(&self, owner: VolumeOwner, visit: &mut dyn FnMut(&VolumeView<'_>)) {
+        self.visit_views(owner, true, visit);
+    }
+
+    /// Visits the volumes for lists and metrics. These leave out the intact forks of distributed storage: nearly all of
+    /// them are snapshots, and there can be thousands.
+    pub fn visit_listed_volumes(&self, owner: VolumeOwner, visit: &mut dyn FnMut(&VolumeView<'_>)) {
+        self.visit_views(owner, owner != VolumeOwner::Diststore, visit);
+    }
+
+    fn visit_views(
+        &self,
+        owner: VolumeOwner,
+        includes_intact_forks: bool,
+        visit: &mut dyn FnMut(&VolumeView<'_>),
+    ) {
         let pool = &self.pool;
         let generation = pool.table.generation();
         for (slot, live) in pool.live.iter().enumerate() {
@@ -156,6 +176,11 @@ impl Volumes {
                 continue;
             };
             let row = pool.table.volume(slot).filter(|row| row.id == live.id);
+            let is_fork = row.is_some_and(|row| row.family != row.id);
+            if is_fork && !live.has_damage() && !includes_intact_forks {
+                continue;
+            }
+
             let exclusive = self
                 .scrub
                 .exclusive_blocks(live.id, generation)

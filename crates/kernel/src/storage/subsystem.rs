@@ -114,7 +114,7 @@ impl Subsystem for Storage {
         }
 
         for owner in VolumeOwner::ALL {
-            self.volumes.visit_volumes(owner, &mut |volume| {
+            self.volumes.visit_listed_volumes(owner, &mut |volume| {
                 let labels = [("volume", volume.name.as_str()), ("owner", owner.name())];
                 volume.counters.visit(&labels, visit);
             });

@@ -2,6 +2,7 @@
 
 use super::audit::audit;
 use super::{FIRST, Rig, name};
+use crate::limits::VOLUMES_DISTSTORE_MAX;
 use crate::{
     BLOCK_BYTES, BLOCK_SECTORS, MemberState, VolumeChange, VolumeError, VolumeLimits,
     VolumeOperation, VolumeOwner,
@@ -221,4 +222,36 @@ fn distributed_storage_takes_no_slots_from_others() {
             owner == VolumeOwner::Diststore
         );
     }
+}
+
+#[test]
+fn a_large_disk_holds_thousands_of_replicas_and_lists_no_intact_forks() {
+    let mut rig = Rig::new(1, 2048, 1);
+    // This is the log of a disk of 4 GiB or more.
+    rig.journal.sectors = 65_528;
+    rig.journal.checkpoint_every = 3000;
+    rig.step();
+    rig.owner = VolumeOwner::Diststore;
+    assert_eq!(rig.create("head", 1), Ok(()));
+    assert_eq!(rig.write("head", 0, &[7], true), Ok(()));
+
+    let refusal = (1..).find_map(|number| {
+        let fork = VolumeChange::Fork {
+            from: name("head"),
+            name: name(&format!("fork{number}")),
+        };
+        rig.change(fork).err()
+    });
+    assert_eq!(refusal, Some(VolumeError::TooManyVolumes));
+
+    let rig = rig.cut();
+    let count = volumes_of(&rig, VolumeOwner::Diststore).len();
+    assert_eq!(count, VOLUMES_DISTSTORE_MAX);
+
+    let mut listed = Vec::new();
+    rig.volumes
+        .visit_listed_volumes(VolumeOwner::Diststore, &mut |volume| {
+            listed.push(volume.name.to_string());
+        });
+    assert_eq!(listed, ["head"]);
 }

@@ -11,7 +11,7 @@ use core::mem::take;
 use core::ops::Range;
 use rayos_base::buffer::Buffer;
 use rayos_base::oneshot::Sender;
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 use rayos_block::retry::DiskBackoff;
 use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
@@ -58,12 +58,22 @@ struct ImageChange {
     reply: Sender<VolumeResponse>,
 }
 
+/// What the last pass over this node's replicas has found.
+#[derive(Default)]
+struct ReplicaScan {
+    /// Whether the volume of the chunks is durable.
+    is_durable: bool,
+    referenced_bytes: u64,
+    repeat_at: Instant,
+}
+
 #[derive(Default)]
 pub(super) struct PoolReplicas {
     /// The volume that holds the chunks, and the disk ID by which the cluster map knows this pool.
     volume: Option<(VolumeId, u32)>,
     /// A damaged page of that volume's block map. The disk is unwritable while this is set.
     damaged_page: Option<DamagedMapPage>,
+    scan: ReplicaScan,
     /// The I/O buffers, which are allocated on first use and then reused.
     buffers: Vec<Buffer>,
     requesters: [Option<Requester>; CHUNK_LOCKS_MAX],
@@ -185,23 +195,33 @@ impl ImageChange {
     }
 }
 
+impl ReplicaScan {
+    /// Also updates the node's list of images.
+    fn run(node: &ObjectNode, volumes: &Volumes, now: Instant) -> Self {
+        let name = volume_name(&node.map());
+        let mut scan = Self::default();
+        let mut images = Vec::new();
+        volumes.visit_volumes(OWNER, &mut |it| {
+            let is_usable = !matches!(it.state, VolumeState::Created | VolumeState::Deleted);
+            if is_usable && let Some(suffix) = it.name.strip_prefix(name.as_str()) {
+                scan.is_durable |= suffix.is_empty();
+                scan.referenced_bytes += it.referenced_bytes;
+                images.extend(suffix.trim_start_matches('-').parse::<u64>());
+            }
+        });
+
+        // A pause for each image keeps the cost of the scans level, however many snapshots there are.
+        scan.repeat_at = now + Duration::from_millis(images.len() as u64);
+        node.state().volumes.images = images;
+        scan
+    }
+}
+
 impl PoolReplicas {
     /// Finds or creates the volume of the chunks, and updates the node's disk status and its list of images.
     pub(super) fn refresh(&mut self, node: &ObjectNode, volumes: &mut Volumes, now: Instant) {
         let name = volume_name(&node.map());
         let pool = volumes.view();
-        let mut is_durable = false;
-        let mut referenced_bytes = 0;
-        let mut images = Vec::new();
-        volumes.visit_volumes(OWNER, &mut |it| {
-            let is_usable = !matches!(it.state, VolumeState::Created | VolumeState::Deleted);
-            if is_usable && let Some(suffix) = it.name.strip_prefix(name.as_str()) {
-                is_durable |= suffix.is_empty();
-                referenced_bytes += it.referenced_bytes;
-                images.extend(suffix.trim_start_matches('-').parse::<u64>());
-            }
-        });
-
         let found = volumes
             .volume_named(OWNER, &name)
             .ok()
@@ -214,6 +234,10 @@ impl PoolReplicas {
         }
 
         let found = found.map(|(volume, pool)| (volume, volume.number() ^ pool as u32));
+        if self.volume != found || !self.scan.is_durable || now >= self.scan.repeat_at {
+            self.scan = ReplicaScan::run(node, volumes, now);
+        }
+
         let mut state = node.state();
         if self.volume != found {
             self.volume = found;
@@ -225,14 +249,13 @@ impl PoolReplicas {
                 .take_if(|page| page.has_recovered(volumes, volume, now));
         }
 
-        state.volumes.images = images;
         state.own.disk = found
-            .filter(|_| is_durable)
+            .filter(|_| self.scan.is_durable)
             .map(|(_, id)| ReplicaDiskStatus {
                 id,
                 is_writable: pool.lost_pages == 0 && self.damaged_page.is_none(),
                 // Snapshots share most of what they reference.
-                used_bytes: pool.used_bytes.min(referenced_bytes),
+                used_bytes: pool.used_bytes.min(self.scan.referenced_bytes),
                 free_bytes: pool.free_bytes,
                 pool_bytes: pool.size_bytes,
             });

@@ -114,7 +114,7 @@ fn members(volumes: &Volumes, report: &mut Report) {
 
 fn visit_all_volumes(volumes: &Volumes, mut visit: impl FnMut(VolumeOwner, &VolumeView<'_>)) {
     for owner in VolumeOwner::ALL {
-        volumes.visit_volumes(owner, &mut |volume| visit(owner, volume));
+        volumes.visit_listed_volumes(owner, &mut |volume| visit(owner, volume));
     }
 }
 

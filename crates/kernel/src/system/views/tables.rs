@@ -267,7 +267,7 @@ fn add_machines(cx: &KernelContext, rows: &mut Rows) {
 fn add_volumes(cx: &KernelContext, rows: &mut Rows) {
     let volumes = &cx.get::<Storage>().volumes;
     for owner in VolumeOwner::ALL {
-        volumes.visit_volumes(owner, &mut |it| {
+        volumes.visit_listed_volumes(owner, &mut |it| {
             rows.add(cells! {
                 it.name.as_str(), owner.name(), it.kind.map_or("", |kind| kind.name()), it.state.name(),
                 it.size_bytes, it.referenced_bytes, it.counters.read_bytes, it.counters.written_bytes
