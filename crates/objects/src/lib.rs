@@ -71,8 +71,8 @@ limits! {
     DISTSTORE_SHARDS = 256;
     /// The maximum number of distributed volumes.
     DISTSTORE_VOLUMES_MAX = 256;
-    /// The maximum number of snapshots of distributed volumes. Each is a volume in the pools of its replicas.
-    DISTSTORE_SNAPSHOTS_MAX = 768;
+    /// The maximum number of snapshots of distributed volumes, besides those of backups. A small node lowers it.
+    DISTSTORE_SNAPSHOTS_MAX = 4096;
     /// The maximum number of concurrent client chunk reads per node, and likewise of writes. Others wait.
     DISTSTORE_TRANSFERS_MAX = 64;
     /// The maximum number of requests from other nodes that a replica serves at once. Others are retried.

@@ -191,8 +191,10 @@ impl PlacementPlanner<'_> {
         let own = self.node.state().own;
         let map = self.node.map();
         let known = map.nodes.get(&number);
+        let images_max = self.node.state().volumes.images_max;
+        let has_new_limit = images_max.is_some_and(|it| map.image_limits.get(&number) != Some(&it));
         let is_wanted = own.disk.filter(|disk| match known {
-            Some(it) => it.disk != disk.id || it.pool_bytes != disk.pool_bytes,
+            Some(it) => it.disk != disk.id || it.pool_bytes != disk.pool_bytes || has_new_limit,
             None => disk.is_writable && map.nodes.len() < DISTSTORE_NODES_MAX,
         });
         let Some(disk) = is_wanted else { return Ok(()) };
@@ -207,6 +209,9 @@ impl PlacementPlanner<'_> {
                     }
                     record.disk = disk.id;
                     record.pool_bytes = disk.pool_bytes;
+                    if let Some(images_max) = images_max {
+                        map.image_limits.insert(number, images_max);
+                    }
                 }
                 Ok(())
             })

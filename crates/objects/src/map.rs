@@ -40,8 +40,10 @@ pub struct PlacementMap {
     /// The shards in which a move has left out a chunk, until all members are known to have every object. Any member
     /// or former member may have the last copy.
     #[serde(deserialize_with = "or_default")]
-    #[serde(skip_serializing_if = "ShardSet::is_empty")]
     pub(crate) incomplete_shards: ShardSet,
+    /// The number of images that each node has room for, as it has last reported.
+    #[serde(deserialize_with = "or_default")]
+    pub(crate) image_limits: SortedMap<u8, usize>,
 }
 
 /// The free range from which extents are allocated. Any data left in this range was written before the arena's epoch.
@@ -166,10 +168,6 @@ impl ShardSet {
         self.0 = core::array::from_fn(|at| self.0[at] | other.0[at]);
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-
     pub fn count(&self) -> u32 {
         self.0.iter().map(|word| word.count_ones()).sum()
     }
@@ -245,6 +243,7 @@ impl PlacementMap {
             shards: vec![ShardPlacement::default(); DISTSTORE_SHARDS],
             lost_shards: SortedMap::new(),
             incomplete_shards: ShardSet::default(),
+            image_limits: SortedMap::new(),
         }
     }
 
@@ -268,6 +267,19 @@ impl PlacementMap {
     pub fn drain_state(&self, node: u8) -> DrainState {
         let record = self.nodes.get(&node);
         record.map_or(DrainState::Active, |it| it.drain)
+    }
+
+    /// The number of images that every node has room for. A node that is away counts, because it has to catch up later.
+    pub(crate) fn images_max(&self) -> usize {
+        let mut images_max = usize::MAX;
+        for (node, record) in &self.nodes {
+            if record.drain == DrainState::Active
+                && let Some(limit) = self.image_limits.get(node)
+            {
+                images_max = images_max.min(*limit);
+            }
+        }
+        images_max
     }
 
     /// The number of nodes to which replicas may move.

@@ -9,7 +9,7 @@ use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::ChunkExtent;
 use crate::node::ObjectNode;
 use crate::volume::VolumeRecord;
-use crate::{DISTSTORE_SHARDS, DISTSTORE_SNAPSHOTS_MAX, DISTSTORE_VOLUMES_MAX, ObjectRecord};
+use crate::{DISTSTORE_SHARDS, DISTSTORE_VOLUMES_MAX, ObjectRecord};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::rc::{Rc, Weak};
@@ -227,20 +227,5 @@ impl ObjectNode {
             own: 0,
         };
         self.check_user_share(user, usage, |_| 1, 1)
-    }
-
-    pub(crate) fn check_snapshot_count(
-        &self,
-        user: Option<&str>,
-        added: usize,
-    ) -> ObjectStoreResult<()> {
-        let count = |it: &VolumeRecord| it.snapshots.len() as u64;
-        let usage = ShareUsage {
-            what: "snapshots of distributed volumes",
-            capacity: DISTSTORE_SNAPSHOTS_MAX as u64,
-            total: self.sum_volumes(&count),
-            own: 0,
-        };
-        self.check_user_share(user, usage, count, added as u64)
     }
 }

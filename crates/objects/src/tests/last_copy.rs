@@ -677,7 +677,7 @@ fn a_removal_names_a_chunk_that_was_not_handed_over_to_a_member_that_has_reboote
             cluster.set_drained(host, true).unwrap();
             cluster.sim.run_for(SETTLE_MILLIS);
             assert_eq!(cluster.holders(value), [member]);
-            assert!(node.map().incomplete_shards.is_empty());
+            assert_eq!(node.map().incomplete_shards.count(), 0);
         } else {
             assert_eq!(cluster.remove(host, true), Some(()));
         }

@@ -13,6 +13,7 @@ mod runs;
 mod shares;
 pub(crate) mod simulation;
 mod slow_disks;
+mod snapshot_limits;
 mod volumes;
 
 use super::*;

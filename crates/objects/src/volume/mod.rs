@@ -4,6 +4,7 @@
 //! that of PacificA (Lin et al., 2008), with the catalog as its configuration manager:
 //!
 //! - `record`: what the catalog says about a volume, and `admin` and `snapshot`: how users change that
+//! - `capacity`: how many snapshots fit
 //! - `client`: reads, writes and flushes, which `primary` orders and retries
 //! - `session`: a primary's term, in which it sends each write to all replicas and evicts those that fail
 //! - `resync` and `copy`: how a session begins, and how replicas catch up
@@ -15,6 +16,7 @@
 //! a majority is in sync; a replica is dropped only after the others have read all of their blocks.
 
 mod admin;
+pub(crate) mod capacity;
 mod client;
 mod copy;
 mod message;
@@ -28,13 +30,14 @@ mod session;
 mod slow;
 mod snapshot;
 
+pub use capacity::{BACKUP_SNAPSHOT_PREFIX, SnapshotCounts, SnapshotLimits, SnapshotShortage};
 pub use message::{
     ChangeBase, ChangeList, ChangedExtent, ImageIo, ImageOperation, SessionToken, VolumeCall,
     VolumeFault, VolumeReply, VolumeRequest, VolumeResponse, WriteKind,
 };
 pub use primary::SuspendedWrites;
 pub use record::{VOLUME_FOLDER, VolumeRecord, VolumeSnapshot};
-pub use snapshot::SNAPSHOT_VOLUMES_MAX;
+pub use snapshot::{SNAPSHOT_VOLUMES_MAX, SnapshotRequest, SnapshotSet};
 
 use crate::catalog::{CatalogChanges, CatalogTable, decode, records_with_prefix};
 use crate::chunk::{BLOCK_BYTES, CHUNK_BLOCKS};
@@ -97,6 +100,8 @@ pub struct VolumeNodeState {
     pub image_requests: VecDeque<(ImageIo, Sender<VolumeResponse>)>,
     /// The images in this node's pool, as the engine's caller last saw them.
     pub images: Vec<u64>,
+    /// The number of images that this node has room for, once the engine's caller knows it.
+    pub images_max: Option<usize>,
     /// The writes that were acknowledged, but have not reached the replicas.
     pub early_writes: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
     records: VolumeList,

@@ -14,10 +14,10 @@
 //!
 //! An image whose block map is damaged must be built anew. It first gives the others the current blocks that they lack.
 
+use super::capacity::VOLUME_SNAPSHOTS_MAX;
 use super::copy::WalkAction;
 use super::record::ReplicaRecord;
 use super::session::{Link, Session, SessionPhase, UnreadableBlock};
-use super::snapshot::VOLUME_SNAPSHOTS_MAX;
 use super::{
     ALL_BLOCKS, ChangeBase, ImageOperation, VolumeFault, VolumeRecord, VolumeSnapshot, WriteKind,
 };

@@ -7,7 +7,6 @@ use super::{
     ALL_BLOCKS, ChangeBase, ImageOperation, VolumeCall, VolumeClient, VolumeReply, VolumeRequest,
     VolumeSnapshot,
 };
-use crate::DISTSTORE_SNAPSHOTS_MAX;
 use crate::chunk::BLOCK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::node::REQUEST_TIMEOUT;
@@ -23,11 +22,35 @@ use rayos_base::time::Duration;
 /// The number of volumes that one snapshot may cover.
 pub const SNAPSHOT_VOLUMES_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 64;
-pub(super) const VOLUME_SNAPSHOTS_MAX: usize = 64;
-/// Users leave this many of a volume's snapshots to backups.
-const SNAPSHOTS_RESERVED: usize = 4;
 /// A snapshot that is still being taken after this long has lost its node.
 const ABANDON_AFTER: Duration = Duration::from_secs(60);
+
+/// A snapshot that is to be taken.
+#[derive(Default)]
+pub struct SnapshotRequest {
+    pub volumes: Vec<String>,
+    pub name: String,
+    /// Becomes `VolumeSnapshot::label`.
+    pub label: Option<u64>,
+    /// Whether the snapshot must fit into the shares of the volumes' users.
+    pub has_quota: bool,
+    /// The snapshots that it may replace if it would exceed a limit, oldest first. They are deleted only once it exists.
+    pub replaceable: Vec<SnapshotSet>,
+}
+
+/// The snapshots of several volumes that were taken at one instant.
+#[derive(Clone)]
+pub struct SnapshotSet {
+    pub name: String,
+    pub volumes: Vec<String>,
+}
+
+#[derive(Default)]
+struct Reservation {
+    parts: Vec<PendingSnapshot>,
+    /// How many of `SnapshotRequest::replaceable` have to go.
+    replaced_count: usize,
+}
 
 /// One volume's part of a snapshot that is being taken.
 #[derive(Clone)]
@@ -46,37 +69,35 @@ impl VolumeClient<'_> {
         name: String,
         has_quota: bool,
     ) -> ObjectStoreResult<()> {
-        self.labelled_snapshot(volumes, name, None, has_quota).await
+        let request = SnapshotRequest {
+            volumes,
+            name,
+            has_quota,
+            ..SnapshotRequest::default()
+        };
+        self.take_snapshot(request).await
     }
 
-    /// Like `snapshot`, and sets `VolumeSnapshot::label`.
-    pub async fn labelled_snapshot(
-        &self,
-        mut volumes: Vec<String>,
-        name: String,
-        label: Option<u64>,
-        has_quota: bool,
-    ) -> ObjectStoreResult<()> {
-        volumes.sort_unstable();
-        volumes.dedup();
-        if volumes.len() > SNAPSHOT_VOLUMES_MAX {
+    /// Like `snapshot`, with all options.
+    pub async fn take_snapshot(&self, mut request: SnapshotRequest) -> ObjectStoreResult<()> {
+        request.volumes.sort_unstable();
+        request.volumes.dedup();
+        if request.volumes.len() > SNAPSHOT_VOLUMES_MAX {
             return Err(ObjectStoreError::TooManyVolumes);
         }
-        if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
+        if !(1..=NAME_BYTES_MAX).contains(&request.name.len()) {
             return Err(ObjectStoreError::BadName);
         }
 
+        let request = Rc::new(request);
         self.node.catalog.refresh().await?;
         for _ in 0..TRIES {
             // Let each volume have a session first, so that the others are not held back while it begins.
-            for volume in &volumes {
+            for volume in &request.volumes {
                 let probe = ImageOperation::ListChanges(0..1, ChangeBase::Empty);
                 self.query(self.get(volume)?.id, None, probe).await?;
             }
-            match self
-                .try_snapshot(volumes.clone(), name.clone(), label, has_quota)
-                .await
-            {
+            match self.try_snapshot(&request).await {
                 Err(ObjectStoreError::NoQuorum) => {}
                 result => return result,
             }
@@ -84,25 +105,28 @@ impl VolumeClient<'_> {
         Err(ObjectStoreError::NoQuorum)
     }
 
-    async fn try_snapshot(
-        &self,
-        volumes: Vec<String>,
-        name: String,
-        label: Option<u64>,
-        has_quota: bool,
-    ) -> ObjectStoreResult<()> {
+    async fn try_snapshot(&self, request: &Rc<SnapshotRequest>) -> ObjectStoreResult<()> {
         let acquire = || self.state().snapshotting.try_acquire();
         let permit = self.node.tasks.timeout(REQUEST_TIMEOUT, acquire).await;
         let permit = permit.ok_or(ObjectStoreError::NoQuorum)?;
-        let parts = self
-            .reserve_images(volumes, name.clone(), has_quota)
-            .await?;
+        let Reservation {
+            parts,
+            replaced_count,
+        } = self.reserve_images(request.clone()).await?;
+
         let frozen = self.call_primaries(&parts, VolumeCall::Freeze).await;
         let thawed = self.call_primaries(&parts, VolumeCall::Thaw).await;
         let frozen = frozen?;
         thawed?;
-        self.publish(parts.clone(), frozen, name, label).await?;
+        self.publish(parts.clone(), frozen, request.name.clone(), request.label)
+            .await?;
         drop(permit);
+
+        for set in &request.replaceable[..replaced_count] {
+            let SnapshotSet { name, volumes } = set.clone();
+            // The new snapshot exists in any case, and its caller must know that.
+            let _ = self.delete_snapshots(volumes, name).await;
+        }
         for part in parts {
             // If this fails, the snapshot stays charged in full.
             let _ = self.measure_charge(part.volume, part.image).await;
@@ -111,52 +135,38 @@ impl VolumeClient<'_> {
     }
 
     /// Names the new images in the catalog, so that no replica collects them.
-    async fn reserve_images(
-        &self,
-        volumes: Vec<String>,
-        name: String,
-        has_quota: bool,
-    ) -> ObjectStoreResult<Vec<PendingSnapshot>> {
-        let reserved = Rc::new(RefCell::new(Vec::new()));
-        let parts = reserved.clone();
+    async fn reserve_images(&self, request: Rc<SnapshotRequest>) -> ObjectStoreResult<Reservation> {
+        let reserved = Rc::new(RefCell::new(Reservation::default()));
+        let result = reserved.clone();
         let edited = self.transact(move |node, edit| {
-            parts.take();
+            let replaced_count = node.volumes().admit_snapshot(&request)?;
+            let first = edit.allocate_images(request.volumes.len() as u64)?;
 
-            let total: usize = node
-                .volumes()
-                .list()
-                .values()
-                .map(|it| it.snapshots.len())
-                .sum();
-            if total + volumes.len() > DISTSTORE_SNAPSHOTS_MAX {
-                return Err(ObjectStoreError::TooManySnapshots);
-            }
-
-            let count_max = VOLUME_SNAPSHOTS_MAX - usize::from(has_quota) * SNAPSHOTS_RESERVED;
-            let first = edit.allocate_images(volumes.len() as u64)?;
+            let mut parts = Vec::new();
             let mut used_bytes = 0;
-            for (image, volume) in (first..).zip(&volumes) {
+            for (image, volume) in (first..).zip(&request.volumes) {
                 let mut record = edit.volume(volume)?;
-                if record.snapshot(&name).is_ok() {
+                if record.snapshot(&request.name).is_ok() {
                     return Err(ObjectStoreError::Exists);
                 }
-                if record.snapshots.len() >= count_max {
-                    return Err(ObjectStoreError::TooManySnapshots);
-                }
-                let user = record.user.as_deref().filter(|_| has_quota);
+                let user = record.user.as_deref().filter(|_| request.has_quota);
                 used_bytes += record.used_bytes;
-                node.check_snapshot_count(user, volumes.len())?;
                 node.check_volume_share(user, used_bytes)?;
 
                 record.pending_image = Some(image);
                 edit.set_volume(volume, &record);
-                parts.borrow_mut().push(PendingSnapshot {
+                parts.push(PendingSnapshot {
                     name: volume.clone(),
                     volume: record.id,
                     primary: record.primary,
                     image,
                 });
             }
+
+            result.replace(Reservation {
+                parts,
+                replaced_count,
+            });
             Ok(())
         });
 

@@ -10,6 +10,7 @@ mod power_cut;
 mod replicas;
 mod schedulers;
 mod slow_disk;
+mod snapshot_limits;
 pub(crate) mod snapshots;
 mod versions;
 mod volume_client;

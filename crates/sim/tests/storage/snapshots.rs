@@ -25,7 +25,7 @@ fn cluster() -> World {
     world
 }
 
-fn scheduled_snapshots(world: &mut World, node: usize) -> Vec<String> {
+pub(super) fn scheduled_snapshots(world: &mut World, node: usize) -> Vec<String> {
     let listed = world.exec_ok(node, "storage snapshots");
     let names = listed
         .split_whitespace()

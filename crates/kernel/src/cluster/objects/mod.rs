@@ -63,6 +63,9 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Keeps a small catalog in the store even if the quota is low for a while.
 const MEMTABLE_BYTES_MIN: usize = 128 * 1024;
+/// A machine has room for one image for this much of its memory. The catalog and the pool's table need about a
+/// hundredth of that.
+const MEMORY_BYTES_PER_IMAGE: u64 = 128 * 1024;
 
 type PendingSwap = (Receiver<SystemResult>, Sender<ObjectStoreResult<bool>>);
 
@@ -88,6 +91,8 @@ struct Running {
     server: s3::S3Server,
     /// The volumes last published to the storage subsystem.
     listed: VolumeList,
+    /// The number of images that this machine's memory allows.
+    images_max: usize,
     /// Last logged values: the damaged chunk count, and whether the disk is unusable.
     logged: (u64, bool),
     /// Whether another tick is needed, because this one left work for a subsystem that runs earlier.
@@ -108,10 +113,7 @@ pub(crate) fn has_placement_map(cx: &KernelContext) -> bool {
 pub(crate) fn check_no_snapshots(cx: &KernelContext, name: &str) -> Result<(), Failure> {
     let node = cx.get::<ObjectStore>().node();
     let record = node.ok_or(VolumeError::NeedsCluster)?.volumes().get(name)?;
-    let has_snapshots = record
-        .snapshots
-        .iter()
-        .any(|it| !it.name.starts_with(rayos_backup::volumes::SNAPSHOT_PREFIX));
+    let has_snapshots = record.snapshots.iter().any(|it| !it.is_backup());
     if has_snapshots {
         return Err(format!("{name} has snapshots; add {FORCE} to delete them too").into());
     }
@@ -232,6 +234,9 @@ impl ObjectStore {
             let now = cx.now();
             let volumes = &mut cx.get_mut::<Storage>().volumes;
             self.local.refresh(&running.engine.node, volumes, now);
+            let rows_max = volumes.diststore_volumes_max();
+            let images_max = rows_max.map(|it| it.min(running.images_max));
+            running.engine.node.state().volumes.images_max = images_max;
             running.engine.node.state().is_leader = cx.get::<Database>().is_leader();
 
             // The memtable must fit into the clients' half of the reserve, or a full store would stop the merges.
@@ -276,6 +281,7 @@ impl Running {
             is_listening: false,
             server: s3::S3Server::new(cx.capacity(Capacity::S3Requests)),
             listed: VolumeList::default(),
+            images_max: (cx.memory().total_bytes / MEMORY_BYTES_PER_IMAGE) as usize,
             logged: (0, false),
             wants_tick: false,
         }))
@@ -689,11 +695,15 @@ impl Subsystem for ObjectStore {
         let Some(running) = &self.running else { return };
         let map = running.engine.node.map();
         let volumes = running.engine.node.volumes().list();
-        let snapshots: usize = volumes.values().map(|it| it.snapshots.len()).sum();
+        let snapshots = running.engine.node.volumes().ordinary_snapshot_count();
+        let snapshot_limits = running.engine.node.volumes().snapshot_limits();
         let state = running.engine.node.state();
         visit(&usage!(DISTSTORE_NODES_MAX, used: map.nodes.len()));
         visit(&usage!(DISTSTORE_VOLUMES_MAX, used: volumes.len()));
-        visit(&usage!(DISTSTORE_SNAPSHOTS_MAX, used: snapshots));
+        visit(&Usage {
+            capacity: snapshot_limits.ordinary as u64,
+            ..usage!(DISTSTORE_SNAPSHOTS_MAX, used: snapshots)
+        });
         visit(
             &usage!(DISTSTORE_SERVED_MAX, used: state.replica.served.used_permits(), refused: state.counters.refused),
         );

@@ -79,12 +79,13 @@ struct CleanupPass {
 impl CleanupPass {
     async fn run(mut self) -> Option<CleanupOutcome> {
         let records = self.node.volumes().list();
-        let mut oldest_first = SortedMap::new();
+        let mut snapshots = Vec::new();
         for (volume, record) in records.iter() {
             for snapshot in &record.snapshots {
-                oldest_first.insert(snapshot.image, (volume, record, snapshot));
+                snapshots.push((snapshot.image, (volume, record, snapshot)));
             }
         }
+        let oldest_first = SortedMap::from_iter(snapshots);
 
         let mut warning = None;
         for &(volume, record, snapshot) in oldest_first.values() {

@@ -28,6 +28,7 @@ use alloc::vec::Vec;
 use rayos_backup::volumes::SNAPSHOT_PREFIX as BACKUP_PREFIX;
 use rayos_base::capability::Capability;
 use rayos_base::report::Report;
+use rayos_objects::volume::SnapshotRequest;
 use rayos_service::project::ProjectName;
 use rayos_volumes::commands::TIMEOUT;
 use rayos_volumes::{
@@ -163,11 +164,14 @@ fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
 
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let left_out = sync_volumes(&mut cx, &volumes).await;
-        let taken = node.spawn(async move |node| {
-            node.volumes()
-                .labelled_snapshot(volumes, name.to_string(), label, has_quota)
-                .await
-        });
+        let request = SnapshotRequest {
+            volumes,
+            name: name.to_string(),
+            label,
+            has_quota,
+            replaceable: Vec::new(),
+        };
+        let taken = node.spawn(async move |node| node.volumes().take_snapshot(request).await);
         taken.await??;
         cx.print_line(format_args!("{answer}"));
         print_left_out(&mut cx, &left_out);

@@ -14,6 +14,7 @@
 
 mod cleanup;
 mod commands;
+mod demand;
 mod schedule;
 mod target;
 mod versions;

@@ -6,6 +6,7 @@
 
 use super::Lookup;
 use super::cleanup::SnapshotCleanup;
+use super::demand::{self, KeepCounts, SCHEDULES_HAVE_QUOTA};
 use super::target::{SCHEDULE_PREFIX, TargetResolver, is_valid_target, object_node, project_of};
 use super::versions::{VersionCollector, keep_version, version_id};
 use crate::cluster::kv::Database;
@@ -27,6 +28,7 @@ use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError, Schema};
 use rayos_objects::DISTSTORE_VOLUMES_MAX;
 use rayos_objects::error::ObjectStoreResult;
 use rayos_objects::node::ObjectNode;
+use rayos_objects::volume::{SnapshotRequest, SnapshotSet};
 use serde::{Deserialize, Serialize};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -35,8 +37,8 @@ const INTERVAL_SECS_MIN: u64 = 10;
 const OVERDUE_AFTER: Duration = Duration::from_secs(15);
 /// The timeout for taking one snapshot and deleting the old ones.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The most snapshots that a schedule may keep. A volume can have only 64 snapshots, so this leaves room for those that
-/// users take by hand.
+/// The most snapshots that a schedule may keep. A volume can have only 80 besides those of backups, so this leaves
+/// room for another schedule, or for snapshots that users take by hand.
 const KEEP_MAX: u64 = 48;
 
 const EVERY: Argument = required("TIME", ArgumentKind::Text).named("--every");
@@ -107,6 +109,14 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     Ok(())
 }
 
+fn keep_counts(config: &Configuration) -> KeepCounts {
+    let mut counts = KeepCounts::new();
+    for (target, schedule) in config.all::<SnapshotSchedule>() {
+        counts.insert(target.into(), schedule.keep.min(KEEP_MAX) as usize);
+    }
+    counts
+}
+
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let schedules = &mut cx.get_mut::<Snapshots>().schedules;
     let mut old = core::mem::take(schedules);
@@ -137,9 +147,9 @@ impl SnapshotSeries {
         time.is_some_and(|it| !it.contains('/'))
     }
 
-    /// Deletes the oldest snapshots until only `keep` are left. A project's snapshot spans several volumes. It counts
+    /// Returns the snapshots that the schedule has, oldest first. A project's snapshot spans several volumes. It counts
     /// as one and is deleted from all of those volumes, so that no incomplete snapshot is left.
-    async fn prune(&self, node: &ObjectNode) -> ObjectStoreResult<()> {
+    fn sets(&self, node: &ObjectNode) -> Vec<SnapshotSet> {
         let mut oldest_first = SortedMap::new();
         let mut sets = SortedMap::<String, Vec<String>>::new();
         for (volume, record) in node.volumes().list().iter() {
@@ -149,18 +159,28 @@ impl SnapshotSeries {
                 continue;
             }
             for snapshot in record.snapshots.iter().filter(|it| self.includes(&it.name)) {
-                oldest_first.insert(snapshot.image, snapshot.name.clone());
                 let set = sets.entry(snapshot.name.clone()).or_default();
+                if set.is_empty() {
+                    oldest_first.insert(snapshot.image, snapshot.name.clone());
+                }
                 set.push(volume.clone());
             }
         }
 
+        let mut ordered = Vec::new();
         for name in oldest_first.into_values() {
-            if sets.len() > self.keep
-                && let Some(volumes) = sets.remove(&name)
-            {
-                node.volumes().delete_snapshots(volumes, name).await?;
-            }
+            let volumes = sets.remove(&name).unwrap_or_default();
+            ordered.push(SnapshotSet { name, volumes });
+        }
+        ordered
+    }
+
+    /// Deletes the oldest snapshots until only `keep` are left.
+    async fn prune(&self, node: &ObjectNode) -> ObjectStoreResult<()> {
+        let sets = self.sets(node);
+        let surplus_count = sets.len().saturating_sub(self.keep);
+        for SnapshotSet { name, volumes } in sets.into_iter().take(surplus_count) {
+            node.volumes().delete_snapshots(volumes, name).await?;
         }
         Ok(())
     }
@@ -171,16 +191,19 @@ impl SnapshotSeries {
         unix_secs: u64,
         label: Option<u64>,
     ) -> ObjectStoreResult<()> {
-        // Delete old snapshots before taking the new one, too. The volume may have as many snapshots as it can hold. If
-        // the user then lowers `keep`, this call makes room for the new snapshot.
+        // Delete old snapshots before taking the new one, too. If the user has lowered `keep` because space is short,
+        // this call makes room for the new snapshot.
         self.prune(node).await?;
-        let name = self.name_at(unix_secs);
-        // A volume can have only a limited number of snapshots, and the last few are reserved for backups. Users with a
-        // quota cannot take those. Apply the same limits to the schedule, so that it does not use up that reserve.
-        let has_quota = true;
-        node.volumes()
-            .labelled_snapshot(self.volumes.clone(), name, label, has_quota)
-            .await
+
+        let request = SnapshotRequest {
+            volumes: self.volumes.clone(),
+            name: self.name_at(unix_secs),
+            label,
+            has_quota: SCHEDULES_HAVE_QUOTA,
+            // At a limit, a shorter history is better than one that never gets newer.
+            replaceable: self.sets(node),
+        };
+        node.volumes().take_snapshot(request).await
     }
 
     /// Takes a snapshot, stores the project's `version` for it, and deletes old snapshots.
@@ -343,6 +366,8 @@ impl ScheduleRunner {
 pub(crate) struct Snapshots {
     schedules: SortedMap<String, ScheduleRunner>,
     check_at: Instant,
+    /// The warning that the schedules no longer fit.
+    shortage: Option<String>,
     cleanup: SnapshotCleanup,
     versions: VersionCollector,
 }
@@ -351,14 +376,21 @@ impl Subsystem for Snapshots {
     fn step(&mut self, cx: &mut KernelContext) {
         self.cleanup.step(cx);
         self.versions.step(cx);
-        if self.schedules.is_empty() || cx.now() < self.check_at {
+        if self.schedules.is_empty() {
+            self.shortage = None;
             return;
         }
+        if cx.now() < self.check_at {
+            return;
+        }
+
         self.check_at = cx.now() + CHECK_INTERVAL;
         let resolver = TargetResolver::default();
         for (target, runner) in &mut self.schedules {
             runner.step(cx, &resolver, target);
         }
+        let schedules = keep_counts(cx.config.current());
+        self.shortage = demand::find_warning(cx, &resolver, &schedules);
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
@@ -382,6 +414,9 @@ impl Subsystem for Snapshots {
         if let Some((line, _)) = &self.cleanup.deletion {
             let text = format_args!("snapshots were deleted to make room: {line}");
             visit("storage snapshots", text);
+        }
+        if let Some(warning) = &self.shortage {
+            visit("storage schedules", format_args!("{warning}"));
         }
         for (target, runner) in &self.schedules {
             if let Some(problem) = runner.problem() {
@@ -412,8 +447,12 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         keep: call.number(KEEP).unwrap_or_default(),
     };
     configure(call, cx, move |config, cx| {
-        TargetResolver::default().resolve(cx, &target)?;
+        let resolver = TargetResolver::default();
+        resolver.resolve(cx, &target)?;
+
+        let old = keep_counts(config);
         config.put(&target, &schedule);
+        demand::check_change(cx, &resolver, &old, &keep_counts(config))?;
         Ok(format!("scheduled snapshots of {target}"))
     })
 }

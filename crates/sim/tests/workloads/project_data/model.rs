@@ -7,8 +7,8 @@ use rayos_base::seeds::{seeds, short_or_long};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// The model knows no full disk. The node's pool has 128 rows for distributed volumes and their snapshots.
-const VOLUME_SNAPSHOTS_MAX: usize = 80;
+/// The model knows no full disk. The node's pool has 84 rows for distributed volumes and the snapshots of users.
+const VOLUME_SNAPSHOTS_MAX: usize = 40;
 
 /// The text in each volume, by its storage name.
 type Contents = BTreeMap<String, String>;
