@@ -447,8 +447,10 @@ pub(super) fn mount_points(config: &Configuration, container: &ContainerView) ->
             let propagation = request
                 .map(|it| it.propagation.as_str())
                 .filter(|it| !it.is_empty());
+            // `Source` is the client's path, which does not tell where the files are. Docker gives a bind mount no name.
             json!({
                 "Type": "bind",
+                "Name": stored,
                 "Source": request.map_or(&stored, |it| &it.source),
                 "Propagation": propagation.unwrap_or("rprivate"),
             })
