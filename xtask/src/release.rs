@@ -21,6 +21,7 @@ use crate::{linux, progress, workspace};
 
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub const CHECKSUMS_FILE: &str = "SHA256SUMS";
+const MOVE_SCRIPT: &str = "rayos-move";
 /// No node trusts this key. `xtask/release/sign-update.sh` replaces its signature.
 const PLACEHOLDER_SECRET: [u8; 32] = [0; 32];
 
@@ -150,7 +151,7 @@ pub fn stick(kernel: &Path, bundle: &Bundle, key: &UpdateKey) -> Result<BootFile
     BootFiles::with_bundle(kernel, &setting, bundle.clone())
 }
 
-/// Writes the images, the kernel and the update, and then the checksums of all files in `directory`.
+/// Writes the images, the kernel, the update and `rayos-move`, and then the checksums of all files in `directory`.
 pub fn pack(kernel: &Path, bundle: &Bundle, key: &UpdateKey, directory: &Path) -> Result<()> {
     let files = stick(kernel, bundle, key)?;
     files.write_disk(Firmware::Bios, directory)?;
@@ -168,6 +169,9 @@ pub fn pack(kernel: &Path, bundle: &Bundle, key: &UpdateKey, directory: &Path) -
     };
     let package = update::sign_package(&stripped, bundle, VERSION, secret)?;
     fs::write(directory.join(name), package)?;
+
+    let scripts = workspace::root().join("xtask/release");
+    fs::copy(scripts.join(MOVE_SCRIPT), directory.join(MOVE_SCRIPT))?;
     write_checksums(directory)
 }
 
