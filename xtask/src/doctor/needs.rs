@@ -312,6 +312,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         version("openssl", "version", "OpenSSL ")
     },
     program! { "ssh" from "openssh-client", Interop: "logs in to a node, and copies files" },
+    program! { "rsync" from "rsync", Interop: "moves a project's data to a cluster and back" },
     program! { "certutil" from "libnss3-tools", Interop: "makes Chromium trust a node's authority" },
     program! {
         "Redis" from "redis-server", Interop | Benchmarks: "is asked the same as the store",

@@ -9,6 +9,7 @@ mod history;
 mod hostile;
 mod leaks;
 mod migration;
+mod moving;
 mod network;
 mod options;
 mod postgres;

@@ -1,0 +1,200 @@
+#!/bin/bash
+# Usage, as root: move.sh ENGINE MEBIBYTES STEP...
+#
+# Moves a project from a real Docker engine to the cluster at DOCKER_HOST and back, as docs/guide/moving.md does.
+# ENGINE has the unpacked packages of the engine. The project's largest file has MEBIBYTES.
+set -euxo pipefail
+exec < /dev/null
+
+# In these namespaces, the engine has its default socket, and ends with this script.
+if [ $$ != 1 ]; then
+    exec unshare --mount --pid --fork --kill-child --mount-proc "$0" "$@"
+fi
+
+here=$(realpath "$(dirname "$0")")
+engine=$1
+large_bytes=$(($2 << 20))
+shift 2
+cluster=$DOCKER_HOST
+unset DOCKER_HOST
+scratch=$(mktemp -d)
+trap clean_up EXIT
+
+clean_up() {
+    kill -KILL -1 || true
+    umount --lazy "$scratch/engine" || true
+    rm -rf "$scratch" || true
+}
+
+on_cluster() {
+    docker --host "$cluster" "$@"
+}
+
+# move ACTION [OPTION...] leaves its output in the file $scratch/log.
+move() {
+    env -u SUDO_USER "$here/../../../xtask/release/rayos-move" "$1" "$cluster" "${@:2}" 2>&1 | tee "$scratch/log"
+}
+
+# refused TEXT ACTION [OPTION...]
+refused() {
+    if move "${@:2}"; then
+        exit 1
+    fi
+    grep "$1" "$scratch/log"
+}
+
+# The path on the host of what the container mounts at $1.
+source_of() {
+    docker inspect shop-web-1 --format "{{range .Mounts}}{{if eq .Destination \"$1\"}}{{.Source}}{{end}}{{end}}"
+}
+
+manifest() {
+    python3 "$here/manifest.py" "$(source_of /named)" "$(source_of /srv)" "$(source_of /srv2)" . ../media ../motd
+}
+
+start_engine() {
+    # The engine must not meet the socket or the settings of another one on this machine.
+    mkdir -p /etc/docker
+    mount -t tmpfs tmpfs /etc/docker
+    mount -t tmpfs tmpfs /run
+
+    PATH=$engine/usr/sbin:$engine/usr/bin:$PATH unshare --net dockerd --data-root "$scratch/engine" \
+        --storage-driver vfs --bridge none --iptables=false > "$scratch/engine.log" 2>&1 &
+    timeout 120 sh -c 'until docker version > /dev/null 2>&1; do sleep 0.2; done' || {
+        cat "$scratch/engine.log"
+        exit 1
+    }
+
+    # Like the cluster's image of that name, it declares two volumes, and has a file in the first.
+    mkdir -p "$scratch"/image/{bin,srv}
+    cp /bin/busybox "$scratch/image/bin"
+    for name in sh sleep; do
+        ln -s busybox "$scratch/image/bin/$name"
+    done
+    echo initial > "$scratch/image/srv/index.html"
+    tar -cC "$scratch/image" . | docker import --change 'VOLUME /srv /srv2' - busybox:1
+}
+
+write_project() {
+    mkdir -p "$scratch/shop"
+    cat > "$scratch/shop/compose.yaml" << END
+services:
+  web:
+    image: busybox:1
+    command: sleep 99999
+    user: '0'
+    network_mode: none
+    stop_grace_period: 1s
+    volumes:
+      - data:/named
+      - .:/all:ro
+      - ./my site:/site
+      - ./web.conf:/web.conf:ro
+      - $scratch/media:/media
+      - $scratch/motd:/motd
+volumes:
+  data:
+END
+    cd "$scratch/shop"
+}
+
+create_project() {
+    write_project
+    mkdir 'my site' ../media
+    echo relative > web.conf
+    echo absolute > ../motd
+    chown 33:33 web.conf ../motd
+    docker compose create
+
+    rm "$(source_of /srv)/index.html"
+    for directory in "$(source_of /named)" "$(source_of /srv)" 'my site' ../media; do
+        python3 "$here/populate.py" "$directory"
+    done
+    ln 'my site/capable' link-across-mounts
+    head -c $large_bytes /dev/urandom > "$(source_of /named)/large"
+}
+
+# The connection ends after three quarters of the large file. The second attempt must not send them again.
+move_in_with_interruption() {
+    mkdir "$scratch/cut"
+    cat > "$scratch/cut/docker" << END
+#!/bin/bash
+[[ \$* != *--server* ]] || exec < <(stdbuf -o0 head -c $((large_bytes * 3 / 4)))
+exec '$(command -v docker)' "\$@"
+END
+    chmod +x "$scratch/cut/docker"
+    PATH=$scratch/cut:$PATH refused 'failed at volume shop_data' to
+
+    move to
+    grep '[0-9]% .*B/s' "$scratch/log"
+    sent_bytes=$(tr -d ,. < "$scratch/log" | awk '$1 == "sent" { sum += $2 } END { print sum }')
+    ((0 < sent_bytes && sent_bytes < large_bytes))
+}
+
+# The second pass must notice a file that has the same size, and the same time to the second.
+move_in_while_running() {
+    docker compose up --detach
+    echo old > 'my site/changed'
+    touch -d @1000.1 'my site/changed' 'my site/deleted'
+    echo y | move to
+    grep 'warning: shop is running on the host' "$scratch/log"
+
+    docker compose stop
+    echo new > 'my site/changed'
+    touch -d @1000.2 'my site/changed'
+    rm 'my site/deleted'
+    refused 'my site/changed' compare
+    echo y | move to
+    grep '1 to replace and 1 to delete on the cluster' "$scratch/log"
+    move compare
+}
+
+run_on_cluster() {
+    on_cluster compose up --detach
+    # shellcheck disable=SC2016
+    on_cluster compose exec -T web sh -exc '
+        for directory in /named /srv /site /media "/all/my site"; do
+            [ "$(stat -c "%u %g %a %h" "$directory/setuid")" = "999 70000 6751 2" ]
+        done
+        [ "$(cat /web.conf /motd | xargs)" = "relative absolute" ]
+        [ ! -e /srv/index.html ]'
+
+    refused 'shop is running on the cluster' to
+    on_cluster compose stop
+}
+
+# Neither a wrong name, nor an empty volume, nor a missing answer costs the host any data.
+keep_the_hosts_data() {
+    touch 'my site/only-here' "$(source_of /srv2)/only-here"
+    manifest > "$scratch/before"
+
+    refused 'the cluster has no containers of the project shpo' from --project-name shpo
+    refused 'nothing was copied' from
+    manifest | diff "$scratch/before" -
+
+    echo y | move from
+    grep 'it is empty on the cluster, but has data on the host' "$scratch/log"
+    test ! -e 'my site/only-here'
+    rm "$(source_of /srv2)/only-here"
+    echo y | move to
+}
+
+# The host loses all but the Compose file, so whatever it has afterwards has come from the cluster.
+move_out_to_a_blank_host() {
+    manifest > "$scratch/before"
+    docker compose down --volumes
+    cd "$scratch"
+    rm -r shop media motd
+    write_project
+
+    echo y | move from
+    manifest | diff "$scratch/before" -
+    test -z "$(on_cluster ps --all --quiet --filter name=rayos-move)"
+}
+
+start_engine
+on_cluster pull busybox:1
+create_project
+for step in "$@"; do
+    $step
+done

@@ -1,0 +1,69 @@
+//! A project moves from a real Docker engine to the cluster and back.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::Result;
+use rayos_tests::docker::DockerCli;
+use xtask::{process, workspace};
+
+use super::{RegistrySite, WITHIN};
+
+/// Only detects hangs.
+const MOVE_WITHIN: Duration = Duration::from_secs(3600);
+
+/// The packages are not installed, because that would start an engine and change the host's firewall.
+const UNPACK_ENGINE: &str = "apt-get download -q docker.io containerd runc
+    for package in *.deb; do dpkg-deb -x $package .; rm $package; done";
+
+fn docker_engine() -> Result<PathBuf> {
+    workspace::cached_dir("docker-engine", |directory| {
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", UNPACK_ENGINE]).current_dir(directory);
+        process::checked_output(&mut shell, WITHIN).map(drop)
+    })
+}
+
+/// Runs these steps of `tests/clients/docker/move.sh` against a new cluster.
+fn run_steps(node_count: u8, large_file_mib: u32, steps: &[&str]) -> Result<()> {
+    let engine = docker_engine()?;
+    let mut site = RegistrySite::boot(node_count, 768)?;
+    let port = site.nodes.cluster.forward_port(1, 22)?;
+    let mut docker = DockerCli::new(&site.scratch.path().join("key"))?;
+    docker.host = Some(format!("ssh://127.0.0.1:{port}"));
+
+    let line = format!(
+        "exec tests/clients/docker/move.sh '{}' {large_file_mib} {}",
+        engine.display(),
+        steps.join(" ")
+    );
+    let result = docker.show(&line, MOVE_WITHIN);
+    if result.is_err() {
+        println!("{}", site.recent_log());
+    }
+    result
+}
+
+#[test]
+fn an_interrupted_move_resumes_and_all_files_come_back_with_their_attributes() -> Result<()> {
+    let steps = [
+        "move_in_with_interruption",
+        "run_on_cluster",
+        "move_out_to_a_blank_host",
+    ];
+    run_steps(1, 4, &steps)
+}
+
+#[test]
+#[ignore = "it boots Linux ten times in a cluster"]
+fn a_running_project_moves_in_two_passes_and_no_mistake_costs_the_host_its_data() -> Result<()> {
+    let steps = [
+        "move_in_with_interruption",
+        "move_in_while_running",
+        "run_on_cluster",
+        "keep_the_hosts_data",
+        "move_out_to_a_blank_host",
+    ];
+    run_steps(3, 64, &steps)
+}
