@@ -63,7 +63,7 @@ pub enum VolumeChange {
         name: VolumeName,
         user: Option<UserId>,
     },
-    /// Clones the current state of a volume *of the users*.
+    /// Clones a snapshot, or the current state of a volume, *of the users*.
     Copy {
         volume: VolumeName,
         name: VolumeName,
@@ -132,6 +132,25 @@ impl VolumeOrigin {
             snapshot: 0,
             family: Some(row.family),
         }
+    }
+
+    const fn clone_of(row: &SnapshotRow) -> Self {
+        Self {
+            kind: row.kind,
+            blocks: row.blocks,
+            tree: row.tree,
+            snapshot: row.id,
+            family: None,
+        }
+    }
+
+    /// Looks up a snapshot or a volume of the users.
+    fn of_users(pool: &BlockPool, name: &str) -> Result<Self, VolumeError> {
+        if let Ok((_, row)) = pool.table.snapshot_named(VolumeOwner::Users, name) {
+            return Ok(Self::clone_of(row));
+        }
+        let (_, row) = pool.table.volume_named(VolumeOwner::Users, name)?;
+        Ok(Self::copy_of(row))
     }
 }
 
@@ -392,7 +411,7 @@ impl VolumeChange {
             }
             VolumeChange::Copy { volume, name, .. } => {
                 pool.check_name(owner, name, distributed)?;
-                pool.table.volume_named(VolumeOwner::Users, volume)?;
+                VolumeOrigin::of_users(pool, volume)?;
                 pool.free_slot(owner).map(drop)
             }
             VolumeChange::Fork { from, name } => {
@@ -686,18 +705,11 @@ impl BlockPool {
                 user,
             } => {
                 let (_, row) = self.table.snapshot_named(owner, snapshot)?;
-                let origin = VolumeOrigin {
-                    kind: row.kind,
-                    blocks: row.blocks,
-                    tree: row.tree,
-                    snapshot: row.id,
-                    family: None,
-                };
-                self.add_volume(owner, name, origin, *user)
+                self.add_volume(owner, name, VolumeOrigin::clone_of(row), *user)
             }
             VolumeChange::Copy { volume, name, user } => {
-                let (_, row) = self.table.volume_named(VolumeOwner::Users, volume)?;
-                self.add_volume(owner, name, VolumeOrigin::copy_of(row), *user)
+                let origin = VolumeOrigin::of_users(self, volume)?;
+                self.add_volume(owner, name, origin, *user)
             }
             VolumeChange::Fork { from, name } => {
                 let (_, row) = self.table.volume_named(owner, from)?;

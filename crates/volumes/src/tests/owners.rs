@@ -122,6 +122,30 @@ fn a_mount_deletes_copies_and_imports_unless_they_were_published() {
 }
 
 #[test]
+fn another_owners_copy_of_a_snapshot_has_its_data_and_outlives_it() {
+    let mut rig = Rig::new(1, 2048, 1);
+    assert_eq!(rig.create("db", 8), Ok(()));
+    assert_eq!(rig.write("db", 0, &[7], true), Ok(()));
+    assert_eq!(rig.snapshot("db", "monday"), Ok(()));
+    assert_eq!(rig.write("db", 0, &[8], true), Ok(()));
+
+    rig.owner = VolumeOwner::Containers;
+    let copy = VolumeChange::Copy {
+        volume: name("monday"),
+        name: name("copy"),
+        user: None,
+    };
+    assert_eq!(rig.change(copy), Ok(()));
+    rig.owner = VolumeOwner::Users;
+    assert_eq!(rig.delete("monday"), Ok(()));
+
+    let mut rig = rig.cut();
+    rig.owner = VolumeOwner::Containers;
+    assert_eq!(rig.read("copy", 0, 1), Ok(vec![7]));
+    assert_eq!(audit(&rig, 0).volumes.len(), 2);
+}
+
+#[test]
 fn a_replaced_volume_keeps_its_snapshots_and_reaches_a_member_that_is_being_resynced() {
     let mut rig = Rig::new(1, 2048, 2);
     for text in ["disk", "large"] {
