@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::io::{self, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirEntryExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
@@ -26,6 +26,8 @@ use crate::{rootfs, sys};
 const DEPTH_MAX: usize = 256;
 /// Further files with several names are sent as copies.
 const LINKED_FILES_MAX: usize = 4096;
+/// Bounds the memory for sorting a directory.
+const SORTED_ENTRIES_MAX: usize = 1 << 16;
 const HEADER_NAME_BYTES: usize = 100;
 /// What every start creates or rewrites.
 const SYSTEM_PATHS: [&str; 7] = [
@@ -38,9 +40,9 @@ const SYSTEM_PATHS: [&str; 7] = [
     "/etc/resolv.conf",
 ];
 
-struct DataSender<'a>(&'a NodeStream);
+pub struct DataSender<'a>(pub &'a NodeStream);
 
-struct TreeWriter<'a> {
+pub struct TreeWriter<'a> {
     builder: Builder<BufWriter<DataSender<'a>>>,
     /// The first name of each file, by its device and inode.
     linked_files: BTreeMap<(u64, u64), Vec<u8>>,
@@ -122,7 +124,7 @@ fn watch_writable_disks(spec: &ArchiveSpec) -> Result<Vec<WriteWatch>> {
     Ok(watches)
 }
 
-fn look_up(path: &Path) -> Result<Option<Metadata>> {
+pub fn look_up(path: &Path) -> Result<Option<Metadata>> {
     match path.symlink_metadata() {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => result
@@ -139,7 +141,7 @@ fn list(directory: &Path) -> Result<fs::ReadDir> {
     fs::read_dir(directory).with_context(|| format!("cannot list {directory:?}"))
 }
 
-fn stat_of(path: &Path, name: &str, metadata: &Metadata) -> Result<EntryStat> {
+pub fn stat_of(path: &Path, name: &str, metadata: &Metadata) -> Result<EntryStat> {
     let mut link_target = String::new();
     if metadata.is_symlink() {
         let direct = path.with_file_name(path.read_link().context("readlink")?);
@@ -202,7 +204,7 @@ fn is_modified(old: &Metadata, new: &Metadata) -> bool {
 }
 
 impl<'a> TreeWriter<'a> {
-    fn new(stream: &'a NodeStream) -> Self {
+    pub fn new(stream: &'a NodeStream) -> Self {
         Self {
             builder: Builder::new(BufWriter::with_capacity(
                 PAYLOAD_BYTES_MAX,
@@ -212,7 +214,7 @@ impl<'a> TreeWriter<'a> {
         }
     }
 
-    fn add(&mut self, path: &Path, mut name: Vec<u8>) -> Result<()> {
+    pub fn add(&mut self, path: &Path, mut name: Vec<u8>) -> Result<()> {
         // The container may have deleted it meanwhile.
         let Some(metadata) = look_up(path)?.filter(|it| !it.file_type().is_socket()) else {
             return Ok(());
@@ -228,10 +230,18 @@ impl<'a> TreeWriter<'a> {
         Ok(())
     }
 
+    /// Goes by the numbers of the inodes, which is roughly the order of the data on the disk. A directory's own order is
+    /// that of a hash, in which read-ahead is wasted.
     fn add_children(&mut self, directory: &Path, prefix: &[u8]) -> Result<()> {
-        for entry in list(directory)? {
-            let name = entry?.file_name();
-            self.add(&directory.join(&name), [prefix, name.as_bytes()].concat())?;
+        let mut entries = list(directory)?.peekable();
+        while entries.peek().is_some() {
+            let batch = entries.by_ref().take(SORTED_ENTRIES_MAX);
+            let mut batch = batch.collect::<io::Result<Vec<_>>>()?;
+            batch.sort_by_key(DirEntryExt::ino);
+            for entry in batch {
+                let name = entry.file_name();
+                self.add(&directory.join(&name), [prefix, name.as_bytes()].concat())?;
+            }
         }
         Ok(())
     }
@@ -286,7 +296,7 @@ impl<'a> TreeWriter<'a> {
         }))
     }
 
-    fn finish(self) -> io::Result<()> {
+    pub fn finish(self) -> io::Result<()> {
         self.builder.into_inner()?.flush()
     }
 }

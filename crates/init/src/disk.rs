@@ -196,6 +196,15 @@ impl Disk {
         }
     }
 
+    /// Mounts a saved state of a volume, and returns the directory with its files. Damage fails only the files that it
+    /// affects. Nothing is read that those files do not need, because each block may have to be downloaded.
+    pub fn mount_snapshot(&self) -> Result<PathBuf> {
+        let flags = MOUNT_FLAGS | MountFlags::RDONLY;
+        let options = c"no_prefetch_block_bitmaps,errors=continue";
+        mount(&self.device, &self.mount_point, "ext4", flags, options).context(NO_FILE_SYSTEM)?;
+        Ok(self.mount_point.join(DATA))
+    }
+
     fn has_recorded_errors(&self) -> Result<bool> {
         let name = self.device.strip_prefix("/dev")?;
         let path = format!("sys/fs/ext4/{}/errors_count", name.display());

@@ -9,6 +9,7 @@ mod container;
 mod disk;
 mod entries;
 mod extract;
+mod fetch;
 mod files;
 mod hotplug;
 mod inspect;
@@ -174,6 +175,7 @@ fn answer(stream: &NodeStream) -> Result<()> {
         }
         HostRequest::ServeFiles { slot } => files::serve(stream, slot),
         HostRequest::Archive(spec) => archive::serve(stream, &spec),
+        HostRequest::Fetch(spec) => fetch::serve(stream, &spec),
         HostRequest::LimitCaches => memory::limit_caches(stream),
         HostRequest::SetTime(time_ns) => correct_time(time_ns),
         HostRequest::Resume { .. } => bail!("the machine has resumed already"),

@@ -58,6 +58,25 @@ pub enum ArchiveOperation {
     Changes,
 }
 
+/// Reads a path of the volume in `slot`, which is the state of a snapshot or a backup. Symbolic links resolve as if the
+/// volume were the root directory.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FetchSpec {
+    pub slot: usize,
+    pub path: String,
+    pub operation: FetchOperation,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FetchOperation {
+    /// Answered by a `Stat` for each entry of a directory, or by one for any other file.
+    List,
+    /// Reads the contents of a regular file. Answered by `Data`.
+    Get,
+    /// Reads a file or a directory as a tar archive. Answered by `Data`.
+    Export,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExtractSpec {
     pub directory: String,

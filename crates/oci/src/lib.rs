@@ -114,6 +114,9 @@ pub enum HostRequest {
     Archive(Box<archive::ArchiveSpec>),
     /// Flushes a volume's file system. After `Exited(0)`, all earlier writes to its files have reached the volume.
     Sync { slot: usize },
+    /// Mounts a disk read-only, which replays its journal, and reads files from it. Answered by `ArchiveEvent`s. The
+    /// disk cannot be used again, so the node must end the machine afterwards.
+    Fetch(archive::FetchSpec),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
