@@ -40,6 +40,7 @@ const OPERATOR: &[Permission] = &[
     ("diststore", "attach, consistency, scrub", Unlimited),
     ("storage", "create, delete, attach, detach, qos, snapshot, restore, clone, scrub", Unlimited),
     ("storage", "resize, schedules add, schedules remove", Unlimited),
+    ("storage", "files list, files get, files export", Unlimited),
     ("storage", "read, write, keys get, keys put, keys list, keys delete", Unlimited),
     ("schedule", "run", AnyFile),
     ("schedule", "scale, rollback, restart, options, delete", Unlimited),

@@ -15,6 +15,7 @@
 mod cleanup;
 mod commands;
 mod demand;
+mod files;
 mod schedule;
 mod target;
 mod versions;
@@ -33,7 +34,7 @@ use alloc::boxed::Box;
 uses!(Snapshots: Storage, Guests, Database, ObjectStore);
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: &[commands::COMMANDS, schedule::COMMANDS],
+    commands: &[commands::COMMANDS, files::COMMANDS, schedule::COMMANDS],
     controllers: &[schedule::CONTROLLER],
     ..SubsystemEntry::with_constructor(|_| Box::<Snapshots>::default())
 };

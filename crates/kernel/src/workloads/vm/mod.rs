@@ -34,6 +34,7 @@ mod shutdown;
 mod snapshots;
 mod zones;
 
+pub(super) use self::devices::served_disk::{ServedOperation, ServedRequest};
 pub(super) use self::guest::change_volumes;
 pub(super) use self::image::import::ChunkCursor;
 pub(super) use self::resources::machines_of;

@@ -17,6 +17,7 @@ use super::devices::disk::{self, GuestDisk};
 use super::devices::gpu_quota::GpuResourceQuota;
 use super::devices::keyboard::KeyQueue;
 use super::devices::link::GuestLink;
+use super::devices::served_disk::ServedDisk;
 use super::devices::{VmAccount, entropy};
 use super::settings::VmSettings;
 use super::zones::{VmPolicy, VmQuota, ZoneSubscription};
@@ -119,6 +120,7 @@ pub(super) struct RunningVm {
     gpu_quota: GpuResourceQuota,
     pub link: Option<GuestLink>,
     pub disks: Vec<GuestDisk>,
+    pub served_disk: Option<ServedDisk>,
     pub policy: VmPolicy,
     pub vsock: Option<Vsock>,
     pub subscription: ZoneSubscription,
@@ -197,6 +199,7 @@ impl RunningVm {
             gpu_quota: GpuResourceQuota::default(),
             link,
             disks,
+            served_disk: None,
             policy: VmPolicy::default(),
             vsock: None,
             subscription: ZoneSubscription::default(),
@@ -414,6 +417,9 @@ impl RunningVm {
             volume_client,
             is_suspended,
         );
+        if let Some(disk) = &mut self.served_disk {
+            disk.serve(cx, account, board);
+        }
         // Do not serve the following devices while the VM is suspended. A stopping VM is the exception, because its
         // last console output would otherwise be lost.
         if !is_suspended || self.stop_reason.is_some() {
@@ -463,6 +469,7 @@ impl RunningVm {
         let needs_service = self.machine.needs_service.load(SeqCst)
             || (self.vsock.as_ref().is_some_and(Vsock::has_packets) && !self.is_held())
             || self.disks.iter().any(GuestDisk::needs_service)
+            || self.served_disk.as_ref().is_some_and(ServedDisk::has_reply)
             || self
                 .link
                 .as_ref()

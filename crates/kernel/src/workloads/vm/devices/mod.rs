@@ -14,6 +14,7 @@ pub(crate) mod entropy;
 pub(crate) mod gpu_quota;
 pub(crate) mod keyboard;
 pub(crate) mod link;
+pub(crate) mod served_disk;
 
 use crate::handlers::Operation;
 use crate::subsystem::KernelContext;

@@ -11,12 +11,13 @@ use super::{Sandbox, change_pool};
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::vm::devices::disk::GuestDisk;
+use crate::workloads::vm::devices::served_disk::{ServedDisk, ServedRequest};
 use crate::workloads::vm::guest::COPY_TIMEOUT;
 use crate::workloads::vm::{Guests, Lookup};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex, sha256};
-use rayos_base::oneshot::Receiver;
+use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::subject::UserId;
 use rayos_vmm::STATE_DAMAGED;
 use rayos_vmm::devices::{DISK_SLOTS, DiskAddress};
@@ -186,6 +187,22 @@ impl Sandbox {
             self.plug(cx, name, slot)?;
             Ok(slot)
         })
+    }
+
+    /// Attaches a disk whose requests go to `requests`, one at a time, and returns its slot. The disk stays until the
+    /// sandbox ends, and must be its only one.
+    pub(crate) fn attach_served_disk(
+        &self,
+        cx: &mut KernelContext,
+        block_count: u64,
+        requests: Sender<ServedRequest>,
+    ) -> Result<usize, Failure> {
+        let now = cx.now();
+        let running = cx.get_mut::<Guests>().find(&self.name)?.running_mut()?;
+        let slot = self.take_slot(&running.disks)?;
+        running.served_disk = Some(ServedDisk::new(slot, block_count, requests));
+        running.account.schedule_retry(now);
+        Ok(slot)
     }
 
     /// Attaches the volume `name` to a sandbox that has migrated here, in the slot in which its guest knows the disk.
