@@ -15,10 +15,10 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedMap;
 use rayos_objects::error::ObjectStoreError;
 use rayos_objects::node::ObjectNode;
-use rayos_objects::volume::{ChangeList, SNAPSHOT_VOLUMES_MAX, VolumeRecord};
+use rayos_objects::volume::{
+    BACKUP_SNAPSHOT_PREFIX, ChangeList, SNAPSHOT_VOLUMES_MAX, VolumeRecord,
+};
 
-/// Begins the names of the snapshots of backups.
-pub const SNAPSHOT_PREFIX: &str = "backup:";
 /// Begins the name of a volume while it is being restored. The names of users have no colon.
 const STAGING_PREFIX: &str = "restore:";
 
@@ -86,7 +86,7 @@ pub async fn take_snapshots(
     writer: &mut BackupWriter<'_>,
 ) -> Result<Vec<ClusterSnapshot>> {
     let random = writer.repository.backend.random();
-    let snapshot = format!("{SNAPSHOT_PREFIX}{series}:{}", Hex(&random[..8]));
+    let snapshot = format!("{BACKUP_SNAPSHOT_PREFIX}{series}:{}", Hex(&random[..8]));
     run(node, async |node| node.catalog.refresh().await).await?;
     writer.manifest.replicas = Some(node.map().replicas);
 
@@ -182,7 +182,7 @@ pub fn delete_snapshots(
     for (volume, record) in node.volumes().list().iter() {
         for taken in &record.snapshots {
             let name = &taken.name;
-            let suffix = name.strip_prefix(SNAPSHOT_PREFIX);
+            let suffix = name.strip_prefix(BACKUP_SNAPSHOT_PREFIX);
             let Some((series, _)) = suffix.and_then(|it| it.rsplit_once(':')) else {
                 continue;
             };

@@ -83,6 +83,18 @@ pub(super) async fn open(
     open_patiently(task, target, keys, INTERACTIVE_PATIENCE, &Rc::default()).await
 }
 
+/// Fails soon if the location is wrong. Once the server has answered, it is worth waiting for.
+pub(super) async fn open_for_download(
+    task: &mut TaskContext,
+    target: &BackupTarget,
+    keys: KeyFile,
+    patience: Duration,
+    progress: &Rc<Progress>,
+) -> Result<Repository> {
+    open(task, target, keys.clone()).await?;
+    open_patiently(task, target, keys, patience, progress).await
+}
+
 pub(super) async fn open_patiently(
     task: &mut TaskContext,
     target: &BackupTarget,

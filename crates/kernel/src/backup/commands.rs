@@ -33,7 +33,7 @@ const LOCATION: Argument = required("LOCATION", ArgumentKind::Text);
 
 type Choices = &'static [OptionSpec<BackupOptions>];
 
-const ACCESS: Choices = choices! { it, word;
+pub(super) const ACCESS: Choices = choices! { it, word;
     "--key FILE" "read backup_key from this file",
         "a file" => it.key_files.insert(word.into());
     "--credentials FILE" "read access_key and secret_key for S3 from this file",
@@ -61,7 +61,7 @@ const SCHEDULE: Choices = choices! { it, word;
     "--layers on|off" "whether backups have the layers of Linux images",
         "on or off" => it.target.layers = parse_switch(word)?;
 };
-const SELECT: Choices = choices! { it, word;
+pub(super) const SELECT: Choices = choices! { it, word;
     "--id NUMBER" "which backup of backup list; by default the newest",
         "a number from backup list" => it.restore.number = Some(word.parse().ok()?);
 };
@@ -97,11 +97,11 @@ pub(super) const COMMANDS: CommandTable = &[command(
 ).with_examples(&["backup target add daily backups --every 24h --at 03:30 --keep 7", "backup create daily", "backup list daily"])];
 
 #[derive(Default)]
-struct BackupOptions {
-    target: BackupTarget,
-    keys: KeyFile,
+pub(super) struct BackupOptions {
+    pub target: BackupTarget,
+    pub keys: KeyFile,
     key_files: SortedSet<String>,
-    restore: RestoreOptions,
+    pub restore: RestoreOptions,
 }
 
 fn parse_switch(word: &str) -> Option<bool> {
@@ -118,7 +118,7 @@ fn first_argument(call: &Call) -> String {
 
 impl BackupOptions {
     /// Parses the options. Their defaults come from the target that the first argument names, if it is one.
-    fn parse(call: &Call, cx: &KernelContext, choices: &[Choices]) -> Result<Self> {
+    pub(super) fn parse(call: &Call, cx: &KernelContext, choices: &[Choices]) -> Result<Self> {
         let config = cx.config.current();
         let name = first_argument(call);
         let mut options = Self {
@@ -137,7 +137,7 @@ impl BackupOptions {
         Ok(options)
     }
 
-    async fn read_keys(&mut self, task: &mut TaskContext) -> Result {
+    pub(super) async fn read_keys(&mut self, task: &mut TaskContext) -> Result {
         for path in &self.key_files {
             let file = files::read_file(task, path, KEY_FILE_BYTES_MAX).await?;
             self.keys.merge(&file)?;
@@ -355,13 +355,11 @@ async fn verify_backup(
     progress: Rc<Progress>,
 ) -> Result<String> {
     let BackupOptions { target, keys, .. } = options;
-    let repository = backend::open(&mut task, &target, keys.clone()).await?;
+    let repository =
+        backend::open_for_download(&mut task, &target, keys, OUTAGE_MAX, &progress).await?;
     let selected = repository.select(options.restore.number, None).await?;
     let (number, manifest) = selected.ok_or(NO_BACKUP)?;
 
-    // The location is right, so from here on it is worth waiting for.
-    let repository =
-        backend::open_patiently(&mut task, &target, keys, OUTAGE_MAX, &progress).await?;
     task.with(|cx, _| progress.begin(cx.now(), 0, manifest.size_bytes()));
     let verification = repository.verify(&manifest.sections).await?;
     match verification.first_error {

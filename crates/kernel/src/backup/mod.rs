@@ -10,6 +10,7 @@ mod backend;
 mod commands;
 pub(crate) mod coverage;
 mod create;
+mod files;
 mod progress;
 mod restore;
 mod target;
@@ -49,7 +50,7 @@ use rayos_objects::node::ObjectNode;
 uses!(Backups: Storage, NetClients, Containers, Guests, Cluster, Database, ObjectStore);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: &[commands::COMMANDS],
+    commands: &[commands::COMMANDS, files::COMMANDS],
     controllers: &[Controller {
         kinds: &[Schema::of::<BackupTarget>(), Schema::of::<KeyFile>()],
         check: target::check,

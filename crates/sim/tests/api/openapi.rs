@@ -25,6 +25,10 @@ const LEFT_OUT: &[&str] = &[
     "containers serve",
     "project get",
     "project put",
+    "storage files get",
+    "storage files export",
+    "backup files get",
+    "backup files export",
 ];
 
 fn download(lab: &mut Lab) -> Value {

@@ -15,10 +15,10 @@ use rayos_sim::{DiskSettings, Settings, SimDisk, World, programs};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
 const SECOND: Duration = Duration::from_secs(1);
-const URL: &str = "http://10.77.0.9:9000/vault/prod";
+pub(super) const URL: &str = "http://10.77.0.9:9000/vault/prod";
 
 /// Runs commands that are separated by semicolons, and returns their answers.
-fn run(world: &mut World, node: usize, lines: &str) -> String {
+pub(super) fn run(world: &mut World, node: usize, lines: &str) -> String {
     lines
         .split(';')
         .map(|it| world.exec_ok(node, it.trim()))
@@ -26,13 +26,13 @@ fn run(world: &mut World, node: usize, lines: &str) -> String {
 }
 
 #[track_caller]
-fn assert_fails(world: &mut World, line: &str, reason: &str) {
+pub(super) fn assert_fails(world: &mut World, line: &str, reason: &str) {
     let answer = world.exec(0, line);
     assert!(!answer.has_succeeded, "{line}: {}", answer.text);
     assert_contains(&answer.text, reason);
 }
 
-fn ids(world: &mut World, arguments: &str) -> Vec<u64> {
+pub(super) fn ids(world: &mut World, arguments: &str) -> Vec<u64> {
     let table = run(world, 0, &format!("backup list {arguments}"));
     table
         .lines()
@@ -205,8 +205,8 @@ fn a_wrong_key_or_a_flipped_bit_is_detected_before_data_is_replaced() {
     );
     assert_fails(world, "backup target add second backups", "wrong key");
 
-    // The longest encrypted file of the exchange partition is the chunk. It begins with its version.
-    let files = sectors(world, 0).filter(|it| (2048..18432).contains(&it.0) && it.1[0] == 5);
+    // The longest encrypted file of the exchange partition is a pack. It begins with its version.
+    let files = sectors(world, 0).filter(|it| (2048..18432).contains(&it.0) && it.1[0] == 6);
     let sector = files
         .filter(|it| !it.1[..8].contains(&0))
         .max_by_key(|file| file.1.iter().rposition(|it| *it != 0));
@@ -525,8 +525,14 @@ fn a_volume_that_is_unavailable_keeps_its_last_state_and_stops_no_other() {
     world.crash(1);
     world.run_for(Duration::from_secs(5));
     let answer = world.try_exec(0, "backup create local", Duration::from_secs(300));
-    assert_contains(&answer.unwrap().text, "left out: volume away");
-    assert_contains(&run(world, 0, "status all"), "left out volume away");
+    let answer = answer.unwrap();
+    assert!(!answer.has_succeeded);
+    assert_contains(&answer.text, "left out: volume away");
+    assert_contains(
+        &run(world, 0, "status all"),
+        "backup 2 is incomplete, because it lacks volume away",
+    );
+    assert_eq!(ids(world, "local | where state=incomplete"), [2]);
 
     for (name, text) in [("away", "old"), ("here", "new")] {
         run(

@@ -1,6 +1,7 @@
 //! Files, volumes and logs.
 
 mod backup;
+mod backup_faults;
 mod bundles;
 mod chunks;
 mod encryption;

@@ -874,6 +874,32 @@ fn a_restored_project_gets_the_pull_secret_of_an_image_that_has_lost_its_name() 
 }
 
 #[test]
+fn a_backup_has_the_layers_unless_that_is_turned_off() {
+    let (world, hub) = &mut boot(1);
+    hub.push("1", &[b"good", &large_layer()]);
+    assert_contains(&hub.pull(world, "1"), "stored");
+    let service = "schedule run app:1 --name shop-db --project shop --replicas 0";
+    world.exec_ok(0, service);
+    world.exec_ok(0, "backup target add local backups");
+    assert_contains(&world.exec_ok(0, "backup create local"), "2 layers");
+    world.exec_ok(0, "backup create local");
+    world.exec_ok(0, "backup target add local backups --layers off");
+    let answer = world.exec_ok(0, "backup create local");
+    assert_contains(&answer, "left out: the layers of Linux images");
+
+    world.exec_ok(0, "project delete shop");
+    let client = &mut DockerClient::connect(world, 0);
+    client.expect(world, "DELETE /images/app:1?force=1", "", 200);
+    world.run_for(Duration::from_secs(4300));
+    wait_for_layers(world, 0, 0);
+
+    // The registry does not run.
+    let answer = world.exec_ok(0, "backup restore local --project shop --id 2");
+    assert_contains(&answer, "2 layers");
+    wait_for_layers(world, 0, 2);
+}
+
+#[test]
 fn parallel_inspects_queue_and_leave_file_operations_to_others() {
     let (world, hub) = &mut boot(1);
     hub.push("1", &[b"good"]);

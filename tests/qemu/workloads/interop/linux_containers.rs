@@ -5,6 +5,7 @@ mod clock;
 mod clones;
 mod compose_mounts;
 mod docker;
+mod fetch;
 mod history;
 mod hostile;
 mod leaks;
@@ -345,6 +346,7 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
         "ssh -q -F none -i key -oStrictHostKeyChecking=no -oUserKnownHostsFile=hosts -p {port} 127.0.0.1"
     );
     shell(&site.scratch, &format!("ssh='{ssh}'\n{EXEC_CHECKS}"))?;
+    fetch::deleted_files_come_back_from_snapshots_and_a_backup(&mut site, &ssh)?;
 
     site.run("containers stop busybox")?;
     site.wait_for("containers list", "exit code 7")?;

@@ -18,6 +18,13 @@ use rayos_base::limits::TENANTS_MAX;
 const BASE: &str = include_str!("openapi.json");
 
 const NEED_A_CONSOLE: &[&str] = &["watch", "edit", "run", "tour", "vm console"];
+/// These write to the standard output of an SSH client.
+const NEED_SSH: &[&str] = &[
+    "storage files get",
+    "storage files export",
+    "backup files get",
+    "backup files export",
+];
 /// These commands implement `/images/`, `/secrets/`, `/projects/` and `/v2/`.
 const HAVE_OWN_PATH: &[&str] = &[
     "containers receive",
@@ -61,6 +68,7 @@ fn described_actions(command: &'static Command) -> impl Iterator<Item = &'static
         let name = FullCommandName { command, action }.to_string();
         !matches!(action.run, ActionHandler::Session(_))
             && !NEED_A_CONSOLE.contains(&name.as_str())
+            && !NEED_SSH.contains(&name.as_str())
             && !HAVE_OWN_PATH.contains(&name.as_str())
     })
 }

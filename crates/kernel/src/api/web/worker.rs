@@ -29,7 +29,13 @@ const ETX: u8 = 0x03;
 /// The longest time that a command may run, or that an upload may pause.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// These may wait for images or for Linux, and get `IMAGE_TIMEOUT` instead.
-const SLOW_COMMANDS: [&str; 3] = ["schedule apply ", "project get ", "project put "];
+const SLOW_COMMANDS: [&str; 5] = [
+    "schedule apply ",
+    "project get ",
+    "project put ",
+    "storage files list ",
+    "backup files list ",
+];
 /// Time allowed for the response to `poweroff` to leave the machine.
 const LINGER_TIME: Duration = Duration::from_millis(200);
 const PUBLIC_POLL_INTERVAL: Duration = Duration::from_millis(10);

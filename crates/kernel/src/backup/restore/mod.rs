@@ -49,10 +49,10 @@ use rayos_volumes::DistributedAction;
 use rayos_workloads::state::{Binding, encode};
 
 const INCOMPLETE: &str = "the backup is incomplete";
-/// The record is updated after 1/`RECORD_DIVISOR` of the data so far, within these bounds.
+/// The record is updated after 1/`RECORD_DIVISOR` of the data so far, but at least and at most the size of so many packs.
 const RECORD_DIVISOR: u64 = 100;
-const RECORD_BYTES_MIN: u64 = 8 << 20;
-const RECORD_BYTES_MAX: u64 = 256 << 20;
+const RECORD_PACKS_MIN: u64 = 2;
+const RECORD_PACKS_MAX: u64 = 64;
 
 /// What a restore brings back.
 struct RestorePlan {
@@ -550,7 +550,9 @@ impl Restorer<'_> {
 
     fn is_record_due(&self) -> bool {
         let interval = self.progress.done_bytes() / RECORD_DIVISOR;
-        self.unrecorded_bytes >= interval.clamp(RECORD_BYTES_MIN, RECORD_BYTES_MAX)
+        let pack_bytes = self.repository.limits().pack_bytes as u64;
+        let interval = interval.clamp(RECORD_PACKS_MIN * pack_bytes, RECORD_PACKS_MAX * pack_bytes);
+        self.unrecorded_bytes >= interval
     }
 
     /// Everything before `position` must be durable.

@@ -14,12 +14,12 @@ use crate::workloads::containers::volume_groups;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_backup::volumes::SNAPSHOT_PREFIX as BACKUP_PREFIX;
 use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_objects::node::ObjectNode;
+use rayos_objects::volume::BACKUP_SNAPSHOT_PREFIX as BACKUP_PREFIX;
 use rayos_objects::volume::{SNAPSHOT_VOLUMES_MAX, VolumeRecord, VolumeSnapshot};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

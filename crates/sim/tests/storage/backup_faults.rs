@@ -1,0 +1,376 @@
+//! Backups and restores that take long, and meet outages, dead nodes and full pools.
+
+use super::backup::{URL, assert_fails, ids, run};
+use crate::{assert_contains, lan_node};
+use rayos_base::prng::Prng;
+use rayos_base::time::Duration;
+use rayos_sim::segment::Segment;
+use rayos_sim::{DiskSettings, Settings, SimDisk, World};
+use serde_json::Value;
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+const BYTES: u64 = 6 << 20;
+const BYTES_PER_S: u64 = 512 << 10;
+
+/// A cluster with the volume `photos`, and the target `far` on the last machine.
+struct Site {
+    world: World,
+    node_count: usize,
+    keys: String,
+}
+
+impl Site {
+    fn new(node_count: usize) -> Self {
+        let lan = Segment::new(0);
+        let mut machines = match node_count {
+            1 => vec![lan_node(&lan, 1, DiskSettings::ssd(64), "")],
+            _ => Settings::founding_nodes(&lan, node_count, ""),
+        };
+        machines.push(lan_node(&lan, 9, DiskSettings::ssd(64), ""));
+        let mut world = World::with_formatted_disks(machines, Duration::from_secs(2));
+        let start =
+            "diststore start --replicas 1; diststore put vault/a b; diststore keys create backup";
+        let mut keys = run(&mut world, node_count, start);
+
+        let mut noise = vec![0; BYTES as usize];
+        Prng::new(1).fill(&mut noise);
+        world.put_file(0, "image", &noise).unwrap();
+        world.put_file(0, "keys", keys.as_bytes()).unwrap();
+        run(
+            &mut world,
+            0,
+            &format!("diststore start --replicas {node_count}"),
+        );
+        run(
+            &mut world,
+            0,
+            "storage create photos --type distributed --size 6M; vm import image photos; rm image; kv set a small",
+        );
+        keys += &world.exec_ok(
+            0,
+            &format!("backup target add far {URL} --credentials keys"),
+        );
+        Self {
+            world,
+            node_count,
+            keys,
+        }
+    }
+
+    fn limit(&mut self, option: &str) {
+        let line = format!("backup target add far {URL} {option} {BYTES_PER_S}");
+        self.world.exec_ok(0, &line);
+    }
+
+    /// The row of the running operation.
+    fn operation(&mut self, node: usize) -> Value {
+        let status = self.world.exec_ok(node, "backup status --json");
+        serde_json::from_str::<Value>(&status).unwrap()["operation"][0].clone()
+    }
+
+    /// Waits until one of `nodes` has begun to move data, and returns it and its progress.
+    fn wait_for_runner(&mut self, nodes: &[usize]) -> (usize, Value) {
+        for _ in 0..1200 {
+            self.world.run_for(Duration::from_millis(100));
+            for &node in nodes {
+                let operation = self.operation(node);
+                if operation["total_bytes"].as_u64() > Some(0) {
+                    return (node, operation);
+                }
+            }
+        }
+        panic!("{}", self.world.exec_ok(nodes[0], "backup status; log"));
+    }
+
+    fn wait_for_answer(&mut self, node: usize) -> String {
+        for _ in 0..600 {
+            self.world.run_for(SECOND);
+            if self.operation(node).is_null() {
+                break;
+            }
+        }
+        self.world.exec_ok(node, "backup status")
+    }
+
+    /// Types a command, and interrupts its session. The operation goes on.
+    fn start(&mut self, line: &str) {
+        self.world.feed(0, format!("{line}\n").as_bytes());
+        self.world.run_for(SECOND);
+        self.world.feed(0, b"\x03");
+        self.world.read_answer(0, SECOND).unwrap();
+    }
+
+    fn cut_all_power(&mut self) {
+        (0..self.node_count).for_each(|node| self.world.power_cycle(node));
+    }
+
+    fn samples(&mut self, volume: &str) -> Vec<String> {
+        let read = |kib| {
+            run(
+                &mut self.world,
+                0,
+                &format!("storage read {volume} {kib}K --count 16"),
+            )
+        };
+        let samples = (0..BYTES >> 10).step_by(128).map(read);
+        samples.map(|it| it.replace(volume, "")).collect()
+    }
+
+    fn replace_disks(&mut self) {
+        let world = &mut self.world;
+        (0..self.node_count).for_each(|node| world.crash(node));
+        for node in 0..self.node_count {
+            world.machine(node).disks[0] = SimDisk::new(0, DiskSettings::ssd(64), 7);
+            world.restart(node);
+        }
+        world.run_for(SECOND);
+        for node in 0..self.node_count {
+            world.format_disk(node, "disk0");
+            world.run_for(SECOND);
+        }
+        world.put_file(0, "keys", self.keys.as_bytes()).unwrap();
+    }
+}
+
+#[test]
+fn a_backup_keeps_to_its_limit_and_shows_its_rate_and_the_time_left() {
+    let site = &mut Site::new(1);
+    site.limit("--limit-upload");
+    let began = site.world.now();
+    site.start("backup create far");
+    site.world.run_for(Duration::from_secs(5));
+    let status = site.world.exec_ok(0, "backup status");
+    assert_contains(&status, " of 6.0 MiB, ");
+    assert_contains(&status, " s left");
+
+    assert_contains(&site.wait_for_answer(0), "created backup 1");
+    let secs = site.world.now().since(began).as_millis() / 1000;
+    assert!(
+        (BYTES / BYTES_PER_S..2 * BYTES / BYTES_PER_S).contains(&secs),
+        "{secs}"
+    );
+}
+
+#[test]
+fn a_backup_waits_for_a_store_that_is_away_for_an_hour() {
+    let site = &mut Site::new(1);
+    site.limit("--limit-upload");
+    site.start("backup create far");
+    site.world.run_for(Duration::from_secs(8));
+    site.world.crash(1);
+    site.world.run_for(Duration::from_secs(3600));
+    assert_contains(
+        &site.world.exec(0, "status problems").text,
+        "the backup to far is waiting",
+    );
+
+    site.world.restart(1);
+    assert_contains(&site.wait_for_answer(0), "created backup 1");
+    assert_eq!(
+        ids(
+            &mut site.world,
+            &format!("far | where added_bytes<{}", BYTES * 2 / 3)
+        ),
+        [1]
+    );
+    site.world.run_for(Duration::from_secs(6));
+    assert!(
+        !site
+            .world
+            .exec(0, "status problems")
+            .text
+            .contains("backup")
+    );
+    run(
+        &mut site.world,
+        0,
+        "backup restore far --volume photos --as copy",
+    );
+    assert_eq!(site.samples("copy"), site.samples("photos"));
+}
+
+#[test]
+fn a_backup_and_a_restore_go_on_after_a_dead_node_and_a_power_cut() {
+    let site = &mut Site::new(3);
+    let samples = site.samples("photos");
+    site.limit("--limit-upload");
+    site.start("backup create far");
+    site.world.run_for(Duration::from_secs(4));
+
+    site.world.crash(0);
+    let (_, progress) = site.wait_for_runner(&[1, 2]);
+    let left_bytes = progress["total_bytes"].as_u64().unwrap();
+    assert!(left_bytes <= BYTES - 2 * BYTES_PER_S, "{progress}");
+    assert_contains(&site.world.exec_ok(1, "backup list far"), "unfinished");
+    site.world.restart(0);
+    site.world.run_for(Duration::from_secs(4));
+
+    site.cut_all_power();
+    let (runner, progress) = site.wait_for_runner(&[0, 1, 2]);
+    assert!(
+        progress["total_bytes"].as_u64() <= Some(left_bytes - 2 * BYTES_PER_S),
+        "{progress}"
+    );
+    assert_contains(&site.wait_for_answer(runner), "created backup 1");
+    assert_eq!(ids(&mut site.world, "far"), [1]);
+
+    site.replace_disks();
+    site.start(&format!(
+        "backup restore {URL} --key keys --limit-download {BYTES_PER_S}"
+    ));
+    site.world.run_for(Duration::from_secs(4));
+
+    site.world.crash(0);
+    let (_, progress) = site.wait_for_runner(&[1, 2]);
+    let done_bytes = progress["done_bytes"].as_u64().unwrap();
+    assert!(done_bytes >= BYTES_PER_S, "{progress}");
+    site.world.restart(0);
+    site.world.run_for(Duration::from_secs(4));
+
+    site.cut_all_power();
+    let (runner, progress) = site.wait_for_runner(&[0, 1, 2]);
+    assert!(
+        progress["done_bytes"].as_u64() >= Some(done_bytes + BYTES_PER_S),
+        "{progress}"
+    );
+    assert_contains(&site.wait_for_answer(runner), "restored backup 1");
+    assert_eq!(site.samples("photos"), samples);
+    assert_eq!(run(&mut site.world, 0, "kv get a"), "small\n");
+    assert!(!run(&mut site.world, 0, "diststore volumes").contains("restore:"));
+}
+
+#[test]
+fn a_cancelled_backup_or_restore_stays_cancelled() {
+    let site = &mut Site::new(1);
+    run(
+        &mut site.world,
+        0,
+        "backup create far; storage write photos 0 new",
+    );
+    site.limit("--limit-download");
+    site.start("backup restore far --volume photos --force");
+    assert_contains(&run(&mut site.world, 0, "diststore volumes"), "restore:");
+    assert_eq!(
+        run(&mut site.world, 0, "backup cancel"),
+        "cancelled the restore\n"
+    );
+    assert!(!run(&mut site.world, 0, "diststore volumes").contains("restore:"));
+
+    site.world.crash(1);
+    site.start("backup create far");
+    run(&mut site.world, 0, "backup cancel");
+    site.world.restart(1);
+    site.cut_all_power();
+    site.world.run_for(MINUTE);
+    assert_eq!(ids(&mut site.world, "far"), [1]);
+    assert_contains(
+        &run(&mut site.world, 0, "storage read photos 0 --count 3"),
+        "new",
+    );
+}
+
+#[test]
+fn a_restore_takes_no_space_that_others_need() {
+    let site = &mut Site::new(1);
+    run(&mut site.world, 0, "backup create far");
+    let restore = |number| format!("backup restore far --volume photos --as copy{number}");
+    let mut answers = (0..9).map(|it| (it, site.world.exec(0, &restore(it))));
+    let (count, refusal) = answers.find(|it| !it.1.has_succeeded).unwrap();
+    assert_contains(
+        &refusal.text,
+        "the restore needs 6.0 MiB more on node 1, which can spare",
+    );
+    assert!(!run(&mut site.world, 0, "diststore volumes").contains("restore:"));
+
+    // Now it fits at first, but another writer comes.
+    run(&mut site.world, 0, "storage delete copy0");
+    site.world.run_for(Duration::from_secs(30));
+    site.limit("--limit-download");
+    site.start(&restore(count));
+    site.world
+        .put_file(0, "image", &[1; BYTES as usize])
+        .unwrap();
+    run(&mut site.world, 0, "vm import image other");
+    assert_contains(&site.wait_for_answer(0), "the restore needs");
+    assert!(!run(&mut site.world, 0, "diststore volumes").contains("restore:"));
+}
+
+#[test]
+fn a_restore_that_has_stopped_goes_on_when_it_is_repeated() {
+    let site = &mut Site::new(1);
+    run(&mut site.world, 0, "backup create far");
+    site.limit("--limit-download");
+    let restore = "backup restore far --volume photos --as copy";
+    site.start(restore);
+    site.world.run_for(Duration::from_secs(5));
+    run(&mut site.world, 1, "diststore keys delete backup");
+    assert_contains(&site.wait_for_answer(0), "repeat the command to go on");
+    site.world.run_for(Duration::from_secs(6));
+    assert_contains(
+        &site.world.exec(0, "status problems").text,
+        "a restore on node 1 has stopped",
+    );
+
+    let keys = run(&mut site.world, 1, "diststore keys create again");
+    site.world.put_file(0, "keys", keys.as_bytes()).unwrap();
+    site.start(&format!("{restore} --credentials keys"));
+    assert!(site.operation(0)["done_bytes"].as_u64() >= Some(BYTES / 3));
+    assert_contains(&site.wait_for_answer(0), "restored backup 1");
+    assert_eq!(site.samples("copy"), site.samples("photos"));
+}
+
+#[test]
+fn a_pack_that_the_server_has_lost_is_sent_again_and_reported() {
+    let site = &mut Site::new(1);
+    run(&mut site.world, 0, "backup create far");
+    let listed = run(
+        &mut site.world,
+        1,
+        "diststore list | where size_bytes>200000",
+    );
+    let pack = listed
+        .split_whitespace()
+        .find(|it| it.contains("/packs/"))
+        .unwrap();
+    run(&mut site.world, 1, &format!("diststore delete {pack}"));
+    assert_fails(&mut site.world, "backup verify far", "is missing");
+
+    assert_contains(
+        &run(&mut site.world, 0, "backup create far"),
+        "backups before 2 may be damaged",
+    );
+    assert_contains(
+        &site.world.exec(0, "status problems").text,
+        "missing or damaged files",
+    );
+    run(&mut site.world, 0, "backup verify far");
+}
+
+#[test]
+fn a_schedule_names_its_hour_and_a_week_later_the_backup_is_read_back() {
+    let node = lan_node(&Segment::new(0), 1, DiskSettings::ssd(64), "");
+    let world = &mut World::with_formatted_disks(vec![node], SECOND);
+    let add = "backup target add local backups";
+    assert_fails(world, &format!("{add} --every 6h --at 03:30"), "whole days");
+    assert_fails(
+        world,
+        &format!("{add} --every 24h --at 25:00"),
+        "invalid at",
+    );
+    run(world, 0, "date set 2030-07-01T01:28:00Z");
+    run(
+        world,
+        0,
+        &format!("{add} --every 24h --at 03:30 --time-zone Europe/Berlin"),
+    );
+    world.run_for(MINUTE);
+    assert_eq!(ids(world, "local"), [0; 0]);
+    world.run_for(Duration::from_secs(90));
+    assert_eq!(ids(world, "local"), [1]);
+    assert_contains(&run(world, 0, "backup status"), "2030-07-02T01:30:00Z");
+
+    run(world, 0, "date set 2030-07-08T01:30:00Z");
+    world.run_for(MINUTE);
+    assert_contains(&run(world, 0, "backup status"), "read back: ");
+}
