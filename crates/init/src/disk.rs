@@ -32,7 +32,12 @@ const MOUNT_OPTIONS: &str = "discard,noinit_itable,no_prefetch_block_bitmaps,err
 const NO_FILE_SYSTEM: &str = "the disk has no usable ext4 file system";
 const BLOCK_BYTES: u64 = 4096;
 /// Every common file system and partition table has a signature within this many bytes.
-const SIGNATURE_AREA_BYTES: usize = 1 << 20;
+const SIGNATURE_AREA_BYTES: u64 = 1 << 20;
+const GROUP_BYTES: u64 = 128 << 20;
+/// The first block groups that begin with a backup of the superblock.
+pub const BACKUP_GROUPS: [u64; 8] = [1, 3, 5, 7, 9, 25, 27, 49];
+/// A smaller volume may have no backup of its superblock, because `mke2fs` leaves out a last group that is tiny.
+const BACKUP_VOLUME_BYTES_MIN: u64 = GROUP_BYTES + (8 << 20);
 /// While a volume is being formatted, this is in its last block, which the file system leaves out.
 const FORMATTING: [u8; 16] = *b"RayOS formatting";
 /// Unwritten blocks read as zeros, and the node has checksums, so little needs to be written.
@@ -155,18 +160,11 @@ impl Disk {
             .custom_flags(libc::O_SYNC)
             .open(&self.device)
             .context("cannot open the disk")?;
-        let read = |offset, length| {
-            let mut bytes = vec![0; length];
-            disk.read_exact_at(&mut bytes, offset).map(|()| bytes)
-        };
-        let is_zero = |bytes: Vec<u8>| bytes.iter().all(|&it| it == 0);
         let marker_offset = self.last_block()? * BLOCK_BYTES;
-        let tail = read(marker_offset, BLOCK_BYTES as usize)?;
-        if tail.starts_with(&FORMATTING)
-            || is_zero(tail)
-                && is_zero(read(0, BLOCK_BYTES as usize)?)
-                && is_zero(read(0, SIGNATURE_AREA_BYTES)?)
-        {
+        let mut marker = [0; FORMATTING.len()];
+        disk.read_exact_at(&mut marker, marker_offset)?;
+
+        if marker == FORMATTING || is_blank(&disk, marker_offset)? {
             disk.write_all_at(&FORMATTING, marker_offset)?;
             // With `sparse_super2`, a mounted volume could not grow.
             self.format(["-Jsize=16", "-Ometa_bg"])?;
@@ -284,6 +282,28 @@ impl Disk {
         options.read(true).custom_flags(libc::O_EXCL);
         options.open(&self.device).is_ok()
     }
+}
+
+/// Whether a volume has never had a file system. Damage can erase the start of a volume, so zeros there do not prove
+/// that. `last_offset` is the position of the volume's last block.
+fn is_blank(disk: &File, last_offset: u64) -> Result<bool> {
+    let start_bytes = if last_offset < BACKUP_VOLUME_BYTES_MIN {
+        last_offset
+    } else {
+        SIGNATURE_AREA_BYTES
+    };
+    let start = (0..start_bytes).step_by(BLOCK_BYTES as usize);
+    let backups = BACKUP_GROUPS.map(|group| group * GROUP_BYTES);
+    let backups = backups.into_iter().filter(|it| *it < last_offset);
+
+    let mut block = [0; BLOCK_BYTES as usize];
+    for offset in start.chain(backups).chain([last_offset]) {
+        disk.read_exact_at(&mut block, offset)?;
+        if block != [0; BLOCK_BYTES as usize] {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 pub fn has_volumes() -> bool {
