@@ -227,10 +227,24 @@ impl Disk {
             return Ok(());
         }
         let top = File::open(&self.mount_point).context("cannot open a volume")?;
-        let grown = self.grow(&top, space.size_bytes);
-        self.limit_free_space(&top, space.room_bytes)
-            .context("cannot limit the free space of a volume")?;
-        grown.context("cannot grow a volume")
+
+        // A resize takes seconds, and offers each new group of blocks to writers at once. The new blocks cannot be
+        // reserved in advance, because writers would then get `ENOSPC`. So the limit follows the resize.
+        thread::scope(|scope| {
+            let grow = || self.grow(&top, space.size_bytes);
+            let resize = thread::Builder::new().spawn_scoped(scope, grow)?;
+            loop {
+                let is_finished = resize.is_finished();
+                self.limit_free_space(&top, space.room_bytes)
+                    .context("cannot limit the free space of a volume")?;
+                if is_finished {
+                    break;
+                }
+                thread::sleep(RETRY_INTERVAL);
+            }
+            let grown = resize.join().ok().context("the resize has panicked")?;
+            grown.context("cannot grow a volume")
+        })
     }
 
     /// Does nothing if the file system has that size already.

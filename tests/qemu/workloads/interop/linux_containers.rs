@@ -565,7 +565,7 @@ fn a_volume_grows_under_postgresql_and_a_deleted_file_leaves_all_pools() -> Resu
     site.run("storage resize ext4.db --size 20G")?;
     site.wait_for(&format!("{exec} df -BG --output=size {DATA}"), "20G")?;
     site.wait_for_pools(|index, bytes| bytes < small[index] + (100 << 20))?;
-    // The init limits the free space only when the file system has finished growing.
+    // While the file system grows, the init's limit on the free space lags behind by a moment.
     site.wait_until(&format!("{exec} df -BG --output=avail {DATA}"), |output| {
         let avail = output.split_whitespace().nth(1).unwrap_or_default();
         avail
