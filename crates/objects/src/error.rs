@@ -24,6 +24,7 @@ pub enum ObjectStoreError {
     NoUpload,
     NoAccessKey,
     NotAttached,
+    Locked,
     NotEmpty,
     Exists,
     /// The object does not meet the request's precondition.
@@ -65,6 +66,7 @@ impl ObjectStoreError {
             Self::NoUpload => "no such upload",
             Self::NoAccessKey => "no such access key; see diststore keys",
             Self::NotAttached => "the volume is attached to another node; see diststore attach",
+            Self::Locked => "the volume is being repaired; try again when storage repair has ended",
             Self::NotEmpty => "the bucket is not empty",
             Self::Exists => "already exists",
             Self::PreconditionFailed => "the object does not meet the condition",

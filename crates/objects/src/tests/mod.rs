@@ -174,6 +174,36 @@ fn an_attach_that_is_no_longer_wanted_leaves_the_volume_to_its_new_writer() {
 }
 
 #[test]
+fn a_locked_volume_stays_with_its_writer_until_that_unlocks_it_or_dies() {
+    let (mut sim, id) = sim_with_volume(3);
+    let lock = |sim: &mut Simulation, host: usize, is_locked: bool| {
+        sim.run_on(host, async move |node| {
+            node.volumes().set_locked("disk".into(), is_locked).await
+        })
+    };
+    let attach = |sim: &mut Simulation, host: usize| {
+        sim.run_on(host, async |node| {
+            node.volumes().attach("disk".into()).await
+        })
+    };
+
+    assert_eq!(lock(&mut sim, 1, true), Err(ObjectStoreError::NotAttached));
+    lock(&mut sim, 0, true).unwrap();
+    assert_eq!(attach(&mut sim, 1), Err(ObjectStoreError::Locked));
+    let deleted = sim.run_on(0, async |node| node.volumes().delete("disk".into()).await);
+    assert_eq!(deleted, Err(ObjectStoreError::Locked));
+    assert_eq!(write(&mut sim, 0, id, 1), Ok(()));
+
+    lock(&mut sim, 0, false).unwrap();
+    attach(&mut sim, 1).unwrap();
+    lock(&mut sim, 1, true).unwrap();
+    sim.crash(1);
+    assert!(sim.run_until(60, |it| it.node(2).heartbeat_of(1).is_none()));
+    attach(&mut sim, 2).unwrap();
+    assert!(!sim.node(2).volumes().get("disk").unwrap().is_locked);
+}
+
+#[test]
 fn sixteen_nodes_replace_a_dead_one_and_take_it_back() {
     let (mut sim, id) = sim_with_volume(DISTSTORE_NODES_MAX);
     assert_eq!(write(&mut sim, 0, id, 7), Ok(()));

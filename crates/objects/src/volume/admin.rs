@@ -37,8 +37,13 @@ impl CatalogEdit<'_> {
 
     /// Only its writer knows whether a volume is in use.
     fn attached_volume(&mut self, name: &str, node: u8) -> ObjectStoreResult<VolumeRecord> {
-        let record = Some(self.volume(name)?).filter(|it| it.writer == node);
-        record.ok_or(ObjectStoreError::NotAttached)
+        let record = self.volume(name)?;
+        if record.is_locked {
+            return Err(ObjectStoreError::Locked);
+        } else if record.writer != node {
+            return Err(ObjectStoreError::NotAttached);
+        }
+        Ok(record)
     }
 
     pub(super) fn set_volume(&mut self, name: &str, record: &VolumeRecord) {
@@ -157,6 +162,7 @@ impl VolumeClient<'_> {
             snapshot_sets: Vec::new(),
             stranded_blocks: Vec::new(),
             slow_members: Vec::new(),
+            is_locked: false,
         })
     }
 
@@ -319,12 +325,32 @@ impl VolumeClient<'_> {
                 return Err(ObjectStoreError::NoNode);
             }
             if record.writer != number {
+                if record.is_locked && node.heartbeat_of(record.writer).is_some() {
+                    return Err(ObjectStoreError::Locked);
+                }
                 record.attach(number);
                 edit.set_volume(&name, &record);
             }
             Ok(())
         });
         attached.await
+    }
+
+    /// Locks or unlocks a volume. Only its writer may do so.
+    ///
+    /// A locked volume cannot be rolled back, renamed or deleted. Another node can attach it only while the writer is
+    /// down, and that ends the lock.
+    pub async fn set_locked(&self, name: String, is_locked: bool) -> ObjectStoreResult<()> {
+        let changed = self.transact(move |node, edit| {
+            let mut record = edit.volume(&name)?;
+            if record.writer != node.number {
+                return Err(ObjectStoreError::NotAttached);
+            }
+            record.is_locked = is_locked;
+            edit.set_volume(&name, &record);
+            Ok(())
+        });
+        changed.await
     }
 
     pub async fn set_consistency(&self, name: String, level: Consistency) -> ObjectStoreResult<()> {

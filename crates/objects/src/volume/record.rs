@@ -61,6 +61,9 @@ pub struct VolumeRecord {
     /// The members that are out of sync because their disks are slow. They stay out while the others suffice.
     #[serde(deserialize_with = "or_default")]
     pub(crate) slow_members: Vec<ShardMember>,
+    /// Whether the writer is repairing the volume's file system. See `VolumeClient::set_locked`.
+    #[serde(deserialize_with = "or_default")]
+    pub is_locked: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -276,6 +279,7 @@ impl VolumeRecord {
     pub(super) const fn attach(&mut self, node: u8) {
         self.writer = node;
         self.primary = node;
+        self.is_locked = false;
         self.attachment += 1;
         self.term += 1;
     }
