@@ -15,12 +15,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use rayos_oci::VolumeSpace;
 use rayos_oci::archive::ROOT_DAMAGED;
+use rayos_oci::{Event, VolumeSpace};
 use rustix::fs::{ext4_ioc_resize_fs, fstatvfs};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 
+use crate::stream::NodeStream;
 use crate::{RETRY_INTERVAL, hotplug, lock};
 
 pub const MOUNT_POINTS: &str = "disks";
@@ -44,6 +45,8 @@ const FORMATTING: [u8; 16] = *b"RayOS formatting";
 const MKE2FS_OPTIONS: &str = "-q -F -t ext4 -b 4096 -m 0 \
     -O uninit_bg,^metadata_csum,^resize_inode \
     -E lazy_itable_init=1,lazy_journal_init=1,nodiscard,num_backup_sb=0";
+/// ext4's codes for `EFSBADCRC` and `EFSCORRUPTED`. It also records other errors, such as those of I/O.
+const CORRUPTION_CODES: [u64; 2] = [4, 5];
 /// ext4 keeps a fiftieth of its blocks for its extent trees, but no more than this.
 const RESERVED_BLOCKS: u64 = 4096;
 /// Even in a full pool, a service can write the small files that it needs to start.
@@ -203,11 +206,34 @@ impl Disk {
         Ok(self.mount_point.join(DATA))
     }
 
+    fn name(&self) -> Result<&Path> {
+        Ok(self.device.strip_prefix("/dev")?)
+    }
+
+    /// The path of an attribute of the mounted file system.
+    fn attribute(&self, attribute: &str) -> Result<PathBuf> {
+        Ok(Path::new("sys/fs/ext4").join(self.name()?).join(attribute))
+    }
+
+    fn read_attribute(&self, attribute: &str) -> Result<u64> {
+        let text = fs::read_to_string(self.attribute(attribute)?)
+            .with_context(|| format!("cannot read {attribute}"))?;
+        Ok(text.trim().parse()?)
+    }
+
     fn has_recorded_errors(&self) -> Result<bool> {
-        let name = self.device.strip_prefix("/dev")?;
-        let path = format!("sys/fs/ext4/{}/errors_count", name.display());
-        let count = fs::read_to_string(path).context("cannot read errors_count")?;
-        Ok(count.trim() != "0")
+        Ok(self.read_attribute("errors_count")? != 0)
+    }
+
+    /// `e2fsck` resets the count of errors, but not the code of the last one.
+    fn has_recorded_corruption(&self) -> Result<bool> {
+        Ok(self.has_recorded_errors()?
+            && CORRUPTION_CODES.contains(&self.read_attribute("last_error_errcode")?))
+    }
+
+    fn become_writable_volume(&self) -> Result<()> {
+        *lock(&self.access) = Some(VolumeAccess::ReadWrite);
+        fs::create_dir_all(self.mount_point.join(DATA)).context("cannot create its top directory")
     }
 
     fn mount(&self, more_options: &str) -> rustix::io::Result<()> {
@@ -258,17 +284,14 @@ impl Disk {
 
     /// Reserves the free blocks that the pools cannot store. Not even root can use them, and `df` does not offer them.
     fn limit_free_space(&self, top: &File, room_bytes: u64) -> Result<()> {
-        let name = self.device.strip_prefix("/dev")?;
-        let directory = format!("sys/fs/ext4/{}", name.display());
         // These are no longer free, but have yet to reach the pools.
-        let delayed = fs::read_to_string(format!("{directory}/delayed_allocation_blocks"))?;
-        let delayed_blocks: u64 = delayed.trim().parse()?;
+        let delayed_blocks = self.read_attribute("delayed_allocation_blocks")?;
         let usage = fstatvfs(top)?;
         let room_blocks = (room_bytes / BLOCK_BYTES).max(ROOM_BLOCKS_MIN);
         let unbacked = (usage.f_bfree + delayed_blocks).saturating_sub(room_blocks);
         let reserved = unbacked.max(RESERVED_BLOCKS.min(usage.f_blocks / 50));
         Ok(fs::write(
-            format!("{directory}/reserved_clusters"),
+            self.attribute("reserved_clusters")?,
             reserved.to_string(),
         )?)
     }
@@ -324,19 +347,31 @@ pub fn has_volumes() -> bool {
     lock(&DISKS).values().any(|it| it.is_volume())
 }
 
-pub fn mount_volume(slot: usize) -> Result<()> {
-    let disk = if let Ok(MountedVolume { disk }) = MountedVolume::open(slot) {
+/// Returns the last event of the answer.
+pub fn mount_volume(stream: &NodeStream, slot: usize) -> Result<Event> {
+    if let Ok(MountedVolume { disk }) = MountedVolume::open(slot) {
         mount_remount(&disk.mount_point, MOUNT_FLAGS, "")
             .context("cannot remount the disk writable")?;
-        disk
-    } else {
-        let disk = Disk::plug(slot)?;
-        disk.format_if_blank()?;
-        disk.mount("").context(NO_FILE_SYSTEM)?;
-        disk
-    };
-    *lock(&disk.access) = Some(VolumeAccess::ReadWrite);
-    fs::create_dir_all(disk.mount_point.join(DATA)).context("cannot create its top directory")
+        disk.become_writable_volume()?;
+        return Ok(Event::Exited(0));
+    }
+
+    let disk = Disk::plug(slot)?;
+    // The mount itself can make Linux panic.
+    stream.send(&Event::Plugged(disk.name()?.display().to_string()))?;
+    disk.format_if_blank()?;
+    match disk.mount("") {
+        Err(Errno::INVAL | Errno::UCLEAN | Errno::BADMSG | Errno::IO) => {
+            return Ok(Event::Damaged { is_mounted: false });
+        }
+        result => result.context(NO_FILE_SYSTEM)?,
+    }
+    disk.become_writable_volume()?;
+
+    if disk.has_recorded_corruption()? {
+        return Ok(Event::Damaged { is_mounted: true });
+    }
+    Ok(Event::Exited(0))
 }
 
 pub fn make_read_only(slot: usize) -> Result<()> {

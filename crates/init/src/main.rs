@@ -157,10 +157,7 @@ fn answer(stream: &NodeStream) -> Result<()> {
             stream.send(&Event::Exited(0))
         }
         HostRequest::Watch { container } => watch::report(stream, container),
-        HostRequest::Mount { slot } => {
-            disk::mount_volume(slot)?;
-            stream.send(&Event::Exited(0))
-        }
+        HostRequest::Mount { slot } => stream.send(&disk::mount_volume(stream, slot)?),
         HostRequest::MakeReadOnly { slot } => {
             disk::make_read_only(slot)?;
             stream.send(&Event::Exited(0))

@@ -101,8 +101,8 @@ pub enum HostRequest {
         seed: [u8; 32],
         time_ns: Option<u64>,
     },
-    /// Mounts a volume, and formats it first if it is blank. If the volume is already mounted read-only, makes it
-    /// writable again. Answered by `Exited(0)`.
+    /// Mounts a volume, and formats it first if it is blank. Answered by `Plugged`, and then `Exited(0)` or `Damaged`.
+    /// If the volume is already mounted read-only, makes it writable again, and is answered by `Exited(0)` alone.
     Mount { slot: usize },
     /// Makes a volume read-only. After `Exited(0)`, Linux no longer writes to it. Fails while a deleted file is in use.
     MakeReadOnly { slot: usize },
@@ -183,6 +183,13 @@ pub enum Event {
     Process(ProcessEntry),
     /// In an answer to `Watch`: the bytes of a container's memory that Linux can free only by killing a process.
     Unreclaimable(u64),
+    /// The name that Linux has given to a volume's disk, such as `vdb`.
+    Plugged(String),
+    /// Linux has refused a volume's file system, or has mounted one that has a record of corruption. I/O errors can
+    /// look the same to the init.
+    Damaged {
+        is_mounted: bool,
+    },
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,6 +11,8 @@ use crate::storage::Storage;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use crate::workloads::schedule::overview::{ClusterOverview, ServiceState, WorkloadKind};
+use crate::workloads::vm::Guests;
+use crate::workloads::vm::sandbox::damage_message;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -82,6 +84,7 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem
     found.check_slow_disks(cx);
     found.check_replicated_data(cx, cluster);
     found.check_container_network(cx);
+    found.check_file_systems(cx);
     found.check_workloads(cluster);
     found.check_outdated_linux(cx);
     found.check_log_flood(cx);
@@ -402,6 +405,13 @@ impl Problems {
                 cover: (health == StorageHealth::Degraded).then(|| Cover::any_of("node-lost")),
                 ..Problem::new(severity, text, "diststore status")
             });
+        }
+    }
+
+    fn check_file_systems(&mut self, cx: &KernelContext) {
+        for volume in Guests::damaged_volumes(cx) {
+            let next = format!("storage check {volume}");
+            self.add(Critical, damage_message(&volume), &next);
         }
     }
 

@@ -8,6 +8,7 @@ use super::pause::KILL_REASON;
 use super::probe::ProbeKind;
 use crate::cluster::timeline::{EventKind, TimelineEvent};
 use crate::subsystem::KernelContext;
+use crate::workloads::vm::sandbox::is_damage_message;
 use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_base::time::Instant;
@@ -88,7 +89,10 @@ impl Container {
             restarts: self.restarts,
             ..RunStatus::default()
         };
-        if history.has_failed_to_start {
+        let is_down = matches!(self.state, State::Failed | State::Restarting);
+        let has_met_damage =
+            is_down && history.finished.is_some() && is_damage_message(&self.exit_reason);
+        if history.has_failed_to_start || has_met_damage {
             status.error = self.exit_reason.to_string();
         }
         let mut probes = self.probes.0.iter();

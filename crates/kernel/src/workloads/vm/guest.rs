@@ -13,6 +13,7 @@
 use super::bios::BiosLoader;
 use super::pressure::{RECLAIM_TIMEOUT, RECLAIMING};
 use super::running::{ClaimMode, RunningVm, VmStatistics};
+use super::sandbox::DamagedVolume;
 use super::settings::VmSettings;
 use super::{Guests, Lookup};
 use crate::storage::Storage;
@@ -90,6 +91,8 @@ pub(super) struct Guest {
     pub stop_reason: Text<128>,
     /// Whether `stop_reason` is an error.
     pub has_failed: bool,
+    /// For a sandbox that has ended, the volume whose damage has made Linux panic.
+    pub damaged_volume: Option<DamagedVolume>,
 }
 
 impl Guest {
@@ -103,6 +106,7 @@ impl Guest {
             since: now,
             stop_reason: Text::new(),
             has_failed: false,
+            damaged_volume: None,
         }
     }
 
@@ -253,6 +257,10 @@ impl Guest {
             _ => (Level::Info, "powered off", AfterStop::Off),
         };
         self.record_stop(cx, level, reason);
+        if self.settings.is_sandbox && self.has_failed {
+            self.damaged_volume = DamagedVolume::from_panic(&self.console_log, &running.disks);
+        }
+
         let machine = running.release(cx);
         // Dropping `machine` erases the VM's memory, which is slow, so drop it in a job. If the job cannot be started,
         // `machine` is dropped here together with the closure, and the memory is still erased.

@@ -139,6 +139,7 @@ pub struct Guests {
     zones: Zones,
     sandboxes: sandbox::Sandboxes,
     roots: sandbox::RootDisks,
+    damaged_volumes: Vec<sandbox::DamagedVolume>,
     template: sandbox::TemplateCache,
     pub pressure: pressure::MemoryPressure,
     volume_client: VolumeClient,

@@ -13,11 +13,14 @@
 //! Invariants: dropping a `Sandbox` kills its VM. All sandboxes that start on a node are clones of one template, but
 //! each gets its own random seed and the current time before it serves any request.
 
+mod damage;
 mod hotplug;
 mod limits;
 mod migration;
 mod template;
 
+pub(super) use self::damage::DamagedVolume;
+pub(crate) use self::damage::{damage_message, is_damage_message};
 pub use self::hotplug::RootDisk;
 pub(super) use self::hotplug::RootDisks;
 pub use self::limits::{SandboxLimits, with_overhead, worker_count};
@@ -235,7 +238,11 @@ impl Sandbox {
             let cache_bytes = guests.pressure.cache_bytes;
             let guest = guests.find(&self.name)?;
             let GuestPhase::On(running) = &mut guest.phase else {
-                return Err(end_reason(guest));
+                let why = end_reason(guest);
+                if let Some(volume) = guest.damaged_volume.clone() {
+                    guests.add_damaged(cx, volume);
+                }
+                return Err(why);
             };
 
             if let Some(caches) = &mut *self.caches.borrow_mut() {
@@ -275,10 +282,14 @@ impl Sandbox {
 }
 
 fn end_reason(guest: &Guest) -> Failure {
+    if let Some(volume) = &guest.damaged_volume {
+        return volume.message().into();
+    }
+
     let mut why = format!("its virtual machine ended: {}", guest.stop_reason);
     guest.console_log.visit_lines(usize::MAX, |line| {
         if line.contains("Kernel panic") && line.contains("EXT4-fs") {
-            why = "a disk has failed, or the pool is full; see storage status".into();
+            why = damage::DISK_FAILED.into();
         } else if line.starts_with(INIT_FAILED) {
             why = line.into();
         } else if let Some(at) = line.find("Kernel panic")

@@ -750,7 +750,28 @@ async fn attach(
         has_writers: true,
     });
     if matches!(name, DiskName::Volume(_)) {
-        init.call(cx, HostRequest::Mount { slot }).await?;
+        mount_volume(cx, init, slot).await?;
+    }
+    Ok(())
+}
+
+async fn mount_volume(cx: &mut TaskContext, init: &Init, slot: usize) -> Result<(), Failure> {
+    let stream = init.request(&HostRequest::Mount { slot });
+    let Event::Plugged(device) = init.wait(cx, || next_event(&stream)).await? else {
+        return Err(PROTOCOL_ERROR.into());
+    };
+    cx.with(|cx, _| init.sandbox.set_device_name(cx, slot, &device));
+
+    match init.wait(cx, || next_event(&stream)).await? {
+        Event::Exited(0) => cx.with(|cx, _| init.sandbox.clear_damage(cx, slot)),
+        // If Linux has mounted the volume, its containers start, because they may never touch the damaged part.
+        Event::Damaged { is_mounted } => {
+            let why = cx.with(|cx, _| init.sandbox.on_damage_reported(cx, slot));
+            if !is_mounted {
+                return Err(why);
+            }
+        }
+        _ => return Err(PROTOCOL_ERROR.into()),
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use alloc::collections::BTreeSet;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::ops::Range;
+use rayos_base::fixed::Text;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 use rayos_vmm::VmBoard;
@@ -65,6 +66,10 @@ pub(crate) struct GuestDisk {
     /// Whether the disk has been detached from the running VM. A detached disk accepts no requests, and is removed once
     /// its transfers in flight have ended.
     pub is_detached: bool,
+    /// Whether the node has failed a request of the guest, for example because the pool is full.
+    pub has_failed: bool,
+    /// What Linux calls the disk, such as `vdb`. It is known only for the volumes that a sandbox has mounted on this node.
+    pub device: Option<Text<8>>,
     /// The unfinished parts of the guest's requests, oldest first. The second element is the part's transfer, or `None`
     /// while no transfer is in flight for the part.
     parts: Vec<(RequestPart, Option<SubmittedTransfer>)>,
@@ -137,6 +142,8 @@ impl GuestDisk {
             address,
             is_described: false,
             is_detached: false,
+            has_failed: false,
+            device: None,
             parts: Vec::new(),
             retry_at: Instant::ZERO,
         }
@@ -255,6 +262,7 @@ impl GuestDisk {
             };
             for part in RequestPart::split(chain, index, self.block_count(), transport, memory) {
                 if self.is_read_only && part.operation.is_change() {
+                    self.has_failed = true;
                     part.on_transferred(None, transport, memory);
                 } else if part.operation == VolumeOperation::Discard && skips_discards {
                     // During a live migration, report success without discarding. That is allowed because a discard is
@@ -329,6 +337,7 @@ impl GuestDisk {
     fn fail_part(&mut self, at: usize, board: &mut VmBoard) {
         let (transport, _) = board.chipset.devices.disk(self.address);
         let (part, _) = self.parts.remove(at);
+        self.has_failed = true;
         part.on_transferred(None, transport, &mut board.memory);
     }
 
@@ -362,6 +371,7 @@ impl GuestDisk {
                 }
                 result => result.and_then(Result::ok),
             };
+            self.has_failed |= chunk.is_none();
             let blocks = chunk.as_ref().map(VolumeChunk::bytes);
             let unfinished = part.on_transferred(blocks, transport, &mut board.memory)?;
             Some((unfinished, None))
