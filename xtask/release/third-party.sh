@@ -8,7 +8,7 @@ export LC_ALL=C
 
 output=$1
 linux_package=$2
-# mke2fs with its libraries, and the BIOS of virtual machines.
+# mke2fs and e2fsck with their libraries, and the BIOS of virtual machines.
 packages=(e2fsprogs libblkid1 libc6 libcom-err2 libext2fs2 libuuid1 seabios)
 
 scratch=$(mktemp -d)

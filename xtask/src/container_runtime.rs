@@ -15,7 +15,8 @@ pub const FILE: &str = "linux-runtime";
 /// `rayos_oci::RUNTIME_SIGNATURE`; that crate would add serde's macros to the first build of xtask.
 const SIGNATURE: &[u8] = b"RAYLINUX";
 const TARGET: &str = "x86_64-unknown-linux-gnu";
-const MKE2FS: &str = "/sbin/mke2fs";
+/// They need the same libraries.
+const PROGRAMS: [&str; 2] = ["/sbin/mke2fs", "/sbin/e2fsck"];
 
 /// Returns the path of the runtime file. Nodes measure it, so it changes only when one of its parts does.
 pub fn build() -> Result<PathBuf> {
@@ -28,7 +29,9 @@ pub fn build() -> Result<PathBuf> {
     let init = build_init()?;
     let root = TempDir::new()?;
     fs::copy(init, root.path().join("init"))?;
-    linux::copy_with_libraries(root.path(), Path::new(MKE2FS))?;
+    for program in PROGRAMS {
+        linux::copy_with_libraries(root.path(), Path::new(program))?;
+    }
     linux::copy_modules(root.path(), &version, linux::CONTAINER_MODULES)?;
     fs::write(
         root.path().join("modules/order"),

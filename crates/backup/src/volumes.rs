@@ -69,10 +69,10 @@ impl SnapshotSource for ClusterSnapshot {
     }
 }
 
-/// Returns the volumes, except those that are being restored.
+/// Returns the volumes of users. The kernel's temporary ones, as of a restore or a check, have a colon in their names.
 pub fn names(node: &ObjectNode) -> Vec<String> {
     let volumes = node.volumes().list();
-    let complete = volumes.keys().filter(|it| !it.starts_with(STAGING_PREFIX));
+    let complete = volumes.keys().filter(|it| !it.contains(':'));
     complete.cloned().collect()
 }
 

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{Seek, SeekFrom};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
@@ -27,14 +27,15 @@ use crate::{RETRY_INTERVAL, hotplug, lock};
 pub const MOUNT_POINTS: &str = "disks";
 /// The directory of a volume that its users get, which keeps `lost+found` out of sight.
 const DATA: &str = "data";
+const LOST_AND_FOUND: &str = "lost+found";
 const MOUNT_FLAGS: MountFlags = MountFlags::NOATIME.union(MountFlags::NODEV);
 /// A container that went on with a read-only disk would seem healthy, and never be restarted.
 const MOUNT_OPTIONS: &str = "discard,noinit_itable,no_prefetch_block_bitmaps,errors=panic";
 const NO_FILE_SYSTEM: &str = "the disk has no usable ext4 file system";
-const BLOCK_BYTES: u64 = 4096;
+pub const BLOCK_BYTES: u64 = 4096;
 /// Every common file system and partition table has a signature within this many bytes.
 const SIGNATURE_AREA_BYTES: u64 = 1 << 20;
-const GROUP_BYTES: u64 = 128 << 20;
+pub const GROUP_BYTES: u64 = 128 << 20;
 /// The first block groups that begin with a backup of the superblock.
 pub const BACKUP_GROUPS: [u64; 8] = [1, 3, 5, 7, 9, 25, 27, 49];
 /// A smaller volume may have no backup of its superblock, because `mke2fs` leaves out a last group that is tiny.
@@ -61,7 +62,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(300);
 static DISKS: Mutex<BTreeMap<usize, Arc<Disk>>> = Mutex::new(BTreeMap::new());
 
 pub struct Disk {
-    device: PathBuf,
+    pub device: PathBuf,
     pub mount_point: PathBuf,
     /// `None` unless this is a mounted volume.
     access: Mutex<Option<VolumeAccess>>,
@@ -247,6 +248,16 @@ impl Disk {
         )
     }
 
+    /// Moves what `e2fsck` has put into `lost+found` to where containers see it. Returns the name of the new directory,
+    /// or `None` if there is nothing. The volume must not be mounted.
+    pub fn expose_lost_files(&self) -> Result<Option<String>> {
+        self.mount(",errors=remount-ro").context(NO_FILE_SYSTEM)?;
+        let name = move_lost_files(&self.mount_point).context("cannot move lost+found")?;
+        self.close()?;
+        unmount(&self.mount_point, UnmountFlags::empty()).context("cannot unmount the volume")?;
+        Ok(name)
+    }
+
     fn fit(&self, space: &VolumeSpace) -> Result<()> {
         let access = lock(&self.access);
         if *access != Some(VolumeAccess::ReadWrite) {
@@ -341,6 +352,27 @@ fn is_blank(disk: &File, last_offset: u64) -> Result<bool> {
         }
     }
     Ok(true)
+}
+
+fn move_lost_files(top: &Path) -> Result<Option<String>> {
+    let source = top.join(LOST_AND_FOUND);
+    if fs::read_dir(&source)?.next().is_none() {
+        return Ok(None);
+    }
+
+    let data = top.join(DATA);
+    fs::create_dir_all(&data)?;
+    let mut name = String::from(LOST_AND_FOUND);
+    let mut number = 1;
+    while data.join(&name).symlink_metadata().is_ok() {
+        number += 1;
+        name = format!("{LOST_AND_FOUND}.{number}");
+    }
+    fs::rename(&source, data.join(&name))?;
+
+    // `e2fsck` counts a missing `lost+found` as an error.
+    DirBuilder::new().mode(0o700).create(&source)?;
+    Ok(Some(name))
 }
 
 pub fn has_volumes() -> bool {

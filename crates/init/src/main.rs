@@ -11,6 +11,7 @@ mod entries;
 mod extract;
 mod fetch;
 mod files;
+mod fsck;
 mod hotplug;
 mod inspect;
 mod layer;
@@ -165,6 +166,9 @@ fn answer(stream: &NodeStream) -> Result<()> {
         HostRequest::Sync { slot } => {
             disk::MountedVolume::open(slot)?.disk.sync()?;
             stream.send(&Event::Exited(0))
+        }
+        HostRequest::Fsck { slot, mode } => {
+            stream.send(&Event::Exited(fsck::run(stream, slot, mode)?))
         }
         HostRequest::Unplug { slot } => {
             disk::unplug(slot)?;

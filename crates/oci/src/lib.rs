@@ -25,6 +25,7 @@ extern crate alloc;
 
 pub mod archive;
 pub mod files;
+pub mod fsck;
 mod options;
 mod process;
 mod resources;
@@ -117,6 +118,9 @@ pub enum HostRequest {
     /// Mounts a disk read-only, which replays its journal, and reads files from it. Answered by `ArchiveEvent`s. The
     /// disk cannot be used again, so the node must end the machine afterwards.
     Fetch(archive::FetchSpec),
+    /// Runs `e2fsck` on a volume that is not mounted. Answered by `Output`, by `FsckProgress` about once a second, and
+    /// then by `Exited` with the exit code of `e2fsck`.
+    Fsck { slot: usize, mode: fsck::FsckMode },
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -190,6 +194,7 @@ pub enum Event {
     Damaged {
         is_mounted: bool,
     },
+    FsckProgress(fsck::FsckProgress),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,6 +13,7 @@ use rayos_kernel::workloads::containers::linux::image::ImageProcess;
 use rayos_kernel::workloads::containers::linux::tar::TarReader;
 use rayos_kernel::workloads::containers::wasm::program::Program;
 use rayos_kernel::workloads::containers::wasm::sizing::ProgramShape;
+use rayos_oci::fsck::{FsckProgress, OutputSummary};
 use rayos_oci::{Event, ProcessEntry, UnixUser, listening_address};
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_socket::checksum::checksum;
@@ -44,6 +45,10 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("container-packet", container_packet),
     ("init-sockets", |it| {
         listening_address(&String::from_utf8_lossy(it)).map(drop)
+    }),
+    ("init-fsck", |it| {
+        OutputSummary::default().push(it);
+        FsckProgress::parse(text(it)?).map(drop)
     }),
     ("tar-header", |it| TarHeader::parse(it).map(drop)),
     ("docker-archive", docker_archive),

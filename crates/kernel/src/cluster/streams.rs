@@ -48,6 +48,7 @@ pub(crate) enum StreamService {
     Views,
     Directories,
     VolumeSyncs,
+    Fscks,
 }
 
 type Server = fn(TaskContext, IncomingStream) -> LocalBoxFuture<'static, ()>;

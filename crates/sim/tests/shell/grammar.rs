@@ -9,10 +9,10 @@ use rayos_sim::World;
 use crate::assert_contains;
 
 /// The verbs of subcommands that change something. Add one only if none of these means the same.
-const VERBS: &str = "abort accept accept-loss ack add admit anchor append apply attach begin bench cancel capture clone close \
+const VERBS: &str = "abort accept accept-loss ack add admit anchor append apply attach begin bench cancel capture check clone close \
     commit confirm connect create dedicate defrag delegate delete detach diff disable discard disconnect drain enable exec \
     export fetch flush format get grant import inform inject install isolate join kill list load merge migrate mirror move \
-    pause ping poll prune pull put read rebalance receive redirect register release reload remove renew rescue reset resize \
+    pause ping poll prune pull put read rebalance receive redirect register release reload remove renew repair rescue reset resize \
     respond restart restore resume revoke rollback rotate rotate-key run save scale scrub seal serve set shape show silence \
     skip snapshot split start stop store suspend test transfer trust type undo undrain unlock unset update verify wait watch write zero";
 /// The settings of the form `NOUN SETTING VALUE`, and views that have to ask a device or another node.

@@ -15,6 +15,7 @@ mod network;
 mod options;
 mod postgres;
 mod project_files;
+mod repair;
 mod resources;
 mod shares;
 mod sharing;
@@ -447,7 +448,7 @@ fn a_service_outlasts_hostile_clients_and_neighbours() -> Result<()> {
 }
 
 #[test]
-fn a_volume_survives_a_power_cut_and_its_errors_end_the_container() -> Result<()> {
+fn a_volume_survives_a_power_cut_and_is_repaired_after_damage() -> Result<()> {
     let cuts = if form::is_long_run() { 5 } else { 1 };
     let mut site = RegistrySite::boot(1, 512)?;
     site.run("containers run busybox:1 -v data:/srv --tmpfs /raw:dev --restart always -- sh -c 'while :; do seq 9999 > busy; sync; done'")?;
@@ -462,8 +463,12 @@ fn a_volume_survives_a_power_cut_and_its_errors_end_the_container() -> Result<()
         site.wait_for("containers list", "running")?;
     }
     site.expect("containers exec busybox cat rounds", true, &synced)?;
+    site.expect("storage check data", true, "clean")?;
+
     let damage = format!("containers exec -u root busybox sh -c '{DAMAGE_VOLUME}'");
-    site.expect(&damage, false, "has ended")
+    site.expect(&damage, false, "has ended")?;
+    repair::repair_after_panic(&mut site)?;
+    site.expect("containers exec busybox cat rounds", true, &synced)
 }
 
 #[test]

@@ -184,6 +184,7 @@ pub struct Containers {
     /// the reference count gives their number.
     downloading: Rc<()>,
     unpacking: linux::unpack_queue::UnpackQueue,
+    pub(super) fscks: linux::fsck::FsckTable,
     /// The tasks that want to read a program's file, oldest first. They take turns: each task owns the `Rc` of its
     /// entry, and may read once all earlier tasks have dropped theirs.
     program_readers: Vec<Weak<()>>,

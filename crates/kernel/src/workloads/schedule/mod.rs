@@ -30,6 +30,7 @@ mod cron;
 pub mod directory;
 pub(crate) mod evacuation;
 pub(crate) mod events;
+mod fsck;
 pub mod gauge;
 pub mod images;
 pub(crate) mod inventory;

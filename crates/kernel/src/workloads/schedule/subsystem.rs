@@ -79,6 +79,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::logs::COMMANDS,
         crate::workloads::logs::COMMANDS,
         super::directory::commands::COMMANDS,
+        super::fsck::COMMANDS,
         address::COMMANDS,
         cron::COMMANDS,
     ],
@@ -87,6 +88,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::with_constructor(|cx| {
         super::remote::listen(cx);
         super::directory::forward::listen(cx);
+        super::fsck::listen(cx);
         crate::workloads::logs::listen(cx);
         timeline::identify_containers_with(cx, identify_container);
         Box::<Scheduler>::default()
@@ -167,6 +169,7 @@ pub struct Scheduler {
     is_stale: bool,
     counters: Counters,
     leftovers: LeftoverCollector,
+    pub(super) fsck_cleanup: super::fsck::FsckCleanup,
 }
 
 #[derive(Default)]
@@ -245,6 +248,7 @@ impl Scheduler {
             self.report_bound(cx);
         }
         self.leftovers.step(&self.inventory, cx);
+        self.fsck_cleanup.step(cx);
         self.finish_removal(cx);
 
         let interval = if self.is_active { ROUND } else { IDLE_ROUND };

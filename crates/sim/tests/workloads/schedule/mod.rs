@@ -7,6 +7,7 @@ mod compose_updates;
 mod directory;
 mod docker_networks;
 mod docker_volumes;
+mod fsck;
 mod health;
 mod kernels;
 mod logs;

@@ -18,6 +18,7 @@
 //! volume only when no closing machine still has it attached. A machine changes one disk at a time, in a task that no
 //! member can cancel. A fence cancels that task only while it takes a volume over.
 
+use super::fsck::check_not_repairing;
 use super::member::{ContainerClaim, DiskName, Member, MemberPhase};
 use super::space::SpaceNotifier;
 use super::trust::TrustDomain;
@@ -742,6 +743,7 @@ async fn attach(
             prepared?
         }
     };
+    cx.with(|cx, _| check_not_repairing(cx, &pool_name))?;
     let slot = init.sandbox.attach_disk(cx, &pool_name).await?;
     disks.borrow_mut().push(AttachedDisk {
         name: name.clone(),

@@ -19,6 +19,7 @@ mod download;
 pub(super) mod failpoint;
 pub(crate) mod fetch;
 pub(crate) mod files;
+pub(crate) mod fsck;
 mod health;
 pub mod image;
 pub(super) mod inspect;

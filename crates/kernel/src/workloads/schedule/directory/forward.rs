@@ -35,7 +35,7 @@ pub(crate) fn listen(cx: &mut KernelContext) {
     });
 }
 
-pub(super) fn is_down(cx: &KernelContext, peer: NodeNumber) -> bool {
+pub(crate) fn is_down(cx: &KernelContext, peer: NodeNumber) -> bool {
     !cx.get::<Cluster>().joined_nodes().contains(&peer)
 }
 
@@ -61,7 +61,7 @@ pub(super) async fn call<F: Serialize + DeserializeOwned>(
 }
 
 /// Sends the result of `work` to the client. If the client gives up first, `work` is cancelled or never started.
-pub(super) async fn answer<F: Serialize + DeserializeOwned>(
+pub(crate) async fn answer<F: Serialize + DeserializeOwned>(
     cx: &mut TaskContext,
     client: &NodeStream<F>,
     work: impl AsyncFnOnce(&mut TaskContext) -> F,
