@@ -61,7 +61,10 @@ pub fn attest(args: ForwardedArgs) -> anyhow::Result<ExitCode> {
 pub fn bench(args: ForwardedArgs) -> anyhow::Result<ExitCode> {
     if !args.asks_for_help() && !args.arguments.is_empty() {
         if args.arguments.iter().any(|word| word == "s3") {
-            require_s3_peers()?;
+            require_s3_servers(&["garage", "minio"])?;
+        }
+        if args.arguments.iter().any(|word| word == "backup") {
+            require_s3_servers(&["minio"])?;
         }
         let only_builds = args.arguments.iter().any(|word| word == "llvm-lines");
         let purpose = if only_builds {
@@ -76,9 +79,9 @@ pub fn bench(args: ForwardedArgs) -> anyhow::Result<ExitCode> {
     exec(namespace::in_user_namespace(bench))
 }
 
-/// Fails if Garage or MinIO is missing. Debian does not package them, so `doctor` cannot install them.
-fn require_s3_peers() -> anyhow::Result<()> {
-    for program in ["garage", "minio"] {
+/// Fails if one of these servers is missing. Debian packages neither Garage nor MinIO, so `doctor` cannot install them.
+fn require_s3_servers(programs: &[&str]) -> anyhow::Result<()> {
+    for program in programs {
         if process::find_program(program).is_none() {
             bail!(UserError(format!(
                 "{program} is not on the PATH; conda-forge has the packages garage and minio-server"

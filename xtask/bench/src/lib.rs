@@ -1,5 +1,6 @@
 //! `bench`: compares RayOS with Linux in the same QEMU and the same run.
 
+mod backup;
 mod boot;
 mod cluster;
 mod comparison;
@@ -30,6 +31,7 @@ mod work;
 
 use std::process::ExitCode;
 
+pub use backup::{FileWriter, RemoteStore};
 pub use memory::{PAGES_SOURCE, pages_checked};
 pub use net::linux_guest::linux_with_servers;
 
@@ -76,6 +78,8 @@ pub struct Options {
 enum Name {
     /// Allocators: recorded calls of the heap, replayed on this host beside four other allocators
     Allocators,
+    /// Backups: the first one, a nightly one and a restore, to a distant MinIO, beside restic
+    Backup,
     /// Boot time: from starting QEMU to the prompt
     Boot,
     /// Memory compression: 400 MiB of programs in 256 MiB, beside zram
@@ -117,6 +121,7 @@ enum Name {
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let mut bench = match options.name {
         Name::Allocators => return memory::allocators::command(),
+        Name::Backup => backup::bench()?,
         Name::Boot => boot::bench()?,
         Name::Compress => memory::bench()?,
         Name::Containers => containers::bench()?,

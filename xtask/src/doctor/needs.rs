@@ -361,7 +361,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         version("fio", "--version", "fio-")
     },
     program! { "s3cmd" from "s3cmd", Interop: "is a client of distributed storage" },
-    program! { "restic" from "restic", Interop: "is a client of distributed storage" },
+    program! { "restic" from "restic", Interop | Benchmarks: "is a client of distributed storage, and what backups are compared with" },
     program! { "rclone" from "rclone", Interop: "is a client of distributed storage" },
     python! { "boto3" from "python3-boto3": "is a client of distributed storage" },
     program! { "cyclictest" from "rt-tests", Benchmarks: "measures the Linux guest's wake-up latency" },

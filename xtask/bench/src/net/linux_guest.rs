@@ -54,7 +54,8 @@ http {
 pub fn prepare() -> anyhow::Result<linux::Guest> {
     linux_with_servers("network", &[NGINX], SERVERS, |root| {
         fs::write(root.join("nginx.conf"), NGINX_CONF)?;
-        compile_services(&root.join("services"))
+        let source = "xtask/bench/src/net/guest_program.rs";
+        compile_for_guest(source, &root.join("services"))
     })
 }
 
@@ -80,9 +81,8 @@ pub fn linux_with_servers(
     })
 }
 
-/// Compiles the guest's program, statically linked.
-fn compile_services(program: &Path) -> anyhow::Result<()> {
-    let source = workspace::root().join("xtask/bench/src/net/guest_program.rs");
+/// Compiles a program for a guest, statically linked. `source` is relative to the workspace.
+pub fn compile_for_guest(source: &str, program: &Path) -> anyhow::Result<()> {
     let mut rustc = Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
     rustc
         .current_dir(workspace::root())
@@ -92,6 +92,8 @@ fn compile_services(program: &Path) -> anyhow::Result<()> {
             "-O",
             "-C",
             "target-feature=+crt-static",
+            "-C",
+            "strip=symbols",
             "-o",
         ])
         .arg(program)

@@ -10,7 +10,7 @@ use rayos_base::wall_time::WallTime;
 use rayos_objects::s3::S3Client;
 use xtask::serve_once::read_message;
 
-const BUCKET: &str = "bench";
+pub const BUCKET: &str = "bench";
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct Credentials {

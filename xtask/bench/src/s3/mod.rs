@@ -1,6 +1,6 @@
 //! `bench s3`: compares distributed storage with Garage and MinIO, on one node and on three.
 
-mod client;
+pub mod client;
 mod peers;
 
 use std::cell::RefCell;
