@@ -25,6 +25,7 @@ pub(super) const ALL: &[Prerequisite] = &[
     COMPOSE_CORPUS,
     IGB,
     LOOP_DEVICE,
+    MINIO,
     NODE_20,
     QEMU_9,
     RUSTFMT,
@@ -50,6 +51,12 @@ pub const LOOP_DEVICE: Prerequisite = Prerequisite {
     module: "needs_loop_device",
     reason: "no loop device can be opened; run as root, on a host with losetup",
     is_met: can_open_loop_device,
+};
+
+pub const MINIO: Prerequisite = Prerequisite {
+    module: "needs_minio",
+    reason: "minio is not on the PATH; conda-forge has the package minio-server",
+    is_met: || process::find_program("minio").is_some(),
 };
 
 pub const NODE_20: Prerequisite = Prerequisite {

@@ -1,6 +1,7 @@
 //! Linux images from the stock registry; `tests/images` builds them.
 
 mod applications;
+mod backup;
 mod clock;
 mod clones;
 mod compose_mounts;
