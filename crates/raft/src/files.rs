@@ -8,7 +8,9 @@
 
 use crate::{RAFT_CHUNK_BYTES, RAFT_FILES_MAX};
 use alloc::collections::VecDeque;
+use alloc::format;
 use alloc::rc::{Rc, Weak};
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
@@ -82,6 +84,12 @@ pub(crate) struct InlineCharge {
 }
 
 impl SnapshotFiles {
+    /// The name of the volume that holds the files. It ends with the identity of the WAL that refers to them, so a node
+    /// that boots from another disk of a mirror leaves the snapshots of the first one alone.
+    pub fn volume_name(log_identity: u64) -> String {
+        format!("rayos.store.{log_identity:016x}")
+    }
+
     /// Returns the next request. Requests may run concurrently and complete in any order.
     pub fn next_request(&self) -> Option<FileRequest> {
         if let Some(slot) = lowest(self.garbage()) {
@@ -223,6 +231,16 @@ impl FileRequest {
     /// The slot that holds the file, below `RAFT_FILES_MAX`.
     pub fn slot(&self) -> u8 {
         self.file.slot()
+    }
+
+    /// The byte of the volume at which the request begins. Each slot has a fixed range.
+    pub fn offset(&self) -> u64 {
+        let chunk = match self.operation {
+            FileOperation::Read(chunk) | FileOperation::Write(chunk, _) => chunk,
+            FileOperation::Flush | FileOperation::Delete => 0,
+        };
+        let first = u64::from(self.slot()) * u64::from(FILE_CHUNKS_MAX);
+        (first + u64::from(chunk)) * STORED_CHUNK_BYTES as u64
     }
 
     /// Fills `stored`, which has `STORED_CHUNK_BYTES`, if this is a write.

@@ -43,6 +43,7 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
+mod dedup;
 mod election;
 mod files;
 mod follower;
@@ -54,13 +55,16 @@ mod node;
 mod persisted;
 mod persistence;
 mod progress;
+pub mod proposal;
 mod reads;
+mod shared_log;
 mod snapshot;
 mod status;
 
 #[cfg(test)]
 mod tests;
 
+pub use dedup::{DedupTable, StateReader};
 pub use election::Vote;
 pub use files::{
     FILE_CHUNKS_MAX, FileOperation, FileRequest, STORED_CHUNK_BYTES, SnapshotError, SnapshotFiles,
@@ -79,6 +83,7 @@ pub use persistence::AppendRecordFn;
 pub use persistence::RaftRecovery;
 pub use persistence::{RaftRecord, SnapshotEnd};
 pub use reads::{ReadState, ReadTicket};
+pub use shared_log::{RecoveredReplicas, SharedLog};
 pub use snapshot::{RaftSnapshot, SnapshotBuilder, SnapshotReader};
 pub use status::{
     Election, ElectionReason, RaftCounters, RaftPeerStatus, RaftRole, RaftSnapshotStatus,
@@ -116,6 +121,8 @@ limits! {
     RAFT_BYTES_IN_FLIGHT_MAX = 640 * 1024;
     /// The maximum number of queued replies to nodes other than the leader.
     RAFT_REPLIES_MAX = 4 * RAFT_MEMBERS_MAX;
+    /// Senders (node boots) tracked to detect duplicate writes. The least recently used one is evicted.
+    RAFT_SENDERS_MAX = 128;
     /// The maximum number of past elections kept in the history.
     RAFT_ELECTIONS_SHOWN = 32;
 }

@@ -4,7 +4,7 @@ use crate::election::{HardState, Vote};
 use crate::files::{FILE_CHUNKS_MAX, SnapshotFiles};
 use crate::follower::IncomingSnapshot;
 use crate::membership::Membership;
-use crate::memory_log::{RaftEntry, RaftLog};
+use crate::memory_log::{EntryPayload, RaftEntry, RaftLog};
 use crate::node::{Raft, Role};
 use crate::snapshot::{FileWrites, RaftSnapshot, SnapshotBuilder, SnapshotData};
 use crate::{Index, LogPosition, RAFT_ENTRIES_MAX};
@@ -587,15 +587,30 @@ impl RaftRecovery {
         self.log.members().1
     }
 
+    /// The snapshot that the entries follow, if they do not begin at index 1.
+    pub fn snapshot(&self) -> Result<Option<&Rc<RaftSnapshot>>, DecodeError> {
+        if self.snapshot.is_none() && self.log.base().index > 0 {
+            return Err(DecodeError::OutOfOrder);
+        }
+        Ok(self.snapshot.as_ref())
+    }
+
+    /// The data of the entries after the snapshot. The WAL does not say which of them are committed.
+    pub fn data_entries(&self) -> impl Iterator<Item = (Index, &[u8])> {
+        let indexes = self.log.base().index + 1..=self.log.last().index;
+        indexes.filter_map(|index| match &self.log.entry(index)?.payload {
+            EntryPayload::Data(data) => Some((index, &**data)),
+            _ => None,
+        })
+    }
+
     /// The disk's identity, or `None` if the disk is empty.
     pub(crate) fn identity(&self) -> Option<u64> {
         Some(self.vote?.0)
     }
 
     pub(crate) fn finish(self) -> Result<(HardState, RaftLog, RaftSnapshots), DecodeError> {
-        if self.snapshot.is_none() && self.log.base().index > 0 {
-            return Err(DecodeError::OutOfOrder);
-        }
+        self.snapshot()?;
         let (_, mut hard_state) = self.vote.unwrap_or_default();
         hard_state.enter_term(self.log.last().term);
         let unrepaired = self

@@ -4,7 +4,6 @@
 //! entry replaces the data on all nodes.
 
 use super::replica::Replica;
-use super::snapshots::StateReader;
 use super::{Database, Lookup, TableUpdate, kv_commands};
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -17,6 +16,7 @@ use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_block::overwrite;
 use rayos_raft::Index;
+use rayos_raft::StateReader;
 use rayos_redis::resp::{RespValue, encode_request};
 use rayos_redis::sharding::{ShardId, ShardOperation, ShardResponse, SlotBlockSet, SlotTransfer};
 use rayos_redis::state::{KeyExport, RdbConverter, RestoreError};

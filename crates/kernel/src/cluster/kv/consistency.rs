@@ -13,12 +13,11 @@ use alloc::vec::Vec;
 use rayos_base::crc32c;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
+use rayos_raft::proposal::CHECK;
 use rayos_raft::{Index, Member, NodeId};
 use rayos_redis::clients::RedisClients;
 use rayos_redis::state::DigestCursor;
 
-/// The first byte of a check entry; see also `SKIP`. A `DigestCursor` follows.
-const CHECK: u8 = 3;
 /// The pauses between two walks through the state, between two slices, and before a slice is repeated.
 const PASS_PAUSE: Duration = Duration::from_secs(60);
 const SLICE_PAUSE: Duration = Duration::from_millis(100);
@@ -64,10 +63,6 @@ pub(super) struct UndecidedCheck {
     own: DigestReport,
     next: Option<DigestCursor>,
     has_dissent: bool,
-}
-
-pub(super) fn is_check(entry: &[u8]) -> bool {
-    entry.first() == Some(&CHECK)
 }
 
 impl Replica {

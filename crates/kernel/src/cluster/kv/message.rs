@@ -1,4 +1,4 @@
-//! Messages between the nodes of the store, and IDs of proposed entries.
+//! Messages between the nodes of the store.
 
 use super::admin::RaftAdminRequest;
 use super::clock::ClockReading;
@@ -6,8 +6,10 @@ use super::consistency::DigestReport;
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::time::Instant;
-use rayos_raft::{Index, Member};
+use rayos_raft::Index;
 use rayos_redis::sharding::ShardId;
+
+pub use rayos_raft::proposal::{PROPOSAL_ID_BYTES, ProposalId};
 
 const VERSION: u8 = 1;
 
@@ -130,36 +132,6 @@ fn parse_report(reader: &mut WireReader<'_>) -> Result<DigestReport, DecodeError
     })
 }
 
-/// Identifies a proposed entry. A resent entry has the same ID and is applied only once.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ProposalId {
-    /// The proposing node. Its identity is chosen at random on every boot.
-    pub origin: Member,
-    pub number: u64,
-    /// The lowest proposal number that the origin may still resend.
-    pub low_water: u64,
-}
-
-pub const PROPOSAL_ID_BYTES: usize = 1 + 9 + 8 + 8;
-
-impl ProposalId {
-    pub fn emit(&self, bytes: &mut Vec<u8>) {
-        let mut out = WireWriter::new(bytes, VERSION);
-        out.put(self.origin).u64(self.number).u64(self.low_water);
-    }
-
-    /// Splits `bytes` into the ID and the entry after it.
-    pub fn parse_prefix(bytes: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
-        let mut reader = WireReader::new(bytes, VERSION)?;
-        let id = Self {
-            origin: reader.get()?,
-            number: reader.u64()?,
-            low_water: reader.u64()?,
-        };
-        Ok((id, reader.rest()))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -203,22 +175,5 @@ mod tests {
         bytes[0] = VERSION + 1;
         assert_eq!(KvMessage::parse(&bytes), Err(DecodeError::NewerVersion(2)));
         assert_eq!(KvMessage::parse(&[1, 99]), Err(DecodeError::Malformed));
-    }
-
-    #[test]
-    fn a_proposal_id_has_its_declared_length() {
-        let id = ProposalId {
-            origin: Member {
-                node: NodeId(3),
-                identity: 9,
-            },
-            number: 5,
-            low_water: 4,
-        };
-        let mut bytes = Vec::new();
-        id.emit(&mut bytes);
-        assert_eq!(bytes.len(), PROPOSAL_ID_BYTES);
-        bytes.push(b'x');
-        assert_eq!(ProposalId::parse_prefix(&bytes), Ok((id, &b"x"[..])));
     }
 }

@@ -5,7 +5,7 @@
 //! from local data (`reads`).
 //!
 //! Invariants: a write is acknowledged only once it is durable on a majority; an entry that was sent twice is applied
-//! once (`dedup`).
+//! once (`DedupTable`).
 
 mod admin;
 mod admission;
@@ -15,7 +15,6 @@ mod capacity;
 mod clock;
 mod commands;
 mod consistency;
-mod dedup;
 mod dtxn;
 mod join;
 mod keys;
@@ -92,8 +91,6 @@ uses!(Database: Security, Storage, Network, NetClients, Cluster);
 limits! {
     /// Bytes of data in the store. The limit follows the memory and disk of the smallest node, or `store-memory=`.
     STORE_DATA_BYTES_MAX = 40 << 30;
-    /// Senders (node boots) tracked to detect duplicate writes. The least recently used one is evicted.
-    STORE_SENDERS_MAX = 128;
     /// Bytes of pending writes that are buffered, for example while there is no leader.
     STORE_PENDING_BYTES_MAX = 8 << 20;
     /// Bytes of system writes from followers that a leader buffers while its log is busy.

@@ -5,8 +5,7 @@
 //! except that a replica that has already applied it stops.
 
 use super::backup::Backup;
-use super::consistency::{ConsistencyChecks, is_check};
-use super::dedup::DedupTable;
+use super::consistency::ConsistencyChecks;
 use super::message::ProposalId;
 use super::snapshots::{SnapshotLoad, SnapshotWrite};
 use alloc::boxed::Box;
@@ -17,17 +16,14 @@ use rayos_base::codec::DecodeError;
 use rayos_base::crash_guard::CrashGuard;
 use rayos_base::failure::Failure;
 use rayos_base::time::{Duration, Instant};
-use rayos_raft::{Committed, EntryPayload, Index, Raft};
+use rayos_raft::proposal::{SKIP, is_check, skip_target};
+use rayos_raft::{Committed, DedupTable, EntryPayload, Index, Raft};
 use rayos_redis::STORE_WORK_SLICE;
 use rayos_redis::clients::RedisClients;
 use rayos_redis::entry::{self, EntryError};
 use rayos_redis::sharding::{Blob, ShardResponse};
 use rayos_redis::state::{EntryOutcome, RestoreError, StoreState};
 
-/// The first byte of an entry that tells replicas to skip another entry. The index to skip follows.
-///
-/// Entries for the store start with a version byte, which must never have this value.
-const SKIP: u8 = 2;
 /// How often a stopped replica gives up leadership. If all replicas have stopped, one of them must lead for long enough
 /// to accept `raft skip`.
 const STEP_DOWN_PERIOD: Duration = Duration::from_secs(60);
@@ -394,11 +390,6 @@ impl Replica {
         let raft = (!is_alone).then(|| self.raft.next_deadline());
         raft.into_iter().chain(self.snapshot_deadline(now)).min()
     }
-}
-
-fn skip_target(data: &[u8]) -> Option<Index> {
-    let index = data.strip_prefix(&[SKIP])?.try_into().ok()?;
-    Some(Index::from_le_bytes(index))
 }
 
 #[cfg(test)]

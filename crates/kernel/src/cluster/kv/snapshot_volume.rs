@@ -19,9 +19,6 @@ use rayos_volumes::{
     VolumeKind, VolumeName, VolumeOperation, VolumeOwner, VolumeRequest, Volumes,
 };
 
-/// The volume's name starts with this, and ends with the identity of the log that refers to it. So a node that boots
-/// from another disk of a mirror leaves the snapshots of the first one alone.
-const VOLUME_PREFIX: &str = "rayos.store.";
 const CHUNK_BLOCKS: u64 = (STORED_CHUNK_BYTES / BLOCK_BYTES) as u64;
 const FILE_BLOCKS: u64 = FILE_CHUNKS_MAX as u64 * CHUNK_BLOCKS;
 /// The pool keeps a part of its blocks for their maps.
@@ -67,7 +64,7 @@ struct SubmittedRequest {
 
 impl SnapshotVolume {
     pub(super) fn set_owner(&mut self, log_identity: u64) {
-        self.name = VolumeName::format(format_args!("{VOLUME_PREFIX}{log_identity:016x}"));
+        self.name = VolumeName::truncated(&SnapshotFiles::volume_name(log_identity));
         self.seen = None;
         self.error = None;
         self.is_wanted = false;
@@ -285,18 +282,18 @@ impl SnapshotVolume {
 
 fn request_for(file: &FileRequest, volume: VolumeId, tag: u64, buffer: Buffer) -> VolumeRequest {
     let write = VolumeOperation::Write { is_synced: false };
-    let (operation, chunk, blocks) = match file.operation {
-        FileOperation::Read(chunk) => (VolumeOperation::Read, chunk, CHUNK_BLOCKS),
-        FileOperation::Write(chunk, _) => (write, chunk, CHUNK_BLOCKS),
-        FileOperation::Flush => (VolumeOperation::Flush, 0, 0),
-        FileOperation::Delete => (VolumeOperation::Discard, 0, FILE_BLOCKS),
+    let (operation, blocks) = match file.operation {
+        FileOperation::Read(_) => (VolumeOperation::Read, CHUNK_BLOCKS),
+        FileOperation::Write(..) => (write, CHUNK_BLOCKS),
+        FileOperation::Flush => (VolumeOperation::Flush, 0),
+        FileOperation::Delete => (VolumeOperation::Discard, FILE_BLOCKS),
     };
     VolumeRequest {
         volume,
         caller: VolumeCaller::Store,
         tag,
         operation,
-        block: u64::from(file.slot()) * FILE_BLOCKS + u64::from(chunk) * CHUNK_BLOCKS,
+        block: file.offset() / BLOCK_BYTES as u64,
         blocks,
         data: Some(buffer),
         priority: IoPriority::DEFAULT,

@@ -1,18 +1,14 @@
 //! Writes and loads a replica's snapshots, a bounded amount in each tick.
-//!
-//! A snapshot consists of the length of the deduplication table (4 bytes), that table, and the store's own snapshot.
 
 use super::backup::Backup;
-use super::dedup::DedupTable;
 use super::replica::{ApplyError, Replica};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
-use alloc::vec::Vec;
-use core::task::{Poll, ready};
+use core::task::Poll;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{
-    RAFT_CHUNK_BYTES, RAFT_CHUNKS_IN_FLIGHT_MAX, RAFT_FILE_WRITES_MAX, RaftSnapshot,
-    SnapshotBuilder, SnapshotError, SnapshotReader,
+    DedupTable, RAFT_CHUNK_BYTES, RAFT_CHUNKS_IN_FLIGHT_MAX, RAFT_FILE_WRITES_MAX, SnapshotBuilder,
+    SnapshotError, StateReader,
 };
 use rayos_redis::state::{RestoreError, SnapshotLoader};
 
@@ -67,50 +63,6 @@ pub(super) struct SnapshotLoad {
     read_bytes: u64,
     is_complete: bool,
     retry_at: Instant,
-}
-
-/// Reads a snapshot, and separates the deduplication table from the rest.
-pub(super) struct StateReader {
-    chunks: SnapshotReader,
-    /// The length and the table, as far as they have been read.
-    prefix: Vec<u8>,
-}
-
-impl StateReader {
-    pub(super) const fn new(snapshot: Rc<RaftSnapshot>) -> Self {
-        Self {
-            chunks: SnapshotReader::new(snapshot),
-            prefix: Vec::new(),
-        }
-    }
-
-    fn missing_prefix_bytes(&self) -> usize {
-        let length = self
-            .prefix
-            .first_chunk()
-            .map_or(0, |it| u32::from_le_bytes(*it));
-        4 + length as usize - self.prefix.len()
-    }
-
-    /// Passes the next bytes of the store's snapshot to `consume`. Returns `None` at the end.
-    pub(super) fn poll<T>(
-        &mut self,
-        consume: impl FnOnce(&[u8]) -> T,
-    ) -> Poll<Result<Option<T>, SnapshotError>> {
-        let Some(chunk) = ready!(self.chunks.poll_chunk())? else {
-            return Poll::Ready(Ok(None));
-        };
-        let mut rest = &chunk[..];
-        loop {
-            let taken = self.missing_prefix_bytes().min(rest.len());
-            if taken == 0 {
-                break;
-            }
-            self.prefix.extend_from_slice(&rest[..taken]);
-            rest = &rest[taken..];
-        }
-        Poll::Ready(Ok(Some(consume(rest))))
-    }
 }
 
 impl Replica {
@@ -200,9 +152,7 @@ impl Replica {
         if is_incomplete || self.raft.applied_index() <= latest || self.raft.is_saving_snapshot() {
             return;
         }
-        let mut dedup = Vec::new();
-        self.dedup.emit(&mut dedup);
-        let prefix = [&(dedup.len() as u32).to_le_bytes()[..], &dedup].concat();
+        let prefix = self.dedup.snapshot_prefix();
         let data_bytes = self.state.data_bytes() + prefix.len() as u64;
         let Some(mut builder) = self.raft.begin_snapshot(now, data_bytes) else {
             return;
@@ -301,10 +251,8 @@ impl Replica {
     /// Replaces the state by the one that has been loaded.
     pub(super) fn finish_loading(&mut self) -> Result<(), ApplyError> {
         let loading = self.loading.take().ok_or(RestoreError::Incomplete)?;
-        if loading.reader.missing_prefix_bytes() > 0 {
-            return Err(RestoreError::Incomplete.into());
-        }
-        self.dedup = DedupTable::parse(&loading.reader.prefix[4..])?;
+        let dedup = loading.reader.dedup_table();
+        self.dedup = DedupTable::parse(dedup.ok_or(RestoreError::Incomplete)?)?;
         let old = core::mem::replace(&mut self.state, loading.loader.finish()?);
         if old.data_bytes() + old.cleared_bytes() > FREED_AT_ONCE_BYTES_MAX {
             self.state.free_later(old);

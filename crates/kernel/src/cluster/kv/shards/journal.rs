@@ -1,107 +1,18 @@
 //! All replicas of a node in one log, so that one flush serves all of them.
 //!
-//! A record of any shard but the first consists of version 3, a kind, the replica ID (4 bytes) and a Raft record. The
-//! log is retained from the oldest record that any replica needs. When the log is half full, the replica that needs
-//! that record writes a snapshot. If the replica has applied nothing new, it writes an image instead. An image is a
-//! copy of all the replica's records, and is valid only once it is complete.
+//! The log is retained from the oldest record that any replica needs. When the log is half full, the replica that needs
+//! that record writes a snapshot. If the replica has applied nothing new, it writes an image instead.
 
 use super::{Replica, Shards};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use rayos_base::codec::{DecodeError, WireReader, WireWriter};
-use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
-use rayos_raft::{AppendRecordFn, Raft, RaftRecord, RaftRecovery, SnapshotFiles};
+use rayos_raft::{Raft, RaftRecord, RaftRecovery, SharedLog};
 use rayos_wal::{Durable, Lsn};
 
-const VERSION: u8 = 3;
-const PLAIN: u8 = 0;
-/// Record kind of an image; combined with the two flags below.
-const IMAGE: u8 = 1;
-const BEGINS: u8 = 2;
-const ENDS: u8 = 4;
 /// The log usage above which only one replica may write: the one whose snapshot would free log space. The remaining
 /// space is reserved for that snapshot.
 const HIGH_WATER_PERCENT: u64 = 65;
-
-pub struct SharedLog<'a> {
-    pub append: &'a mut AppendRecordFn<'a>,
-    pub durable: Durable,
-    pub used_percent: u64,
-}
-
-impl SharedLog<'_> {
-    fn write(&mut self, kind: u8, replica_id: u32, parts: &[&[u8]]) -> Option<Lsn> {
-        if (kind, replica_id) == (PLAIN, 0) {
-            return (self.append)(parts);
-        }
-        let mut header = Vec::new();
-        WireWriter::new(&mut header, VERSION)
-            .u8(kind)
-            .u32(replica_id);
-        let with_header = [&[&header[..]], parts].concat();
-        (self.append)(&with_header)
-    }
-}
-
-/// State replayed from the log, by replica ID. The first shard has ID 0.
-#[derive(Default)]
-pub struct RecoveredReplicas {
-    pub files: SnapshotFiles,
-    pub(super) replicas: SortedMap<u32, RaftRecovery>,
-    images: SortedMap<u32, (Lsn, RaftRecovery)>,
-    pub(super) first_needed_from: Lsn,
-}
-
-impl RecoveredReplicas {
-    pub fn replay(&mut self, lsn: Lsn, record: &[u8]) -> Result<(), DecodeError> {
-        let (kind, replica_id, record) = match WireReader::new(record, VERSION) {
-            Ok(mut reader) => (reader.u8()?, reader.u32()?, reader.rest()),
-            Err(_) => (PLAIN, 0, record),
-        };
-        let empty = || RaftRecovery::new(self.files.clone());
-        if kind == PLAIN {
-            return self
-                .replicas
-                .entry(replica_id)
-                .or_insert_with(empty)
-                .replay(lsn, record);
-        }
-        if kind & BEGINS != 0 {
-            self.images.insert(replica_id, (lsn, empty()));
-        }
-        // Ignore an image whose start was truncated from the log, because later records supersede it.
-        if let Some((begin, mut image)) = self.images.remove(&replica_id) {
-            image.replay(begin, record)?;
-            if kind & ENDS == 0 {
-                self.images.insert(replica_id, (begin, image));
-            } else {
-                self.replicas.insert(replica_id, image);
-            }
-        }
-        Ok(())
-    }
-
-    /// The node numbers of the first shard's members.
-    pub fn member_nodes(&self) -> impl Iterator<Item = u8> {
-        let first = self.replicas.get(&0).into_iter();
-        let members = first.flat_map(|it| it.membership().member_configs());
-        members.map(|it| it.member.node.0)
-    }
-
-    /// Ends the replay, and returns the first shard's state.
-    pub fn take_first_shard(&mut self) -> RaftRecovery {
-        let first = self.replicas.remove(&0);
-        let first = first.unwrap_or_else(|| RaftRecovery::new(self.files.clone()));
-        self.first_needed_from = first.oldest_needed_lsn();
-        self.images.clear();
-        first
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.replicas.is_empty()
-    }
-}
 
 /// The part of the log that one replica still needs.
 #[derive(Default)]
@@ -137,9 +48,9 @@ impl LogRetention {
         let mut bytes = Vec::new();
         loop {
             self.image.front()?.emit(&mut bytes);
-            let begins = if self.written.is_none() { BEGINS } else { 0 };
-            let ends = if self.image.len() == 1 { ENDS } else { 0 };
-            let lsn = log.write(IMAGE | begins | ends, replica_id, &[&bytes])?;
+            let is_first = self.written.is_none();
+            let is_last = self.image.len() == 1;
+            let lsn = log.write_image_record(replica_id, &bytes, is_first, is_last)?;
             let first = self.written.map_or(lsn, |(first, _)| first);
             self.written = Some((first, lsn));
             self.image.pop_front();
@@ -187,7 +98,7 @@ impl Shards {
                         || log.used_percent < HIGH_WATER_PERCENT)
                 {
                     replica.raft.persist(&mut |record| {
-                        let lsn = log.write(PLAIN, replica_id, record)?;
+                        let lsn = log.write_record(replica_id, record)?;
                         has_written = true;
                         Some(lsn)
                     });

@@ -18,9 +18,9 @@ mod router;
 mod transactions;
 
 pub use hub::ShardHub;
-pub use journal::{RecoveredReplicas, SharedLog};
 pub use message::{NodeReport, ShardMessage, ShardReport};
 pub use placement::{ShardAdminRequest, ShardError};
+pub use rayos_raft::{RecoveredReplicas, SharedLog};
 pub use transactions::{Isolation, TransactionSummary};
 
 use super::message::ProposalId;

@@ -1,18 +1,21 @@
 //! The deduplication table, which keeps entries from being applied twice.
 //!
-//! The table is part of the replicated state, so it is identical on all nodes.
+//! The table is part of the replicated state, so it is identical on all nodes. A snapshot consists of the length of the
+//! table (4 bytes), the table, and the state machine's own snapshot.
 
-use super::STORE_SENDERS_MAX;
-use super::message::ProposalId;
+use crate::proposal::ProposalId;
+use crate::{Member, RAFT_SENDERS_MAX, RaftSnapshot, SnapshotError, SnapshotReader};
 use alloc::collections::BTreeSet;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::task::{Poll, ready};
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
-use rayos_base::fixed::Vec;
-use rayos_raft::Member;
+use rayos_base::fixed;
 
 #[derive(Default)]
-pub(super) struct DedupTable {
+pub struct DedupTable {
     /// The known proposers, ordered from least to most recently used.
-    known: Vec<Origin, STORE_SENDERS_MAX>,
+    known: fixed::Vec<Origin, RAFT_SENDERS_MAX>,
 }
 
 #[derive(Default)]
@@ -25,7 +28,7 @@ struct Origin {
 
 impl DedupTable {
     /// Records `id` as applied. Returns whether it is new.
-    pub(super) fn insert(&mut self, id: &ProposalId) -> bool {
+    pub fn insert(&mut self, id: &ProposalId) -> bool {
         let index = self.known.iter().position(|it| it.name == id.origin);
         let known = index.and_then(|index| self.known.remove(index));
         let mut origin = known.unwrap_or_default();
@@ -47,7 +50,7 @@ impl DedupTable {
         is_new
     }
 
-    pub(super) fn emit(&self, bytes: &mut alloc::vec::Vec<u8>) {
+    pub fn emit(&self, bytes: &mut Vec<u8>) {
         let mut out = WireWriter::new(bytes, 1);
         out.u32(self.known.len() as u32);
         for origin in &self.known {
@@ -59,9 +62,16 @@ impl DedupTable {
         }
     }
 
-    pub(super) fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {
+    /// What a snapshot begins with.
+    pub fn snapshot_prefix(&self) -> Vec<u8> {
+        let mut table = Vec::new();
+        self.emit(&mut table);
+        [&(table.len() as u32).to_le_bytes()[..], &table].concat()
+    }
+
+    pub fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = WireReader::new(bytes, 1)?;
-        let mut known = Vec::new();
+        let mut known = fixed::Vec::new();
         for _ in 0..reader.u32()? {
             let origin = Origin {
                 name: reader.get()?,
@@ -77,10 +87,59 @@ impl DedupTable {
     }
 }
 
+/// Reads a snapshot, and separates the deduplication table from the rest.
+pub struct StateReader {
+    pub chunks: SnapshotReader,
+    /// The length and the table, as far as they have been read.
+    prefix: Vec<u8>,
+}
+
+impl StateReader {
+    pub const fn new(snapshot: Rc<RaftSnapshot>) -> Self {
+        Self {
+            chunks: SnapshotReader::new(snapshot),
+            prefix: Vec::new(),
+        }
+    }
+
+    fn missing_prefix_bytes(&self) -> usize {
+        let length = self
+            .prefix
+            .first_chunk()
+            .map_or(0, |it| u32::from_le_bytes(*it));
+        4 + length as usize - self.prefix.len()
+    }
+
+    /// The encoded table, once all of it has been read.
+    pub fn dedup_table(&self) -> Option<&[u8]> {
+        (self.missing_prefix_bytes() == 0).then(|| &self.prefix[4..])
+    }
+
+    /// Passes the next bytes of the state machine's snapshot to `consume`. Returns `None` at the end.
+    pub fn poll<T>(
+        &mut self,
+        consume: impl FnOnce(&[u8]) -> T,
+    ) -> Poll<Result<Option<T>, SnapshotError>> {
+        let Some(chunk) = ready!(self.chunks.poll_chunk())? else {
+            return Poll::Ready(Ok(None));
+        };
+        let mut rest = &chunk[..];
+        loop {
+            let taken = self.missing_prefix_bytes().min(rest.len());
+            if taken == 0 {
+                break;
+            }
+            self.prefix.extend_from_slice(&rest[..taken]);
+            rest = &rest[taken..];
+        }
+        Poll::Ready(Ok(Some(consume(rest))))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_raft::NodeId;
+    use crate::NodeId;
 
     fn id(identity: u64, number: u64, low_water: u64) -> ProposalId {
         let node = NodeId(1);
@@ -97,7 +156,7 @@ mod tests {
         assert!(table.insert(&id(1, 5, 5)));
         assert!(table.insert(&id(1, 7, 5)));
         assert!(!table.insert(&id(1, 5, 5)));
-        let mut bytes = alloc::vec::Vec::new();
+        let mut bytes = Vec::new();
         table.emit(&mut bytes);
         let mut table = DedupTable::parse(&bytes).unwrap();
         assert!(!table.insert(&id(1, 7, 5)));
@@ -109,11 +168,11 @@ mod tests {
     #[test]
     fn the_least_recently_used_origin_is_evicted() {
         let mut table = DedupTable::default();
-        for boot in 0..=STORE_SENDERS_MAX as u64 {
+        for boot in 0..=RAFT_SENDERS_MAX as u64 {
             assert!(table.insert(&id(boot, 1, 1)));
             assert!(!table.insert(&id(boot.min(1), 1, 1)) || boot == 0);
         }
-        assert_eq!(table.known.len(), STORE_SENDERS_MAX);
+        assert_eq!(table.known.len(), RAFT_SENDERS_MAX);
         assert!(!table.insert(&id(1, 1, 1)));
     }
 }
