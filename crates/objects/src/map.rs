@@ -14,12 +14,16 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::ops::Range;
+use rayos_base::fixed::Text;
 use rayos_base::sorted::SortedMap;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
 /// The share of a node that has a replica of every shard.
 const FULL_SHARE: u64 = 1 << 16;
+
+/// The name of a volume in a node's pool.
+type PoolVolumeName = Text<32>;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct PlacementMap {
@@ -136,6 +140,13 @@ impl NodeRecord {
     }
 }
 
+impl ShardMember {
+    /// Identifies a disk by its pool and by the number of the volume that holds the chunks.
+    pub const fn disk_id(pool_id: u64, volume_number: u32) -> u32 {
+        volume_number ^ pool_id as u32
+    }
+}
+
 impl ChunkExtent {
     pub(crate) const fn chunks(&self) -> Range<u64> {
         self.first..self.first + self.bytes.div_ceil(CHUNK_BYTES as u64)
@@ -245,6 +256,14 @@ impl PlacementMap {
             incomplete_shards: ShardSet::default(),
             image_limits: SortedMap::new(),
         }
+    }
+
+    pub fn chunks_volume_name(&self) -> PoolVolumeName {
+        Text::format(format_args!("diststore-{:08x}", self.id))
+    }
+
+    pub fn image_name(&self, image: u64) -> PoolVolumeName {
+        Text::format(format_args!("diststore-{:08x}-{image}", self.id))
     }
 
     /// Whether a rescue after `epoch` has lost a part of `extent`.

@@ -27,10 +27,10 @@ const SLICE_RECORDS: usize = 256;
 
 /// A set of chunks or blocks, as disjoint ranges. It maps the end of each range to its start.
 #[derive(Default)]
-pub(crate) struct RangeSet(BTreeMap<u64, u64>);
+pub struct RangeSet(BTreeMap<u64, u64>);
 
 impl RangeSet {
-    pub(crate) fn insert(&mut self, Range { mut start, mut end }: Range<u64>) {
+    pub fn insert(&mut self, Range { mut start, mut end }: Range<u64>) {
         if start >= end {
             return;
         }
@@ -44,7 +44,7 @@ impl RangeSet {
         self.0.insert(end, start);
     }
 
-    pub(crate) fn pop_first(&mut self) -> Option<Range<u64>> {
+    pub fn pop_first(&mut self) -> Option<Range<u64>> {
         self.0.pop_first().map(|(end, start)| start..end)
     }
 
@@ -54,7 +54,7 @@ impl RangeSet {
     }
 
     /// The parts of `window` that are not in the set.
-    pub(crate) fn gaps(&self, window: Range<u64>) -> Vec<Range<u64>> {
+    pub fn gaps(&self, window: Range<u64>) -> Vec<Range<u64>> {
         let mut gaps = Vec::new();
         let mut start = window.start;
         let ranges = self.ranges_from(window.start);

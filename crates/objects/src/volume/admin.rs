@@ -1,6 +1,6 @@
 //! Changes of volumes that take only a transaction of the catalog.
 
-use super::record::{ConsistentImage, HeadContents, ReplicaRecord};
+use super::record::{HeadContents, ReplicaRecord, ReplicaState};
 use super::{VOLUME_BYTES_MAX, VOLUME_FOLDER, VolumeClient, VolumeRecord};
 use crate::catalog::CatalogEdit;
 use crate::chunk::{BLOCK_BYTES, mix};
@@ -393,15 +393,13 @@ impl VolumeClient<'_> {
     /// Makes `own` the writer and the only replica of all volumes, with the last consistent state that it has.
     pub(crate) async fn force_sole_replica(&self, own: ShardMember) -> ObjectStoreResult<()> {
         for record in self.list().values() {
-            let replica = record.replica(own);
-            let outdated = replica.filter(|it| !it.is_in_sync);
-            let head = match outdated.and_then(ReplicaRecord::image_before_resync) {
+            let head = match record.outdated_clone_on(own) {
                 Some(image) if self.has_image(own.disk, image).await? => image,
                 _ => record.head,
             };
-            let is_current = head == record.head && replica.is_some_and(|it| it.is_in_sync);
-            let is_torn =
-                !is_current && replica.is_some_and(|it| it.consistent == ConsistentImage::Dropped);
+            let state = record.state_on(own);
+            let is_current = state == ReplicaState::InSync;
+            let is_torn = state == ReplicaState::Torn;
 
             let rescued = self.edit(record.id, move |_, record| {
                 record.head = head;

@@ -36,7 +36,7 @@ pub use message::{
     VolumeFault, VolumeReply, VolumeRequest, VolumeResponse, WriteKind,
 };
 pub use primary::SuspendedWrites;
-pub use record::{VOLUME_FOLDER, VolumeRecord, VolumeSnapshot};
+pub use record::{ReplicaState, VOLUME_FOLDER, VolumeRecord, VolumeSnapshot};
 pub use snapshot::{SNAPSHOT_VOLUMES_MAX, SnapshotRequest, SnapshotSet};
 
 use crate::catalog::{CatalogChanges, CatalogTable, decode, records_with_prefix};

@@ -96,6 +96,18 @@ pub(crate) enum ConsistentImage {
     Dropped,
 }
 
+/// What a member has of a volume, if it cannot reach the others.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReplicaState {
+    InSync,
+    /// A state that the volume once had.
+    Stale,
+    /// A mixture of two states, because a resync had no room for a clone.
+    Torn,
+    /// Nothing, or a part of a first copy.
+    Incomplete,
+}
+
 /// A checkpoint that holds only for the blocks before `end`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ResyncProgress {
@@ -116,6 +128,12 @@ pub struct VolumeSnapshot {
     pub(crate) charged_bytes: u64,
     /// The replicas that have the whole image.
     pub(crate) holders: Vec<ShardMember>,
+}
+
+impl VolumeSnapshot {
+    pub fn is_whole_on(&self, member: ShardMember) -> bool {
+        self.holders.contains(&member)
+    }
 }
 
 impl ReplicaRecord {
@@ -338,6 +356,31 @@ impl VolumeRecord {
         let whole: Vec<_> = self.in_sync().filter(is_whole).collect();
         for member in whole {
             self.set_consistent(member, ConsistentImage::Head);
+        }
+    }
+
+    pub fn state_on(&self, member: ShardMember) -> ReplicaState {
+        match self.replica(member) {
+            Some(it) if it.is_in_sync => ReplicaState::InSync,
+            Some(it) if it.consistent == ConsistentImage::Dropped => ReplicaState::Torn,
+            _ if self.has_head_on(member) => ReplicaState::Stale,
+            _ => ReplicaState::Incomplete,
+        }
+    }
+
+    /// The clone that a resync makes of a stale replica. Once it exists, it has the consistent state, and the head may not.
+    pub fn outdated_clone_on(&self, member: ShardMember) -> Option<u64> {
+        let outdated = self.replica(member).filter(|it| !it.is_in_sync);
+        outdated.and_then(ReplicaRecord::image_before_resync)
+    }
+
+    /// Returns the image that has the contents, among those of `member`. Returns `None` if the volume has never been
+    /// opened, and is empty.
+    pub fn image_on(&self, member: ShardMember, has_image: impl Fn(u64) -> bool) -> Option<u64> {
+        match (self.outdated_clone_on(member), self.contents) {
+            (Some(clone), _) if has_image(clone) => Some(clone),
+            (_, HeadContents::New { origin }) if !has_image(self.head) => origin,
+            _ => Some(self.head),
         }
     }
 

@@ -46,7 +46,7 @@ use rayos_volumes::{
     DistributedAction, DistributedChange, DistributedVolume, VolumeCaller, VolumeCompletion,
     VolumeError, VolumeName, VolumeOperation, VolumeRequest, Volumes,
 };
-use replicas::{PoolReplicas, volume_name};
+use replicas::PoolReplicas;
 
 uses!(ObjectStore: Security, Storage, Network, Cluster, Database);
 
@@ -329,7 +329,7 @@ impl Running {
         let is_broken = state.own.disk.is_some_and(|it| !it.is_writable);
         let (damaged_before, was_broken) = replace(&mut self.logged, (damaged, is_broken));
         if is_broken && !was_broken {
-            let name = volume_name(&self.engine.node.map());
+            let name = self.engine.node.map().chunks_volume_name();
             cx.write_log(
                 Level::Error,
                 "diststore",

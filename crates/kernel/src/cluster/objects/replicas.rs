@@ -15,6 +15,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 use rayos_block::retry::DiskBackoff;
 use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
+use rayos_objects::map::ShardMember;
 use rayos_objects::node::{ObjectNode, ReplicaIo, ReplicaIoKind, ReplicaIoSender};
 use rayos_objects::peer::{ChunkError, ReplicaDiskStatus};
 use rayos_objects::replica::CHUNK_LOCKS_MAX;
@@ -83,14 +84,6 @@ pub(super) struct PoolReplicas {
     changes: VecDeque<ImageChange>,
     /// `Volumes::unmounts` at the last `step`.
     unmounts: u64,
-}
-
-pub(super) fn volume_name(map: &PlacementMap) -> VolumeName {
-    VolumeName::format(format_args!("diststore-{:08x}", map.id))
-}
-
-fn image_name(map: &PlacementMap, image: u64) -> VolumeName {
-    VolumeName::format(format_args!("diststore-{:08x}-{image}", map.id))
 }
 
 const fn creation(name: VolumeName, bytes: u64) -> VolumeChange {
@@ -198,7 +191,7 @@ impl ImageChange {
 impl ReplicaScan {
     /// Also updates the node's list of images.
     fn run(node: &ObjectNode, volumes: &Volumes, now: Instant) -> Self {
-        let name = volume_name(&node.map());
+        let name = node.map().chunks_volume_name();
         let mut scan = Self::default();
         let mut images = Vec::new();
         volumes.visit_volumes(OWNER, &mut |it| {
@@ -220,7 +213,7 @@ impl ReplicaScan {
 impl PoolReplicas {
     /// Finds or creates the volume of the chunks, and updates the node's disk status and its list of images.
     pub(super) fn refresh(&mut self, node: &ObjectNode, volumes: &mut Volumes, now: Instant) {
-        let name = volume_name(&node.map());
+        let name = node.map().chunks_volume_name();
         let pool = volumes.view();
         let found = volumes
             .volume_named(OWNER, &name)
@@ -233,7 +226,8 @@ impl PoolReplicas {
             volumes.forget_change(change);
         }
 
-        let found = found.map(|(volume, pool)| (volume, volume.number() ^ pool as u32));
+        let found =
+            found.map(|(volume, pool)| (volume, ShardMember::disk_id(pool, volume.number())));
         if self.volume != found || !self.scan.is_durable || now >= self.scan.repeat_at {
             self.scan = ReplicaScan::run(node, volumes, now);
         }
@@ -387,7 +381,7 @@ impl PoolReplicas {
     ) -> Option<(VolumeRequest, Requester)> {
         self.volume.filter(|(_, disk)| *disk == io.disk)?;
         let find = |image| {
-            let found = volumes.volume_named(OWNER, &image_name(map, image));
+            let found = volumes.volume_named(OWNER, &map.image_name(image));
             found
                 .map_err(|it| reply.send_replace(Err(fault_of(&it))))
                 .ok()
@@ -417,8 +411,8 @@ impl PoolReplicas {
                 return None;
             }
             ImageOperation::Create { origin } => {
-                let name = image_name(map, io.image);
-                let change = match origin.map(|it| image_name(map, it)) {
+                let name = map.image_name(io.image);
+                let change = match origin.map(|it| map.image_name(it)) {
                     Some(from) => VolumeChange::Fork { from, name },
                     None => creation(name, VOLUME_BYTES_MAX),
                 };
@@ -426,7 +420,7 @@ impl PoolReplicas {
                 return None;
             }
             ImageOperation::Delete => {
-                let name = image_name(map, io.image);
+                let name = map.image_name(io.image);
                 self.queue_change(VolumeChange::Delete { name }, reply);
                 return None;
             }
