@@ -100,6 +100,12 @@ impl DiskLayouts {
         }
     }
 
+    /// Returns the buffer, for reuse by the next instance.
+    #[cfg(not(target_os = "none"))]
+    pub fn into_buffer(self) -> Option<Buffer> {
+        self.shared.buffer.take()
+    }
+
     pub fn state(&self, disk: usize) -> DiskState {
         let state = self.shared.disks.get(disk);
         state.map_or(DiskState::Absent, Cell::get)

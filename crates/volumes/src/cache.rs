@@ -395,7 +395,7 @@ impl MapCache {
     }
 }
 
-#[cfg(test)]
+#[cfg(not(target_os = "none"))]
 impl MapCache {
     pub(crate) fn into_buffers(self) -> impl Iterator<Item = Buffer> {
         self.frames.into_iter().filter_map(|frame| frame.buffer)

@@ -191,7 +191,7 @@ impl VolumeCommands {
         )
     }
 
-    #[cfg(test)]
+    #[cfg(not(target_os = "none"))]
     pub(crate) fn into_buffers(self) -> impl Iterator<Item = Buffer> {
         self.slots.into_iter().filter_map(|slot| slot.buffer)
     }

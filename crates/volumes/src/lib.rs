@@ -589,10 +589,10 @@ impl BlockPool {
     }
 }
 
-#[cfg(test)]
+#[cfg(not(target_os = "none"))]
 impl Volumes {
     /// Returns all buffers, for reuse by the next instance.
-    fn into_buffers(mut self) -> Vec<Buffer> {
+    pub fn into_buffers(mut self) -> Vec<Buffer> {
         let mut buffers = core::mem::take(&mut self.pool.bounce_buffers);
         buffers.extend(self.pool.cache.into_buffers());
         buffers.extend(self.pool.counts.buffers);

@@ -415,7 +415,7 @@ impl CompletedTransfer {
     }
 }
 
-#[cfg(test)]
+#[cfg(not(target_os = "none"))]
 impl PoolTransfers {
     pub(crate) fn into_buffers(mut self) -> impl Iterator<Item = Buffer> {
         let running = self.slots.into_iter().flat_map(|it| it?.buffer);

@@ -67,6 +67,7 @@ pub struct SnapshotView<'a> {
     /// The name of the snapshot's source volume, or `None` if that volume was deleted.
     pub volume: Option<&'a VolumeName>,
     pub parent: Option<&'a VolumeName>,
+    pub kind: VolumeKind,
     pub size_bytes: u64,
     pub referenced_bytes: u64,
     pub exclusive_bytes: Option<u64>,
@@ -222,6 +223,7 @@ impl Volumes {
                 name: &row.name,
                 volume: pool.table.name_of_volume(row.volume),
                 parent: pool.table.name_of_snapshot(row.parent),
+                kind: row.kind,
                 size_bytes: bytes(row.blocks),
                 referenced_bytes: bytes(row.tree.data_blocks.saturating_add(row.tree.map_pages)),
                 exclusive_bytes: self.scrub.exclusive_blocks(row.id, generation).map(bytes),
