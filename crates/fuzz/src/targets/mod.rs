@@ -11,6 +11,7 @@ mod image;
 mod net;
 mod node;
 mod quic;
+mod recover;
 mod ssh;
 mod store;
 mod text;
@@ -43,6 +44,7 @@ targets! {
     net: 64 MiB, 2.0 s;
     node: 128 MiB, 20.0 s;
     quic: 8 MiB, 1.0 s;
+    recover: 192 MiB, 20.0 s;
     ssh: 4 MiB, 2.0 s;
     store: 128 MiB, 20.0 s;
     text: 2 MiB, 1.0 s;
