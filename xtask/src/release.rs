@@ -22,10 +22,11 @@ use crate::{linux, progress, workspace};
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub const CHECKSUMS_FILE: &str = "SHA256SUMS";
 const MOVE_SCRIPT: &str = "rayos-move";
+const RECOVER: &str = "rayos-recover";
 /// No node trusts this key. `xtask/release/sign-update.sh` replaces its signature.
 const PLACEHOLDER_SECRET: [u8; 32] = [0; 32];
 
-/// Build the images, the update, the checksums and the licences of a release
+/// Build the images, the update, rayos-recover, the checksums and the licences of a release
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// The project's secret key, which signs the update; it must exist
@@ -98,6 +99,7 @@ pub fn command(options: &Options) -> Result<ExitCode> {
     // A cached kernel may not be the one that apt describes.
     linux::replace_kernel()?;
     describe_third_parties(&output)?;
+    fs::copy(build_recover()?, output.join(RECOVER))?;
     let kernel = kernel::build(BuildProfile::Release)?;
     pack(&kernel, &bundle.build()?, &key, &output)?;
     println!("{}", output.display());
@@ -140,6 +142,24 @@ fn describe_third_parties(output: &Path) -> Result<()> {
         &mut script,
         Deadline::after(BUILD_TIMEOUT),
     )
+}
+
+/// Builds the program for the owner's laptop. It is linked statically, so it runs on any Linux.
+pub fn build_recover() -> Result<PathBuf> {
+    let target_dir = workspace::target_dir().join("recover");
+    let mut cargo = workspace::cargo();
+    cargo
+        .current_dir(workspace::root())
+        .args(["rustc", "--locked", "--release", "--package", RECOVER])
+        .args(["--bin", RECOVER, "--target-dir"])
+        .arg(&target_dir)
+        .args(["--", "-Ctarget-feature=+crt-static", "-Cstrip=symbols"]);
+    progress::run(
+        "building rayos-recover",
+        &mut cargo,
+        Deadline::after(BUILD_TIMEOUT),
+    )?;
+    Ok(target_dir.join("release").join(RECOVER))
 }
 
 /// The contents of a release's stick. Its only settings are the public key and the bundle's digests.
