@@ -228,6 +228,11 @@ impl Cluster {
         self.start(&[number])
     }
 
+    /// The raw image of a node's disk.
+    pub fn disk_image(&mut self, number: u8) -> anyhow::Result<PathBuf> {
+        Ok(self.node(number)?.image.clone())
+    }
+
     /// The machine that a node is when it next starts.
     pub fn config_mut(&mut self, number: u8) -> anyhow::Result<&mut QemuConfig> {
         Ok(&mut self.node(number)?.config)

@@ -370,7 +370,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         version("etcd", "--version", "Version: ")
     },
     program! {
-        "PostgreSQL" from "postgresql", Benchmarks: "is what transactions are compared with",
+        "PostgreSQL" from "postgresql", LongTests | Benchmarks: "opens recovered databases, and is what transactions are compared with",
         super::postgres_home().map(|path| path.display().to_string())
     },
     program! { "drbdmeta" from "drbd-utils", Benchmarks: "sets up DRBD, which distributed volumes are compared with" },

@@ -1,20 +1,22 @@
-//! PostgreSQL on a distributed volume, through kills and a restore.
+//! PostgreSQL on a distributed volume: killed, restored and extracted.
 //!
 //! The clients run on the host, which leaves the emulator to the server.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use rayos_tests::poll;
 use xtask::deadline::Deadline;
 use xtask::process::{self, KillOnDrop};
 use xtask::workspace::{self, TempDir};
 
-use super::{RegistrySite, WITHIN};
+use super::{RegistrySite, WITHIN, shell};
 
 const NODES: [u8; 3] = [1, 2, 3];
 const KILLS: u32 = 20;
@@ -44,7 +46,15 @@ const DISTINCT_SUMS: &str = "select sum(abalance) from pgbench_accounts
     union select sum(bbalance) from pgbench_branches
     union select sum(delta) from pgbench_history";
 
-/// Runs the image's own client programs against one node's port.
+/// Replays the journal of the file `image`, requires that nothing else needs repair, and copies out the database.
+const UNPACK_IMAGE: &str = "PATH=$PATH:/sbin
+    e2fsck -p -E journal_only image || [ $? = 1 ]
+    e2fsck -fn image
+    debugfs -R 'rdump /data .' image
+    rm data/postmaster.pid
+    chown -R nobody .";
+
+/// Runs the image's own client programs against the port of a node or of the host.
 struct PostgresClient {
     root: PathBuf,
     port: u16,
@@ -91,6 +101,19 @@ impl PostgresClient {
         ensure!(self.query("show data_checksums")?.trim() == "on");
         let mut command = self.command("pg_amcheck", &["--heapallindexed"]);
         process::checked_output(&mut command, 3 * WITHIN).map(drop)
+    }
+
+    /// Checks a database that pgbench has written to.
+    fn check_balances(&self, transaction_counts: Range<usize>) -> Result<()> {
+        // A volume that is made anew from the image would be consistent too, but has no transactions.
+        let count = self.transaction_count()?;
+        ensure!(
+            transaction_counts.contains(&count),
+            "{count} transactions instead of {transaction_counts:?}"
+        );
+        let sums = self.query(DISTINCT_SUMS)?;
+        ensure!(sums.lines().count() == 1, "the balances differ: {sums}");
+        self.amcheck()
     }
 
     /// Inserts rows until `kill` has broken the connections, and returns those that were acknowledged.
@@ -200,12 +223,66 @@ fn start_s3_server() -> Result<(KillOnDrop, String)> {
     Ok((server, format!("http://10.0.2.2:{port}/bucket/shop")))
 }
 
+/// Runs the release's `rayos-recover` in `directory`.
+fn recover(directory: &TempDir, arguments: &str) -> Result<String> {
+    let program = xtask::release::build_recover()?;
+    shell(directory, &format!("'{}' {arguments}", program.display()))
+}
+
+/// Checks the file `image` in `directory` with e2fsck, and its database with the host's PostgreSQL.
+fn check_on_host(directory: &TempDir, transaction_counts: Range<usize>) -> Result<()> {
+    shell(directory, UNPACK_IMAGE)?;
+    let client = PostgresClient {
+        root: xtask::registry::pgbench_root()?,
+        port: TcpListener::bind("127.0.0.1:0")?.local_addr()?.port(),
+    };
+    // The image was built from the host's Debian, so the versions match.
+    let home = xtask::doctor::postgres_home().context("PostgreSQL is not installed")?;
+    let mut command = Command::new("setpriv");
+    command
+        .args(["--reuid", "nobody", "--pdeathsig", "KILL"])
+        .arg(home.join("bin/postgres"))
+        .args(["-D", "data", "-h", "127.0.0.1", "-k", ""])
+        .args(["-p", &client.port.to_string()])
+        .current_dir(directory.path());
+    let mut server = process::spawn_long_lived(command)?;
+
+    poll::until("PostgreSQL on the host", WITHIN, || {
+        ensure!(server.0.try_wait()?.is_none(), "PostgreSQL has ended");
+        Ok(client.query("select 1").ok())
+    })?;
+    client.check_balances(transaction_counts)?;
+
+    // A server that is killed leaves its shared memory behind.
+    shell(directory, &format!("kill -INT {}", server.0.id()))?;
+    process::wait(&mut server.0, Deadline::after(WITHIN))?.context("PostgreSQL still runs")?;
+    Ok(())
+}
+
+/// Checks the database on the disk of a node that is off.
+fn check_disk(site: &mut RegistrySite, committed_count: usize) -> Result<()> {
+    let laptop = TempDir::new()?;
+    for node in NODES {
+        let disk = site.nodes.cluster.disk_image(node)?;
+        let extract = format!("extract '{}' shop-db image", disk.display());
+        // An emulated disk may have been left out for being slow.
+        if recover(&laptop, &extract)?.contains("this replica was in sync") {
+            return check_on_host(&laptop, committed_count..usize::MAX);
+        }
+        fs::remove_file(laptop.path().join("image"))?;
+    }
+    bail!("no replica was in sync")
+}
+
 #[test]
 #[ignore = "it takes many minutes"]
-fn a_backup_under_pgbench_is_consistent_on_blank_nodes() -> Result<()> {
+fn a_backup_under_pgbench_is_consistent_on_a_laptop_and_on_blank_nodes() -> Result<()> {
+    // Nodes lose their leases while a compiler runs beside them.
+    xtask::release::build_recover()?;
     let (_server, location) = start_s3_server()?;
     let backup_key = "5a".repeat(32);
-    let put_keys = format!("put keys access_key=a secret_key=sesame backup_key={backup_key}");
+    let keys = format!("access_key=a secret_key=sesame backup_key={backup_key}");
+    let put_keys = format!("put keys {keys}");
     let mut site = boot_with_database()?;
     let client = PostgresClient::connect(&mut site, 1)?;
     site.run(&put_keys)?;
@@ -220,9 +297,17 @@ fn a_backup_under_pgbench_is_consistent_on_blank_nodes() -> Result<()> {
     site.run("backup create far")?;
     let after = client.transaction_count()?;
     ensure!(pgbench.0.try_wait()?.is_none(), "pgbench was interrupted");
+    crash(&mut site, &NODES)?;
     drop(pgbench);
 
-    crash(&mut site, &NODES)?;
+    let laptop = TempDir::new()?;
+    fs::write(laptop.path().join("keys"), keys)?;
+    let source = location.replace("10.0.2.2", "127.0.0.1") + " --key keys";
+    recover(&laptop, &format!("verify {source}"))?;
+    recover(&laptop, &format!("extract {source} shop-db image"))?;
+    check_on_host(&laptop, before..after)?;
+    check_disk(&mut site, after)?;
+
     for node in NODES {
         site.nodes.cluster.replace(node)?;
     }
@@ -231,14 +316,5 @@ fn a_backup_under_pgbench_is_consistent_on_blank_nodes() -> Result<()> {
     site.run(&put_keys)?;
     site.run(&format!("backup restore {location} --key keys"))?;
 
-    let client = PostgresClient::connect(&mut site, 1)?;
-    // A volume that is made anew from the image would be consistent too, but has no transactions.
-    let restored = client.transaction_count()?;
-    ensure!(
-        (before..after).contains(&restored),
-        "restored {restored} transactions, of {before} before the backup and {after} after it"
-    );
-    let sums = client.query(DISTINCT_SUMS)?;
-    ensure!(sums.lines().count() == 1, "the balances differ: {sums}");
-    client.amcheck()
+    PostgresClient::connect(&mut site, 1)?.check_balances(before..after)
 }
