@@ -1,5 +1,6 @@
 //! The manifest of a backup, which lists its sections.
 
+use crate::CHECKPOINT;
 use crate::index::TableEntry;
 use crate::pack::PackSet;
 use alloc::string::String;
@@ -103,6 +104,17 @@ impl Manifest {
     pub fn count(&mut self, label: Option<&str>) {
         if let Some(label) = label {
             *self.contents.entry(label.into()).or_default() += 1;
+        }
+    }
+
+    /// What a list of backups says about the one with this manifest and number.
+    pub const fn state(&self, number: u64) -> &'static str {
+        if number == CHECKPOINT {
+            "unfinished"
+        } else if self.failures.is_empty() {
+            "complete"
+        } else {
+            "incomplete"
         }
     }
 

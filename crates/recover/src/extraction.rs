@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 
 use rayos_base::disk::BLOCK_BYTES;
 use rayos_base::failure::Failure;
+use rayos_base::report::ByteSize;
 use rayos_objects::space::RangeSet;
 
 use crate::Result;
-use crate::output::{Output, Size, at_path};
+use crate::output::{Output, at_path};
 
 const EXT4_MAGIC: [u8; 2] = [0x53, 0xef];
 const EXT4_MAGIC_OFFSET: u64 = 1080;
@@ -103,7 +104,7 @@ impl ImageFile {
 
         if let Err(error) = file.set_len(size_bytes) {
             let _ = fs::remove_file(&partial_path);
-            let size = Size(size_bytes);
+            let size = ByteSize(size_bytes);
             let text = format!("cannot create a sparse file of {size}: {error}");
             return Err(at_path(path)(text));
         }
@@ -127,7 +128,7 @@ impl ImageFile {
         fs::rename(&self.partial_path, &self.path).map_err(at_path(&self.path))?;
 
         let path = self.path.display();
-        output.line(format_args!("wrote {path} ({})", Size(self.size_bytes)));
+        output.line(format_args!("wrote {path} ({})", ByteSize(self.size_bytes)));
         if self.is_ext4() {
             output.line(
                 "its journal may need a replay; after these commands, the files are in /mnt/data:",
@@ -136,7 +137,7 @@ impl ImageFile {
             output.line(format_args!("  sudo mount -o loop {path} /mnt"));
         }
         if lost_bytes > 0 {
-            let lost = Size(lost_bytes);
+            let lost = ByteSize(lost_bytes);
             return Err(format!("{path} has zeros in place of up to {lost} that are lost").into());
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Lines, tables and sizes for the user.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 use std::io::Write;
 use std::path::Path;
 
@@ -43,17 +43,4 @@ pub fn printable(text: &str) -> String {
 /// Makes an error name its file.
 pub(crate) fn at_path<E: Display>(path: &Path) -> impl Fn(E) -> Failure {
     move |error| format!("{}: {error}", path.display()).into()
-}
-
-/// A number of bytes.
-pub(crate) struct Size(pub u64);
-
-impl Display for Size {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-        let power = self.0.checked_ilog(1024).unwrap_or(0);
-        let number = self.0 as f64 / 1024_u64.pow(power) as f64;
-        let decimals = if power == 0 { 0 } else { 1 };
-        write!(f, "{number:.decimals$} {}", UNITS[power as usize])
-    }
 }

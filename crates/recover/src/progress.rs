@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-use crate::output::Size;
+use rayos_base::report::ByteSize;
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(500);
 /// A file gets a line of its own each time.
@@ -57,9 +57,9 @@ impl Progress {
         let minutes = ((total - done) / bytes_per_s.max(1)).div_ceil(60);
         format!(
             "{} of {}, {}/s, {} h {} min left",
-            Size(done),
-            Size(total),
-            Size(bytes_per_s),
+            ByteSize(done),
+            ByteSize(total),
+            ByteSize(bytes_per_s),
             minutes / 60,
             minutes % 60
         )

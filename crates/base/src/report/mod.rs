@@ -7,7 +7,7 @@
 mod bytes;
 mod value;
 
-pub use bytes::{ByteCount, hex_dump_from};
+pub use bytes::{ByteCount, ByteSize, hex_dump_from};
 pub use value::{LazyLines, Line, Value};
 
 use crate::fixed::{Full, Text};

@@ -7,7 +7,7 @@ use super::{ReportPart, Width};
 use core::fmt::{self, Display, Write};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::REPORT_COLUMNS_MAX;
-use rayos_base::report::{BlockKind, BlockView, Report, Value};
+use rayos_base::report::{BlockKind, BlockView, ByteSize, Report, Value};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::unit::{UNIT_SUFFIXES, Unit};
 use rayos_base::width::char_width;
@@ -396,33 +396,18 @@ impl fmt::Display for HumanValue<'_> {
 fn fmt_number(number: u64, unit: Unit, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match unit {
         Unit::Plain => write!(f, "{number}"),
-        Unit::Bytes => fmt_bytes(number, f),
+        Unit::Bytes => ByteSize(number).fmt(f),
         Unit::Instant => write!(f, "{} s", Instant::from_nanos(number)),
         Unit::Duration(nanos) => Duration::from_nanos(number.saturating_mul(nanos)).fmt(f),
         Unit::Hertz => fmt_hertz(number, f),
         Unit::PerSecond => write!(f, "{number} /s"),
         Unit::BytesPerSecond => {
-            fmt_bytes(number, f)?;
+            ByteSize(number).fmt(f)?;
             f.write_str("/s")
         }
         Unit::Ratio => fmt_percent(number, 1, f),
         Unit::Address => write!(f, "{number:#x}"),
     }
-}
-
-fn fmt_bytes(bytes: u64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    const NAMES: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    if bytes < 1024 {
-        return write!(f, "{bytes} B");
-    }
-    // Use the next unit if rounding reaches 1024: 1023.96 KiB is shown as 1.0 MiB.
-    let is_rounded_up = |power: u32| u128::from(bytes) * 20 >= 20479 << (10 * power);
-    let mut power = bytes.ilog2() / 10;
-    if is_rounded_up(power) && (power as usize) < NAMES.len() {
-        power += 1;
-    }
-    fmt_tenths(u128::from(bytes), 1 << (10 * power), f)?;
-    write!(f, " {}", NAMES[power as usize - 1])
 }
 
 fn fmt_hertz(hertz: u64, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -16,7 +16,7 @@ use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_backup::{CHECKPOINT, KeyFile, Result};
+use rayos_backup::{KeyFile, Result};
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
 use rayos_base::options::{OptionSpec, parse_options};
@@ -318,11 +318,7 @@ fn list(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
                     number,
                     unix_secs: manifest.unix_secs,
                     node: manifest.node,
-                    state: match number {
-                        CHECKPOINT => "unfinished",
-                        _ if manifest.failures.is_empty() => "complete",
-                        _ => "incomplete",
-                    },
+                    state: manifest.state(number),
                     size_bytes: manifest.size_bytes(),
                     added_bytes: manifest.added_bytes,
                 }),

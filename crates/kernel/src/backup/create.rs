@@ -27,7 +27,7 @@ use rayos_backup::{
     SnapshotSource, StreamEntry, StreamWriter, Survey, changed_bytes, distributed, save_volume,
 };
 use rayos_base::digest::Hex;
-use rayos_base::report::ByteCount;
+use rayos_base::report::ByteSize;
 use rayos_base::sort::IndirectSort;
 use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
@@ -228,7 +228,7 @@ impl<'a> LockedTarget<'a> {
             return Ok(());
         };
 
-        created.answer += &format!("\nread back: {}", ByteCount(verification.bytes));
+        created.answer += &format!("\nread back: {}", ByteSize(verification.bytes));
         if let Some(failure) = verification.first_error {
             let error = format!("{}; the next backup sends that data again", failure.text);
             created.error.get_or_insert(error);

@@ -38,7 +38,7 @@ use rayos_backup::{KeyFile, Manifest, Result};
 use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::oneshot::{Receiver, channel};
-use rayos_base::report::ByteCount;
+use rayos_base::report::ByteSize;
 use rayos_base::sorted::SortedMap;
 use rayos_base::span::OpenSpan;
 use rayos_base::time::{Duration, Instant};
@@ -236,7 +236,7 @@ fn other_nodes_note(node: u8) -> String {
 fn describe(what: &str, number: u64, manifest: &Manifest) -> String {
     let node = manifest.node;
     let time = WallTime::from_secs(manifest.unix_secs);
-    let [size, added] = [manifest.size_bytes(), manifest.added_bytes].map(ByteCount);
+    let [size, added] = [manifest.size_bytes(), manifest.added_bytes].map(ByteSize);
     let counted = |(label, &count): (&String, &u64)| {
         format!("{count} {label}{}", if count == 1 { "" } else { "s" })
     };

@@ -8,7 +8,7 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use core::cell::{Cell, RefCell};
 use rayos_backup::Result;
-use rayos_base::report::ByteCount;
+use rayos_base::report::ByteSize;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
 
@@ -91,12 +91,12 @@ impl Progress {
 
     /// For example `12.0 GiB of 800.0 GiB, 2.3 MiB/s, 97 h 25 min left`.
     pub(super) fn line(&self, now: Instant) -> String {
-        let [done, total] = [self.done_bytes(), self.total_bytes()].map(ByteCount);
+        let [done, total] = [self.done_bytes(), self.total_bytes()].map(ByteSize);
         if let Some(outage) = &*self.outage.borrow() {
             return format!("{done} of {total}; waiting: {}", outage.reason);
         }
 
-        let line = format!("{done} of {total}, {}/s", ByteCount(self.bytes_per_s(now)));
+        let line = format!("{done} of {total}, {}/s", ByteSize(self.bytes_per_s(now)));
         match self.left_secs(now) {
             None => line,
             Some(secs @ ..120) => format!("{line}, {secs} s left"),

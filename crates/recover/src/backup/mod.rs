@@ -10,11 +10,11 @@ use std::path::Path;
 use std::rc::Rc;
 
 use rayos_backup::{
-    CHECKPOINT, ExtentReader, Manifest, ReadError, Repository, RepositoryKey, Section, SectionKind,
-    VolumeImage,
+    ExtentReader, Manifest, ReadError, Repository, RepositoryKey, Section, SectionKind, VolumeImage,
 };
 use rayos_base::disk::BLOCK_BYTES;
 use rayos_base::failure::Failure;
+use rayos_base::report::ByteSize;
 use rayos_base::task::poll_once;
 use rayos_base::wall_time::WallTime;
 use rayos_objects::space::RangeSet;
@@ -22,7 +22,7 @@ use rayos_volumes::VolumeKind;
 
 use crate::Result;
 use crate::extraction::{BlockSink, ImageFile, damage_error, find_volume};
-use crate::output::{Output, Size};
+use crate::output::Output;
 use crate::progress::Progress;
 use backend::ReadOnlyBackend;
 pub(crate) use backend::{Location, S3Options};
@@ -77,8 +77,8 @@ impl Backups {
                     number.to_string(),
                     WallTime::from_secs(manifest.unix_secs).to_string(),
                     manifest.node.to_string(),
-                    Size(manifest.size_bytes()).to_string(),
-                    state_of(number, &manifest).into(),
+                    ByteSize(manifest.size_bytes()).to_string(),
+                    manifest.state(number).into(),
                 ]),
                 Ok(None) => {}
                 Err(failure) => output.warn(format_args!("backup {number}: {}", failure.text)),
@@ -94,8 +94,8 @@ impl Backups {
             Some([
                 volume.name.into(),
                 volume.kind.into(),
-                Size(volume.size_bytes).to_string(),
-                Size(section.data_bytes()).to_string(),
+                ByteSize(volume.size_bytes).to_string(),
+                ByteSize(section.data_bytes()).to_string(),
                 WallTime::from_secs(section.unix_secs).to_string(),
             ])
         });
@@ -116,7 +116,7 @@ impl Backups {
             let verified = block_on(self.repository.verify(std::slice::from_ref(section)));
             self.progress.erase();
             if let Some(failure) = verified?.first_error {
-                output.line(format_args!("{}: {}", name_of(section), failure.text));
+                output.line(format_args!("{}: {}", section.kind, failure.text));
                 damaged_count += 1;
             }
         }
@@ -127,7 +127,7 @@ impl Backups {
                 format!("{damaged_count} of the backup's {count} parts are damaged").into(),
             );
         }
-        output.line(format_args!("verified {}", Size(manifest.size_bytes())));
+        output.line(format_args!("verified {}", ByteSize(manifest.size_bytes())));
         Ok(())
     }
 
@@ -175,7 +175,7 @@ impl Backups {
             };
 
             let time = WallTime::from_secs(manifest.unix_secs);
-            let state = state_of(number, &manifest);
+            let state = manifest.state(number);
             output.line(format_args!(
                 "backup {number} (node {}, {time}, {state})",
                 manifest.node
@@ -281,23 +281,4 @@ impl<'a> SavedVolume<'a> {
 
 fn find_section<'a>(manifest: &'a Manifest, name: &str) -> Option<&'a Section> {
     find_volume(&manifest.sections, name, |it| it.kind.volume_name())
-}
-
-fn name_of(section: &Section) -> &str {
-    match &section.kind {
-        SectionKind::Configuration => "the configuration",
-        SectionKind::Store => "the store",
-        SectionKind::Objects => "the objects",
-        kind => kind.volume_name().map_or("an image or its files", |it| it),
-    }
-}
-
-const fn state_of(number: u64, manifest: &Manifest) -> &'static str {
-    if number == CHECKPOINT {
-        "unfinished"
-    } else if manifest.failures.is_empty() {
-        "complete"
-    } else {
-        "incomplete"
-    }
 }

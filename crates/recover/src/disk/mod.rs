@@ -9,12 +9,13 @@ mod store;
 
 use std::path::Path;
 
+use rayos_base::report::ByteSize;
 use rayos_objects::CATALOG_TABLE;
 use rayos_volumes::BLOCK_BYTES;
 
 use crate::Result;
 use crate::extraction::{BlockSink, ImageFile, LostBlocks, find_volume};
-use crate::output::{Output, Size};
+use crate::output::Output;
 use crate::progress::Progress;
 use contents::{DiskVolume, Replicas, VolumeData};
 use device::Device;
@@ -72,8 +73,8 @@ impl NodeDisk {
             [
                 volume.name.clone(),
                 volume.kind.into(),
-                Size(volume.size_bytes).to_string(),
-                Size(volume.used_bytes).to_string(),
+                ByteSize(volume.size_bytes).to_string(),
+                ByteSize(volume.used_bytes).to_string(),
                 volume.state.into(),
             ]
         });
@@ -99,7 +100,7 @@ impl NodeDisk {
             match lost.report(output) {
                 0 => output.line(format_args!("verified {name} ({})", volume.state)),
                 bytes => {
-                    output.line(format_args!("{name} has lost up to {}", Size(bytes)));
+                    output.line(format_args!("{name} has lost up to {}", ByteSize(bytes)));
                     damaged_count += 1;
                 }
             }

@@ -6,7 +6,7 @@ use crate::subsystem::TaskContext;
 use crate::workloads::snapshots::FREE_DIVISOR;
 use alloc::format;
 use rayos_backup::{LocalVolume, Result};
-use rayos_base::report::ByteCount;
+use rayos_base::report::ByteSize;
 use rayos_base::sorted::SortedMap;
 use rayos_objects::node::ObjectNode;
 use rayos_objects::volume::VolumeRecord;
@@ -84,7 +84,7 @@ impl<'a> SpaceNeeds<'a> {
             };
             let needed = bytes.saturating_add(bytes / OVERHEAD_DIVISOR);
             if needed > room {
-                let [needed, room] = [needed, room].map(ByteCount);
+                let [needed, room] = [needed, room].map(ByteSize);
                 return Err(format!(
                     "the restore needs {needed} more on node {node}, which can spare {room}; \
                     delete volumes or snapshots, or restore less with --project or --volume"

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use rayos_base::report::ByteCount;
+use rayos_base::report::ByteSize;
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{self, BRIDGE, HOST, Lab, PREFIX_LEN};
 use rayos_tests::poll;
@@ -99,7 +99,7 @@ fn back_up_and_restore(site: &mut BackupSite) -> Result<()> {
         ("fetched for one file", fetched, FETCHED_BYTES_MAX),
         ("received twice", received_twice, REPEATED_BYTES_MAX),
     ] {
-        ensure!(bytes < bytes_max, "{what}: {}", ByteCount(bytes));
+        ensure!(bytes < bytes_max, "{what}: {}", ByteSize(bytes));
     }
     Ok(())
 }
@@ -289,7 +289,7 @@ impl BackupSite {
         self.shell(&format!(
             "{ssh} \"containers exec {name} -- sh -ec '{script}'\""
         ))?;
-        self.note(&format!("wrote {}", ByteCount(self.files_bytes)));
+        self.note(&format!("wrote {}", ByteSize(self.files_bytes)));
         Ok(())
     }
 
@@ -336,8 +336,8 @@ impl BackupSite {
         let extra_bytes = total_bytes - self.files_bytes;
         self.note(&format!(
             "{} crossed the link, which is {} or {:.1} % more than the files",
-            ByteCount(total_bytes),
-            ByteCount(extra_bytes),
+            ByteSize(total_bytes),
+            ByteSize(extra_bytes),
             self.percent_of_files(extra_bytes)
         ));
         Ok(extra_bytes)
@@ -397,7 +397,7 @@ impl BackupSite {
         let bytes = self.store.traffic_bytes()? - start_bytes;
         self.note(&format!(
             "fetching one file took {}, or {:.2} % of the files",
-            ByteCount(bytes),
+            ByteSize(bytes),
             self.percent_of_files(bytes)
         ));
         Ok(bytes)

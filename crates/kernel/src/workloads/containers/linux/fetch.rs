@@ -16,7 +16,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::oneshot::{Receiver, channel};
-use rayos_base::report::{ByteCount, Report};
+use rayos_base::report::{ByteSize, Report};
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_oci::HostRequest;
@@ -221,7 +221,7 @@ async fn serve_disk(
     match request.operation {
         ServedOperation::Read => {
             data = disk.read(request.blocks).await?;
-            cx.set_progress(format!("read {} of the volume", ByteCount(disk.read_bytes)));
+            cx.set_progress(format!("read {} of the volume", ByteSize(disk.read_bytes)));
         }
         ServedOperation::Write(written) => {
             check_heap(cx)?;
