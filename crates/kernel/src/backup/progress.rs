@@ -68,6 +68,10 @@ impl Progress {
         self.total_bytes.get().max(self.done_bytes())
     }
 
+    fn left_bytes(&self) -> u64 {
+        self.total_bytes() - self.done_bytes()
+    }
+
     pub(super) fn bytes_per_s(&self, now: Instant) -> u64 {
         let [start, _] = self.samples.get();
         let bytes = self.done_bytes() - start.done_bytes;
@@ -75,7 +79,7 @@ impl Progress {
     }
 
     pub(super) fn left_secs(&self, now: Instant) -> Option<u64> {
-        let left_bytes = self.total_bytes() - self.done_bytes();
+        let left_bytes = self.left_bytes();
         let is_known = left_bytes > 0 && self.outage.borrow().is_none();
         let secs = left_bytes.checked_div(self.bytes_per_s(now));
         secs.filter(|_| is_known)
@@ -117,14 +121,18 @@ pub(super) async fn persevere<T>(
     let mut failure_count = 0;
     loop {
         let first_leader = leader(task);
-        let first_bytes = progress.done_bytes();
+        let first_done_bytes = progress.done_bytes();
+        let first_left_bytes = progress.left_bytes();
         let failure = match attempt(task).await {
             Ok(value) => return Ok(value),
             Err(failure) => failure,
         };
 
+        // Each attempt of a backup counts from zero, so on a steady line, two days differ only in what is left.
+        let done_change = progress.done_bytes().abs_diff(first_done_bytes);
+        let left_change = progress.left_bytes().abs_diff(first_left_bytes);
         let now = task.with(|cx, _| cx.now());
-        if progress.done_bytes().abs_diff(first_bytes) >= PROGRESS_BYTES_MIN {
+        if done_change.max(left_change) >= PROGRESS_BYTES_MIN {
             advanced_at = now;
             failure_count = 0;
         }
