@@ -453,6 +453,11 @@ impl Backups {
     fn resume(&mut self, cx: &mut KernelContext) {
         let joined = cx.get::<Cluster>().joined_nodes();
         self.down_since.retain(|node, _| !joined.contains(node));
+        // While the switch is away, all nodes seem to be down. The first leader must not take over from one that is not.
+        if !cx.get::<Database>().has_leader() {
+            self.down_since.clear();
+        }
+
         let is_free = |backups: &Self, cx: &KernelContext| {
             backups.running.is_none() && cx.get::<Database>().has_leader()
         };
