@@ -91,7 +91,9 @@ pub(super) fn record(
             SectionKind::DistributedVolume(it) => (&mut new.distributed_volumes, &it.name),
             _ => continue,
         };
-        if prefixes.iter().any(|it| volume.starts_with(it)) {
+        // A volume that was left out has the state of an earlier backup, which may be months old.
+        let is_current = section.unix_secs == manifest.unix_secs;
+        if is_current && prefixes.iter().any(|it| volume.starts_with(it)) {
             list.push(volume.clone());
         }
     }
