@@ -1,6 +1,6 @@
 //! The client's side of S3: signed requests, and the answers to them.
 
-use super::exchange::{S3Request, encode};
+use super::exchange::{KEY_BYTES_MAX, S3Request, encode};
 use super::{signature, xml};
 use crate::objects::ObjectName;
 use alloc::format;
@@ -9,6 +9,9 @@ use rayos_base::digest::{Digest, Hex};
 use rayos_base::sorted::SortedMap;
 use rayos_base::wall_time::WallTime;
 use rayos_http::{Url, client::Authority};
+
+/// S3 never lists more in one answer, even if it ignores `max-keys`.
+const LISTED_KEYS_MAX: usize = 1000;
 
 /// Addresses the objects below a prefix, with the bucket in the path.
 #[derive(Clone)]
@@ -68,9 +71,13 @@ impl S3Client {
             .trim_end()
             .strip_suffix("</ListBucketResult>")?;
 
+        if text.matches("<Contents>").count() > LISTED_KEYS_MAX {
+            return None;
+        }
+
         let mut files = SortedMap::new();
         for object in xml::elements(text, "Contents") {
-            let key = xml::element_text(object, "Key")?;
+            let key = xml::element_text(object, "Key").filter(|it| it.len() <= KEY_BYTES_MAX)?;
             let size = xml::element_text(object, "Size")?.parse().ok()?;
             files.insert(key.rsplit('/').next()?.into(), size);
         }
@@ -102,5 +109,24 @@ impl S3Client {
         let mut url = self.url.clone();
         url.path = path.into();
         Some((url, format!("{headers}Authorization: {authorization}\r\n")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_accepted(key_count: usize, key_bytes: usize) -> bool {
+        let key = "k".repeat(key_bytes);
+        let object = format!("<Contents><Key>{key}</Key><Size>1</Size></Contents>");
+        let body = object.repeat(key_count) + "<IsTruncated>true</IsTruncated></ListBucketResult>";
+        S3Client::parse_listing(body.as_bytes()).is_some()
+    }
+
+    #[test]
+    fn a_listing_beyond_the_limits_of_s3_is_refused() {
+        assert!(is_accepted(LISTED_KEYS_MAX, KEY_BYTES_MAX));
+        assert!(!is_accepted(LISTED_KEYS_MAX + 1, 1));
+        assert!(!is_accepted(1, KEY_BYTES_MAX + 1));
     }
 }

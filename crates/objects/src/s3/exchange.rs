@@ -51,7 +51,7 @@ const NO_MEMORY: S3Error = S3Error(
 );
 
 const HEADERS_MAX: usize = 96;
-const KEY_BYTES_MAX: usize = 1024;
+pub(super) const KEY_BYTES_MAX: usize = 1024;
 const STORED_HEADER_BYTES_MAX: usize = 3072;
 pub(super) const STORED_HEADERS: [&str; 6] = [
     "cache-control",
