@@ -15,6 +15,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
+use rayos_base::heap::TryGrow;
 use serde::{Deserialize, Serialize};
 
 const STATE_PATH: &str = "maintenance";
@@ -206,7 +207,11 @@ impl Survey {
             removed_nodes,
             ..Retention::default()
         };
-        let mut unused = Vec::from_iter(self.sizes.keys().copied());
+        let mut unused = Vec::new();
+        let reserved = unused.try_grow_exact(self.sizes.len());
+        reserved.or(Err("not enough memory; see mem"))?;
+        unused.extend(self.sizes.keys().copied());
+
         let mut damaged = PackSet::default();
         let mut kept = Vec::new();
         let mut removed_count = 0;

@@ -8,12 +8,15 @@ use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::heap::can_allocate;
 use serde::de::DeserializeOwned;
 
 /// The number of the backup that is not finished. It has the newest state of everything that has been saved so far.
 pub const CHECKPOINT: u64 = 0;
 pub(crate) const MARKER: &str = "repository";
 const BACKUPS_MAX: usize = 32_768;
+/// The most memory that a visitor needs to remember a listed pack or backup.
+const LISTED_FILE_BYTES: usize = 128;
 
 #[derive(Clone)]
 pub struct Repository {
@@ -126,6 +129,9 @@ impl Repository {
             count += listing.files.len();
             if count > files_max {
                 return Err(format!("{folder} has more than {files_max} files").into());
+            }
+            if !can_allocate(listing.files.len() * LISTED_FILE_BYTES) {
+                return Err(format!("not enough memory to list {folder}; see mem").into());
             }
             for (name, size) in &listing.files {
                 visit(name, *size);
