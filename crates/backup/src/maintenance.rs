@@ -356,7 +356,10 @@ impl Verifier<'_> {
                 Ok((_, data)) => self.result.bytes += data.len() as u64,
                 Err(ReadError::Backend(failure)) => return Err(failure),
                 Err(error @ ReadError::Damaged { pack, .. }) => {
-                    self.state.damaged.insert(pack);
+                    // A hostile index can name packs whose bitmaps would take 8 MiB each.
+                    if section.packs.contains(pack) {
+                        self.state.damaged.insert(pack);
+                    }
                     self.result.damaged_count += usize::from(damaged.insert(pack));
                     self.result.first_error.get_or_insert(error.into());
                 }

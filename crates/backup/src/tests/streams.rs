@@ -175,3 +175,16 @@ fn a_key_file_may_be_a_saved_answer_or_that_of_aws() {
     );
     assert!(keys.repository_key().is_err() && keys.merge(b"00").is_err());
 }
+
+#[test]
+fn a_verification_remembers_no_packs_that_a_hostile_index_has_made_up() {
+    let memory = Memory::default();
+    memory.back_up(1, b"a").unwrap();
+    let repository = memory.open().unwrap();
+    let (_, mut manifest) = now(repository.select(None, None)).unwrap().unwrap();
+    manifest.sections[0].tables[0].blob.pack.number = 1 << 20;
+
+    let verification = now(repository.verify(&manifest.sections)).unwrap();
+    assert_eq!(verification.damaged_count, 1);
+    assert!(memory.0.files.borrow()["maintenance"].len() < 200);
+}
