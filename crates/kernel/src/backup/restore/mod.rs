@@ -432,7 +432,7 @@ impl Restorer<'_> {
         let mut layer_bytes = 0;
         for (layer, _) in layers {
             if !task.with(|cx, _| layer.is_stored(cx)) {
-                layer_bytes += layer.bytes();
+                layer_bytes = layer.bytes().saturating_add(layer_bytes);
             }
         }
         self.check_space(task, layer_bytes).await?;
