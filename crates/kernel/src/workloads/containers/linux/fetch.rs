@@ -28,7 +28,7 @@ use rayos_vmm::devices::vsock::VsockStream;
 pub(crate) const FETCH_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The transfer pauses while the client has this much to read. The rest of its buffer is for lines of progress.
 const UNSENT_BYTES_MAX: usize = 16 << 10;
-/// The free heap that a write to the disk must leave for the disk's reads.
+/// The free heap that a request to the disk may need, for a window and its copies.
 const HEAP_BYTES_MIN: usize = 12 << 20;
 /// The most names that an error lists.
 const NAMES_SHOWN_MAX: usize = 64;
@@ -217,6 +217,9 @@ async fn serve_disk(
     disk: &mut OverlayDisk,
     request: ServedRequest,
 ) -> Result<(), Failure> {
+    // Commands that start together all find the same free heap, so each request checks again.
+    check_heap(cx)?;
+
     let mut data = Vec::new();
     match request.operation {
         ServedOperation::Read => {
@@ -224,7 +227,6 @@ async fn serve_disk(
             cx.set_progress(format!("read {} of the volume", ByteSize(disk.read_bytes)));
         }
         ServedOperation::Write(written) => {
-            check_heap(cx)?;
             disk.write(request.blocks, &written)?;
         }
         ServedOperation::Flush => {}
