@@ -19,6 +19,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
+use rayos_base::subject::UserId;
 use rayos_objects::node::ObjectNode;
 use rayos_oci::archive::FetchOperation;
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeName, VolumeOwner};
@@ -31,11 +32,11 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "files list" [optional("PATH", ArgumentKind::Text)] "list a folder such as shop_data@monday/2026, or the volumes with snapshots",
-            DISK_READ, mutating(|call, _, _| fetch(call, FetchOperation::List));
+            DISK_READ, mutating(|call, cx, _| fetch(call, cx, FetchOperation::List));
         "files get" [PATH] "send such a file of a snapshot to an SSH client",
-            DISK_READ, mutating(|call, _, _| fetch(call, FetchOperation::Get));
+            DISK_READ, mutating(|call, cx, _| fetch(call, cx, FetchOperation::Get));
         "files export" [PATH] "send such a file or folder as a tar archive",
-            DISK_READ, mutating(|call, _, _| fetch(call, FetchOperation::Export));
+            DISK_READ, mutating(|call, cx, _| fetch(call, cx, FetchOperation::Export));
     },
 )];
 
@@ -72,8 +73,9 @@ impl BlockSource for DistributedSnapshot {
     }
 }
 
-fn fetch(call: &Call, operation: FetchOperation) -> CommandResult {
+fn fetch(call: &Call, cx: &KernelContext, operation: FetchOperation) -> CommandResult {
     let path = String::from(call.text(0).unwrap_or_default());
+    let user = cx.charged_user(call.subject);
     Ok(CommandOutcome::wait(FETCH_TIMEOUT, async move |mut cx| {
         let fetch = FileFetch::new(&cx, &path, operation)?;
         cx.wait_until(is_storage_ready).await;
@@ -83,7 +85,7 @@ fn fetch(call: &Call, operation: FetchOperation) -> CommandResult {
             return Ok(());
         }
 
-        let disk = Box::pin(open(&mut cx, snapshots, &fetch.volume)).await?;
+        let disk = Box::pin(open(&mut cx, snapshots, &fetch.volume, user)).await?;
         Box::pin(fetch.run(&mut cx, disk)).await
     }))
 }
@@ -126,6 +128,7 @@ async fn open(
     cx: &mut TaskContext,
     snapshots: SnapshotNames,
     word: &str,
+    user: Option<UserId>,
 ) -> Result<OverlayDisk, Failure> {
     let (word, snapshot) = word.split_once('@').unwrap_or((word, ""));
     let candidates = possible_names(word);
@@ -151,7 +154,7 @@ async fn open(
     if cx.with(|cx, _| volume_client::is_distributed(cx, volume)) {
         cx.with(|cx, _| open_distributed(cx, volume, snapshot))
     } else {
-        open_local(cx, snapshot).await
+        open_local(cx, snapshot, user).await
     }
 }
 
@@ -171,12 +174,17 @@ fn open_distributed(
     Ok(OverlayDisk::new(Box::new(source), snapshot.bytes))
 }
 
-async fn open_local(cx: &mut TaskContext, snapshot: &str) -> Result<OverlayDisk, Failure> {
+/// The clone keeps the snapshot's blocks if that is deleted meanwhile, and `user` is then charged for them.
+async fn open_local(
+    cx: &mut TaskContext,
+    snapshot: &str,
+    user: Option<UserId>,
+) -> Result<OverlayDisk, Failure> {
     let clone = cx.with(|cx, _| RootDisk::new(cx));
     let change = VolumeChange::Copy {
         volume: VolumeName::truncated(snapshot),
         name: clone.name().clone(),
-        user: None,
+        user,
     };
     change_pool(cx, change).await?;
 
