@@ -188,9 +188,9 @@ impl Survey {
     /// Removes all but the newest `keep` backups of `node`, and then the surveyed packs that no backup uses. Returns the
     /// number of backups removed.
     ///
-    /// The backups of `removed_nodes` go too, once `node` has `keep` newer ones. The last of each stays, and so does the
-    /// last with each of its local volumes, because no other node has a copy of them. Incomplete backups never displace
-    /// the last complete one.
+    /// The backups of `removed_nodes` and of stand-ins go too, once `node` has `keep` newer ones. The last of a removed
+    /// node stays, and so does the last with each local volume, because no other node has a copy of them. Incomplete
+    /// backups never displace the last complete one.
     ///
     /// No pack is removed while a manifest is unreadable, or while another writer has a lock.
     pub async fn prune(
@@ -262,11 +262,12 @@ struct Retention<'a> {
 impl Retention<'_> {
     fn is_expired(&mut self, manifest: &Manifest) -> bool {
         let author = manifest.node;
-        let mut is_last_copy = self.authors.insert(author);
+        let mut is_last_copy = self.authors.insert(author) && !manifest.is_stand_in;
         for volume in manifest.sections.iter().filter_map(Section::local_volume) {
             is_last_copy |= self.volumes.insert((author, volume.name.clone()));
         }
-        let is_orphan = self.removed_nodes.contains(&author) && !is_last_copy;
+        let has_no_schedule = manifest.is_stand_in || self.removed_nodes.contains(&author);
+        let is_orphan = has_no_schedule && !is_last_copy;
 
         let is_last_complete = manifest.failures.is_empty() && !self.has_complete;
         self.has_complete |= is_last_complete;

@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Manifest {
     pub node: u8,
+    /// Whether `node` ran the schedule of another node, which was down.
+    pub is_stand_in: bool,
     /// When the backup began.
     pub unix_secs: u64,
     /// The size of the packs that the backup has written.

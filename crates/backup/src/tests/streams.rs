@@ -151,6 +151,21 @@ fn the_backups_of_a_removed_node_expire_except_for_the_last_copy_of_each_volume(
 }
 
 #[test]
+fn the_backups_of_a_stand_in_expire_once_the_scheduled_node_is_back() {
+    let memory = Memory::default();
+    for (node, is_stand_in) in [(2, true), (3, false), (2, true), (1, false), (1, false)] {
+        let save = async |it: &mut BackupWriter<'_>| {
+            it.manifest.is_stand_in = is_stand_in;
+            Ok(())
+        };
+        now(back_up_with(memory.lock().unwrap(), node, 9, save)).unwrap();
+    }
+    assert_eq!(memory.prune(3, &[]), Ok(0));
+    assert_eq!(memory.prune(2, &[]), Ok(2));
+    assert_eq!(memory.numbers(), [5, 4, 2]);
+}
+
+#[test]
 fn a_listing_skips_a_pruned_backup_but_not_a_damaged_one() {
     let memory = Memory::default();
     memory.back_up(1, b"a").unwrap();

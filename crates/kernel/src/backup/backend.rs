@@ -205,7 +205,10 @@ impl Connection {
             let failure = match self.send(task, client, &request, &digest).await {
                 Err(failure) if failure.verdict == Verdict::Unavailable => failure,
                 result => {
-                    self.progress.outage.take();
+                    // A server that is full still answers other requests, so their success ends no outage.
+                    if deadline.is_some() {
+                        self.progress.outage.take();
+                    }
                     return result;
                 }
             };

@@ -1,5 +1,6 @@
 //! Creates and prunes backups.
 
+use super::job::BackupJob;
 use super::progress::{Progress, persevere};
 use super::restore::record::RestoreRecord;
 use super::target::{DAY_SECS, is_abandoned};
@@ -42,6 +43,7 @@ const NEVER_SAVED: [&str; 2] = [
 const PATIENCE: Duration = Duration::from_secs(6 * 60);
 /// A backup that takes longer starts again from its checkpoint, which saves the small volumes anew.
 const ATTEMPT_TIME: Duration = Duration::from_secs(DAY_SECS);
+const PROGRAM_WAIT: Duration = Duration::from_secs(10);
 /// Before a backup goes beyond this size, it makes restorable what it has.
 const QUICK_BYTES: u64 = 64 << 20;
 /// A volume with more changes than this comes after the images and the objects.
@@ -141,7 +143,14 @@ impl<'a> LockedTarget<'a> {
             let revoked = nodes.iter().filter(|(_, it)| it.is_revoked);
             Vec::from_iter(revoked.map(|(node, _)| *node))
         });
-        let keep = self.target.keep;
+        let restores = task.with(|cx, _| RestoreRecord::all(cx));
+        let is_read = |it: &RestoreRecord| it.target.location == self.target.location;
+        // A restore of days must not lose its backup.
+        let keep = if restores.iter().any(is_read) {
+            usize::MAX
+        } else {
+            self.target.keep
+        };
         let pruned = survey.prune(&mut self.lock, self.node, keep, &removed_nodes);
         Ok(match pruned.await? {
             0 => String::new(),
@@ -149,17 +158,18 @@ impl<'a> LockedTarget<'a> {
         })
     }
 
-    async fn create(&mut self, task: &mut TaskContext) -> Result<CreatedBackup> {
+    async fn create(&mut self, task: &mut TaskContext, job: &BackupJob) -> Result<CreatedBackup> {
         let base = self.repository.base(self.node).await?;
         self.delete_leftovers(task, &base).await;
         let mut survey = Survey::take(&mut self.lock, false).await?;
 
         let series = self.target.snapshot_series(self.name, self.node);
         let mut writer = BackupWriter::new(&mut self.lock, &survey, base, self.node);
+        writer.manifest.is_stand_in = job.is_scheduled && self.target.node != self.node;
         let lost_count = writer.lost_count;
         let timer = task.clone();
         let saved = save(task, &mut writer, &self.target, &series, self.progress);
-        let finished = match with_time_limit(timer, saved).await {
+        let finished = match until_interrupted(timer, job, saved).await {
             Ok(()) => writer.finish().await,
             Err(failure) => Err(failure),
         };
@@ -203,7 +213,9 @@ impl<'a> LockedTarget<'a> {
         match maintained.await {
             Ok(line) => created.answer += &line,
             Err(failure) if failure.verdict == Verdict::Unavailable => {
-                created.answer += &format!("\nold backups were not removed: {}", failure.text);
+                let text = format!("did not remove old backups: {}", failure.text);
+                created.answer += &format!("\nwarning: the backup {text}");
+                created.warning.get_or_insert(text);
             }
             Err(failure) => {
                 let error = format!("cannot remove old backups: {}", failure.text);
@@ -240,12 +252,16 @@ impl<'a> LockedTarget<'a> {
 /// Writes a backup, however often it is interrupted.
 pub(super) async fn create(
     task: &mut TaskContext,
-    name: &str,
+    job: &BackupJob,
     progress: &Rc<Progress>,
 ) -> Result<CreatedBackup> {
     let attempt = async |task: &mut TaskContext| {
-        let work = async |task: &mut _, it: &mut LockedTarget<'_>| Box::pin(it.create(task)).await;
-        LockedTarget::run(task, name, progress, PATIENCE, work).await
+        if let Some(node) = task.with(|cx, _| job.successor(cx)) {
+            return Err(format!("node {node} has taken it over").into());
+        }
+        let work =
+            async |task: &mut _, it: &mut LockedTarget<'_>| Box::pin(it.create(task, job)).await;
+        LockedTarget::run(task, &job.target, progress, PATIENCE, work).await
     };
     persevere(task, progress, attempt).await
 }
@@ -278,13 +294,21 @@ pub(super) async fn remove_lock(mut task: TaskContext, name: String, owner: Stri
     Ok(())
 }
 
-/// Fails once `work` has taken `ATTEMPT_TIME`. The work notices that when it is next woken.
-async fn with_time_limit(mut task: TaskContext, work: impl Future<Output = Result>) -> Result {
+/// Fails once `work` has taken `ATTEMPT_TIME`, or another node has the job. The work notices that when it is next woken.
+async fn until_interrupted(
+    mut task: TaskContext,
+    job: &BackupJob,
+    work: impl Future<Output = Result>,
+) -> Result {
     let deadline = task.with(|cx, _| cx.now()) + ATTEMPT_TIME;
     let mut work = Box::pin(work);
     let limited = poll_fn(|context| {
         if task.with(|cx, _| cx.now()) >= deadline {
             let text = format_args!("a day has passed, so the small volumes are saved again");
+            return Poll::Ready(Err(Failure::unavailable(text)));
+        }
+        if task.with(|cx, _| job.successor(cx)).is_some() {
+            let text = format_args!("another node has taken over");
             return Poll::Ready(Err(Failure::unavailable(text)));
         }
         work.as_mut().poll(context)
@@ -316,6 +340,7 @@ async fn save(
     task.with(|cx, _| progress.begin(cx.now(), 0, 0));
     writer.manifest.left_out = NEVER_SAVED.map(String::from).into();
     let storage = object_node(task).await?;
+    wait_for_programs(task).await;
 
     // The snapshots and the configuration are taken one after the other, so that they belong together.
     let local = task.with(|cx, _| volumes::list(cx));
@@ -362,6 +387,14 @@ async fn save(
         plan.push(PlannedBulk { bulk, bytes: 0 });
     }
     save_bulk(task, writer, plan, progress).await
+}
+
+/// An image that has just been deployed through another node is still on its way here.
+async fn wait_for_programs(task: &mut TaskContext) {
+    let deadline = task.with(|cx, _| cx.now()) + PROGRAM_WAIT;
+    while task.with(|cx, _| cx.now() < deadline && !Containers::missing_programs(cx).is_empty()) {
+        task.sleep(Duration::from_millis(100)).await;
+    }
 }
 
 async fn save_configuration(task: &mut TaskContext, writer: &mut BackupWriter<'_>) -> Result {

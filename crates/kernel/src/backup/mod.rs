@@ -11,11 +11,13 @@ mod commands;
 pub(crate) mod coverage;
 mod create;
 mod files;
+mod job;
 mod progress;
 mod restore;
 mod target;
 mod volumes;
 
+use self::job::BackupJob;
 use self::progress::Progress;
 use self::restore::record::RestoreRecord;
 use self::target::{BackupTarget, DAY_SECS, is_abandoned};
@@ -61,8 +63,6 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 /// The system table that holds when each target's interval began, so that all nodes notice an overdue backup.
 const TABLE: &str = "backups";
-/// The system table of `BackupJob`s.
-const JOB_TABLE: &str = "backup-jobs";
 /// The targets whose last backup had a problem, so that a reboot does not resolve the alert.
 const SAVED_LIST: &str = "backup-problems";
 /// The targets that this node has locked, so that it can unlock them after a power cut.
@@ -79,61 +79,6 @@ const TAKEOVER_AFTER: Duration = Duration::from_secs(30);
 const OUTAGE_WARNING_AFTER: Duration = Duration::from_secs(15 * 60);
 /// Large backups take weeks on a slow line. An operation ends by itself if it gets nowhere.
 const TIMEOUT: Duration = Duration::from_secs(365 * DAY_SECS);
-
-/// A backup that has begun and not ended.
-struct BackupJob {
-    target: String,
-    node: u8,
-    /// Whether it counts as the schedule's backup.
-    is_scheduled: bool,
-}
-
-impl BackupJob {
-    /// Returns the jobs in this node's copy of the table.
-    fn all(cx: &KernelContext) -> Vec<Self> {
-        let Some((_, Some(table))) = cx.get::<Database>().table(JOB_TABLE) else {
-            return Vec::new();
-        };
-        let mut jobs = Vec::new();
-        for (field, value) in table.iter() {
-            let field = String::from_utf8_lossy(field);
-            if let Some((target, node)) = field.split_once(' ')
-                && let Ok(node) = node.parse()
-            {
-                jobs.push(Self {
-                    target: target.into(),
-                    node,
-                    is_scheduled: **value == [1],
-                });
-            }
-        }
-        jobs
-    }
-
-    fn field(&self) -> String {
-        format!("{} {}", self.target, self.node)
-    }
-
-    fn removal(&self) -> TableUpdate {
-        TableUpdate::new(JOB_TABLE).delete(&self.field())
-    }
-
-    /// Records the job. It goes on from `earlier` only if that has not ended meanwhile.
-    async fn store(&self, task: &mut TaskContext, earlier: Option<&Self>) -> Result {
-        let mut update = TableUpdate::new(JOB_TABLE);
-        if let Some(earlier) = earlier {
-            update = update.require(&earlier.field(), FieldCondition::Present);
-        }
-        if let Some(earlier) = earlier.filter(|it| it.node != self.node) {
-            update = update.delete(&earlier.field());
-        }
-        let update = update.put(&self.field(), [u8::from(self.is_scheduled)]);
-        if !kv::update(task, update).await? {
-            return Err("it has already ended".into());
-        }
-        Ok(())
-    }
-}
 
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let mut old = core::mem::take(&mut cx.get_mut::<Backups>().targets);
@@ -193,6 +138,14 @@ struct Operation {
     title: String,
     task: Receiver<Result>,
     progress: Rc<Progress>,
+    is_backup: bool,
+}
+
+impl Operation {
+    /// A backup that waits for its server must not hold up those to other targets. Its job starts it again.
+    fn gives_way(&self) -> bool {
+        self.is_backup && self.progress.outage.borrow().is_some()
+    }
 }
 
 #[derive(Default)]
@@ -308,7 +261,8 @@ impl Backups {
         title: String,
         work: impl AsyncFnOnce(TaskContext, Rc<Progress>) -> Result<String> + 'static,
     ) -> Result<Receiver<Result<String>>> {
-        if let Some(Operation { title: other, .. }) = self.operation() {
+        if let Some(operation) = self.operation().filter(|it| !it.gives_way()) {
+            let other = &operation.title;
             return Err(format!("{other} is running; wait, or see backup cancel").into());
         }
 
@@ -342,6 +296,7 @@ impl Backups {
             title,
             task,
             progress,
+            is_backup: false,
         });
         Ok(answer)
     }
@@ -414,7 +369,11 @@ impl Backups {
             }
             run_backup(&mut task, &job, user, &progress).await
         };
-        self.start(cx, format!("the backup to {name}"), work)
+        let answer = self.start(cx, format!("the backup to {name}"), work)?;
+        if let Some(operation) = &mut self.running {
+            operation.is_backup = true;
+        }
+        Ok(answer)
     }
 
     /// Goes on with a restore that has a record. `prepare` runs first, and may make that record.
@@ -470,7 +429,8 @@ impl Backups {
                 ));
             } else if self.is_heir(cx, record.runner, !record.needs_origin) && is_free(self, cx) {
                 let own = cx.config.current().node();
-                let (origin, user) = (record.origin, record.user.clone());
+                let origin = record.origin;
+                let user = record.user.clone();
                 let take_over: LocalWork = Box::new(move |mut task| {
                     Box::pin(async move { record.change(&mut task, &|it| it.runner = own).await })
                 });
@@ -499,6 +459,8 @@ impl Backups {
     fn check_schedules(&mut self, cx: &mut KernelContext) -> Option<String> {
         let now_secs = unix_secs(cx);
         let jobs = BackupJob::all(cx);
+        let own = cx.config.current().node();
+        let can_start = self.running.as_ref().is_none_or(Operation::gives_way);
         let mut due = None;
         for (name, state) in &mut self.targets {
             state.is_overdue = false;
@@ -526,9 +488,10 @@ impl Backups {
             state.is_overdue = now_secs.abs_diff(start) > 2 * interval;
             let is_due = state.due_secs(start).is_some_and(|it| now_secs >= it)
                 || start.saturating_sub(now_secs) >= interval;
-            let is_running = state.target.is_shared() && jobs.iter().any(|it| it.target == *name);
+            let is_relevant = |it: &&BackupJob| state.target.is_shared() || it.node == own;
+            let is_running = jobs.iter().filter(is_relevant).any(|it| it.target == *name);
             let is_own = state.target.is_scheduled_here(cx);
-            let is_free = due.is_none() && self.running.is_none() && !is_running;
+            let is_free = due.is_none() && can_start && !is_running;
             if is_due && is_own && is_free && cx.now() >= state.retry_at {
                 state.retry_at = cx.now() + RETRY_INTERVAL.min(Duration::from_secs(interval));
                 due = Some(name.clone());
@@ -551,7 +514,7 @@ async fn run_backup(
     let mut began_secs = task.with(|cx, _| unix_secs(cx));
     let mut problem = None;
     let mut is_recorded = false;
-    let result = match create::create(task, name, progress).await {
+    let result = match create::create(task, job, progress).await {
         Err(failure) => Err(failure),
         Ok(created) => {
             // Even an incomplete backup ends the interval. Repeating it every few minutes would displace all others.
@@ -614,7 +577,7 @@ impl Subsystem for Backups {
 
         self.resume(cx);
         if let Some(name) = self.check_schedules(cx) {
-            // It cannot be refused: the target exists, and nothing else is running.
+            // It cannot be refused: the target exists, and whatever is running gives way.
             let _ = self.start_backup(cx, name, None, None);
         }
         self.remove_abandoned_lock(cx);

@@ -43,7 +43,9 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    /// An attempt that gets as far as this has the repository, so any outage has ended.
     pub(super) fn begin(&self, now: Instant, done_bytes: u64, total_bytes: u64) {
+        self.outage.take();
         self.done_bytes.set(done_bytes);
         self.total_bytes.set(total_bytes);
         let at = now;

@@ -383,7 +383,8 @@ fn a_backup_leaves_out_what_a_rescue_has_lost() {
     let confirm = lose(&mut world, &[0, 1, 2], 3);
     world.exec_ok(3, &confirm);
     world.exec_ok(3, "backup target add daily backups --node 4");
-    let created = world.exec_ok(3, "backup create daily");
+    let created = world.exec(3, "backup create daily").text;
+    assert_contains(&created, "error: backup 1 is incomplete");
     assert_contains(&created, "left out: volume wide");
     assert_contains(&created, "left out: objects that were lost");
 }

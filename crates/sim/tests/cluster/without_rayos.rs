@@ -407,7 +407,7 @@ fn a_nodes_backup_gives_its_distributed_and_local_volumes() {
         world,
         0,
         "storage create own --type block --size 1G; storage write own 900M local; backup create near; \
-        storage write shared 8K changed; backup create near",
+        storage write shared 8K replaced; backup create near",
     );
     wait(world, 1);
 
@@ -424,7 +424,7 @@ fn a_nodes_backup_gives_its_distributed_and_local_volumes() {
     assert_contains(&laptop.run(&format!("list {source}")), "distributed");
     assert_contains(&laptop.run(&format!("verify {source}")), "verified");
     for (volume, kib, text) in [
-        ("shared", 8, "changed"),
+        ("shared", 8, "replaced"),
         ("shared --id 1", 8, "treasure"),
         ("own", 900 << 10, "local"),
     ] {

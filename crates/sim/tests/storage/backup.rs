@@ -811,7 +811,8 @@ fn a_local_volume_that_grows_during_a_backup_is_saved_with_its_new_size() {
     run(
         world,
         0,
-        "storage create first --size 1M; storage write first 0 data; storage create second --size 1M",
+        "storage create first --size 1M; storage write first 0 data; storage create second --size 1M; \
+        storage write second 0 more; storage write second 4K data",
     );
     world.feed(0, b"backup create local\n");
     assert!(world.run_until(Duration::from_secs(5), |it| {

@@ -47,6 +47,8 @@ impl Site {
             0,
             "storage create photos --type distributed --size 6M; vm import image photos; rm image; kv set a small",
         );
+        // The catalog learns a volume's size some seconds after the last write.
+        world.run_for(Duration::from_secs(6));
         keys += &world.exec_ok(
             0,
             &format!("backup target add far {URL} --credentials keys"),
@@ -66,7 +68,14 @@ impl Site {
     /// The row of the running operation.
     fn operation(&mut self, node: usize) -> Value {
         let status = self.world.exec_ok(node, "backup status --json");
-        serde_json::from_str::<Value>(&status).unwrap()["operation"][0].clone()
+        let tables: Vec<Value> = serde_json::from_str(&status).unwrap();
+        let Some(table) = tables.iter().find(|it| it["title"] == "operation") else {
+            return Value::Null;
+        };
+        let cells = |it: &Value| it.as_array().unwrap().clone();
+        let columns = cells(&table["columns"]);
+        let names = columns.iter().filter_map(Value::as_str);
+        Value::from_iter(names.zip(cells(&table["rows"][0])))
     }
 
     /// Waits until one of `nodes` has begun to move data, and returns it and its progress.
@@ -238,6 +247,40 @@ fn a_backup_and_a_restore_go_on_after_a_dead_node_and_a_power_cut() {
     assert_eq!(site.samples("photos"), samples);
     assert_eq!(run(&mut site.world, 0, "kv get a"), "small\n");
     assert!(!run(&mut site.world, 0, "diststore volumes").contains("restore:"));
+}
+
+#[test]
+fn a_backup_that_waits_gives_way_to_another_schedule_and_resumes() {
+    let site = &mut Site::new(1);
+    site.world.crash(1);
+    site.start("backup create far");
+    run(
+        &mut site.world,
+        0,
+        "backup target add near backups --every 1m --keep 1",
+    );
+    site.world.run_for(Duration::from_secs(100));
+    assert_eq!(ids(&mut site.world, "near"), [1]);
+
+    run(&mut site.world, 0, "backup target remove near");
+    site.world.restart(1);
+    site.world.run_for(MINUTE);
+    assert_eq!(ids(&mut site.world, "far"), [1]);
+}
+
+#[test]
+fn no_backup_expires_while_it_is_being_restored() {
+    let site = &mut Site::new(3);
+    run(&mut site.world, 1, "backup create far");
+    let line = format!("backup target add far {URL} --keep 1 --limit-download 128K");
+    site.world.exec_ok(0, &line);
+    site.start("backup restore far --id 1 --volume photos --as copy");
+    run(&mut site.world, 1, "backup create far");
+    assert_eq!(ids(&mut site.world, "far").len(), 2);
+
+    assert_contains(&site.wait_for_answer(0), "restored backup 1");
+    run(&mut site.world, 1, "backup prune far");
+    assert_eq!(ids(&mut site.world, "far"), [2]);
 }
 
 #[test]

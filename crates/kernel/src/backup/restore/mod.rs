@@ -1,4 +1,4 @@
-//! Restores a backup, in steps that can each be repeated after an interruption.
+//! Restores a backup, in steps that can be repeated after an interruption.
 //!
 //! 1. Layers, and distributed volumes under temporary names. This is nearly all of the data, and changes nothing yet.
 //! 2. Local volumes, files, the store and objects. With `--force`, they are verified first.

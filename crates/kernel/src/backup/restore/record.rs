@@ -1,4 +1,4 @@
-//! The record of a restore, from which it goes on after a power cut, and on another node.
+//! The record from which a restore goes on after a power cut or takeover.
 //!
 //! It is a field of a system table, like the configuration, and has the target's keys until the restore ends.
 //!

@@ -19,11 +19,10 @@ const VOLUME: &str = "backups-volume";
 const KEEP: usize = 2;
 const VALUE_BYTES: usize = 12;
 const PAUSE_MAX: Duration = Duration::from_secs(4);
-/// Short enough that a backup is still writing its chunks.
+/// Short enough that a backup is still writing its packs.
 const PRUNE_DELAY_MAX: Duration = Duration::from_secs(1);
 const SERVE_INTERVAL: Duration = Duration::from_millis(10);
 const HEALED_TIMEOUT: Duration = Duration::from_secs(60);
-const LOCKED: &str = "another node has locked the backups";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Item {
@@ -97,12 +96,9 @@ impl Workload for Backups {
             // The schedule must not prune what is being checked.
             let line = format!("backup target add {TARGET} {URL} --every never");
             sim.exec(sim.any_member(), &line).await?;
-            let attempt = async || self.create_after_healing(sim).await;
-            match sim.retry(HEALED_TIMEOUT, attempt).await {
-                Ok(()) => {}
-                // The chunks that a lost node was removing cannot be used again for 30 minutes.
-                Err(error) if error.contains(LOCKED) => sim.count("locked after healing"),
-                Err(error) => sim.fail("after healing", error),
+            let attempt = async || self.create(sim).await;
+            if let Err(error) = sim.retry(HEALED_TIMEOUT, attempt).await {
+                sim.fail("after healing", error);
             }
             let mut kept = self.check_repository(sim).await?;
             let mut offsite = self.offsite.take().ok_or("the second site is missing")?;
@@ -172,6 +168,10 @@ impl Backups {
         let node_id = sim.node_id(node);
         let answer = sim.exec(node, &format!("backup create {TARGET}")).await?;
         let id = created_id(&answer).ok_or_else(|| format!("backup create answered {answer}"))?;
+        // A backup sends lost data again, so later checks may not notice the loss.
+        if answer.contains("missing or damaged") {
+            sim.fail("packs stay", &answer);
+        }
         let mut items = self.items.borrow().clone();
         if answer.contains(&format!("left out: volume {VOLUME}")) {
             items.retain(|item, _| !matches!(item, Item::Block(_)));
@@ -185,7 +185,7 @@ impl Backups {
         Ok(())
     }
 
-    /// Only the lock protects the chunks of a backup that has no manifest yet.
+    /// Only the lock protects the packs of a backup that has no manifest yet.
     async fn create_while_pruning(&self, sim: &Sim) -> Result<(), String> {
         let pruning = async {
             sim.sleep_up_to(PRUNE_DELAY_MAX).await;
@@ -194,18 +194,6 @@ impl Backups {
         let tasks: Vec<Task<'_, Result<(), String>>> =
             vec![Box::pin(self.create(sim)), Box::pin(pruning)];
         join_all(tasks).await.into_iter().collect()
-    }
-
-    /// Reports a missing chunk at once, because further attempts would displace the damaged backup.
-    async fn create_after_healing(&self, sim: &Sim) -> Result<(), String> {
-        let result = self.create(sim).await;
-        if let Err(error) = &result
-            && error.contains(" data/")
-            && error.contains(" is missing")
-        {
-            sim.fail("chunks stay", error);
-        }
-        result
     }
 
     /// Verifies all backups, and returns the acknowledged ones that have not been pruned.
@@ -220,18 +208,19 @@ impl Backups {
         }
         let mut kept = Vec::new();
         for backup in self.acknowledged.take() {
-            let own = listed.iter().filter(|row| row["node"] == backup.node_id);
-            let newer_count = own
-                .filter(|row| row["id"].as_u64() > Some(backup.id))
-                .count();
+            let newer = listed
+                .iter()
+                .filter(|row| row["id"].as_u64() > Some(backup.id));
+            // The node may have stood in for another, whose backups then displace its own.
+            let is_displaced = newer.clone().count() >= KEEP;
+            let has_successor = newer.clone().any(|row| row["node"] == backup.node_id);
             let is_member = sim
                 .members()
                 .iter()
                 .any(|it| sim.node_id(*it) == backup.node_id);
-            let kept_count = if is_member { KEEP } else { 1 };
             if listed.iter().any(|row| row["id"] == backup.id) {
                 kept.push(backup);
-            } else if newer_count < kept_count {
+            } else if !is_displaced && (is_member || !has_successor) {
                 return Err(format!("backup {} is missing: {report}", backup.id));
             }
         }

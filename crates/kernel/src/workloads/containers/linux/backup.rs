@@ -5,18 +5,15 @@ use super::layers::{self, LayerWriter, NameGuard};
 use super::replication::copy_layers;
 use crate::storage::volume_client::CHUNK_BYTES;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::images::{self, pull::Blob};
+use crate::workloads::containers::images::pull::Blob;
 use crate::workloads::containers::{Containers, Lookup};
-use alloc::collections::BTreeMap;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use rayos_backup::{BackupWriter, SectionKind, StreamReader, StreamWriter};
-use rayos_base::subject::UserId;
 
 /// A layer that is not deleted as unused for as long as this exists.
 pub(crate) struct PinnedLayer {
     blob: Blob,
-    /// Whose quota it counts towards.
-    user: Option<UserId>,
     _pin: NameGuard,
 }
 
@@ -41,17 +38,16 @@ impl PinnedLayer {
     /// Returns the layers of all images that the cluster uses.
     pub(crate) async fn all(cx: &mut TaskContext) -> Vec<Self> {
         layers::read_programs(cx).await;
-        let mut found = BTreeMap::new();
+        let mut found = BTreeSet::new();
         cx.with(|cx, _| {
             for program in Containers::stored_programs(cx) {
-                let user = images::owner(cx.config.current(), &program);
                 let known = cx.get::<Containers>().layers.of_program.get(&program);
                 for layer in known.into_iter().flatten().filter(|it| it.size > 0) {
-                    found.insert((layer.digest, layer.size), user);
+                    found.insert((layer.digest, layer.size));
                 }
             }
         });
-        let pin = |((digest, size), user)| Self::new(cx, Blob { digest, size }, user);
+        let pin = |(digest, size)| Self::new(cx, Blob { digest, size });
         found.into_iter().map(pin).collect()
     }
 
@@ -61,14 +57,13 @@ impl PinnedLayer {
             return None;
         };
         let size = bytes;
-        Some(Self::new(cx, Blob { digest, size }, None))
+        Some(Self::new(cx, Blob { digest, size }))
     }
 
-    fn new(cx: &mut TaskContext, blob: Blob, user: Option<UserId>) -> Self {
+    fn new(cx: &mut TaskContext, blob: Blob) -> Self {
         Self {
             _pin: layers::pin(cx, &blob),
             blob,
-            user,
         }
     }
 
@@ -92,7 +87,8 @@ impl PinnedLayer {
     ) -> Result<Result<(), Failure>, Failure> {
         if !cx.with(|cx, _| self.is_stored(cx)) {
             let wanted = core::slice::from_ref(&self.blob);
-            if let Err(failure) = copy_layers(cx, "a layer", wanted, self.user).await {
+            // Another node has charged the layer to its user, whose full share here must not make the backup incomplete.
+            if let Err(failure) = copy_layers(cx, "a layer", wanted, None).await {
                 return Ok(Err(failure));
             }
         }

@@ -13,7 +13,6 @@ use crate::workloads::schedule::Lookup;
 use crate::workloads::schedule::subsystem::node;
 use crate::workloads::vm::sandbox::damage_message;
 use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_oci::fsck::{FsckMode, FsckProgress, FsckVerdict, PASSES};
