@@ -273,7 +273,7 @@ fn rows(document: &Document, heading: &str) -> Vec<Vec<String>> {
 fn the_documented_dependencies_match_the_manifests() {
     let page = Document::read("docs/contributing/dependencies.md");
     let mut problems = Vec::new();
-    let folders = ". crates/allocators crates/compiler crates/guest crates/init crates/loader crates/sim \
+    let folders = ". crates/allocators crates/backup crates/compiler crates/guest crates/init crates/loader crates/sim \
         crates/fuzz crates/recover crates/symbols crates/tls xtask xtask/attest xtask/bench xtask/lint xtask/symbols xtask/verify \
         tests tests/loom";
 
