@@ -170,6 +170,7 @@ keep_the_hosts_data() {
 
     refused 'the cluster has no containers of the project shpo' from --project-name shpo
     refused 'nothing was copied' from
+    grep 'shop is mounted read-only' "$scratch/log"
     manifest | diff "$scratch/before" -
 
     echo y | move from

@@ -16,6 +16,7 @@ const BYTES_PER_S: u64 = 512 << 10;
 /// A cluster with the volume `photos`, and the target `far` on the last machine.
 struct Site {
     world: World,
+    lan: Segment,
     node_count: usize,
     keys: String,
 }
@@ -55,6 +56,7 @@ impl Site {
         );
         Self {
             world,
+            lan,
             node_count,
             keys,
         }
@@ -247,6 +249,24 @@ fn a_backup_and_a_restore_go_on_after_a_dead_node_and_a_power_cut() {
     assert_eq!(site.samples("photos"), samples);
     assert_eq!(run(&mut site.world, 0, "kv get a"), "small\n");
     assert!(!run(&mut site.world, 0, "diststore volumes").contains("restore:"));
+}
+
+#[test]
+fn a_node_that_was_cut_off_leaves_its_backup_to_the_one_that_has_taken_over() {
+    let site = &mut Site::new(3);
+    let line = format!("backup target add far {URL} --limit-upload 128K");
+    site.world.exec_ok(0, &line);
+    site.start("backup create far");
+    for other in 1..=3 {
+        site.lan.cut(0, other);
+        site.lan.cut(other, 0);
+    }
+
+    let (runner, _) = site.wait_for_runner(&[1, 2]);
+    site.lan.heal();
+    assert_contains(&site.wait_for_answer(0), "has taken it over");
+    assert_contains(&site.wait_for_answer(runner), "created backup 1");
+    assert_eq!(ids(&mut site.world, "far"), [1]);
 }
 
 #[test]
