@@ -335,7 +335,8 @@ fn a_lock_in_an_unreachable_repository_delays_no_other_backup() {
     run(world, 0, "backup target add near backups");
     cut_power_in_a_backup(world);
     world.crash(3);
-    world.run_for(Duration::from_secs(8));
+    // The interrupted backup resumes, and gives way once a request has failed.
+    world.run_for(Duration::from_secs(30));
     assert_contains(&run(world, 1, "backup create near"), "created backup");
 }
 

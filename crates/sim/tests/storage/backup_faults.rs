@@ -70,7 +70,8 @@ impl Site {
     /// The row of the running operation.
     fn operation(&mut self, node: usize) -> Value {
         let status = self.world.exec_ok(node, "backup status --json");
-        let tables: Vec<Value> = serde_json::from_str(&status).unwrap();
+        let answer: Value = serde_json::from_str(&status).unwrap();
+        let tables = answer["report"].as_array().unwrap();
         let Some(table) = tables.iter().find(|it| it["title"] == "operation") else {
             return Value::Null;
         };
@@ -86,7 +87,8 @@ impl Site {
             self.world.run_for(Duration::from_millis(100));
             for &node in nodes {
                 let operation = self.operation(node);
-                if operation["total_bytes"].as_u64() > Some(0) {
+                // Less is only the configuration, which comes before the volumes are measured.
+                if operation["total_bytes"].as_u64() > Some(BYTES / 100) {
                     return (node, operation);
                 }
             }
