@@ -17,6 +17,7 @@ pub const QEMU_TESTS_PACKAGE: &str = "rayos-tests";
 const HOST_PACKAGES: &[(&str, &str)] = &[
     ("rayos-fuzz", "crates/fuzz"),
     ("rayos-loom", "tests/loom"),
+    ("rayos-recover", "crates/recover"),
     ("rayos-sim", "crates/sim"),
     ("rayos-testkit", "crates/testkit"),
     (QEMU_TESTS_PACKAGE, "tests"),
