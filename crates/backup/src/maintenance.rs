@@ -179,7 +179,7 @@ impl Survey {
             bytes_max: bytes_max.max(VERIFY_BYTES_MIN),
             result: Verification::default(),
         };
-        verifier.go_on(manifest).await?;
+        verifier.advance(manifest).await?;
         let result = verifier.result;
         self.state.verified_secs = Some(now_secs);
         Ok(Some(result))
@@ -317,7 +317,7 @@ struct Verifier<'a> {
 
 impl Verifier<'_> {
     /// Reads from the cursor until `bytes_max`, or once around.
-    async fn go_on(&mut self, manifest: &Manifest) -> Result {
+    async fn advance(&mut self, manifest: &Manifest) -> Result {
         // The order of the sections differs between backups, but that of their hashes does not.
         let mut sections = BTreeMap::new();
         for section in &manifest.sections {

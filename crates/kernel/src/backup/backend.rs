@@ -29,7 +29,7 @@ use rayos_http::{Fetch, PostBody};
 use rayos_objects::s3::S3Client;
 
 /// How long a request is repeated while a person waits for the answer.
-pub(super) const INTERACTIVE_PATIENCE: Duration = Duration::from_secs(15);
+pub(super) const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// On a slow line, the send buffer can take long to drain, and the server is silent meanwhile.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -64,7 +64,7 @@ struct Connection {
     upload_limit: Option<u64>,
     download_limit: Option<u64>,
     /// How long a request is repeated after its first failure.
-    patience: Duration,
+    retry_timeout: Duration,
     progress: Rc<Progress>,
 }
 
@@ -80,7 +80,7 @@ pub(super) async fn open(
     target: &BackupTarget,
     keys: KeyFile,
 ) -> Result<Repository> {
-    open_patiently(task, target, keys, INTERACTIVE_PATIENCE, &Rc::default()).await
+    open_with_timeout(task, target, keys, INTERACTIVE_TIMEOUT, &Rc::default()).await
 }
 
 /// Fails soon if the location is wrong. Once the server has answered, it is worth waiting for.
@@ -88,18 +88,18 @@ pub(super) async fn open_for_download(
     task: &mut TaskContext,
     target: &BackupTarget,
     keys: KeyFile,
-    patience: Duration,
+    retry_timeout: Duration,
     progress: &Rc<Progress>,
 ) -> Result<Repository> {
     open(task, target, keys.clone()).await?;
-    open_patiently(task, target, keys, patience, progress).await
+    open_with_timeout(task, target, keys, retry_timeout, progress).await
 }
 
-pub(super) async fn open_patiently(
+pub(super) async fn open_with_timeout(
     task: &mut TaskContext,
     target: &BackupTarget,
     keys: KeyFile,
-    patience: Duration,
+    retry_timeout: Duration,
     progress: &Rc<Progress>,
 ) -> Result<Repository> {
     let mut location = Location::parse(&target.location)?;
@@ -122,7 +122,7 @@ pub(super) async fn open_patiently(
         location,
         upload_limit: target.upload_limit(),
         download_limit: target.download_limit(),
-        patience,
+        retry_timeout,
         progress: progress.clone(),
     };
     let backend = TargetBackend {
@@ -215,7 +215,7 @@ impl Connection {
 
             let now = task.with(|cx, _| cx.now());
             self.progress.on_failure(now, &failure);
-            if now + pause > *deadline.get_or_insert(now + self.patience) {
+            if now + pause > *deadline.get_or_insert(now + self.retry_timeout) {
                 return Err(failure);
             }
             task.sleep(pause).await;
@@ -244,7 +244,7 @@ impl Connection {
             .with_method(method)
             .keeping_alive()
             .keeping_body(FILE_BYTES_MAX);
-        if self.patience > INTERACTIVE_PATIENCE {
+        if self.retry_timeout > INTERACTIVE_TIMEOUT {
             fetch = fetch.with_idle_timeout(IDLE_TIMEOUT);
         }
 

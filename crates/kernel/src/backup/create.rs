@@ -40,7 +40,7 @@ const NEVER_SAVED: [&str; 2] = [
     "snapshots, unfinished uploads, and files outside the volumes of containers",
 ];
 /// A request must end well before the lock expires. After a longer outage, the backup resumes from its checkpoint.
-const PATIENCE: Duration = Duration::from_secs(6 * 60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(6 * 60);
 /// A backup that takes longer starts again from its checkpoint, which saves the small volumes anew.
 const ATTEMPT_TIME: Duration = Duration::from_secs(DAY_SECS);
 const PROGRAM_WAIT: Duration = Duration::from_secs(10);
@@ -80,11 +80,12 @@ impl<'a> LockedTarget<'a> {
         task: &mut TaskContext,
         name: &'a str,
         progress: &'a Rc<Progress>,
-        patience: Duration,
+        retry_timeout: Duration,
         work: impl AsyncFnOnce(&mut TaskContext, &mut Self) -> Result<T>,
     ) -> Result<T> {
         let (target, keys) = task.with(|cx, _| find_target(cx, name))?;
-        let repository = backend::open_patiently(task, &target, keys, patience, progress).await?;
+        let repository =
+            backend::open_with_timeout(task, &target, keys, retry_timeout, progress).await?;
         let owner = task.with(|cx, _| lock_owner(cx));
         if target.is_shared() {
             task.with(|cx, _| set_lock_owner(cx, name, Some(owner.clone())));
@@ -261,7 +262,7 @@ pub(super) async fn create(
         }
         let work =
             async |task: &mut _, it: &mut LockedTarget<'_>| Box::pin(it.create(task, job)).await;
-        LockedTarget::run(task, &job.target, progress, PATIENCE, work).await
+        LockedTarget::run(task, &job.target, progress, RETRY_TIMEOUT, work).await
     };
     persevere(task, progress, attempt).await
 }
@@ -282,7 +283,7 @@ pub(super) async fn prune(
         let removed = it.prune(task, survey).await?;
         Ok(format!("removed unused data{removed}"))
     };
-    LockedTarget::run(task, name, progress, backend::INTERACTIVE_PATIENCE, work).await
+    LockedTarget::run(task, name, progress, backend::INTERACTIVE_TIMEOUT, work).await
 }
 
 /// Removes the lock that an interrupted operation of this node has left behind.

@@ -21,7 +21,7 @@ use rayos_base::time::Duration;
 use rayos_oci::archive::FetchOperation;
 
 /// Outlasts a reboot of the router. A read is tried twice within `FETCH_TIMEOUT`.
-const PATIENCE: Duration = Duration::from_secs(15 * 60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const LOCATION: Argument = required("LOCATION", ArgumentKind::Text);
 const PATH: Argument = required("PATH", ArgumentKind::Text);
 
@@ -83,7 +83,7 @@ fn fetch(call: &Call, cx: &KernelContext, operation: FetchOperation) -> CommandR
             options.read_keys(&mut task).await?;
             let BackupOptions { target, keys, .. } = options;
             let repository =
-                backend::open_for_download(&mut task, &target, keys, PATIENCE, &Rc::default())
+                backend::open_for_download(&mut task, &target, keys, RETRY_TIMEOUT, &Rc::default())
                     .await?;
             let names = possible_names(&fetch.volume);
             Box::pin(volumes.search(&repository, options.restore.number, &names)).await?;

@@ -307,7 +307,7 @@ async fn try_resume(task: &mut TaskContext, origin: u8, progress: &Rc<Progress>)
     let record = own_record(task, origin).await?;
     let keys = record.keys.clone();
     let repository =
-        backend::open_patiently(task, &record.target, keys, OUTAGE_MAX, progress).await?;
+        backend::open_with_timeout(task, &record.target, keys, OUTAGE_MAX, progress).await?;
     let number = Some(record.number);
     let plan = RestorePlan::new(task, &repository, &record.options, origin, number).await?;
     if plan.fingerprint() != record.fingerprint {
