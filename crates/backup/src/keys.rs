@@ -11,7 +11,7 @@ use rayos_config::{Kind, Resource};
 use rayos_peer::cipher;
 use serde::{Deserialize, Serialize};
 
-pub(crate) const VERSION: u8 = 6;
+pub(crate) const VERSION: u8 = 7;
 const HEADER_BYTES: usize = 1 + size_of::<Digest>();
 
 /// The secrets of a target. Those that are not known are empty.

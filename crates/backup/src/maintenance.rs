@@ -26,6 +26,12 @@ const FOLDER_PACKS_MAX: usize = 1 << 20;
 const VERIFY_INTERVAL_SECS: u64 = 7 * 24 * 3600;
 /// A small repository is verified much sooner than its percentage says, because that costs next to nothing.
 const VERIFY_BYTES_MIN: u64 = if cfg!(test) { 1024 } else { 64 << 20 };
+/// A verification saves its position after the size of so many packs.
+const VERIFY_STEP_PACKS: u64 = 64;
+/// Each backup that changes a section starts a new series of packs, and every later manifest must name it. A section's
+/// series of up to `SHORT_SERIES_PACKS` small packs are merged, once there are more than `SHORT_SERIES_MAX` of them.
+const SHORT_SERIES_PACKS: usize = 2;
+const SHORT_SERIES_MAX: usize = 32;
 
 /// Only hints, so it does no harm if two writers overwrite each other's, or if the file is lost.
 #[derive(Default, Serialize, Deserialize)]
@@ -33,7 +39,10 @@ struct MaintenanceState {
     next_folder: u8,
     /// The packs in which a verification has found damage.
     damaged: PackSet,
+    /// When the last verification began.
     verified_secs: Option<u64>,
+    /// What that verification has yet to read.
+    unverified_bytes: u64,
     verify_cursor: VerifyCursor,
 }
 
@@ -105,8 +114,8 @@ impl Survey {
         is_missing || self.state.damaged.contains(pack)
     }
 
-    /// Returns the packs of a section that its next version must not use: those that are lost, and those that are more
-    /// than half unused. Replacing such a pack sends less than what has changed in it.
+    /// Returns the packs of a section that its next version must not use: those that are lost, those that are to be
+    /// merged, and those that are more than half unused. Replacing such a pack sends less than what has changed in it.
     pub(crate) async fn unwanted_packs(
         &self,
         repository: &Repository,
@@ -114,6 +123,10 @@ impl Survey {
     ) -> Result<PackSet> {
         let waste_bytes_min = repository.limits().pack_bytes as u64 / 4;
         let mut unwanted = PackSet::default();
+        for pack in self.packs_to_merge(section, waste_bytes_min) {
+            unwanted.insert(pack);
+        }
+
         let mut used_bytes = BTreeMap::new();
         for pack in section.packs.iter() {
             if self.is_lost(pack) {
@@ -156,7 +169,27 @@ impl Survey {
         Ok(unwanted)
     }
 
-    /// Reads back `percent` of a backup, if a week has passed since the last time. It goes on where that one ended.
+    /// Returns the small packs of a section's short series, if there are enough to merge them.
+    fn packs_to_merge(&self, section: &Section, small_bytes: u64) -> Vec<PackId> {
+        let packs = Vec::from_iter(section.packs.iter());
+        let is_small = |it: &PackId| self.sizes.get(it).is_some_and(|it| *it < small_bytes);
+        let mut merged = Vec::new();
+        let mut series_count = 0;
+        for series in packs.chunk_by(|a, b| a.series == b.series) {
+            if series.len() <= SHORT_SERIES_PACKS && series.iter().any(is_small) {
+                merged.extend(series.iter().copied().filter(is_small));
+                series_count += 1;
+            }
+        }
+
+        if series_count <= SHORT_SERIES_MAX {
+            merged.clear();
+        }
+        merged
+    }
+
+    /// Reads back `percent` of a backup, if a week has passed since the last time, or finishes an interrupted
+    /// verification. It starts where the last one ended.
     pub async fn verify_if_due(
         &mut self,
         lock: &mut RepositoryLock,
@@ -167,22 +200,35 @@ impl Survey {
         let now_secs = repository.backend.unix_secs();
         let last_secs = *self.state.verified_secs.get_or_insert(now_secs);
         // Half a day less, so that a nightly backup which ends a little earlier does not wait for the eighth night.
-        if percent == 0 || now_secs.abs_diff(last_secs) < VERIFY_INTERVAL_SECS - 12 * 3600 {
+        if now_secs.abs_diff(last_secs) >= VERIFY_INTERVAL_SECS - 12 * 3600 {
+            let bytes = (manifest.size_bytes() / 100).saturating_mul(percent.into());
+            self.state.unverified_bytes = bytes.max(VERIFY_BYTES_MIN);
+            self.state.verified_secs = Some(now_secs);
+        }
+        if percent == 0 || self.state.unverified_bytes == 0 {
             return Ok(None);
         }
 
-        let bytes_max = (manifest.size_bytes() / 100).saturating_mul(percent.into());
+        let step_bytes = VERIFY_STEP_PACKS * repository.limits().pack_bytes as u64;
         let mut verifier = Verifier {
             repository: &repository,
             lock: Some(lock),
             state: &mut self.state,
-            bytes_max: bytes_max.max(VERIFY_BYTES_MIN),
+            bytes_max: 0,
             result: Verification::default(),
         };
-        verifier.advance(manifest).await?;
-        let result = verifier.result;
-        self.state.verified_secs = Some(now_secs);
-        Ok(Some(result))
+        loop {
+            let bytes = verifier.state.unverified_bytes.min(step_bytes);
+            verifier.bytes_max = verifier.result.bytes + bytes;
+            verifier.advance(manifest).await?;
+            verifier.state.unverified_bytes -= bytes;
+            if verifier.state.unverified_bytes == 0 {
+                // `prune` saves the last state.
+                return Ok(Some(verifier.result));
+            }
+            let state = postcard::to_allocvec(verifier.state)?;
+            repository.write(STATE_PATH, state).await?;
+        }
     }
 
     /// Removes all but the newest `keep` backups of `node`, and then the surveyed packs that no backup uses. Returns the

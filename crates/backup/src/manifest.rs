@@ -32,6 +32,8 @@ pub struct Manifest {
     pub sections: Vec<Section>,
     /// These cannot be restored. The next backup finishes them.
     pub(crate) partial_sections: Vec<PartialSection>,
+    /// What the interrupted backups of other nodes have saved of their local data. Only those nodes can finish it.
+    pub(crate) parked: Vec<ParkedSections>,
     /// The number of the newest backup when this one began.
     pub(crate) follows: u64,
 }
@@ -55,6 +57,16 @@ pub(crate) struct PartialSection {
     pub position: u64,
     /// The earlier state of the volume that the blocks from `position` on still have, if that is known.
     pub rest: Option<SectionKind>,
+}
+
+/// The local sections of a checkpoint that another node has replaced with its own.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ParkedSections {
+    pub node: u8,
+    /// When the interrupted backup began.
+    pub unix_secs: u64,
+    pub sections: Vec<Section>,
+    pub partial_sections: Vec<PartialSection>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -97,6 +109,8 @@ pub struct DistributedVolume {
     pub bytes: u64,
     pub(crate) consistency: Consistency,
     pub(crate) writer: u8,
+    /// The user whose share pays for the volume.
+    pub(crate) user: Option<String>,
     /// The snapshot that was saved. Its name is random, so no other cluster has it.
     pub(crate) snapshot: String,
     pub(crate) id: u64,
@@ -140,7 +154,26 @@ impl Manifest {
         for section in self.all_sections() {
             packs.add_all(&section.packs);
         }
+        for parked in &self.parked {
+            let partial = parked.partial_sections.iter().map(|it| &it.section);
+            for section in parked.sections.iter().chain(partial) {
+                packs.add_all(&section.packs);
+            }
+        }
         packs
+    }
+
+    /// Moves the local sections to `parked`.
+    pub(crate) fn park_local_sections(&mut self) {
+        let sections = self.sections.extract_if(.., |it| it.kind.is_local());
+        let partial = &mut self.partial_sections;
+        let partial = partial.extract_if(.., |it| it.section.kind.is_local());
+        self.parked.push(ParkedSections {
+            node: self.node,
+            unix_secs: self.unix_secs,
+            sections: sections.collect(),
+            partial_sections: partial.collect(),
+        });
     }
 
     /// Keeps those of the complete and of the partial sections for which `is_kept` holds.

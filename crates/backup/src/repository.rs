@@ -17,6 +17,8 @@ pub(crate) const MARKER: &str = "repository";
 const BACKUPS_MAX: usize = 32_768;
 /// The most memory that a visitor needs to remember a listed pack or backup.
 const LISTED_FILE_BYTES: usize = 128;
+/// How long the unfinished backup of a node's local volumes is kept for that node to come back.
+const PARKED_SECS_MAX: u64 = 30 * 24 * 3600;
 
 #[derive(Clone)]
 pub struct Repository {
@@ -107,12 +109,17 @@ impl Repository {
     }
 
     pub(crate) async fn write(&self, name: &str, plain: Vec<u8>) -> Result {
+        let file = self.seal(name, plain).await?;
+        self.backend.put(name, file).await
+    }
+
+    /// Returns the encrypted contents of the file `name`.
+    pub(crate) async fn seal(&self, name: &str, plain: Vec<u8>) -> Result<Vec<u8>> {
         let key = self.key;
         let salt = self.backend.random();
         let owned = Vec::from(name);
         let file = self.compute(move || key.seal(&owned, salt, &plain)).await?;
-        let file = file.ok_or_else(|| format!("{name} is too large"))?;
-        self.backend.put(name, file).await
+        Ok(file.ok_or_else(|| format!("{name} is too large"))?)
     }
 
     /// Passes the name and the size of each file of a folder to `visit`. `first` is the request for the first page.
@@ -210,11 +217,28 @@ impl Repository {
                 continue;
             }
 
-            // The cluster's data comes from the newest backup, and local data from this node's newest.
             let is_own = manifest.node == node;
+            let mut own_parked = None;
+            if !has_shared {
+                if number == CHECKPOINT && !is_own {
+                    manifest.park_local_sections();
+                }
+                base.parked = core::mem::take(&mut manifest.parked);
+                let now_secs = self.backend.unix_secs();
+                let is_recent = |secs: u64| now_secs.abs_diff(secs) < PARKED_SECS_MAX;
+                own_parked = base.parked.extract_if(.., |it| it.node == node).last();
+                base.parked.retain(|it| is_recent(it.unix_secs));
+            }
+
+            // The cluster's data comes from the newest backup, and local data from this node's newest.
             manifest.retain(&|it| if it.is_local() { is_own } else { !has_shared });
             base.add_sections_of(manifest);
             has_shared = true;
+            if let Some(parked) = own_parked {
+                base.sections.extend(parked.sections);
+                base.partial_sections.extend(parked.partial_sections);
+                break;
+            }
             if is_own {
                 break;
             }

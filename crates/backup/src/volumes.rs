@@ -132,6 +132,7 @@ pub async fn take_snapshots(
             bytes: record.bytes,
             consistency: record.consistency,
             writer: record.writer,
+            user: record.user.clone(),
             snapshot: snapshot.clone(),
             id: record.id,
         };
@@ -303,11 +304,13 @@ impl<'a> StagingVolume<'a> {
             name,
             consistency,
             writer,
+            user,
             ..
         } = volume;
         let publish = async move |it: ObjectNode| {
             let volumes = it.volumes();
             volumes.set_consistency(staged.clone(), consistency).await?;
+            volumes.set_user(staged.clone(), user).await?;
             volumes.rename(staged, name.clone()).await?;
             match volumes.attach_to(name, writer, || true).await {
                 Err(ObjectStoreError::NoNode) => Ok(()),

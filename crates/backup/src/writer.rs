@@ -24,6 +24,10 @@ const CHECKPOINT_PACKS_MIN: u64 = 2;
 const CHECKPOINT_PACKS_MAX: u64 = 64;
 /// For a slow line, and for data that is only compared.
 const CHECKPOINT_SECS: u64 = 300;
+/// So many checkpoints may wait for their packs. With fewer, they would leave the line idle at the start of a backup.
+const QUEUED_CHECKPOINTS_MAX: usize = 3;
+/// Each checkpoint ends a small pack of the index, which must not take the turn of a pack of data.
+const INDEX_UPLOADS_MAX: usize = 2;
 
 /// A blob that is not in a pack yet.
 pub(crate) struct SealedBlob {
@@ -65,17 +69,24 @@ pub struct BackupWriter<'a> {
     packs: [OpenPack; 2],
     /// The packs that the current section has written to.
     section_packs: PackSet,
-    uploads: VecDeque<Pending>,
+    uploads: VecDeque<(PackKind, Pending)>,
     /// Counts the packs of data.
     pack_count: u64,
-    checkpoint: Option<QueuedCheckpoint>,
+    checkpoints: VecDeque<QueuedCheckpoint>,
+    checkpoint_upload: Option<Pending>,
     checkpoint_pack_count: u64,
     checkpoint_secs: u64,
 }
 
 impl<'a> BackupWriter<'a> {
     /// `base` is the result of [`Repository::base`].
-    pub fn new(lock: &'a mut RepositoryLock, survey: &'a Survey, base: Manifest, node: u8) -> Self {
+    pub fn new(
+        lock: &'a mut RepositoryLock,
+        survey: &'a Survey,
+        mut base: Manifest,
+        node: u8,
+    ) -> Self {
+        let parked = take(&mut base.parked);
         let repository = lock.repository.clone();
         let unix_secs = repository.backend.unix_secs();
         let complete = base.sections.iter().flat_map(|it| it.packs.iter());
@@ -84,6 +95,7 @@ impl<'a> BackupWriter<'a> {
             manifest: Manifest {
                 node,
                 unix_secs,
+                parked,
                 follows: base.follows,
                 ..Manifest::default()
             },
@@ -96,7 +108,8 @@ impl<'a> BackupWriter<'a> {
             section_packs: PackSet::default(),
             uploads: VecDeque::new(),
             pack_count: 0,
-            checkpoint: None,
+            checkpoints: VecDeque::new(),
+            checkpoint_upload: None,
             checkpoint_pack_count: 0,
             checkpoint_secs: unix_secs,
         }
@@ -142,7 +155,7 @@ impl<'a> BackupWriter<'a> {
 
     /// Completes the backup, and returns its number.
     pub async fn finish(mut self) -> Result<(u64, Manifest)> {
-        self.checkpoint = None;
+        self.checkpoints.clear();
         self.flush().await?;
         let number = self.lock.commit(&self.manifest).await?;
         // A checkpoint that stays only keeps some packs, until the next backup removes it.
@@ -249,7 +262,7 @@ impl<'a> BackupWriter<'a> {
                 self.end_pack(kind).await?;
             }
         }
-        while let Some(result) = self.uploads.front_mut().and_then(poll_once) {
+        while let Some(result) = self.uploads.front_mut().and_then(|it| poll_once(&mut it.1)) {
             self.uploads.pop_front();
             self.on_uploaded(result).await?;
         }
@@ -258,8 +271,7 @@ impl<'a> BackupWriter<'a> {
 
     /// Writes a checkpoint once the packs so far are stored. `partial` is the state of the current section.
     pub(crate) async fn queue_checkpoint(&mut self, partial: Option<PartialSection>) -> Result {
-        // Otherwise each checkpoint could replace the last before that is written.
-        while self.checkpoint.is_some() {
+        while self.checkpoints.len() >= QUEUED_CHECKPOINTS_MAX {
             self.wait_for_upload().await?;
         }
         self.end_packs().await?;
@@ -274,7 +286,7 @@ impl<'a> BackupWriter<'a> {
         }
         let mut manifest = self.manifest.clone();
         manifest.add_sections_of(self.earlier.clone());
-        self.checkpoint = Some(QueuedCheckpoint {
+        self.checkpoints.push_back(QueuedCheckpoint {
             upload_count: self.uploads.len(),
             manifest: postcard::to_allocvec(&manifest)?,
         });
@@ -291,14 +303,19 @@ impl<'a> BackupWriter<'a> {
         if bytes.is_empty() {
             return Ok(());
         }
-        while self.uploads.len() >= self.repository.limits().uploads() {
+
+        let count_max = match kind {
+            PackKind::Data => self.repository.limits().uploads(),
+            PackKind::Index => INDEX_UPLOADS_MAX,
+        };
+        while self.uploads.iter().filter(|it| it.0 == kind).count() >= count_max {
             self.wait_for_upload().await?;
         }
 
         self.manifest.added_bytes += bytes.len() as u64;
         self.pack_count += u64::from(kind == PackKind::Data);
         let upload = self.repository.backend.put(&id.path(), bytes);
-        self.uploads.push_back(upload);
+        self.uploads.push_back((kind, upload));
         Ok(())
     }
 
@@ -306,17 +323,24 @@ impl<'a> BackupWriter<'a> {
         while !self.uploads.is_empty() {
             self.wait_for_upload().await?;
         }
-        Ok(())
+        self.wait_for_checkpoint().await
+    }
+
+    async fn wait_for_checkpoint(&mut self) -> Result {
+        match self.checkpoint_upload.take() {
+            Some(upload) => upload.await,
+            None => Ok(()),
+        }
     }
 
     async fn wait_for_upload(&mut self) -> Result {
-        let upload = self.uploads.pop_front().ok_or("no pack is being sent")?;
+        let (_, upload) = self.uploads.pop_front().ok_or("no pack is being sent")?;
         self.on_uploaded(upload.await).await
     }
 
     async fn on_uploaded(&mut self, result: Result) -> Result {
         result?;
-        if let Some(checkpoint) = &mut self.checkpoint {
+        for checkpoint in &mut self.checkpoints {
             checkpoint.upload_count -= 1;
         }
         self.write_checkpoint_if_ready().await
@@ -324,10 +348,13 @@ impl<'a> BackupWriter<'a> {
 
     async fn write_checkpoint_if_ready(&mut self) -> Result {
         self.lock.refresh().await?;
-        let Some(checkpoint) = self.checkpoint.take_if(|it| it.upload_count == 0) else {
-            return Ok(());
-        };
-        let path = manifest_path(CHECKPOINT);
-        self.repository.write(&path, checkpoint.manifest).await
+        while let Some(checkpoint) = self.checkpoints.pop_front_if(|it| it.upload_count == 0) {
+            // Otherwise an older checkpoint could replace a newer one.
+            self.wait_for_checkpoint().await?;
+            let path = manifest_path(CHECKPOINT);
+            let file = self.repository.seal(&path, checkpoint.manifest).await?;
+            self.checkpoint_upload = Some(self.repository.backend.put(&path, file));
+        }
+        Ok(())
     }
 }

@@ -143,6 +143,72 @@ fn a_volume_that_fails_halfway_keeps_its_last_state_and_its_progress() {
 }
 
 #[test]
+fn a_takeover_keeps_the_progress_on_local_volumes_for_a_month() {
+    let mut volume = Volume::filled(1000 * CHUNK_BLOCKS);
+    volume.memory.0.changes_left.set(Some(100));
+    assert!(volume.back_up(1).is_err());
+    volume.memory.0.changes_left.set(None);
+    volume.memory.back_up(2, b"first").unwrap();
+    volume.memory.back_up(2, b"second").unwrap();
+
+    let abandoned = volume.memory.fork();
+    abandoned.0.secs.set(5 * WEEK_SECS);
+    abandoned.back_up(2, b"third").unwrap();
+    assert!(abandoned.pack_bytes() < 10 * CHUNK_BYTES as usize);
+
+    assert!(volume.measure_backup(1).data_bytes < 500 * CHUNK_BYTES);
+    volume.assert_restorable(3);
+    assert!(volume.memory.manifest(3).unwrap().parked.is_empty());
+}
+
+#[test]
+fn a_manifest_does_not_grow_with_the_number_of_small_changes() {
+    let mut volume = Volume::filled(200 * CHUNK_BLOCKS);
+    for night in 0..150 {
+        volume.current.changes.insert(night * CHUNK_BLOCKS, Some(1));
+        let number = volume.back_up(1).unwrap();
+        let pack_count = volume
+            .memory
+            .manifest(number)
+            .unwrap()
+            .packs()
+            .iter()
+            .count();
+        assert!(pack_count < 60, "{pack_count} packs in backup {number}");
+    }
+    volume.assert_restorable(150);
+}
+
+#[test]
+fn an_interrupted_verification_resumes() {
+    const CHUNKS: u64 = 6000;
+    let mut volume = Volume::filled(CHUNKS * CHUNK_BLOCKS);
+    volume.back_up(1).unwrap();
+    let memory = &volume.memory;
+    let manifest = memory.manifest(1).unwrap();
+    let verify = || {
+        let mut lock = memory.lock().unwrap();
+        let mut survey = now(Survey::take(&mut lock, false)).unwrap();
+        let verified = now(survey.verify_if_due(&mut lock, &manifest, 100)).unwrap();
+        now(survey.prune(&mut lock, 1, 1, &[])).unwrap();
+        verified
+    };
+    assert!(verify().is_none());
+
+    // The power fails after the third step, so nothing is pruned.
+    memory.0.secs.set(WEEK_SECS);
+    let mut lock = memory.lock().unwrap();
+    let mut survey = now(Survey::take(&mut lock, false)).unwrap();
+    memory.0.changes_left.set(Some(3));
+    assert!(now(survey.verify_if_due(&mut lock, &manifest, 100)).is_err());
+    memory.0.changes_left.set(None);
+
+    let rest = verify().unwrap();
+    assert!((1..CHUNKS / 2).contains(&(rest.bytes / CHUNK_BYTES)));
+    assert!(verify().is_none());
+}
+
+#[test]
 fn a_failed_request_is_not_taken_for_damage() {
     let mut volume = Volume::filled(8);
     volume.back_up(1).unwrap();

@@ -18,7 +18,7 @@ mod target;
 mod volumes;
 
 use self::job::BackupJob;
-use self::progress::Progress;
+use self::progress::{Outage, Progress};
 use self::restore::record::RestoreRecord;
 use self::target::{BackupTarget, DAY_SECS, is_abandoned};
 use crate::clients::NetClients;
@@ -75,8 +75,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// How long a node must be down before the leader takes over its backup or restore. After a power cut, PCs do not boot
 /// equally fast.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(30);
-/// `status` warns of an operation that has been waiting for this long.
-const OUTAGE_WARNING_AFTER: Duration = Duration::from_secs(15 * 60);
+/// `status` warns of an operation that has been waiting for this long, and a full pool may then delete its snapshots.
+const LONG_OUTAGE: Duration = Duration::from_secs(15 * 60);
 /// Large backups take weeks on a slow line. An operation ends by itself if it gets nowhere.
 const TIMEOUT: Duration = Duration::from_secs(365 * DAY_SECS);
 
@@ -145,6 +145,12 @@ impl Operation {
     /// A backup that waits for its server must not hold up those to other targets. Its job starts it again.
     fn gives_way(&self) -> bool {
         self.is_backup && self.progress.outage.borrow().is_some()
+    }
+
+    /// Returns the outage that the operation waits for, if it is a long one.
+    fn long_outage(&self, now: Instant) -> Option<Outage> {
+        let outage = self.progress.outage.borrow().clone();
+        outage.filter(|it| now >= it.since + LONG_OUTAGE)
     }
 }
 
@@ -558,7 +564,10 @@ impl Subsystem for Backups {
     fn step(&mut self, cx: &mut KernelContext) {
         self.running.take_if(|it| it.task.is_ready());
         if let Some(node) = cx.get::<ObjectStore>().node() {
-            node.state().own.is_backup_running = self.running.is_some();
+            // After a long outage, a backup takes new snapshots. Without the old ones it only has more to read.
+            let needs_snapshots =
+                |it: &Operation| it.is_backup && it.long_outage(cx.now()).is_none();
+            node.state().own.is_backup_running = self.running.as_ref().is_some_and(needs_snapshots);
         }
 
         if cx.now() < self.check_at {
@@ -568,8 +577,7 @@ impl Subsystem for Backups {
 
         self.warnings.clear();
         if let Some(operation) = &self.running
-            && let Some(outage) = &*operation.progress.outage.borrow()
-            && cx.now() >= outage.since + OUTAGE_WARNING_AFTER
+            && let Some(outage) = operation.long_outage(cx.now())
         {
             let text = format!("{} is waiting: {}", operation.title, outage.reason);
             self.warnings.push(text);

@@ -363,6 +363,17 @@ impl VolumeClient<'_> {
         changed.await
     }
 
+    /// Charges a volume to `user`, even beyond that user's share.
+    pub async fn set_user(&self, name: String, user: Option<String>) -> ObjectStoreResult<()> {
+        let changed = self.transact(move |_, edit| {
+            let mut record = edit.volume(&name)?;
+            record.user.clone_from(&user);
+            edit.set_volume(&name, &record);
+            Ok(())
+        });
+        changed.await
+    }
+
     /// Takes a node that has left the cluster out of all volumes. This node becomes the writer in its place.
     pub(crate) async fn forget_node(&self, node: u8) -> ObjectStoreResult<()> {
         let own = self.node.number;

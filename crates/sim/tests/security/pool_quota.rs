@@ -187,6 +187,22 @@ fn an_operator_pays_for_distributed_clones_and_cannot_delete_the_snapshot_of_a_b
 }
 
 #[test]
+fn a_restored_distributed_volume_is_charged_to_its_user_again() {
+    let lab = &mut boot();
+    let mut greedy = Operator::create(lab, "greedy", "", 1);
+    lab.run("diststore start --replicas 1");
+    lab.wait_ms(500);
+    let create = "storage create d# --type distributed --size 2M";
+    assert_contains(&repeat(lab, &mut greedy, create), REFUSAL);
+
+    lab.run("backup target add daily backups");
+    lab.run("backup create daily");
+    lab.run("backup restore daily --force");
+    let refusal = greedy.run(lab, "storage create more --type distributed --size 2M");
+    assert_contains(&refusal.unwrap_err(), REFUSAL);
+}
+
+#[test]
 fn a_restored_local_volume_is_charged_to_its_user_again() {
     let lab = &mut boot();
     let mut greedy = Operator::create(lab, "greedy", "", 1);

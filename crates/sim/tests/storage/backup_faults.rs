@@ -1,6 +1,7 @@
 //! Backups and restores that take long, and meet outages, dead nodes and full pools.
 
 use super::backup::{URL, assert_fails, ids, run};
+use super::snapshots::fill_pool;
 use crate::{assert_contains, lan_node};
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
@@ -291,6 +292,25 @@ fn a_backup_that_waits_gives_way_to_another_schedule_and_resumes() {
 }
 
 #[test]
+fn a_backup_that_has_waited_for_long_leaves_its_snapshots_to_a_full_pool() {
+    let site = &mut Site::new(1);
+    run(&mut site.world, 0, "backup create far");
+    let world = &mut site.world;
+    world.put_file(0, "filler", &vec![1; 2 << 20]).unwrap();
+    run(world, 0, "vm import filler photos");
+    world.put_file(0, "filler", &vec![1; 512 << 10]).unwrap();
+    world.crash(1);
+    site.start("backup create far");
+
+    let world = &mut site.world;
+    fill_pool(world, 0);
+    world.run_for(MINUTE);
+    assert_contains(&run(world, 0, "storage snapshots"), "backup:");
+    world.run_for(Duration::from_secs(16 * 60));
+    assert!(!run(world, 0, "storage snapshots").contains("backup:"));
+}
+
+#[test]
 fn no_backup_expires_while_it_is_being_restored() {
     let site = &mut Site::new(3);
     run(&mut site.world, 1, "backup create far");
@@ -348,16 +368,35 @@ fn a_restore_takes_no_space_that_others_need() {
     );
     assert!(!run(&mut site.world, 0, "diststore volumes").contains("restore:"));
 
-    // Now it fits at first, but another writer comes.
+    // Now it fits at first, but another writer comes for a while.
     run(&mut site.world, 0, "storage delete copy0");
-    site.world.run_for(Duration::from_secs(30));
     site.limit("--limit-download");
-    site.start(&restore(count));
-    site.world
-        .put_file(0, "image", &[1; BYTES as usize])
-        .unwrap();
-    run(&mut site.world, 0, "vm import image other");
-    assert_contains(&site.wait_for_answer(0), "the restore needs");
+    let data = vec![1; BYTES as usize];
+    site.world.put_file(0, "image", &data).unwrap();
+    let crowd_out = |site: &mut Site| {
+        site.world.run_for(Duration::from_secs(30));
+        site.start(&restore(count));
+        site.world.run_for(Duration::from_secs(3));
+        run(&mut site.world, 0, "vm import image other");
+        site.world.run_for(MINUTE);
+        let status = site.world.exec_ok(0, "backup status");
+        assert_contains(&status, "waiting: the restore needs");
+    };
+    crowd_out(site);
+    for line in [
+        "storage snapshot restore:1:0 kept",
+        "diststore attach restore:1:0",
+    ] {
+        assert!(!site.world.exec(0, line).has_succeeded, "{line}");
+    }
+    run(&mut site.world, 0, "storage delete other");
+    assert_contains(&site.wait_for_answer(0), "restored backup 1");
+
+    // This writer stays.
+    run(&mut site.world, 0, &format!("storage delete copy{count}"));
+    crowd_out(site);
+    site.world.run_for(Duration::from_secs(3600));
+    assert_contains(&site.wait_for_answer(0), "failed: volume");
     assert!(!run(&mut site.world, 0, "diststore volumes").contains("restore:"));
 }
 

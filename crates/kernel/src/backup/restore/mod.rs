@@ -40,6 +40,7 @@ use rayos_backup::{
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
+use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
 use rayos_base::wall_time::WallTime;
 use rayos_config::{CONFIG_BYTES_MAX, Configuration, Resource};
@@ -53,6 +54,8 @@ const INCOMPLETE: &str = "the backup is incomplete";
 const RECORD_DIVISOR: u64 = 100;
 const RECORD_PACKS_MIN: u64 = 2;
 const RECORD_PACKS_MAX: u64 = 64;
+const SPACE_WAIT: Duration = Duration::from_secs(3600);
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// What a restore brings back.
 struct RestorePlan {
@@ -285,7 +288,11 @@ pub(super) async fn resume(
         RestoreRecord::delete(task, origin).await?;
         return Err(failure);
     }
-    let stop = |it: &mut RestoreRecord| it.error = Some(failure.text.clone());
+    // The command that repeats the restore brings the keys again.
+    let stop = |it: &mut RestoreRecord| {
+        it.error = Some(failure.text.clone());
+        it.keys = KeyFile::default();
+    };
     record.change(task, &stop).await?;
     Err(format!(
         "{}\nrepeat the command to go on, or run backup cancel",
@@ -448,8 +455,32 @@ impl Restorer<'_> {
         Ok(())
     }
 
-    /// Checks that the rest fits. If it does not, the restore gives back the space of its unpublished volumes.
+    /// Checks that the rest fits. If it does not, the restore gives back the space of its unpublished volumes. One that
+    /// has something to lose waits for a while before that, because an application may need the space only briefly.
     async fn check_space(&self, task: &mut TaskContext, layer_bytes: u64) -> Result {
+        let needs = self.space_needs(task, layer_bytes)?;
+        let has_begun = self.record.section > 0 || self.record.section_bytes > 0;
+        let deadline = task.with(|cx, _| cx.now()) + SPACE_WAIT;
+
+        let mut has_waited = false;
+        while let Err(failure) = needs.check(task) {
+            let now = task.with(|cx, _| cx.now());
+            if !has_begun || now >= deadline || needs.has_full_pool(task) {
+                RestoreRecord::delete(task, self.record.origin).await?;
+                return Err(failure);
+            }
+            self.progress.on_failure(now, &failure);
+            task.sleep(SPACE_CHECK_INTERVAL).await;
+            has_waited = true;
+        }
+
+        if has_waited {
+            self.progress.outage.take();
+        }
+        Ok(())
+    }
+
+    fn space_needs(&self, task: &mut TaskContext, layer_bytes: u64) -> Result<SpaceNeeds<'_>> {
         let mut needs = SpaceNeeds::new(task, self.storage.as_ref());
         needs.add_layer(layer_bytes);
         let mut done_bytes = self.record.section_bytes;
@@ -468,12 +499,7 @@ impl Restorer<'_> {
                 _ => {}
             }
         }
-
-        let checked = needs.check(task);
-        if checked.is_err() {
-            RestoreRecord::delete(task, self.record.origin).await?;
-        }
-        checked
+        Ok(needs)
     }
 
     /// Data must not be given up for a backup that turns out to be damaged, nor while a container that has started in

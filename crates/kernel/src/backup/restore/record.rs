@@ -1,6 +1,6 @@
 //! The record from which a restore goes on after a power cut or takeover.
 //!
-//! It is a field of a system table, like the configuration, and has the target's keys until the restore ends.
+//! It is a field of a system table, like the configuration, and has the target's keys until the restore ends or stops.
 //!
 //! Invariant: what the record counts as restored is durable. Only the node that it names as the runner changes it.
 

@@ -15,6 +15,12 @@ use rayos_volumes::BLOCK_BYTES;
 /// A pool's maps take less than 1/`OVERHEAD_DIVISOR` of the data.
 const OVERHEAD_DIVISOR: u64 = 128;
 
+struct PoolSpace {
+    free_bytes: u64,
+    /// What a restore must leave free.
+    reserve_bytes: u64,
+}
+
 /// What a restore is still to write to each node's pool.
 pub(super) struct SpaceNeeds<'a> {
     own: u8,
@@ -79,9 +85,10 @@ impl<'a> SpaceNeeds<'a> {
     /// Fails if a pool would get so full that snapshots are deleted. Writers get `ENOSPC` soon after that.
     pub(super) fn check(&self, task: &mut TaskContext) -> Result {
         for (&node, &bytes) in self.bytes_by_node.iter().filter(|(_, it)| **it > 0) {
-            let Some(room) = self.room_on(task, node) else {
+            let Some(pool) = self.pool_of(task, node) else {
                 continue;
             };
+            let room = pool.free_bytes.saturating_sub(pool.reserve_bytes);
             let needed = bytes.saturating_add(bytes / OVERHEAD_DIVISOR);
             if needed > room {
                 let [needed, room] = [needed, room].map(ByteSize);
@@ -95,8 +102,15 @@ impl<'a> SpaceNeeds<'a> {
         Ok(())
     }
 
+    /// Whether a pool that the restore writes to has less than half of its reserve left.
+    pub(super) fn has_full_pool(&self, task: &mut TaskContext) -> bool {
+        let nodes = self.bytes_by_node.keys();
+        let mut pools = nodes.filter_map(|&node| self.pool_of(task, node));
+        pools.any(|it| it.free_bytes < it.reserve_bytes / 2)
+    }
+
     /// Returns `None` for a node that is down.
-    fn room_on(&self, task: &mut TaskContext, node: u8) -> Option<u64> {
+    fn pool_of(&self, task: &mut TaskContext, node: u8) -> Option<PoolSpace> {
         let (free_bytes, pool_bytes) = if node == self.own {
             task.with(|cx, _| {
                 let volumes = &cx.get::<Storage>().volumes;
@@ -107,6 +121,9 @@ impl<'a> SpaceNeeds<'a> {
             let disk = self.storage?.heartbeat_of(node)?.disk?;
             (disk.free_bytes, disk.pool_bytes)
         };
-        Some(free_bytes.saturating_sub(pool_bytes / FREE_DIVISOR))
+        Some(PoolSpace {
+            free_bytes,
+            reserve_bytes: pool_bytes / FREE_DIVISOR,
+        })
     }
 }

@@ -1,6 +1,6 @@
 //! `diststore`: the state of distributed storage, its objects and its nodes.
 
-use super::{Lookup, ObjectStore};
+use super::{Lookup, ObjectStore, check_not_temporary};
 use crate::cluster::Cluster;
 use crate::cluster::kv;
 use crate::cluster::kv::Database;
@@ -231,6 +231,7 @@ fn start(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 fn attach(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = argument(call, 0);
+    check_not_temporary(&name)?;
     let number = node(cx)?.number;
     run(cx, async move |node| {
         node.volumes().attach(name.clone()).await?;
@@ -246,6 +247,7 @@ fn level(call: &Call, argument: Argument) -> Consistency {
 
 fn consistency(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = argument(call, 0);
+    check_not_temporary(&name)?;
     let level = level(call, VOLUME_LEVEL);
     run(cx, async move |node| {
         node.volumes().set_consistency(name.clone(), level).await?;

@@ -109,6 +109,14 @@ pub(crate) fn has_placement_map(cx: &KernelContext) -> bool {
     catalog_of(cx).is_some_and(|it| it.contains(rayos_objects::catalog::MAP_FIELD.as_bytes()))
 }
 
+/// Refuses the kernel's temporary volumes, as of a restore or a check. Only their names have a colon.
+pub(crate) fn check_not_temporary(name: &str) -> Result<(), Failure> {
+    if name.contains(':') {
+        return Err(format!("{name} belongs to a running restore or check").into());
+    }
+    Ok(())
+}
+
 /// Local snapshots outlive their volume, so nobody expects to lose those of a distributed one.
 pub(crate) fn check_no_snapshots(cx: &KernelContext, name: &str) -> Result<(), Failure> {
     let node = cx.get::<ObjectStore>().node();

@@ -5,7 +5,7 @@
 //! an anonymous volume whose container has been removed.
 
 use super::Lookup;
-use crate::cluster::objects::ObjectStore;
+use crate::cluster::objects::{ObjectStore, check_not_temporary};
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::{ProjectCatalog, ProjectVersion, ProjectVolume, storage_names};
 use crate::workloads::name;
@@ -110,6 +110,7 @@ impl TargetResolver {
         let mut found = TargetVolumes::default();
         let Some(project) = project_of(target) else {
             node.volumes().get(target)?;
+            check_not_temporary(target)?;
             found.volumes.push(target.to_string());
             return Ok(found);
         };

@@ -64,16 +64,25 @@ impl LayerStore {
 pub(crate) type NameGuard = Rc<()>;
 
 #[derive(Default)]
-struct HeldNames(BTreeMap<String, Weak<()>>);
+struct HeldNames {
+    holders: BTreeMap<String, Weak<()>>,
+    /// The number of names at which the released ones are removed next.
+    sweep_count: usize,
+}
 
 impl HeldNames {
     fn contains(&self, name: &str) -> bool {
-        self.0.get(name).is_some_and(|it| it.strong_count() > 0)
+        let holders = self.holders.get(name);
+        holders.is_some_and(|it| it.strong_count() > 0)
     }
 
     fn hold(&mut self, name: &str) -> NameGuard {
-        self.0.retain(|_, holders| holders.strong_count() > 0);
-        let holders = self.0.entry(name.into()).or_default();
+        if self.holders.len() >= self.sweep_count {
+            self.holders.retain(|_, it| it.strong_count() > 0);
+            self.sweep_count = 2 * self.holders.len();
+        }
+
+        let holders = self.holders.entry(name.into()).or_default();
         let guard = holders.upgrade().unwrap_or_default();
         *holders = Rc::downgrade(&guard);
         guard
