@@ -1,6 +1,7 @@
 //! Builds the runtime of Linux containers: Debian's kernel and `crates/init`.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -37,6 +38,17 @@ pub fn build() -> Result<PathBuf> {
         root.path().join("modules/order"),
         linux::CONTAINER_MODULES.join("\n"),
     )?;
+
+    // Linux runs /sbin/modprobe when a container needs a module, such as that of nftables.
+    linux::copy_file(root.path(), Path::new(linux::BUSYBOX))?;
+    symlink(linux::BUSYBOX, root.path().join("sbin/modprobe"))?;
+    let on_demand = linux::on_demand_root(&version);
+    for file in workspace::files_below(&on_demand) {
+        let copy = root.path().join(file.strip_prefix(&on_demand)?);
+        copy.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::copy(file, copy)?;
+    }
+
     let initramfs = fs::read(linux::pack_initramfs(root.path(), "initramfs-runtime")?)?;
     let kernel = fs::read(kernel)?;
     let length = u32::try_from(kernel.len())?.to_le_bytes();

@@ -12,6 +12,7 @@ use anyhow::{Context, bail};
 use object::Endianness;
 use object::read::elf::{ElfFile64, ProgramHeader};
 
+use crate::compile::{hex, sha256};
 use crate::deadline::Deadline;
 use crate::qemu::devices::HardwareModel;
 use crate::{process, workspace};
@@ -71,6 +72,14 @@ pub const CONTAINER_MODULES: &[&str] = &[
     "button",
     "evdev",
 ];
+
+/// What that machine loads when a container needs it: files and directories below `kernel` in the package's modules.
+/// The modules that they depend on come with them. The ciphers are those of CIFS, which asks for them by name.
+const ON_DEMAND_MODULES: &str = "net/netfilter net/ipv4/netfilter net/ipv6/netfilter net/bridge net/8021q \
+    drivers/net/tun.ko drivers/net/veth.ko drivers/net/dummy.ko drivers/net/wireguard fs/fuse/fuse.ko fs/overlayfs \
+    fs/nfs/nfsv3.ko fs/nfs/nfsv4.ko fs/nfsd fs/smb/client fs/nls/nls_utf8.ko crypto/ccm.ko crypto/cmac.ko crypto/ctr.ko \
+    crypto/ecb.ko crypto/gcm.ko crypto/ghash-generic.ko crypto/sha512_generic.ko crypto/crc32c_generic.ko \
+    arch/x86/crypto/aesni-intel.ko arch/x86/crypto/ghash-clmulni-intel.ko";
 
 /// Drivers for a KVM host.
 pub const KVM_MODULES: &[&str] = &[
@@ -293,7 +302,72 @@ pub fn kernel_version() -> Option<String> {
     let version = version_of(&kernel_path()?)?;
     let mut modules = all_modules();
     let has_all = modules.all(|name| module_file(&version, name).is_file());
-    has_all.then_some(version)
+    let has_on_demand = on_demand_root(&version).is_dir();
+    (has_all && has_on_demand).then_some(version)
+}
+
+/// The directory that has `lib/modules/VERSION` with `ON_DEMAND_MODULES`, ready for modprobe.
+pub fn on_demand_root(version: &str) -> PathBuf {
+    let list = hex(&sha256(ON_DEMAND_MODULES.as_bytes())[..4]);
+    directory().join(format!("on-demand-{version}-{list}"))
+}
+
+fn cache_on_demand_modules(unpacked: &Path, version: &str) -> anyhow::Result<()> {
+    let files = workspace::files_below(&unpacked.join("kernel"));
+    let is_listed = |file: &&PathBuf| {
+        let mut listed = ON_DEMAND_MODULES.split_whitespace();
+        listed.any(|it| file.starts_with(unpacked.join("kernel").join(it)))
+    };
+    let mut pending = Vec::from_iter(files.iter().filter(is_listed));
+
+    let root = on_demand_root(version);
+    let partial = directory().join("on-demand-partial");
+    let modules = partial.join("lib/modules").join(version);
+    if partial.exists() {
+        fs::remove_dir_all(&partial)?;
+    }
+    fs::create_dir_all(&modules)?;
+
+    let mut copied = Vec::new();
+    while let Some(file) = pending.pop() {
+        let copy = modules.join(file.file_name().context("a module without a name")?);
+        if copied.contains(&copy) {
+            continue;
+        }
+        let bytes = fs::read(file)?;
+        for name in dependencies_of(&bytes) {
+            pending.extend(files.iter().find(|it| it.ends_with(format!("{name}.ko"))));
+        }
+        fs::write(&copy, bytes)?;
+        copied.push(copy);
+    }
+
+    // BusyBox's xz knows only this kind of checksum.
+    let mut compress = Command::new("xz");
+    compress
+        .args(["--check=crc32", "--lzma2=dict=1MiB"])
+        .args(&copied);
+    process::checked_output(&mut compress, FETCH_TIMEOUT)?;
+    fs::copy(
+        unpacked.join("modules.builtin"),
+        modules.join("modules.builtin"),
+    )?;
+    let mut index = Command::new(BUSYBOX);
+    index.args(["depmod", "-b"]).arg(&partial).arg(version);
+    process::checked_output(&mut index, FETCH_TIMEOUT)?;
+
+    if root.exists() {
+        fs::remove_dir_all(&root)?;
+    }
+    Ok(fs::rename(partial, root)?)
+}
+
+/// Reads the entry `depends` of a module's `.modinfo`.
+fn dependencies_of(module: &[u8]) -> Vec<String> {
+    let mut entries = module.split(|byte| *byte == 0);
+    let list = entries.find_map(|it| it.strip_prefix(b"depends="));
+    let list = String::from_utf8_lossy(list.unwrap_or_default());
+    list.split_terminator(',').map(String::from).collect()
 }
 
 /// The path of a cached kernel module.
@@ -426,6 +500,9 @@ fn fetch(packages: &[&str], destination: &Path, modules: &[&str]) -> anyhow::Res
         &version,
         modules,
     )?;
+    if destination == directory() {
+        cache_on_demand_modules(&unpacked.join("lib/modules").join(&version), &version)?;
+    }
     fs::create_dir_all(destination)?;
     fs::copy(&kernel, destination.join(name)).context("cannot store the kernel")?;
     Ok(())

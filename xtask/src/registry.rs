@@ -104,6 +104,29 @@ impl StockRegistry {
         names.iter().try_for_each(|name| self.push(&images, name))
     }
 
+    /// Adds the images that the projects in `tests/applications/home` name, except Traefik's.
+    pub fn push_home_images(&self) -> Result<()> {
+        let images = home_images()?;
+        let names = ["stand-in", "dnsmasq", "rclone", "wireguard"];
+        names.iter().try_for_each(|name| self.push(&images, name))
+    }
+
+    /// Adds `large:1`, a web server with 1 GB in 50,000 files.
+    pub fn push_large_image(&self) -> Result<()> {
+        self.push(
+            &build_once("large-image", "tests/images/large.sh")?,
+            "large",
+        )
+    }
+
+    /// Adds `traefik:1`, with the program on the `PATH`.
+    pub fn push_traefik_image(&self) -> Result<()> {
+        self.push(
+            &build_once("traefik-image", "tests/images/traefik.sh")?,
+            "traefik",
+        )
+    }
+
     /// Adds stand-ins for the images of Docker Hub that `tests/clients/docker` names.
     pub fn push_hub_images(&self) -> Result<()> {
         let images = hub_images()?;
@@ -165,6 +188,15 @@ fn application_images() -> Result<PathBuf> {
 /// Returns the extracted packages of the applications, which include their clients.
 pub fn application_packages() -> Result<PathBuf> {
     Ok(application_images()?.join("debian"))
+}
+
+fn home_images() -> Result<PathBuf> {
+    build_once("home-images", "tests/images/home.sh")
+}
+
+/// Returns the extracted packages of a home's applications, which include a NAS's servers and WireGuard's client.
+pub fn home_packages() -> Result<PathBuf> {
+    Ok(home_images()?.join("debian"))
 }
 
 fn build_once(name: &str, script: &str) -> Result<PathBuf> {

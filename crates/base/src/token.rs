@@ -13,8 +13,9 @@ pub(crate) const TOKEN_BYTES_MIN: usize = 8;
 /// The placeholder for a secret wherever settings are shown.
 pub const REDACTED: &str = "(hidden)";
 /// Settings whose values are secrets.
-const SECRET_KEYS: [&str; 6] = [
+const SECRET_KEYS: [&str; 7] = [
     "token",
+    "password",
     "store-password",
     "tpm-owner",
     "cluster-key",

@@ -39,7 +39,7 @@ mod support;
 mod tests;
 
 pub use errors::ComposeErrors;
-pub use mounts::project_path;
+pub use mounts::{HOST_ROOT, project_path};
 pub use project::load;
 pub use reader::{ComposeInput, NeededFiles};
 pub use scalars::{

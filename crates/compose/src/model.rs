@@ -141,20 +141,47 @@ pub struct Mount {
     pub is_nocopy: bool,
 }
 
+/// A bind mount of something that every Docker host has, and for which a container gets a stand-in.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HostMount<'a> {
+    /// The name of a zone, or `None` for the host's.
+    TimeZone(Option<&'a str>),
+    /// A standard directory such as the CA certificates. A node has none, so the image's stays.
+    SystemData,
+    SharedMemory,
+    Modules,
+    /// The host's message bus. A node has none, and most programs only use it if it is there.
+    Dbus,
+    VirtualDevice(&'a str),
+    DockerSocket,
+}
+
 impl Mount {
-    /// Whether it replaces a standard directory with that of the host. A node has none, so the image's stays.
-    pub fn is_system_data(&self) -> bool {
-        let directories = ["/usr/share/zoneinfo", "/etc/ssl/certs"];
-        self.is_same_path() && directories.contains(&&*self.target)
-    }
+    pub fn host_mount(&self) -> Option<HostMount<'_>> {
+        let MountSource::Bind(source) = &self.source else {
+            return None;
+        };
+        let target = self.target.as_str();
+        let is_same_path = source == target;
+        let zone = source.strip_prefix("/usr/share/zoneinfo/");
+        let run = source.strip_prefix("/var").unwrap_or(source);
 
-    fn is_same_path(&self) -> bool {
-        matches!(&self.source, MountSource::Bind(path) if *path == self.target)
-    }
-
-    /// Whether it gives the container the time zone of its host.
-    pub fn is_time_zone(&self) -> bool {
-        self.is_same_path() && matches!(&*self.target, "/etc/localtime" | "/etc/timezone")
+        Some(match source.as_str() {
+            "/etc/localtime" | "/etc/timezone" if is_same_path => HostMount::TimeZone(None),
+            _ if zone.is_some() && target == "/etc/localtime" => HostMount::TimeZone(zone),
+            "/usr/share/zoneinfo" | "/etc/ssl/certs" if is_same_path => HostMount::SystemData,
+            "/dev/shm" => HostMount::SharedMemory,
+            _ if source.starts_with("/dev/shm/") => HostMount::SharedMemory,
+            "/lib/modules" | "/usr/lib/modules" if target.ends_with("/lib/modules") => {
+                HostMount::Modules
+            }
+            "/dev/net/tun" | "/dev/fuse" if is_same_path => HostMount::VirtualDevice(source),
+            _ if matches!(run, "/run/dbus" | "/run/dbus/system_bus_socket") => HostMount::Dbus,
+            _ if source.starts_with('/') && source.ends_with("/docker.sock") => {
+                HostMount::DockerSocket
+            }
+            _ => return None,
+        })
     }
 }
 

@@ -12,10 +12,13 @@ use rayos_yaml::YamlNode;
 const NEUTRAL_OPTIONS: &str =
     "rw z Z cached delegated consistent private rprivate shared rshared slave rslave";
 
+/// The directory of a project that stands for the root of a Docker host.
+pub const HOST_ROOT: &str = "_root";
+
 /// Returns where the source of a bind mount is in the project's directory.
 pub fn project_path(source: &str) -> String {
     let parts = source.split('/').enumerate().map(|part| match part {
-        (0, "") if !source.is_empty() => "_root",
+        (0, "") if !source.is_empty() => HOST_ROOT,
         (0, "~") => "_home",
         (_, "..") => "_parent",
         (_, name) => name,

@@ -50,9 +50,15 @@ const EFFECTIVE_KEYS: &[&str] = &[
     "deploy.update_config.delay",
     "deploy.update_config.failure_action",
     "deploy.update_config.order",
+    "devices",
+    "dns",
+    "dns_opt",
+    "dns_search",
     "logging.driver",
     "logging.options",
+    "mac_address",
     "oom_score_adj",
+    "privileged",
     "scale",
 ];
 
@@ -92,7 +98,6 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("platform", "wasi/wasm32"),
     ("platform", "wasip1/wasm"),
     ("platform", "wasip2/wasm"),
-    ("privileged", "false"),
     ("runtime", "io.containerd.runc.v2"),
     ("runtime", "io.containerd.wasmedge.v1"),
     ("runtime", "io.containerd.wasmer.v1"),
@@ -148,9 +153,8 @@ const HOST_PATHS: &[&str] = &[
 const UNSUPPORTED_KEYS: &[(&[&str], &str)] = &[
     (
         &["devices", "device_cgroup_rules", "gpus"],
-        "remove it, because a container gets no device of the node",
+        "remove it, because a container gets no device of the node, only /dev/net/tun and /dev/fuse",
     ),
-    (&["privileged"], "name the capabilities in cap_add"),
     (
         &[
             "cgroup",
@@ -166,7 +170,7 @@ const UNSUPPORTED_KEYS: &[(&[&str], &str)] = &[
     ),
     (&["platform"], "use an image for linux/amd64"),
     (
-        &["dns", "dns_opt", "dns_search", "domainname"],
+        &["domainname"],
         "remove it, because the node resolves names",
     ),
     (&["deploy.mode"], "use deploy.replicas"),
@@ -189,7 +193,7 @@ const UNSUPPORTED_KEYS: &[(&[&str], &str)] = &[
         ],
         "use mem_limit, cpus or the label rayos.disk",
     ),
-    (&["mac_address", "use_api_socket", "volumes"], "remove it"),
+    (&["use_api_socket", "volumes"], "remove it"),
 ];
 
 /// Adds an error for all that cannot be honoured. Of a service's `other` keys, only those with an effect remain.
@@ -224,7 +228,7 @@ pub fn check_support(project: &mut Project, errors: &mut ComposeErrors) {
         check_declaration(&network.value, &keys, errors);
     }
     for volume in project.volumes.values() {
-        check_declaration(&volume.value, &["driver"], errors);
+        check_declaration(&volume.value, &["driver", "driver_opts"], errors);
     }
     for file in project.secrets.values().chain(project.configs.values()) {
         check_declaration(&file.value, &[], errors);
@@ -248,14 +252,7 @@ fn check_network(service: &Service, errors: &mut ComposeErrors) {
     let Some(mode) = &service.network_mode else {
         return;
     };
-    if mode.value == "host" {
-        refuse(
-            errors,
-            mode.line,
-            "network_mode",
-            "publish ports, or use network_mode: service:NAME",
-        );
-    } else if !service.networks.is_empty() {
+    if !service.networks.is_empty() {
         errors.add(mode.line, "a service has either network_mode or networks");
     }
 }
@@ -300,11 +297,7 @@ impl Mount {
     /// What is not supported about it, and the remedy.
     pub fn refusal(&self) -> Option<(&'static str, &'static str)> {
         match &self.source {
-            MountSource::Bind(path) if path.ends_with("docker.sock") => Some((
-                "the Docker socket",
-                "remove the mount, or the service if it manages containers (Testcontainers: set TESTCONTAINERS_RYUK_DISABLED=true)",
-            )),
-            MountSource::Bind(_) if self.is_time_zone() || self.is_system_data() => None,
+            _ if self.host_mount().is_some() => None,
             MountSource::Bind(path) if is_host_path(path) => Some((
                 "a mount of the host's system",
                 "remove it, or mount a file of the project, such as ./file",
@@ -335,11 +328,6 @@ fn check_process(service: &Service, errors: &mut ComposeErrors) {
             *line,
             "the test is not a command for a shell; use the label rayos.health",
         );
-    }
-    for Located { line, value } in service.extra_hosts.values() {
-        if value.iter().any(|it| it == "host-gateway") {
-            refuse(errors, *line, "host-gateway", "write an IP address");
-        }
     }
 }
 

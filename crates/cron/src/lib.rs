@@ -27,7 +27,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use calendar::Calendar;
+pub use calendar::{Calendar, time_zone_file};
 pub use job::{JOB_OPTIONS, Job, JobSettings};
 pub use record::{ActiveRun, ClusterTime, JobRecord, Run, RunResult};
 pub use table::{JOB_TABLE, JobTable, NO_JOB};

@@ -307,6 +307,8 @@ fn local_answer(name: &DomainName, kind: DnsRecordType) -> Option<DnsAnswer> {
 pub struct HostLookup {
     kind: DnsRecordType,
     id: LookupId,
+    /// Which of the host's addresses to return, counted round and round.
+    pub address_index: usize,
 }
 
 impl HostLookup {
@@ -317,7 +319,11 @@ impl HostLookup {
     ) -> Result<Self, DnsError> {
         let kind = DnsRecordType::A;
         let id = resolver.resolve(now, name, kind)?;
-        Ok(Self { kind, id })
+        Ok(Self {
+            kind,
+            id,
+            address_index: 0,
+        })
     }
 
     /// Returns the host's address, or `None` while pending. Finished lookups are passed to `released`; a caller that
@@ -331,7 +337,10 @@ impl HostLookup {
     ) -> Option<Result<IpAddr, DnsError>> {
         loop {
             let found = match resolver.answer(self.id)? {
-                Ok(answer) => answer.addresses.first().copied().ok_or(DnsError::NoAddress),
+                Ok(answer) => match self.address_index.checked_rem(answer.addresses.len()) {
+                    Some(index) => Ok(answer.addresses[index]),
+                    None => Err(DnsError::NoAddress),
+                },
                 Err(failure) => Err(*failure),
             };
             if found != Err(DnsError::NoAddress) || self.kind == DnsRecordType::Aaaa {

@@ -5,7 +5,7 @@ use crate::json::{
     JsonText, field, flag, list, list_or_null, number, pairs, pairs_or_null, text, texts,
 };
 use crate::requested::{is_default, map_bytes, text_bytes};
-use crate::volumes::check_driver;
+use crate::volumes::{DriverOptions, VolumeBackend};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -33,6 +33,7 @@ pub struct MountRequest {
     pub propagation: String,
     /// For a volume that does not exist yet.
     pub labels: Vec<(String, String)>,
+    pub driver_options: DriverOptions,
 }
 
 impl MountRequest {
@@ -198,7 +199,8 @@ impl MountRequests {
 
         let volume = field(object, "VolumeOptions");
         let driver = field(volume, "DriverConfig");
-        check_driver(text(driver, "Name")?, &pairs(driver, "Options")?)?;
+        request.driver_options = pairs(driver, "Options")?.into_iter().collect();
+        VolumeBackend::parse(text(driver, "Name")?, &request.driver_options)?;
         request.labels = pairs(volume, "Labels")?;
         request.mount.is_nocopy = flag(volume, "NoCopy")?;
         request.mount.subpath = join_path("", text(volume, "Subpath")?);
@@ -259,6 +261,7 @@ impl MountRequests {
             mode: String::new(),
             propagation: String::new(),
             labels: Vec::new(),
+            driver_options: DriverOptions::new(),
         })
     }
 

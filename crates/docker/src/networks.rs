@@ -8,6 +8,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::failure::excerpt;
+use rayos_service::TextForm;
+use rayos_service::network::MacAddress;
 use serde_json::{Map, Value, json};
 
 /// Each takes a search among all networks.
@@ -17,6 +19,8 @@ const NAME_BYTES_MAX: usize = 128;
 const DEFINITION_BYTES_MAX: usize = 4096;
 /// Docker's drivers ignore options outside of this namespace.
 const DRIVER_PREFIX: &str = "com.docker.network.";
+/// With either, a container gets a MAC address of its own on the network of the nodes.
+const LAN_DRIVERS: [&str; 2] = ["macvlan", "ipvlan"];
 const HARMLESS_OPTIONS: [&str; 4] = ["driver.mtu", "bridge.name", "enable_ipv4", "enable_ipv6"];
 
 pub const SHARED_IS_EXCLUSIVE: &str = "a container that shares the network of another has no networks, links or published ports; give them to the other";
@@ -52,6 +56,7 @@ fn parse_subnet(text: &str) -> Result<(IpAddr, u8), ApiError> {
 pub struct NetworkRequest {
     pub name: String,
     pub is_internal: bool,
+    pub is_on_lan: bool,
     pub labels: Vec<(String, String)>,
     /// The fields that have no effect, but that `inspect` gives back.
     pub details: Map<String, Value>,
@@ -73,6 +78,7 @@ impl NetworkRequest {
             )));
         }
         check_driver(body)?;
+        let is_on_lan = LAN_DRIVERS.contains(&json::text(body, "Driver")?);
 
         let mut details = Map::new();
         let mut warnings = Vec::new();
@@ -91,6 +97,7 @@ impl NetworkRequest {
                 Some(option) if !HARMLESS_OPTIONS.contains(&option) => {
                     return Err(refuse(key, "remove it"));
                 }
+                None if is_on_lan && key == "parent" => {}
                 _ => warnings.push(format!("the option {key} has no effect")),
             }
         }
@@ -103,15 +110,18 @@ impl NetworkRequest {
             pools.push(parse_pool(pool)?);
         }
         if !pools.is_empty() {
-            warnings.push(
-                "only fixed addresses are in the subnet; connections come from 10.78.0.0/15".into(),
-            );
+            warnings.push(String::from(if is_on_lan {
+                "a container without a fixed address gets one from the LAN's DHCP server"
+            } else {
+                "only fixed addresses are in the subnet; connections come from 10.78.0.0/15"
+            }));
             details.insert("IPAM".into(), ipam_json(pools));
         }
 
         Ok(Self {
             name: name.into(),
             is_internal: json::flag(body, "Internal")?,
+            is_on_lan,
             labels: json::pairs(body, "Labels")?,
             details,
             warnings,
@@ -120,12 +130,13 @@ impl NetworkRequest {
 }
 
 fn check_driver(body: &Value) -> Result<(), ApiError> {
-    let is_bridge = matches!(json::text(body, "Driver")?, "" | "bridge" | "overlay");
+    let driver = json::text(body, "Driver")?;
+    let is_known = matches!(driver, "" | "bridge" | "overlay") || LAN_DRIVERS.contains(&driver);
     let ipam = json::field(body, "IPAM");
     let has_default_ipam = matches!(json::text(ipam, "Driver")?, "" | "default");
     let template = json::text(json::field(body, "ConfigFrom"), "Network")?;
     for (feature, is_used) in [
-        ("this network driver", !is_bridge),
+        ("this network driver", !is_known),
         ("an IPAM driver", !has_default_ipam),
         ("an IPAM option", !json::pairs(ipam, "Options")?.is_empty()),
         ("Ingress", json::flag(body, "Ingress")?),
@@ -201,11 +212,11 @@ pub struct EndpointRequest {
     /// Names of containers, each with its alias.
     pub links: Vec<(String, String)>,
     pub driver_options: Vec<(String, String)>,
+    pub mac: Option<MacAddress>,
 }
 
 impl EndpointRequest {
     pub fn parse(network: &str, endpoint: &Value) -> Result<Self, ApiError> {
-        check_no_mac(endpoint)?;
         let driver_options = json::pairs(endpoint, "DriverOpts")?;
         if let Some((key, _)) = driver_options
             .iter()
@@ -231,15 +242,18 @@ impl EndpointRequest {
             addresses,
             links: parse_links(endpoint)?,
             driver_options,
+            mac: parse_mac(endpoint)?,
         })
     }
 }
 
-fn check_no_mac(object: &Value) -> Result<(), ApiError> {
-    if !json::text(object, "MacAddress")?.is_empty() {
-        return Err(refuse("a MAC address", "remove it"));
+fn parse_mac(object: &Value) -> Result<Option<MacAddress>, ApiError> {
+    match json::text(object, "MacAddress")? {
+        "" => Ok(None),
+        text => MacAddress::parse_text(text)
+            .map(Some)
+            .ok_or_else(|| invalid("MAC address", text)),
     }
-    Ok(())
 }
 
 /// Reads `Links`, which are `NAME`, `NAME:ALIAS` or `/NAME:/OWNER/ALIAS`.
@@ -260,11 +274,12 @@ pub struct NetworkingRequest {
     pub endpoints: Vec<EndpointRequest>,
     /// The links of `HostConfig`.
     pub links: Vec<(String, String)>,
+    /// Older clients put it here, and not into an endpoint.
+    pub mac: Option<MacAddress>,
 }
 
 impl NetworkingRequest {
     pub fn parse(body: &Value) -> Result<Self, ApiError> {
-        check_no_mac(body)?;
         let host = json::field(body, "HostConfig");
         let mut endpoints = Vec::new();
         for (name, endpoint) in
@@ -287,6 +302,7 @@ impl NetworkingRequest {
             return Err(ApiError::bad_request(SHARED_IS_EXCLUSIVE));
         }
         Ok(Self {
+            mac: parse_mac(body)?,
             mode,
             endpoints,
             links: parse_links(host)?,

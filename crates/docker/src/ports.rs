@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 /// For the exposed ports of a container, and for its published ones.
-const PORTS_MAX: usize = 128;
+const PORTS_MAX: usize = 200;
 const ALL_ADDRESSES: &str = "0.0.0.0";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -142,8 +142,8 @@ impl RequestedPorts {
 pub struct PortsRequest {
     pub exposed: Vec<ContainerPort>,
     pub bindings: Vec<PortBinding>,
-    /// Those that are bound to loopback. They are meant for a proxy on the host, so here they are only exposed.
-    pub loopback: Vec<ContainerPort>,
+    /// Those that are bound to loopback. They are meant for a proxy on the host, and are exposed too.
+    pub loopback: Vec<PortBinding>,
     pub requested: RequestedPorts,
 }
 
@@ -163,8 +163,8 @@ impl PortsRequest {
         request.requested.exposed = [image_ports, &request.exposed[..]].concat();
         request.requested.publishes_all = json::flag(host, "PublishAllPorts")?;
         for &port in request.exposed.iter().chain(image_ports) {
-            let is_bound = request.loopback.contains(&port)
-                || request.bindings.iter().any(|it| it.port == port);
+            let mut bindings = request.loopback.iter().chain(&request.bindings);
+            let is_bound = bindings.any(|it| it.port == port);
             if request.requested.publishes_all && !is_bound {
                 add(
                     &mut request.bindings,
@@ -204,7 +204,7 @@ impl PortsRequest {
             });
 
             if is_loopback(address) {
-                add(&mut self.loopback, port)?;
+                add(&mut self.loopback, PortBinding { port, host_ports })?;
                 add(&mut self.exposed, port)?;
                 continue;
             }

@@ -13,6 +13,7 @@ use super::spanning_tree::PortState;
 use super::{ControlPlane, FabricDrop};
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use core::ops::Range;
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
@@ -35,7 +36,7 @@ pub const TIME_EXCEEDED: u8 = 11;
 const PARAMETER_PROBLEM: u8 = 12;
 
 /// The lowest port used for NAT. The range ends where the node's own ephemeral ports begin.
-const NAT_PORT_FIRST: u16 = 16_384;
+pub(crate) const NAT_PORTS: Range<u16> = 16_384..EPHEMERAL_PORT_FIRST;
 const NAT_PORT_TRIES: usize = 32;
 const ESTABLISHED_TIMEOUT_S: u64 = 7440;
 const CROWDED_TIMEOUT: Duration = Duration::from_secs(2);
@@ -235,7 +236,7 @@ impl ControlPlane<'_> {
         let egress = InterfaceTuple::new(path.interface as u8, tuple);
         let tracked = match (tuple.protocol, headers.flags, headers.key.is_fragment) {
             (TCP | UDP, _, false) | (ICMP, ECHO_REQUEST, false) => {
-                let random = is_masqueraded.then_some(&mut self.stack.prng);
+                let random = is_masqueraded.then_some((&mut self.stack.prng, NAT_PORTS));
                 self.fabric.connections.on_request(
                     self.now,
                     headers.key.origin.port,
@@ -459,7 +460,7 @@ impl<I: Copy + Ord> Conntrack<I> {
         flags: u8,
         ingress: InterfaceTuple<I>,
         mut egress: InterfaceTuple<I>,
-        random: Option<&mut Prng>,
+        random: Option<(&mut Prng, Range<u16>)>,
     ) -> Result<NatTuple, FabricDrop> {
         let route = |it: InterfaceTuple<I>| (it.interface, *it.tuple.from.ip(), it.tuple.to);
         if let Some(known) = self
@@ -478,10 +479,10 @@ impl<I: Copy + Ord> Conntrack<I> {
 
         let is_free = |egress: InterfaceTuple<I>| !self.replies.contains_key(&egress.reversed());
         let mut has_port = false;
-        if let Some(prng) = random {
+        if let Some((prng, ports)) = random {
             for _ in 0..NAT_PORT_TRIES {
-                let above = prng.below((EPHEMERAL_PORT_FIRST - NAT_PORT_FIRST).into());
-                egress.tuple.from.set_port(NAT_PORT_FIRST + above as u16);
+                let above = prng.below(ports.len() as u64);
+                egress.tuple.from.set_port(ports.start + above as u16);
                 has_port = is_free(egress);
                 if has_port {
                     break;

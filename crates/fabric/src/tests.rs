@@ -32,7 +32,7 @@ fn masquerade(table: &mut Conntrack, switch_port: u8, port: u16) -> Result<NatTu
         0,
         ingress,
         egress,
-        Some(&mut prng),
+        Some((&mut prng, crate::router::NAT_PORTS)),
     )
 }
 

@@ -30,7 +30,8 @@ const LINKED_FILES_MAX: usize = 4096;
 const SORTED_ENTRIES_MAX: usize = 1 << 16;
 const HEADER_NAME_BYTES: usize = 100;
 /// What every start creates or rewrites.
-const SYSTEM_PATHS: [&str; 7] = [
+const SYSTEM_PATHS: [&str; 8] = [
+    "/.dockerenv",
     "/dev",
     "/proc",
     "/sys",

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixListener;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
@@ -29,17 +30,18 @@ use crate::cgroup::Cgroup;
 use crate::disk::MountedVolume;
 use crate::stdio::StandardStreams;
 use crate::stream::NodeStream;
-use crate::{lock, network, reaper, rootfs, seccomp, spawn, sys, sysctl, user};
+use crate::{lock, network, network_mount, reaper, rootfs, seccomp, spawn, sys, sysctl, user};
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Enough reads to empty a terminal. Reading to the end would wait for children that outlive the process.
 const READS_AFTER_EXIT_MAX: usize = 32;
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 static CONTAINERS: Mutex<BTreeMap<u32, Arc<StartedContainer>>> = Mutex::new(BTreeMap::new());
 
 /// What all processes of a container have in common.
 pub struct ContainerSetup {
-    spec: ContainerSpec,
+    pub spec: ContainerSpec,
     pub cgroup: Cgroup,
 }
 
@@ -50,6 +52,7 @@ pub struct StartedContainer {
     /// Its first process.
     pub pid: Pid,
     pidfd: Arc<OwnedFd>,
+    docker_socket: Option<UnixListener>,
     /// Whether the node has sent `Kill`, which must be confirmed soon.
     is_killed: AtomicBool,
 }
@@ -60,6 +63,8 @@ struct Invocation {
     user: UnixUser,
     streams: StandardStreams,
     is_first: bool,
+    /// Only the first process has it.
+    docker_socket: Option<UnixListener>,
     /// On top of the container's variables.
     environment: Vec<String>,
     working_directory: Option<String>,
@@ -87,18 +92,19 @@ pub fn largest_borrower() -> Option<Arc<StartedContainer>> {
 pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     let stop_signal = signal_number(&spec.stop_signal)
         .with_context(|| format!("unknown stop signal {:?}", spec.stop_signal))?;
-    let namespace = network::join(&spec.network)?;
+    let namespace = network::join(&spec.network, &spec.hostname)?;
     let cgroup =
         Cgroup::create(spec.id, &spec.resources).context("cannot create the control group")?;
 
     let setup = Arc::new(ContainerSetup { spec, cgroup });
-    let process = ContainerProcess::start(&setup, stream, create_namespaces)?;
+    let mut process = ContainerProcess::start(&setup, stream, create_namespaces)?;
     let container = Arc::new(StartedContainer {
         setup: setup.clone(),
         user: process.invocation.user.clone(),
         stop_signal,
         pid: process.pid,
         pidfd: process.pidfd.clone(),
+        docker_socket: process.invocation.docker_socket.take(),
         is_killed: AtomicBool::new(false),
     });
     lock(&CONTAINERS).insert(setup.spec.id, container.clone());
@@ -128,7 +134,7 @@ fn create_namespaces(spec: &ContainerSpec, stream: &NodeStream) -> Result<Invoca
     for (name, value) in &spec.options.sysctls {
         sysctl(name, value)?;
     }
-    rootfs::enter(spec)?;
+    let docker_socket = rootfs::enter(spec)?;
     stream.send(&Event::Mounted)?;
     let command: ContainerCommand = stream.receive()?;
     ensure!(command == ContainerCommand::Run, "the start was cancelled");
@@ -141,6 +147,7 @@ fn create_namespaces(spec: &ContainerSpec, stream: &NodeStream) -> Result<Invoca
         user: user::look_up(&spec.user, &spec.options.groups)?,
         streams: StandardStreams::open(spec.io)?,
         is_first: true,
+        docker_socket,
         environment: Vec::new(),
         working_directory: None,
     };
@@ -167,6 +174,11 @@ pub fn maybe_stop_all(grace_max: Duration) -> bool {
 }
 
 impl StartedContainer {
+    pub fn docker_socket(&self) -> Result<UnixListener> {
+        let listener = self.docker_socket.as_ref().context("no Docker socket")?;
+        Ok(listener.try_clone()?)
+    }
+
     fn enter(&self, exec: ExecSpec) -> Result<Invocation> {
         let namespaces = ThreadNameSpaceType::MOUNT
             | ThreadNameSpaceType::NETWORK
@@ -185,6 +197,7 @@ impl StartedContainer {
             user,
             streams: StandardStreams::open(exec.io)?,
             is_first: false,
+            docker_socket: None,
             environment: exec.environment,
             working_directory: exec.working_directory,
         })
@@ -206,6 +219,9 @@ impl StartedContainer {
             ContainerCommand::CloseInput => streams.has_input_ended = !streams.is_terminal,
             ContainerCommand::Resize(size) => streams.resize(size)?,
             ContainerCommand::HoldOutput(is_held) => streams.is_output_held = is_held,
+            ContainerCommand::SetHostPorts(ports) => {
+                network::set_host_ports(&self.setup.spec.network, ports)?
+            }
             // This signal also ends a frozen process.
             ContainerCommand::Kill => {
                 self.is_killed.store(true, Ordering::Relaxed);
@@ -233,6 +249,7 @@ impl Invocation {
             user,
             streams,
             is_first,
+            docker_socket: _,
             environment,
             working_directory,
         } = self;
@@ -242,7 +259,9 @@ impl Invocation {
             .unwrap_or(&spec.working_directory);
         change_directory(&Path::new("/").join(directory))
             .context("cannot enter the working directory")?;
-        sys::set_seccomp_filter(&seccomp::filter()).context("seccomp")?;
+        if !spec.options.has_all_privileges {
+            sys::set_seccomp_filter(&seccomp::filter()).context("seccomp")?;
+        }
 
         let (program, arguments) = arguments
             .split_first()
@@ -297,6 +316,7 @@ impl ContainerProcess {
         stream: &NodeStream,
         enter: impl FnOnce(&ContainerSpec, &NodeStream) -> Result<Invocation> + Send + 'static,
     ) -> Result<Self> {
+        let shares = setup.spec.options.network_mounts.clone();
         let setup = setup.clone();
         let stream = NodeStream(stream.0.try_clone()?);
         let cgroup = setup.cgroup.procs_file()?;
@@ -328,8 +348,12 @@ impl ContainerProcess {
             // The receivers wait for these messages.
             match create() {
                 Ok((mut child, process)) => {
+                    let is_first = process.invocation.is_first;
                     let _ = process_sender.send(Ok(process));
                     let _ = status_sender.send(child.wait()?);
+                    if is_first {
+                        network_mount::unmount_all(&shares);
+                    }
                 }
                 Err(error) => drop(process_sender.send(Err(error))),
             }
@@ -347,6 +371,9 @@ impl ContainerProcess {
             }
             self.status.recv()
         })?;
+        // The thread ends once it has unmounted the shares, for which it still needs the container's network.
+        let _ = self.status.recv_timeout(UNMOUNT_TIMEOUT);
+
         result?;
         let code = status.code().unwrap_or(128 + status.signal().unwrap_or(0));
         if code == 128 + libc::SIGKILL && container.setup.cgroup.has_oom_kill() {

@@ -7,6 +7,7 @@ mod archive;
 mod cgroup;
 mod container;
 mod disk;
+mod docker_socket;
 mod entries;
 mod extract;
 mod fetch;
@@ -14,10 +15,13 @@ mod files;
 mod fsck;
 mod hotplug;
 mod inspect;
+mod lan;
 mod layer;
 mod memory;
 mod mount_table;
 mod network;
+mod network_mount;
+mod nfs_server;
 mod reaper;
 mod rootfs;
 mod seccomp;
@@ -47,6 +51,7 @@ use stream::NodeStream;
 const POWER_BUTTON_GRACE_MAX: Duration = Duration::from_secs(20);
 /// A hostile layer gets an error before the node kills the machine, which runs nothing else.
 const UNPACK_HEAP_BYTES_MAX: u64 = 192 << 20;
+const BUSYBOX: &str = "/bin/busybox";
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// A larger error of the clock is stepped, because Linux slews by only 0.5 ms a second.
 const SLEW_MICROS_MAX: u64 = 60_000;
@@ -177,6 +182,7 @@ fn answer(stream: &NodeStream) -> Result<()> {
         HostRequest::ServeFiles { slot } => files::serve(stream, slot),
         HostRequest::Archive(spec) => archive::serve(stream, &spec),
         HostRequest::Fetch(spec) => fetch::serve(stream, &spec),
+        HostRequest::AcceptDockerClient { container } => docker_socket::relay(stream, container),
         HostRequest::LimitCaches => memory::limit_caches(stream),
         HostRequest::SetTime(time_ns) => correct_time(time_ns),
         HostRequest::Resume { .. } => bail!("the machine has resumed already"),

@@ -4,11 +4,11 @@ use std::env;
 use std::process::{self, Command};
 
 use anyhow::{Context, Result};
-use rayos_oci::start_failure_code;
+use rayos_oci::{SERVE_NFS_OPTION, start_failure_code};
 use rustix::process::{Pid, PidfdFlags, WaitOptions, pidfd_open, wait};
 
 use crate::container::spawn_error;
-use crate::sys;
+use crate::{nfs_server, sys};
 
 /// Where such a container has this program.
 pub const PATH: &str = "/dev/init";
@@ -21,6 +21,11 @@ pub fn is_invoked() -> bool {
 pub fn run() -> Result<()> {
     let mut arguments = env::args_os().skip(1);
     let program = arguments.next().context("no command to run")?;
+    if program == SERVE_NFS_OPTION {
+        let directory = arguments.next().context("no directory to export")?;
+        return nfs_server::run(&directory.to_string_lossy());
+    }
+
     let mut command = Command::new(&program);
     command.args(arguments);
     sys::block_signals_except_in(&mut command).context("cannot block signals")?;

@@ -8,12 +8,13 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, fchown, lchown, symlink};
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::{Context, Result, bail, ensure};
 use rayos_oci::archive::{ArchiveOperation, ArchiveSpec, RootSpec};
-use rayos_oci::{ContainerSpec, MountSpec, TmpfsMount};
+use rayos_oci::{ContainerSpec, LinuxOptions, MountSpec, TmpfsMount, VIRTUAL_DEVICES};
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Mode, OFlags, RenameFlags, ResolveFlags, Timespec, Timestamps,
     XattrFlags, chmod, fstat, getxattr, makedev, mkdirat, mknodat, openat, openat2, renameat_with,
@@ -30,16 +31,20 @@ use rustix::thread::UnshareFlags;
 use crate::disk::{self, Disk, MountedVolume};
 use crate::extract::extract;
 use crate::mount_table::MountTable;
-use crate::{lock, reaper, sys};
+use crate::{docker_socket, lock, network_mount, reaper, sys};
 
 const DEVICES: [(&str, u32, u32); 6] = [
-    ("null", 1, 3),
-    ("zero", 1, 5),
-    ("full", 1, 7),
-    ("random", 1, 8),
-    ("urandom", 1, 9),
-    ("tty", 5, 0),
+    ("/dev/null", 1, 3),
+    ("/dev/zero", 1, 5),
+    ("/dev/full", 1, 7),
+    ("/dev/random", 1, 8),
+    ("/dev/urandom", 1, 9),
+    ("/dev/tty", 5, 0),
 ];
+const MISC_MAJOR: u32 = 10;
+/// A mount whose name ends like this is plainly meant to be a file.
+const FILE_ENDINGS: &str = ".cfg .cnf .conf .crt .env .html .ini .js .json .key .lua .pem .php .properties .py .rb \
+    .sh .sql .sql.gz .toml .txt .xml .yaml .yml Caddyfile Corefile";
 const DEVICE_LINKS: [(&str, &str); 5] = [
     ("fd", "/proc/self/fd"),
     ("stdin", "/proc/self/fd/0"),
@@ -70,6 +75,7 @@ pub struct MissingFile {
     target_parent: Option<OwnedFd>,
     top: File,
     subpath: PathBuf,
+    copy_command: Option<String>,
 }
 
 /// Makes the disk the root of the calling thread, so that no symbolic link leads out of it.
@@ -81,13 +87,14 @@ pub fn change_root(root: &Disk, is_retained: bool) -> Result<()> {
     rustix::process::chroot("/..").context("chroot")
 }
 
-/// Moves the calling thread into a new mount namespace for the container.
-pub fn enter(spec: &ContainerSpec) -> Result<()> {
+/// Moves the calling thread into a new mount namespace for the container. Returns the container's Docker socket.
+pub fn enter(spec: &ContainerSpec) -> Result<Option<UnixListener>> {
+    let shares = network_mount::open_all(spec)?;
     let root = Disk::plug(spec.root.slot)?;
     change_root(&root, spec.root.is_retained)?;
-    let mounts = open_sources(spec)?;
+    let mounts = open_sources(spec, shares)?;
     unpack_initial_archives(&root, &spec.root)?;
-    mount_system(spec.options.shm_bytes).context("cannot mount /dev, /proc and /sys")?;
+    mount_system(&spec.options).context("cannot mount /dev, /proc and /sys")?;
     for (target, source) in &mounts {
         mount_at(target, source).with_context(|| format!("cannot mount {target:?}"))?;
     }
@@ -97,18 +104,30 @@ pub fn enter(spec: &ContainerSpec) -> Result<()> {
                 .with_context(|| format!("cannot mount the secret at {name:?}"))?;
         }
     }
+    let socket = spec
+        .options
+        .docker_socket
+        .as_deref()
+        .map(docker_socket::listen);
+    let socket = socket
+        .transpose()
+        .context("cannot mount the Docker socket")?;
     make_directory(&Path::new("/").join(&spec.working_directory))
         .context("cannot create the working directory")?;
     protect_mounts(&mounts)?;
     // The image's /etc may be a link into a read-only mount.
     write_names(spec).context("cannot write to /etc")?;
-    if spec.options.has_node_time_zone {
-        write_time_zone().context("cannot set the time zone")?;
+    if let Some(zone) = &spec.time_zone {
+        replace_file("/etc/localtime", &zone.file).context("cannot set the time zone")?;
+        replace_file("/etc/timezone", format!("{}\n", zone.name))?;
     }
+    // Many programs look for it to find out that they run in a container.
+    replace_file("/.dockerenv", "").context("cannot create /.dockerenv")?;
     if spec.options.has_read_only_root {
         protect_root()?;
     }
-    detach_inherited_mounts().context("cannot detach the init's mounts")
+    detach_inherited_mounts().context("cannot detach the init's mounts")?;
+    Ok(socket)
 }
 
 /// Like `enter`, with only the root disk and the volumes. The working directory stays outside.
@@ -179,12 +198,20 @@ fn protect_root() -> Result<()> {
     sys::make_mount_read_only(&top.into()).context("mount_setattr of the root")
 }
 
-fn needs_file(target: &Path) -> bool {
-    target.parent() == Some(Path::new("/run/secrets")) || target.is_file()
+/// An empty directory in place of a script such as `init.sh` makes the first start of a database fail halfway, and the
+/// next start then skips the initialisation for good.
+fn needs_file(mount: &MountSpec) -> bool {
+    let target = Path::new(&mount.target);
+    let names = [&mount.target, &mount.subpath].map(|it| it.rsplit('/').next().unwrap_or_default());
+    let is_file_name = |name: &&str| FILE_ENDINGS.split_whitespace().any(|it| name.ends_with(it));
+    let looks_like_file =
+        mount.copy_command.is_some() && !target.is_dir() && names.iter().any(is_file_name);
+    target.parent() == Some(Path::new("/run/secrets")) || target.is_file() || looks_like_file
 }
 
 /// Unless something shows that it is a directory, the archive decides what a missing source becomes.
-fn may_become_file(spec: &ArchiveSpec, target: &Path) -> bool {
+fn may_become_file(spec: &ArchiveSpec, mount: &MountSpec) -> bool {
+    let target = Path::new(&mount.target);
     let prefix = format!("{}/", target.display());
     let is_entered = match &spec.operation {
         ArchiveOperation::Stat(path) => path.starts_with(&prefix),
@@ -192,13 +219,13 @@ fn may_become_file(spec: &ArchiveSpec, target: &Path) -> bool {
         _ => false,
     };
     let has_inner_mount = spec.mounts.iter().any(|it| it.target.starts_with(&prefix));
-    needs_file(target) || !(target.is_dir() || is_entered || has_inner_mount)
+    needs_file(mount) || !(target.is_dir() || is_entered || has_inner_mount)
 }
 
-/// A missing source becomes a directory, unless `is_for_file` holds for its target.
+/// A missing source becomes a directory, unless `is_for_file` holds for its mount.
 fn open_volumes<'a>(
     specs: &'a [MountSpec],
-    is_for_file: &dyn Fn(&Path) -> bool,
+    is_for_file: &dyn Fn(&MountSpec) -> bool,
 ) -> Result<(Vec<Mount<'a>>, Vec<MissingFile>)> {
     let mut mounts = Vec::new();
     let mut missing_files = Vec::new();
@@ -208,7 +235,7 @@ fn open_volumes<'a>(
     for volume in volumes {
         let target = Path::new(&volume.target);
         ensure!(target.is_absolute(), "a mount point is relative");
-        if is_for_file(target)
+        if is_for_file(volume)
             && let Some(file) = MissingFile::of(volume)?
         {
             missing_files.push(file);
@@ -237,6 +264,7 @@ impl MissingFile {
             target_parent: None,
             top,
             subpath,
+            copy_command: spec.copy_command.clone(),
         }))
     }
 
@@ -271,16 +299,27 @@ fn create_if_missing(parent: impl AsFd, name: &OsStr, is_directory: bool) -> Res
 }
 
 /// Returns the targets with their sources, outer ones first.
-fn open_sources(spec: &ContainerSpec) -> Result<Vec<Mount<'_>>> {
+fn open_sources(spec: &ContainerSpec, shares: Vec<OwnedFd>) -> Result<Vec<Mount<'_>>> {
     let detached = |tree, is_read_only| MountSource::Detached { tree, is_read_only };
     let (mut mounts, missing_files) = open_volumes(&spec.mounts, &needs_file)?;
-    if let Some(MissingFile {
-        target, subpath, ..
-    }) = missing_files.first()
-    {
-        bail!(
-            "cannot mount {target:?}: the file {subpath:?} is missing; copy it to the project's directory"
-        );
+    if let Some(file) = missing_files.first() {
+        let MissingFile {
+            target, subpath, ..
+        } = file;
+        let advice = file
+            .copy_command
+            .as_ref()
+            .map(|it| format!("; copy it: {it}"));
+        let advice = advice.unwrap_or_default();
+        bail!("cannot mount {target:?}: the file {subpath:?} is missing{advice}");
+    }
+    for (share, tree) in spec.options.network_mounts.iter().zip(shares) {
+        mounts.push((Path::new(&share.path), detached(tree, share.is_read_only())));
+    }
+    if spec.options.has_modules {
+        let tree =
+            open_tree(CWD, "lib/modules", CLONE_FLAGS).context("open_tree of the modules")?;
+        mounts.push((Path::new("/lib/modules"), detached(tree, true)));
     }
     for tmpfs in &spec.options.tmpfs_mounts {
         mounts.push((Path::new(&tmpfs.path), MountSource::Tmpfs(tmpfs)));
@@ -319,6 +358,14 @@ fn open_source(spec: &MountSpec) -> Result<OwnedFd> {
         copy_up(original.as_deref(), &volume.disk, &source)
             .context("cannot copy the image's files")?;
     }
+    open_tree(source, "", CLONE_FLAGS).context("open_tree")
+}
+
+/// Returns a detached mount of `subpath` below `top`.
+pub fn clone_subpath(top: &Path, subpath: &str) -> Result<OwnedFd> {
+    let top = File::open(top).context("cannot open it")?;
+    let source = open_or_create(&top, Path::new(subpath));
+    let source = source.with_context(|| format!("cannot open {subpath:?}"))?;
     open_tree(source, "", CLONE_FLAGS).context("open_tree")
 }
 
@@ -432,7 +479,7 @@ fn mount_at(target: &Path, source: &MountSource) -> Result<()> {
     }
 }
 
-fn make_file(path: &Path) -> io::Result<()> {
+pub fn make_file(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), make_directory)?;
     let flags = OFlags::CREATE | OFlags::NONBLOCK | OFlags::CLOEXEC;
     openat(CWD, path, flags, 0o644.into())?;
@@ -472,43 +519,52 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     set_time(to, metadata.mtime())
 }
 
-fn mount_system(shm_bytes: u64) -> Result<()> {
+fn mount_system(options: &LinuxOptions) -> Result<()> {
     // A link into a volume could be changed between a mount and its restriction.
     for path in ["/dev", "/proc"] {
         ensure!(!Path::new(path).is_symlink(), "{path} is a symbolic link");
     }
 
-    let shm_options = CString::new(format!("size={shm_bytes}"))?;
-    for (kind, path, options) in [
+    let shm_options = CString::new(format!("size={}", options.shm_bytes))?;
+    for (kind, path, data) in [
         ("tmpfs", "/dev", c"mode=755"),
         ("devpts", "/dev/pts", c"ptmxmode=666,mode=620,gid=5"),
         ("tmpfs", "/dev/shm", shm_options.as_c_str()),
+        ("mqueue", "/dev/mqueue", c""),
     ] {
         make_directory(Path::new(path))?;
-        mount(kind, path, kind, MountFlags::NOSUID, options)?;
+        mount(kind, path, kind, MountFlags::NOSUID, data)?;
     }
 
     make_directory(Path::new("/sys"))?;
-    mount(
-        "sysfs",
-        "/sys",
-        "sysfs",
-        MountFlags::NOSUID | MountFlags::RDONLY,
-        None,
-    )?;
+    mount("sysfs", "/sys", "sysfs", sys::system_flags(options), None)?;
 
-    for (name, major, minor) in DEVICES {
-        let path = format!("/dev/{name}");
-        let number = makedev(major, minor);
-        mknodat(CWD, &path, FileType::CharacterDevice, Mode::empty(), number)?;
-        chmod(&path, 0o666.into())?;
-        mount_bind(&path, &path).with_context(|| format!("cannot bind {path}"))?;
+    // Linux loads the driver of a virtual device when the device is first opened.
+    let mut devices = Vec::from(DEVICES);
+    for (path, minor) in VIRTUAL_DEVICES {
+        if options.has_all_privileges || options.devices.iter().any(|it| it == path) {
+            devices.push((path, MISC_MAJOR, minor));
+        }
+    }
+    for (path, major, minor) in devices {
+        Path::new(path).parent().map_or(Ok(()), make_directory)?;
+        mknodat(
+            CWD,
+            path,
+            FileType::CharacterDevice,
+            Mode::empty(),
+            makedev(major, minor),
+        )?;
+        chmod(path, 0o666.into())?;
+        mount_bind(path, path).with_context(|| format!("cannot bind {path}"))?;
     }
 
     // Those devices are now mounts of their own. Any that the container creates, such as a disk, cannot be opened.
-    for path in ["/dev", "/dev/shm"] {
-        let flags = MountFlags::BIND | MountFlags::NOSUID | MountFlags::NODEV;
-        mount_remount(path, flags, "").with_context(|| format!("cannot remount {path}"))?;
+    if !options.has_all_privileges {
+        for path in ["/dev", "/dev/shm"] {
+            let flags = MountFlags::BIND | MountFlags::NOSUID | MountFlags::NODEV;
+            mount_remount(path, flags, "").with_context(|| format!("cannot remount {path}"))?;
+        }
     }
 
     for (name, target) in DEVICE_LINKS {
@@ -525,32 +581,27 @@ fn write_names(spec: &ContainerSpec) -> io::Result<()> {
     let gateway = Ipv4Addr::from(spec.network.gateway);
     let mut hosts = format!("127.0.0.1 localhost\n::1 localhost\n{own} {hostname}\n");
     for (name, address) in &spec.options.hosts {
-        hosts += &format!("{address} {name}\n");
+        hosts += &format!("{} {name}\n", address.unwrap_or(gateway.into()));
     }
+
+    let mut resolver = format!("nameserver {gateway}\n");
+    for (key, words) in [
+        ("search", &spec.options.dns_search),
+        ("options", &spec.options.dns_options),
+    ] {
+        if !words.is_empty() {
+            resolver += &format!("{key} {}\n", words.join(" "));
+        }
+    }
+
     for (path, text) in [
         ("/etc/hostname", format!("{hostname}\n")),
         ("/etc/hosts", hosts),
-        ("/etc/resolv.conf", format!("nameserver {gateway}\n")),
+        ("/etc/resolv.conf", resolver),
     ] {
         replace_file(path, text)?;
     }
     Ok(())
-}
-
-/// A node's time zone is UTC.
-fn write_time_zone() -> io::Result<()> {
-    // One local time type and no transitions, for versions 1 and 2 alike (RFC 8536).
-    let counts = [0, 0, 0, 0, 1, 4].map(u32::to_be_bytes);
-    let block = [
-        &b"TZif2"[..],
-        &[0; 15],
-        counts.as_flattened(),
-        &[0; 6],
-        b"UTC\0",
-    ]
-    .concat();
-    replace_file("/etc/localtime", [&block[..], &block, b"\nUTC0\n"].concat())?;
-    replace_file("/etc/timezone", "Etc/UTC\n")
 }
 
 /// Does not follow a symbolic link at `path`, and leaves a file alone that is mounted there or read-only.

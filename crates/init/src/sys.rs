@@ -143,6 +143,10 @@ fn set_signal_mask(mask: u64) -> io::Result<()> {
 pub fn block_signals_except_in(command: &mut Command) -> io::Result<()> {
     // SAFETY: the closure only makes a system call.
     unsafe { command.pre_exec(|| set_signal_mask(0)) };
+    block_signals()
+}
+
+pub fn block_signals() -> io::Result<()> {
     set_signal_mask(ALL_SIGNALS)
 }
 
@@ -228,6 +232,15 @@ fn close_files() -> io::Result<()> {
     Ok(())
 }
 
+/// The flags for the mounts of sysfs and of the cgroups.
+pub const fn system_flags(options: &LinuxOptions) -> MountFlags {
+    if options.has_all_privileges {
+        MountFlags::NOSUID
+    } else {
+        MountFlags::NOSUID.union(MountFlags::RDONLY)
+    }
+}
+
 /// Makes the command run as `user` in `cgroup` and in a new session. Only a member of a PID namespace can mount its
 /// `/proc`.
 pub fn confine(
@@ -246,6 +259,8 @@ pub fn confine(
     let prepare = move || {
         if mounts_proc {
             mount(c"proc", c"/proc", c"proc", MountFlags::empty(), None)?;
+        }
+        if mounts_proc && !options.has_all_privileges {
             for path in READ_ONLY_PATHS {
                 mount_bind(path, path)?;
                 mount_remount(path, MountFlags::BIND | MountFlags::RDONLY, c"")?;
@@ -260,7 +275,7 @@ pub fn confine(
                 c"cgroup2",
                 c"/sys/fs/cgroup",
                 c"cgroup2",
-                MountFlags::RDONLY,
+                system_flags(&options),
                 None,
             )?;
         }

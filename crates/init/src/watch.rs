@@ -7,11 +7,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use rayos_oci::{Event, REPORT_INTERVAL_SECONDS_MAX, listening_address};
+use rayos_oci::{Event, NetworkFaults, REPORT_INTERVAL_SECONDS_MAX, listening_address};
 use rustix::process::Pid;
 
-use crate::container;
+use crate::network_mount::ShareProbe;
 use crate::stream::NodeStream;
+use crate::{container, network};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_secs(REPORT_INTERVAL_SECONDS_MAX);
@@ -22,6 +23,7 @@ const PORTS_MAX: usize = 2048;
 
 pub fn report(stream: &NodeStream, id: u32) -> Result<()> {
     let start = Instant::now();
+    let mut probe = ShareProbe::default();
     loop {
         let container = container::find(id)?;
         // Reading can fail while memory is short.
@@ -36,6 +38,14 @@ pub fn report(stream: &NodeStream, id: u32) -> Result<()> {
         }
         if container.setup.cgroup.has_oom_kill() {
             stream.send(&Event::OutOfMemory)?;
+        }
+
+        let spec = &container.setup.spec;
+        if spec.network.lan.is_some() || !spec.options.network_mounts.is_empty() {
+            stream.send(&Event::Faults(NetworkFaults {
+                has_lost_lease: network::has_lost_lease(&spec.network),
+                has_silent_share: probe.step(container.pid, &spec.options.network_mounts),
+            }))?;
         }
         drop(container);
         thread::sleep((start.elapsed() / AGE_DIVISOR).clamp(INTERVAL_MIN, INTERVAL_MAX));

@@ -11,7 +11,7 @@ use super::rx::{Ingress, Rx};
 use super::stack::Stack;
 use super::tx::{Hop, Tx, TxPath};
 use alloc::vec::Vec;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::{Prefix, network_of};
@@ -27,6 +27,8 @@ const ANNOUNCE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub struct ClusterAddresses {
     addresses: Vec<IpAddr>,
+    /// The one of `addresses` at which only published ports answer.
+    application_address: Option<Ipv4Addr>,
     /// The interface that has the addresses, or had them last.
     interface: Option<usize>,
     /// The end of the lease, while the interface has the addresses.
@@ -41,6 +43,16 @@ impl ClusterAddresses {
     /// The addresses, whichever node holds them.
     pub fn configured(&self) -> &[IpAddr] {
         &self.addresses
+    }
+
+    /// The addresses at which the holder offers its own services, such as SSH and the dashboard.
+    pub fn for_nodes(&self) -> &[IpAddr] {
+        let count = self.addresses.len() - usize::from(self.application_address.is_some());
+        &self.addresses[..count]
+    }
+
+    pub const fn application_address(&self) -> Option<Ipv4Addr> {
+        self.application_address
     }
 
     pub fn is_held(&self, now: Instant) -> bool {
@@ -69,9 +81,17 @@ impl ClusterAddresses {
 }
 
 impl Stack {
-    pub fn set_cluster_addresses(&mut self, addresses: Vec<IpAddr>) {
+    pub fn set_cluster_addresses(
+        &mut self,
+        for_nodes: Vec<IpAddr>,
+        for_applications: Option<Ipv4Addr>,
+    ) {
         self.release_cluster_addresses();
-        self.cluster.addresses = addresses;
+        self.cluster.addresses = for_nodes;
+        self.cluster
+            .addresses
+            .extend(for_applications.map(IpAddr::V4));
+        self.cluster.application_address = for_applications;
     }
 
     /// Selects the interface for the addresses: the one on their network, or else for IPv6 alone the first NIC.

@@ -22,6 +22,9 @@ limits! {
 
 /// The maximum number of bytes in a VM's receive queue. A single coalesced segment can take 64 KiB.
 pub const VM_QUEUE_BYTES_MAX: usize = 1 << 20;
+const ADDRESSES_BYTES: usize = 12;
+const VLAN_TYPE: [u8; 2] = [0x81, 0];
+const VLAN_TAG_BYTES: usize = 4;
 
 struct VmNic {
     port: usize,
@@ -42,9 +45,61 @@ impl VmNic {
     }
 }
 
+/// A further MAC address of a VM, which is bridged to a port. The VM sends and receives its frames with a VLAN tag.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct VlanLink {
+    pub port: usize,
+    pub mac: [u8; 6],
+    /// The MAC address of the VM's NIC.
+    pub card: [u8; 6],
+    pub vlan: u16,
+}
+
+impl VlanLink {
+    fn tag(&self) -> [u8; VLAN_TAG_BYTES] {
+        let [high, low] = self.vlan.to_be_bytes();
+        [VLAN_TYPE[0], VLAN_TYPE[1], high, low]
+    }
+
+    fn add_tag(&self, bytes: &[u8], mut offload: Offload) -> VmFrame {
+        const SHIFT: u16 = VLAN_TAG_BYTES as u16;
+        match &mut offload {
+            Offload::None => {}
+            Offload::Checksum { start, .. } => *start += SHIFT,
+            Offload::Segments {
+                start,
+                headers_bytes,
+                ..
+            } => {
+                *start += SHIFT;
+                *headers_bytes += SHIFT;
+            }
+        }
+        let (addresses, rest) = bytes.split_at(ADDRESSES_BYTES);
+        let bytes = [addresses, &self.tag(), rest].concat();
+        VmFrame { bytes, offload }
+    }
+
+    /// Returns the frame without its tag, if it has this link's tag and source address.
+    pub fn remove_tag(&self, bytes: &[u8]) -> Option<Vec<u8>> {
+        let (addresses, rest) = bytes.split_at_checked(ADDRESSES_BYTES)?;
+        let rest = rest.strip_prefix(&self.tag())?;
+        addresses
+            .ends_with(&self.mac)
+            .then(|| [addresses, rest].concat())
+    }
+}
+
+pub fn has_vlan_tag(frame: &[u8]) -> bool {
+    frame
+        .get(ADDRESSES_BYTES..)
+        .is_some_and(|it| it.starts_with(&VLAN_TYPE))
+}
+
 #[derive(Default)]
 pub struct VmNics {
     entries: Vec<VmNic>,
+    pub vlan_links: Vec<VlanLink>,
     refused: u64,
     dropped: u64,
 }
@@ -82,6 +137,14 @@ impl VmNics {
                 self.dropped += 1;
             }
         }
+
+        for index in 0..self.vlan_links.len() {
+            let link = self.vlan_links[index];
+            if link.port == port && link.mac != from.0 && (is_multicast || link.mac == to.0) {
+                is_consumed |= !is_multicast;
+                self.push_frame(link.card, link.add_tag(bytes, offload));
+            }
+        }
         is_consumed
     }
 
@@ -104,6 +167,7 @@ impl VmNics {
 
     pub fn any_on_port(&self, port: usize) -> bool {
         self.entries.iter().any(|it| it.port == port)
+            || self.vlan_links.iter().any(|it| it.port == port)
     }
 
     pub const fn is_empty(&self) -> bool {
@@ -168,7 +232,7 @@ impl Rx<'_> {
     ///
     /// If the VM is on a virtual network, `switch` forwards the frame. It gets the port index of the gateway.
     pub fn send_from_vm(
-        mut self,
+        self,
         bytes: &[u8],
         offload: Offload,
         switch: impl FnOnce(Self, usize) -> bool,
@@ -176,7 +240,6 @@ impl Rx<'_> {
         let Ok(frame) = EthernetFrame::new_checked(bytes) else {
             return true;
         };
-        let to = frame.dst_addr();
         let from = frame.src_addr();
         let mut vm_nics = self.tx.stack.vm_nics.entries.iter();
         let Some(port) = vm_nics.find(|it| it.mac == from).map(|it| it.port) else {
@@ -186,6 +249,14 @@ impl Rx<'_> {
         if port >= NIC_COUNT {
             return switch(self, port);
         }
+        self.bridge(port, bytes, offload)
+    }
+
+    /// Like `send_from_vm`, for a frame whose source the caller has checked.
+    pub fn bridge(mut self, port: usize, bytes: &[u8], offload: Offload) -> bool {
+        let Ok(to) = EthernetFrame::new_checked(bytes).map(|it| it.dst_addr()) else {
+            return true;
+        };
         if self.tx.stack.vm_nics.deliver(port, bytes, offload) {
             return true;
         }

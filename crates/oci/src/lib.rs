@@ -26,15 +26,17 @@ extern crate alloc;
 pub mod archive;
 pub mod files;
 pub mod fsck;
+mod network_mount;
 mod options;
 mod process;
 mod resources;
 mod sockets;
 mod user;
 
+pub use network_mount::{NFS_PORT, NetworkFileSystem, NetworkMount, SERVE_NFS_OPTION};
 pub use options::{
-    LinuxOptions, OPEN_FILES_MAX, TmpfsMount, Ulimit, binary_size, capability_mask, is_dotted_name,
-    signal_number,
+    LinuxOptions, OPEN_FILES_MAX, TmpfsMount, Ulimit, VIRTUAL_DEVICES, binary_size,
+    capability_mask, is_dotted_name, signal_number,
 };
 pub use process::{
     ContainerUsage, ExecSpec, NO_SUCH_FILE, NOT_IN_PATH, PERMISSION_DENIED, ProcessEntry,
@@ -53,7 +55,7 @@ use serde::{Deserialize, Serialize};
 
 /// The protocol version. It must change whenever an existing message changes. Prefer adding a new message to changing
 /// one: during a rolling update, old and new nodes have to work with the same runtime, and so with the same init.
-pub const VERSION: u32 = 8;
+pub const VERSION: u32 = 9;
 pub const PORT: u32 = 1;
 /// The size limit for a message from the guest, including its length prefix.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 10;
@@ -121,6 +123,8 @@ pub enum HostRequest {
     /// Runs `e2fsck` on a volume that is not mounted. Answered by `Output`, by `FsckProgress` about once a second, and
     /// then by `Exited` with the exit code of `e2fsck`.
     Fsck { slot: usize, mode: fsck::FsckMode },
+    /// Waits for a client of the container's Docker socket. After `Started`, the stream carries that client's bytes.
+    AcceptDockerClient { container: u32 },
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,6 +150,8 @@ pub enum ContainerCommand {
     /// Pauses (true) or resumes (false) the forwarding of output. While paused, the init leaves the output in the
     /// process's pipes, unless the process has ended.
     HoldOutput(bool),
+    /// For a container with the host's network: the published ports, which it must reach at `localhost`.
+    SetHostPorts(Vec<HostPort>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -195,6 +201,16 @@ pub enum Event {
         is_mounted: bool,
     },
     FsckProgress(fsck::FsckProgress),
+    /// In an answer to `Watch`, for a container that has shares or is on the LAN.
+    Faults(NetworkFaults),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkFaults {
+    /// The container still uses an address whose DHCP lease has ended.
+    pub has_lost_lease: bool,
+    /// The server of a share does not answer.
+    pub has_silent_share: bool,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -206,6 +222,8 @@ pub struct MountSpec {
     pub is_read_only: bool,
     /// Docker's `nocopy`: an empty volume is not filled with the files that the image has at the target.
     pub is_nocopy: bool,
+    /// For a bind mount, the command with which the user copies a missing file to the cluster.
+    pub copy_command: Option<String>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -226,10 +244,20 @@ pub struct ContainerSpec {
     pub mounts: Vec<MountSpec>,
     /// The files of `/run/secrets`.
     pub secrets: Vec<(String, Vec<u8>)>,
+    /// Replaces the time zone of the image.
+    pub time_zone: Option<TimeZone>,
     pub network: NetworkSpec,
     pub options: LinuxOptions,
     pub resources: ContainerResources,
     pub io: ProcessIo,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimeZone {
+    /// Such as `Europe/Berlin`.
+    pub name: String,
+    /// The contents of `/etc/localtime` (RFC 8536).
+    pub file: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -243,6 +271,30 @@ pub struct NetworkSpec {
     /// The MAC address of the VM's network card.
     pub mac: [u8; 6],
     pub mtu: u16,
+    pub lan: Option<LanSpec>,
+}
+
+/// A second link, whose frames the node bridges to the LAN. It is a VLAN on the VM's network card.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LanSpec {
+    pub vlan: u16,
+    pub mac: [u8; 6],
+    /// `None` means DHCP.
+    pub fixed: Option<FixedAddress>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FixedAddress {
+    pub address: [u8; 4],
+    pub prefix_length: u8,
+    pub router: Option<[u8; 4]>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostPort {
+    /// The IP protocol number of TCP or UDP.
+    pub protocol: u8,
+    pub port: u16,
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -2,6 +2,7 @@
 //!
 //! The *init* is RayOS's process 1 in the Linux VM that runs the containers.
 
+use crate::NetworkMount;
 use crate::process::SIGTERM;
 use alloc::format;
 use alloc::string::String;
@@ -12,6 +13,9 @@ use serde::{Deserialize, Serialize};
 
 /// The default of `nofile`, and the most that Linux allows (`fs.nr_open`).
 pub const OPEN_FILES_MAX: u64 = 1 << 20;
+/// The devices that a container may ask for, with their minor numbers. The Linux of its VM provides them without any
+/// hardware, as miscellaneous devices.
+pub const VIRTUAL_DEVICES: [(&str, u32); 2] = [("/dev/net/tun", 200), ("/dev/fuse", 229)];
 /// Docker's default capabilities, as `/proc/self/status` shows them.
 const CAPABILITIES_DEFAULT: u64 = 0xa804_25fb;
 const CAPABILITIES_ALL: u64 = u64::MAX;
@@ -48,16 +52,26 @@ pub struct LinuxOptions {
     pub dropped_capabilities: u64,
     /// Paths below `/proc/sys`, and their values.
     pub sysctls: Vec<(String, String)>,
-    /// More entries of `/etc/hosts`.
-    pub hosts: Vec<(String, IpAddr)>,
+    /// More entries of `/etc/hosts`. `None` stands for the gateway.
+    pub hosts: Vec<(String, Option<IpAddr>)>,
+    /// The lines `search` and `options` of `/etc/resolv.conf`.
+    pub dns_search: Vec<String>,
+    pub dns_options: Vec<String>,
     /// More supplementary groups, as names or numbers.
     pub groups: Vec<String>,
     pub has_read_only_root: bool,
     pub forbids_new_privileges: bool,
     /// The time between the stop signal and SIGKILL.
     pub grace_seconds: u64,
-    /// Whether the node's time zone replaces that of the image.
-    pub has_node_time_zone: bool,
+    /// Docker's `--privileged`: all capabilities and `VIRTUAL_DEVICES`, and a writable `/proc/sys` and `/sys`.
+    pub has_all_privileges: bool,
+    /// Paths from `VIRTUAL_DEVICES`.
+    pub devices: Vec<String>,
+    /// Whether the container sees the modules of its Linux in `/lib/modules`.
+    pub has_modules: bool,
+    pub network_mounts: Vec<NetworkMount>,
+    /// Where the container has the Docker socket.
+    pub docker_socket: Option<String>,
     /// Docker's `--init`: whether the container's process 1 is a small helper that runs the command as its child and
     /// reaps zombie processes.
     pub has_init: bool,
@@ -90,11 +104,17 @@ impl Default for LinuxOptions {
             dropped_capabilities: 0,
             sysctls: Vec::new(),
             hosts: Vec::new(),
+            dns_search: Vec::new(),
+            dns_options: Vec::new(),
             groups: Vec::new(),
             has_read_only_root: false,
             forbids_new_privileges: false,
             grace_seconds: 10,
-            has_node_time_zone: false,
+            has_all_privileges: false,
+            devices: Vec::new(),
+            has_modules: false,
+            network_mounts: Vec::new(),
+            docker_socket: None,
             has_init: false,
         }
     }
@@ -105,18 +125,21 @@ impl LinuxOptions {
     /// dropped ones. Otherwise it is Docker's defaults, minus the dropped capabilities, plus the added ones.
     pub const fn capabilities(&self) -> u64 {
         match (self.added_capabilities, self.dropped_capabilities) {
+            _ if self.has_all_privileges => CAPABILITIES_ALL,
             (CAPABILITIES_ALL, dropped) => !dropped,
             (added, dropped) => (CAPABILITIES_DEFAULT & !dropped) | added,
         }
     }
 
     /// Whether the options let the container affect the rest of its VM: through extra capabilities, a sysctl that is
-    /// not namespaced, or a tmpfs that allows device files.
+    /// not namespaced, a tmpfs that allows device files, or a device or file server that Linux must trust.
     pub fn is_privileged(&self) -> bool {
         let is_namespaced = |key: &str| NAMESPACED_SYSCTLS.split(' ').any(|it| key.starts_with(it));
         self.capabilities() & !(CAPABILITIES_DEFAULT | CAPABILITIES_HARMLESS) != 0
             || self.sysctls.iter().any(|(key, _)| !is_namespaced(key))
             || self.tmpfs_mounts.iter().any(|it| it.flags & MS_NODEV == 0)
+            || !self.devices.is_empty()
+            || !self.network_mounts.is_empty()
     }
 }
 

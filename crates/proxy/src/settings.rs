@@ -95,7 +95,8 @@ impl ProxySettings {
 
     pub fn service_defaults() -> Self {
         Self {
-            timeout: Duration::from_secs(15),
+            // The installer of a web application, or a model that is being loaded, can take minutes.
+            timeout: Duration::from_secs(300),
             ..Self::default()
         }
     }

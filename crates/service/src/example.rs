@@ -6,7 +6,7 @@
 
 use crate::health::{Health, Probe, ProbeAction};
 use crate::lifecycle::{Lifecycle, RestartPolicy};
-use crate::mounts::Mounts;
+use crate::mounts::{CLUSTER_TIME_ZONE, Mounts};
 use crate::name::Name;
 use crate::network::Network;
 use crate::placement::{GroupPolicy, Placement};
@@ -67,11 +67,22 @@ impl ServiceSpec {
                 volumes: values(&["shop-data:/data", "shop-data/a/b:/b:ro,nocopy"]),
                 tmpfs: values(&["/run", "/tmp:exec,size=1m"]),
                 secrets: values(&["key", "token:/etc/token"]),
-                has_node_time_zone: true,
+                network_mounts: values(&[
+                    "'//nas/my media' /media cifs username=a",
+                    "nas:/a /a nfs",
+                ]),
+                shared: values(&["/mnt/media:/all", "/mnt/media/tv:/tv:ro"]),
+                localtime: Some(CLUSTER_TIME_ZONE.into()),
+                has_modules: true,
+                docker_socket: Some("/var/run/docker.sock".into()),
                 has_read_only_root: true,
             },
             network: Network {
                 ports: values(&["8081:80", "53/udp"]),
+                loopback_ports: values(&["8082:81", "54/udp"]),
+                lan: TextForm::parse_text("host"),
+                lan_ip: TextForm::parse_text("192.168.1.53"),
+                mac_address: TextForm::parse_text("02:42:c0:a8:01:35"),
                 exposed: Vec::from([81, 82]),
                 http_port: Some(81),
                 virtual_network: Name::parse_text("lan"),
@@ -82,7 +93,10 @@ impl ServiceSpec {
                 is_internal: true,
                 destinations: values(&["db.example:5432", "[fd00::1]:80"]),
                 hostname: Some("www".into()),
-                extra_hosts: values(&["db:10.0.0.5", "mail:::1"]),
+                extra_hosts: values(&["db:10.0.0.5", "host:host-gateway", "mail:::1"]),
+                name_servers: values(&["10.0.0.2", "10.0.0.3"]),
+                dns_search: texts(&["home.arpa", "lan"]),
+                dns_options: texts(&["ndots:2", "rotate"]),
                 metrics: TextForm::parse_text("81/stats"),
                 is_scraper: true,
             },
@@ -95,6 +109,8 @@ impl ServiceSpec {
                 groups: texts(&["7", "audio"]),
                 forbids_new_privileges: true,
                 sysctls: values(&["net.core.somaxconn=1024", "vm.swappiness=1"]),
+                has_all_privileges: true,
+                devices: texts(&["/dev/fuse", "/dev/net/tun"]),
             },
             health: Health {
                 check: Some(Probe {

@@ -2,16 +2,18 @@
 
 use crate::name::{self, Name};
 use crate::project::{ProjectName, directory_volume};
-use crate::text::{self, text_form};
+use crate::text::{self, TextForm, text_form};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
-use rayos_compose::model::{Mount, MountSource};
-use rayos_compose::project_path;
-use rayos_oci::TmpfsMount;
+use rayos_compose::model::{HostMount, Mount, MountSource};
+use rayos_compose::{join_words, project_path, split_words};
+use rayos_oci::{NetworkFileSystem, NetworkMount, TmpfsMount};
 use serde::{Deserialize, Serialize};
 
+/// As `Mounts::localtime`, this stands for the zone that the cluster has when the container starts.
+pub const CLUSTER_TIME_ZONE: &str = "cluster";
 const SUBPATH_BYTES_MAX: usize = 512;
 const FILE_NAME_BYTES_MAX: usize = 255;
 
@@ -25,10 +27,18 @@ pub struct Mounts {
     pub tmpfs: Vec<TmpfsMount>,
     #[serde(rename = "secret", with = "text::list")]
     pub secrets: Vec<SecretMount>,
-    /// Whether the node's time zone replaces that of the image, as a mount of the host's `/etc/localtime` does in
-    /// Docker.
-    #[serde(rename = "node-time-zone")]
-    pub has_node_time_zone: bool,
+    #[serde(rename = "fstab", with = "text::list")]
+    pub network_mounts: Vec<NetworkMount>,
+    #[serde(with = "text::list")]
+    pub shared: Vec<SharedMount>,
+    /// The time zone that replaces that of the image: `CLUSTER_TIME_ZONE`, or a name such as `Europe/Berlin`.
+    pub localtime: Option<String>,
+    /// Whether the container sees the modules of its Linux in `/lib/modules`.
+    #[serde(rename = "modules")]
+    pub has_modules: bool,
+    /// The path at which the container gets the Docker API.
+    #[serde(rename = "docker-socket")]
+    pub docker_socket: Option<String>,
     #[serde(rename = "read-only")]
     pub has_read_only_root: bool,
 }
@@ -38,22 +48,29 @@ impl Mounts {
     /// because only the caller can resolve the volume's name.
     ///
     /// There is no host file system to bind, so a bind mount becomes a mount of a path in the volume that holds the
-    /// files of `project`. There are two exceptions. A bind of the host's time zone only sets `has_node_time_zone`. A
-    /// bind of system data such as `/etc/ssl/certs` is ignored, so that the image's own files are used.
+    /// files of `project`. A `HostMount` gets its stand-in instead, except for a device, which is left to the caller.
     pub fn add_bind_or_tmpfs(
         &mut self,
         project: &ProjectName,
         mount: &Mount,
     ) -> Result<(), String> {
         let target = &mount.target;
-        match &mount.source {
-            MountSource::Tmpfs { size, mode } => {
-                let tmpfs = TmpfsMount::new(target, mount.is_read_only, *size, *mode);
-                let tmpfs = tmpfs.ok_or_else(|| format!("invalid tmpfs at {target}"))?;
-                self.tmpfs.push(tmpfs);
+        let tmpfs = |size, mode| {
+            let tmpfs = TmpfsMount::new(target, mount.is_read_only, size, mode);
+            tmpfs.ok_or_else(|| format!("invalid tmpfs at {target}"))
+        };
+
+        match (mount.host_mount(), &mount.source) {
+            (Some(HostMount::TimeZone(Some(zone))), _) => self.localtime = Some(zone.into()),
+            (Some(HostMount::TimeZone(None)), _) => {
+                self.localtime
+                    .get_or_insert_with(|| CLUSTER_TIME_ZONE.into());
             }
-            MountSource::Bind(_) if mount.is_time_zone() => self.has_node_time_zone = true,
-            MountSource::Bind(path) if !mount.is_system_data() => {
+            (Some(HostMount::SharedMemory), _) => self.tmpfs.push(tmpfs(None, Some(0o1777))?),
+            (Some(HostMount::Modules), _) => self.has_modules = true,
+            (Some(HostMount::DockerSocket), _) => self.docker_socket = Some(target.clone()),
+            (None, MountSource::Tmpfs { size, mode }) => self.tmpfs.push(tmpfs(*size, *mode)?),
+            (None, MountSource::Bind(path)) => {
                 let bind = VolumeMount::bind(project, path, target, mount.is_read_only)?;
                 self.volumes.push(bind);
             }
@@ -91,6 +108,82 @@ text_form!(
     TmpfsMount,
     "a new mount point and options of tmpfs, such as /tmp:size=16m,mode=1777,exec"
 );
+
+impl TextForm for NetworkMount {
+    const EXPECTED: &str =
+        "a line of fstab for nfs or cifs, such as 'nas:/media /media nfs vers=4'";
+
+    fn parse_text(text: &str) -> Option<Self> {
+        let mut words = split_words(text).ok()?.into_iter();
+        let mount = Self {
+            device: words.next()?,
+            path: words.next()?,
+            file_system: NetworkFileSystem::parse(&words.next()?)?,
+            options: words.next().unwrap_or_default(),
+        };
+        let subdirectory = mount.subdirectory();
+        let has_valid_paths =
+            is_absolute_path(&mount.path) && (subdirectory.is_empty() || is_subpath(&subdirectory));
+        let is_valid = has_valid_paths && mount.host().is_some() && !text.contains('\0');
+        (is_valid && words.next().is_none()).then_some(mount)
+    }
+
+    fn to_text(&self) -> String {
+        let mut words =
+            Vec::from([&self.device, &self.path, self.file_system.name()].map(String::from));
+        if !self.options.is_empty() {
+            words.push(self.options.clone());
+        }
+        join_words(&words)
+    }
+}
+
+/// The mount of a shared path, or of a file or directory in it. What serves the path is looked up at each start.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SharedMount {
+    pub source: String,
+    pub path: String,
+    pub is_read_only: bool,
+}
+
+impl SharedMount {
+    /// Parses `SOURCE:PATH[:ro]`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let paths = text.strip_suffix(":ro");
+        let (source, path) = paths.unwrap_or(text).split_once(':')?;
+        let is_valid = is_absolute_path(source) && is_absolute_path(path) && !path.contains(':');
+        is_valid.then(|| Self {
+            source: source.into(),
+            path: path.into(),
+            is_read_only: paths.is_some(),
+        })
+    }
+}
+
+impl fmt::Display for SharedMount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let suffix = if self.is_read_only { ":ro" } else { "" };
+        write!(f, "{}:{}{suffix}", self.source, self.path)
+    }
+}
+
+text_form!(
+    SharedMount,
+    "a shared path and its mount point, such as /mnt/media:/media"
+);
+
+/// Whether `text` is a slash and a valid subpath.
+pub fn is_absolute_path(text: &str) -> bool {
+    text.strip_prefix('/').is_some_and(is_subpath)
+}
+
+/// Returns the rest of `path`, if it is `directory` or lies in it. For example, `/a/b/c` in `/a` gives `b/c`.
+pub fn relative_to<'a>(path: &'a str, directory: &str) -> Option<&'a str> {
+    match path.strip_prefix(directory)? {
+        "" => Some(""),
+        rest => rest.strip_prefix('/'),
+    }
+}
 
 /// The mount of a volume, or of a file or directory in it, at `path` in a container.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

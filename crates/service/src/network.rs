@@ -1,22 +1,26 @@
 //! A container's ports, its networks, and its names in them.
 
 use crate::name::{self, Name};
+use crate::project::ProjectName;
 use crate::text::{self, TextForm, text_form};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 use core::net::IpAddr;
+use rayos_base::digest::sha256;
 use rayos_oci::is_dotted_name;
 use serde::{Deserialize, Serialize};
 
-/// The most networks that a container can join. The limit is low because, for each connection between two services, the
-/// node compares their lists of networks to find a common one.
-pub const NETWORKS_MAX: usize = 8;
+/// The most networks that a container can join. A reverse proxy may join one for each project. There is a limit because,
+/// for each connection between two services, the node compares their lists of networks to find a common one.
+pub const NETWORKS_MAX: usize = 32;
 /// The most aliases that a container can have in one network, and also the most fixed addresses. The limit is low
 /// because each lookup of a container's name searches these lists.
 pub const ALIASES_MAX: usize = 16;
 /// The most links of a container in one network. Docker Compose sends three for each link in a Compose file.
 const LINKS_MAX: usize = 64;
+const DERIVED_MAC_PREFIX: u8 = 0x06;
+const HOST_GATEWAY: &str = "host-gateway";
 const ALIAS_BYTES_MAX: usize = 128;
 const METRICS_PATH_BYTES_MAX: usize = 128;
 
@@ -27,6 +31,18 @@ pub struct Network {
     /// these ports. For any other service, only its own node does.
     #[serde(rename = "port", with = "text::list")]
     pub ports: Vec<PublishedPort>,
+    /// Docker's ports on 127.0.0.1. Only containers with `LanMode::Host` reach them, at their own `localhost`.
+    #[serde(rename = "loopback-port", with = "text::list")]
+    pub loopback_ports: Vec<PublishedPort>,
+    /// Gives the container a link of its own on the LAN.
+    #[serde(with = "text::optional")]
+    pub lan: Option<LanMode>,
+    /// The address of that link. `None` means DHCP.
+    #[serde(with = "text::optional")]
+    pub lan_ip: Option<IpAddr>,
+    /// The MAC address of that link. By default it follows from the service's name.
+    #[serde(with = "text::optional")]
+    pub mac_address: Option<MacAddress>,
     /// The TCP ports that the container listens on, and that are not published.
     #[serde(rename = "expose")]
     pub exposed: Vec<u16>,
@@ -62,6 +78,13 @@ pub struct Network {
     /// More entries of `/etc/hosts`.
     #[serde(rename = "add-host", with = "text::list")]
     pub extra_hosts: Vec<HostEntry>,
+    /// The name servers that the node asks, in place of its own, about names that are not those of containers.
+    #[serde(rename = "dns", with = "text::list")]
+    pub name_servers: Vec<IpAddr>,
+    /// The lines `search` and `options` of `/etc/resolv.conf`.
+    pub dns_search: Vec<String>,
+    #[serde(rename = "dns-option")]
+    pub dns_options: Vec<String>,
     /// Where Prometheus finds the container's metrics.
     #[serde(with = "text::optional")]
     pub metrics: Option<MetricsEndpoint>,
@@ -116,6 +139,73 @@ impl Network {
             && self.memberships.is_empty()
     }
 }
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LanMode {
+    /// Docker's `--network host`: the container also reaches all published ports at `localhost`.
+    Host,
+    Macvlan,
+}
+
+impl LanMode {
+    fn parse(text: &str) -> Option<Self> {
+        [Self::Host, Self::Macvlan]
+            .into_iter()
+            .find(|it| it.to_text() == text)
+    }
+}
+
+impl fmt::Display for LanMode {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Host => "host",
+            Self::Macvlan => "macvlan",
+        })
+    }
+}
+
+text_form!(LanMode, "host or macvlan");
+
+/// A unicast address.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct MacAddress(pub [u8; 6]);
+
+impl MacAddress {
+    /// Returns a locally administered address that is always the same for this name. Its first half depends only on the
+    /// project.
+    pub fn of_name(project: Option<&ProjectName>, name: &str) -> Self {
+        let [a, b, ..] = sha256(&[b"mac ", project.map_or("", ProjectName::as_str).as_bytes()]);
+        let [c, d, e, ..] = sha256(&[b"mac ", name.as_bytes()]);
+        Self([DERIVED_MAC_PREFIX, a, b, c, d, e])
+    }
+
+    /// Whether the address may be a result of `of_name` for this project.
+    pub fn belongs_to(self, project: Option<&ProjectName>) -> bool {
+        self.0[..3] == Self::of_name(project, "").0[..3]
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.split([':', '-']);
+        let mut bytes = [0; 6];
+        for byte in &mut bytes {
+            *byte = u8::from_str_radix(parts.next()?, 16).ok()?;
+        }
+        let is_unicast = bytes[0] & 1 == 0 && bytes != [0; 6];
+        (is_unicast && parts.next().is_none()).then_some(Self(bytes))
+    }
+}
+
+impl fmt::Display for MacAddress {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [a, b, c, d, e, f] = self.0;
+        write!(formatter, "{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x}")
+    }
+}
+
+text_form!(
+    MacAddress,
+    "a unicast MAC address, such as 02:42:c0:a8:01:35"
+);
 
 /// A published port: traffic to the port `node` of a node is forwarded to the port `container` of the container.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -268,7 +358,8 @@ text_form!(Destination, "a host and a port, such as db.example:5432");
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HostEntry {
     pub name: String,
-    pub address: IpAddr,
+    /// `None` is Docker's `host-gateway`: the address at which the container reaches all published ports.
+    pub address: Option<IpAddr>,
 }
 
 impl HostEntry {
@@ -277,7 +368,10 @@ impl HostEntry {
         let (name, address) = text.split_once([':', '='])?;
         let entry = Self {
             name: name.into(),
-            address: address.trim_matches(['[', ']']).parse().ok()?,
+            address: match address {
+                HOST_GATEWAY => None,
+                _ => Some(address.trim_matches(['[', ']']).parse().ok()?),
+            },
         };
         is_dotted_name(name).then_some(entry)
     }
@@ -285,11 +379,17 @@ impl HostEntry {
 
 impl fmt::Display for HostEntry {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}:{}", self.name, self.address)
+        match self.address {
+            Some(address) => write!(formatter, "{}:{address}", self.name),
+            None => write!(formatter, "{}:{HOST_GATEWAY}", self.name),
+        }
     }
 }
 
-text_form!(HostEntry, "a name and an IP address, such as db:10.0.0.5");
+text_form!(
+    HostEntry,
+    "a name and an IP address or host-gateway, such as db:10.0.0.5"
+);
 
 /// The port and the path at which a container offers its metrics.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -5,10 +5,11 @@
 
 use crate::health::{PROBE_SPANS, Probe, ProbeAction};
 use crate::lifecycle::{Dependency, RestartPolicy};
-use crate::mounts::{SecretMount, VolumeMount};
+use crate::mounts::{CLUSTER_TIME_ZONE, SecretMount, SharedMount, VolumeMount};
 use crate::name::Name;
 use crate::network::{
-    Destination, HostEntry, MetricsEndpoint, NetworkMembership, PublishedPort, parse_port,
+    Destination, HostEntry, LanMode, MacAddress, MetricsEndpoint, NetworkMembership, PublishedPort,
+    parse_port,
 };
 use crate::placement::GroupPolicy;
 use crate::process::variable_name;
@@ -26,7 +27,7 @@ use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_compose::{join_words, split_words};
-use rayos_oci::{TmpfsMount, Ulimit, binary_size};
+use rayos_oci::{NetworkMount, TmpfsMount, Ulimit, binary_size};
 use serde_json::Value;
 
 type Options = &'static [OptionSpec<ServiceSpec>];
@@ -53,7 +54,7 @@ const GENERAL: Options = choices! { it, word;
         "an absolute path" => it.process.working_directory = Some(word.into());
     "--volume NAME[/SUB]:PATH[:ro]" "mount a volume, which is created if necessary",
         VolumeMount::EXPECTED => if is_time_zone_mount(word) {
-            it.mounts.has_node_time_zone = true;
+            it.mounts.localtime = Some(CLUSTER_TIME_ZONE.into());
         } else {
             it.mounts.volumes.push(parse(word)?);
         };
@@ -170,8 +171,34 @@ const LINUX: Options = choices! { it, word;
         "a host name of at most 64 characters" => it.network.hostname = Some(word.into());
     "--group-add GROUP" "add a supplementary group (Linux)",
         "the name or number of a group" => it.security.groups.push(word.into());
-    "--node-time-zone" "give it the node's time zone, like a mount of /etc/localtime (Linux)",
-        "" => it.mounts.has_node_time_zone = true;
+    "--lan host|macvlan" "give it an address of its own on the LAN; with host, published ports answer at its localhost (Linux)",
+        LanMode::EXPECTED => it.network.lan = Some(parse(word)?);
+    "--lan-ip ADDRESS" "that address, in place of one from DHCP (Linux)",
+        "an IPv4 address, with --lan or the host's network" => it.network.lan_ip = Some(parse(word)?);
+    "--mac-address MAC" "its MAC address on the LAN (Linux)",
+        MacAddress::EXPECTED => it.network.mac_address = Some(parse(word)?);
+    "--loopback-port PORT[:INNER][/udp]" "publish a port only to containers with --lan host (Linux)",
+        PublishedPort::EXPECTED => it.network.loopback_ports.push(parse(word)?);
+    "--dns ADDRESS" "ask this name server in place of the node's (Linux)",
+        IpAddr::EXPECTED => it.network.name_servers.push(parse(word)?);
+    "--dns-search DOMAIN" "search this domain for short names (Linux)",
+        "a domain, such as home.arpa" => it.network.dns_search.push(word.into());
+    "--dns-option OPTION" "add an option to /etc/resolv.conf (Linux)",
+        "an option, such as ndots:2" => it.network.dns_options.push(word.into());
+    "--localtime ZONE" "replace the time zone of its image (Linux)",
+        "cluster, or a name such as Europe/Berlin" => it.mounts.localtime = Some(word.into());
+    "--fstab LINE" "mount an NFS or CIFS share (Linux)",
+        NetworkMount::EXPECTED => it.mounts.network_mounts.push(parse(word)?);
+    "--shared SOURCE:PATH" "mount a shared path; add :ro for read-only (Linux)",
+        SharedMount::EXPECTED => it.mounts.shared.push(parse(word)?);
+    "--docker-socket PATH" "give it the Docker API of its project (Linux)",
+        "an absolute path, such as /var/run/docker.sock" => it.mounts.docker_socket = Some(word.into());
+    "--modules" "show it the modules of its Linux in /lib/modules (Linux)",
+        "" => it.mounts.has_modules = true;
+    "--privileged" "give it all rights within its virtual machine (Linux)",
+        "" => it.security.has_all_privileges = true;
+    "--device PATH" "give it a virtual device (Linux)",
+        "/dev/net/tun or /dev/fuse" => it.security.devices.push(word.into());
     "--read-only" "make the image's files read-only (Linux)",
         "" => it.mounts.has_read_only_root = true;
     "--init" "run a process 1 that reaps orphans and forwards signals (Linux)",
@@ -377,6 +404,13 @@ impl ServiceSpec {
             "--ip" => network.addresses.clear(),
             "--connect" => network.destinations.clear(),
             "--add-host" => network.extra_hosts.clear(),
+            "--loopback-port" => network.loopback_ports.clear(),
+            "--dns" => network.name_servers.clear(),
+            "--dns-search" => network.dns_search.clear(),
+            "--dns-option" => network.dns_options.clear(),
+            "--fstab" => mounts.network_mounts.clear(),
+            "--shared" => mounts.shared.clear(),
+            "--device" => security.devices.clear(),
             "--key-prefix" => security.key_prefixes.clear(),
             "--bucket" => security.buckets.clear(),
             "--cap-add" => security.added_capabilities.clear(),

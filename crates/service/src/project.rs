@@ -16,6 +16,8 @@ use core::fmt;
 use rayos_base::crc32::crc32;
 use rayos_base::failure::excerpt;
 
+/// Containers that belong to no project have this project's directory for their bind mounts, and its Docker socket.
+pub const DEFAULT_PROJECT: &str = "default";
 /// The maximum length of a volume's name. It leaves room for the prefix `fs.` or `ext4.` that the storage pool adds.
 pub const VOLUME_BYTES_MAX: usize = rayos_volumes::limits::VOLUME_NAME_MAX - "ext4.".len();
 /// The longest project prefix that is not abbreviated. A longer one would leave too little room for a volume's name.

@@ -34,6 +34,12 @@ pub struct Security {
     pub forbids_new_privileges: bool,
     #[serde(rename = "sysctl", with = "text::list")]
     pub sysctls: Vec<Sysctl>,
+    /// Docker's `--privileged`. The privileges end at the container's virtual machine.
+    #[serde(rename = "privileged")]
+    pub has_all_privileges: bool,
+    /// Paths from `VIRTUAL_DEVICES`.
+    #[serde(rename = "device")]
+    pub devices: Vec<String>,
 }
 
 impl Default for Security {
@@ -47,6 +53,8 @@ impl Default for Security {
             groups: Vec::new(),
             forbids_new_privileges: false,
             sysctls: Vec::new(),
+            has_all_privileges: false,
+            devices: Vec::new(),
         }
     }
 }

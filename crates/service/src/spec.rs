@@ -6,7 +6,7 @@ use crate::mounts::{Mounts, VolumeMount};
 use crate::network::Network;
 use crate::placement::Placement;
 use crate::process::Process;
-use crate::project::ProjectName;
+use crate::project::{DEFAULT_PROJECT, ProjectName};
 use crate::resources::Resources;
 use crate::security::Security;
 use crate::text;
@@ -65,13 +65,29 @@ impl ServiceSpec {
             dropped_capabilities: capabilities_mask(&security.dropped_capabilities),
             sysctls: Vec::from_iter(sysctls.map(|it| (it.key.replace('.', "/"), it.value.clone()))),
             hosts: Vec::from_iter(hosts.map(|it| (it.name.clone(), it.address))),
+            dns_search: network.dns_search.clone(),
+            dns_options: network.dns_options.clone(),
             groups: security.groups.clone(),
             has_read_only_root: mounts.has_read_only_root,
             forbids_new_privileges: security.forbids_new_privileges,
             grace_seconds: process.grace_seconds(),
-            has_node_time_zone: mounts.has_node_time_zone,
+            has_all_privileges: security.has_all_privileges,
+            devices: security.devices.clone(),
+            has_modules: mounts.has_modules,
+            network_mounts: mounts.network_mounts.clone(),
+            docker_socket: mounts.docker_socket.clone(),
             has_init: process.has_init,
         }
+    }
+
+    /// If the container has the Docker socket, returns the project in whose name it uses the socket.
+    pub fn socket_project(&self) -> Option<&str> {
+        self.mounts.docker_socket.as_ref()?;
+        Some(
+            self.project
+                .as_ref()
+                .map_or(DEFAULT_PROJECT, ProjectName::as_str),
+        )
     }
 
     /// Whether a running container can change from this specification to `new` without being replaced.
@@ -119,7 +135,17 @@ impl ServiceSpec {
             ),
             ("a read-only --volume", has_mount(|it| it.is_read_only)),
             ("a second mount of a volume", has_repeated_volume),
-            ("--volume /etc/localtime", mounts.has_node_time_zone),
+            ("--volume /etc/localtime", mounts.localtime.is_some()),
+            ("--lan", network.lan.is_some()),
+            ("--fstab", !mounts.network_mounts.is_empty()),
+            ("--shared", !mounts.shared.is_empty()),
+            ("--modules", mounts.has_modules),
+            ("--docker-socket", mounts.docker_socket.is_some()),
+            ("--privileged", security.has_all_privileges),
+            ("--device", !security.devices.is_empty()),
+            ("--dns", !network.name_servers.is_empty()),
+            ("--dns-search", !network.dns_search.is_empty()),
+            ("--dns-option", !network.dns_options.is_empty()),
             (
                 "a secret or config outside of /run/secrets",
                 has_secret_path,

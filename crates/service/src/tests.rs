@@ -107,7 +107,7 @@ fn docker_options_equal_their_native_spelling() {
     );
     assert_eq!(
         parse("-v /etc/localtime:/etc/localtime:ro"),
-        parse("--node-time-zone")
+        parse("--localtime cluster")
     );
     assert_eq!(parse("--stop-timeout 90"), parse("--stop-timeout 1m30s"));
     assert_eq!(parse("--add-host a:::1"), parse("--add-host a=[::1]"));
@@ -177,7 +177,7 @@ fn invalid_options_are_rejected() {
         "--ulimit=nofile=-1",
         "--cap-add=FLY",
         "--sysctl=../../init=1",
-        "--add-host=a:host-gateway",
+        "--add-host=a:gateway",
         "--hostname=a/b",
         "--group-add=",
         "--read-only=false",

@@ -4,7 +4,7 @@
 
 use crate::health::{Health, Probe, ProbeAction};
 use crate::lifecycle::Lifecycle;
-use crate::mounts::Mounts;
+use crate::mounts::{Mounts, is_absolute_path};
 use crate::network::{ALIASES_MAX, NETWORKS_MAX, Network, PublishedPort, parse_alias};
 use crate::options::expected_value;
 use crate::placement::Placement;
@@ -21,7 +21,7 @@ use rayos_base::failure::{Failure, excerpt};
 use rayos_base::membership::parse_node_id;
 use rayos_base::time::Duration;
 use rayos_objects::objects::check_name;
-use rayos_oci::{capability_mask, is_dotted_name, signal_number};
+use rayos_oci::{VIRTUAL_DEVICES, capability_mask, is_dotted_name, signal_number};
 
 /// The most values in one list. It bounds the time of the checks that compare the values with each other.
 const VALUES_MAX: usize = 512;
@@ -177,15 +177,30 @@ fn check_mounts(mounts: &Mounts) -> Checked {
         volumes,
         tmpfs,
         secrets,
-        has_node_time_zone: _,
+        network_mounts,
+        shared,
+        localtime,
+        docker_socket,
+        has_modules: _,
         has_read_only_root: _,
     } = mounts;
     check_values("volume", volumes, VALUES_MAX)?;
     check_linux_values("tmpfs", tmpfs)?;
     check_values("secret", secrets, VALUES_MAX)?;
+    check_linux_values("fstab", network_mounts)?;
+    check_texts("localtime", localtime.as_slice(), 1, is_linux_word)?;
+    check_linux_values("shared", shared)?;
+    check_texts(
+        "docker-socket",
+        docker_socket.as_slice(),
+        1,
+        is_absolute_path,
+    )?;
 
     check_distinct("volume", volumes, |a, b| a.path == b.path)?;
     check_distinct("tmpfs", tmpfs, |a, b| a.path == b.path)?;
+    check_distinct("fstab", network_mounts, |a, b| a.path == b.path)?;
+    check_distinct("shared", shared, |a, b| a.path == b.path)?;
     check_distinct("secret", secrets, |a, b| a.file == b.file)?;
 
     if !secrets.is_empty() && volumes.iter().any(|it| it.path == "/") {
@@ -204,11 +219,10 @@ fn check_mounts(mounts: &Mounts) -> Checked {
 
 fn check_ports(network: &Network) -> Checked {
     check_values("port", &network.ports, VALUES_MAX)?;
-    // Two entries may name the same TCP port of the node, because the scheduler picks another port if one is taken. Two
-    // entries with the same UDP port of the node are refused.
-    let conflict =
-        |a: &PublishedPort, b: &PublishedPort| a == b || (a.is_udp && b.is_udp && a.node == b.node);
+    let conflict = |a: &PublishedPort, b: &PublishedPort| a.is_udp == b.is_udp && a.node == b.node;
     check_distinct("port", &network.ports, conflict)?;
+    check_values("loopback-port", &network.loopback_ports, VALUES_MAX)?;
+    check_distinct("loopback-port", &network.loopback_ports, conflict)?;
 
     check_count("expose", network.exposed.len(), VALUES_MAX)?;
     for (index, port) in network.exposed.iter().enumerate() {
@@ -237,9 +251,16 @@ fn check_names(network: &Network) -> Checked {
         destinations,
         hostname,
         extra_hosts,
+        lan,
+        lan_ip,
+        mac_address,
+        name_servers,
+        dns_search,
+        dns_options,
         metrics,
         // These fields are checked in `check_ports`, or need no check.
         ports: _,
+        loopback_ports: _,
         exposed: _,
         http_port: _,
         is_internal: _,
@@ -260,6 +281,16 @@ fn check_names(network: &Network) -> Checked {
 
     check_values("connect", destinations, VALUES_MAX)?;
     check_linux_values("add-host", extra_hosts)?;
+    check_optional("lan-ip", lan_ip.as_ref(), |it| {
+        it.is_ipv4() && lan.is_some()
+    })?;
+    check_optional("mac-address", mac_address.as_ref(), |_| true)?;
+    if mac_address.is_some() && lan.is_none() {
+        return refuse("mac-address", "--mac-address needs --lan".into());
+    }
+    check_values("dns", name_servers, ALIASES_MAX)?;
+    check_texts("dns-search", dns_search, ALIASES_MAX, is_linux_word)?;
+    check_texts("dns-option", dns_options, ALIASES_MAX, is_linux_word)?;
     check_values("metrics", metrics.as_slice(), 1)
 }
 
@@ -272,7 +303,9 @@ fn check_security(security: &Security) -> Checked {
         dropped_capabilities,
         groups,
         sysctls,
+        devices,
         forbids_new_privileges: _,
+        has_all_privileges: _,
     } = security;
     check_optional("tenant", Some(tenant), |_| true)?;
     check_texts("key-prefix", key_prefixes, VALUES_MAX, |it| !it.is_empty())?;
@@ -289,7 +322,16 @@ fn check_security(security: &Security) -> Checked {
     check_texts("group-add", groups, LINUX_VALUES_MAX, |it| {
         it.len() <= LINUX_VALUE_BYTES_MAX && is_dotted_name(it)
     })?;
+    check_texts("device", devices, VIRTUAL_DEVICES.len(), |it| {
+        VIRTUAL_DEVICES.iter().any(|(path, _)| *path == it)
+    })?;
     check_linux_values("sysctl", sysctls)
+}
+
+/// Whether the text can be one word of a file in `/etc`.
+fn is_linux_word(text: &str) -> bool {
+    (1..=LINUX_VALUE_BYTES_MAX).contains(&text.len())
+        && text.bytes().all(|it| it.is_ascii_graphic())
 }
 
 fn check_health(health: &Health, network: &Network) -> Checked {

@@ -25,7 +25,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 /// The role that this node has in a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// A server for outside clients. Only this role accepts TLS 1.2.
+    /// A server for outside clients. Only this role and `Client` accept TLS 1.2.
     Server(Alpn),
     /// A client. The server must have a certificate for this name or address.
     Client(Box<str>, Alpn),
@@ -92,18 +92,18 @@ impl Config {
         let nodes = nodes.build().map_err(|_| TlsError::Internal)?;
         let own = Arc::new(SingleCertAndKey::from(identity.chain.clone()));
 
-        let client =
+        let client = |provider: &Provider| {
             ClientConfig::builder_with_details(provider.crypto.clone(), provider.clock.clone())
-                .with_safe_default_protocol_versions()?;
-        let node_client = client
-            .clone()
+                .with_safe_default_protocol_versions()
+        };
+        let node_client = client(provider)?
             .with_root_certificates(own_root)
             .with_client_cert_resolver(own.clone());
 
         let server_verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.crypto.clone());
         let server_verifier = server_verifier.build().map_err(|_| TlsError::Internal)?;
-        let client = client
+        let client = client(&provider.with_tls12())?
             .with_webpki_verifier(server_verifier.clone())
             .with_no_client_auth();
 

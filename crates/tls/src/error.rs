@@ -28,7 +28,7 @@ impl TlsError {
     pub const fn text(self) -> &'static str {
         match self {
             Self::NotTls => "the peer does not speak TLS",
-            Self::OldVersion => "the peer does not support TLS 1.3",
+            Self::OldVersion => "the peer's version of TLS is too old",
             Self::Incompatible => "no common TLS algorithm or protocol",
             Self::Protocol => "TLS protocol error",
             Self::Damaged => "a TLS record failed to decrypt",

@@ -257,6 +257,21 @@ fn tls12_is_accepted_from_outside_clients_but_not_between_nodes() {
     }
 }
 
+#[test]
+fn a_client_speaks_tls12_with_an_outside_server() {
+    let own = node_config(&OURS, 1, NOW);
+    let peer = "10.0.0.1:443".parse().unwrap();
+    let provider = own.provider.with_tls12();
+    let config = rustls::ServerConfig::builder_with_details(provider.crypto, provider.clock)
+        .with_protocol_versions(&[&rustls::version::TLS12])
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(own.resolver.clone());
+    let server = rustls::server::UnbufferedServerConnection::new(Arc::new(config)).unwrap();
+    let client = own.new_connection(&client("node1"), peer).unwrap();
+    assert_eq!(exchange_between([client, server.into()], |_| {}), Ok(false));
+}
+
 const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const DATA: u8 = 23;

@@ -55,8 +55,10 @@ limits! {
     REPLICAS_MAX = 512;
     /// The maximum number of replicas of a mesh service. Updates need 2 of the mesh's 32 instances.
     SERVED_REPLICAS_MAX = 30;
-    /// The maximum number of ports that scheduled services publish. Each is open on every node.
-    PUBLISHED_PORTS_MAX = 64;
+    /// The maximum number of TCP ports that scheduled services publish, and also that of UDP ports.
+    PUBLISHED_PORTS_MAX = 1024;
+    /// The maximum number of published ports with a load balancer on every node, as WebAssembly and IPv6 need.
+    BALANCED_PORTS_MAX = 64;
     /// The maximum size of a service's encoded options in bytes. Every plan includes the options.
     SERVICE_OPTIONS_BYTES_MAX = 16 << 10;
 }

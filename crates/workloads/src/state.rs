@@ -36,7 +36,7 @@ const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
 /// The format version, stored as the first byte of every value. Change it when a type in `state.rs`, or
 /// `ServiceSpec`, changes.
-const FORMAT: u8 = 11;
+const FORMAT: u8 = 12;
 
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
@@ -535,8 +535,10 @@ pub struct NodeReport {
     pub linux_memory: LinuxMemory,
     /// Digest prefixes of the Linux images that the node has unpacked.
     pub unpacked: SortedSet<u64>,
-    /// The IPv4 addresses of all its cards, which containers must not reach.
+    /// The addresses of all its cards, which containers must not reach.
     pub card_addresses: Vec<IpAddr>,
+    /// The addresses that its containers have on the LAN, by their MAC addresses.
+    pub lan_addresses: SortedMap<[u8; 6], core::net::Ipv4Addr>,
     /// A random number that changes when the node restarts.
     pub boot: u64,
     pub runs: SortedMap<ReplicaId, RunStatus>,

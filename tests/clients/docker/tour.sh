@@ -5,29 +5,7 @@
 here=$(dirname "$(realpath "$0")")
 export COMPOSE_FILE=$here/compose.yaml
 own='--label tour --memory 64M --stop-timeout 1'
-
-# has PATTERN COMMAND...
-has() {
-    local output
-    output=$("${@:2}" 2>&1) && grep -qE -- "$1" <<< "$output"
-}
-
-# is OUTPUT COMMAND...
-is() {
-    local output
-    output=$("${@:2}") && [ "$output" = "$1" ]
-}
-
-# exits CODE COMMAND...
-exits() {
-    local code=0
-    "${@:2}" || code=$?
-    [ $code = "$1" ]
-}
-
-eventually() {
-    until "$@"; do sleep 1; done
-}
+. "$here/steps.sh"
 
 state() {
     docker inspect -f '{{.State.Status}} {{.State.ExitCode}}' "$1"
@@ -79,7 +57,7 @@ step_images() {
 step_refusals() {
     echo 'FROM busybox' > Dockerfile
     has 'save .*docker load' exits 1 docker build .
-    has '[Pp]rivileged' exits 125 docker run $own --privileged busybox true
+    has 'no device of the node' exits 125 docker run $own --device /dev/dri busybox true
     has 'WARNING.*(scp|docker cp)' docker create $own -v /tour-missing:/mnt busybox
 }
 
@@ -320,30 +298,4 @@ step_clean() {
     docker compose --profile jobs down -v --remove-orphans
 }
 
-if [ "${1:-}" = --step ]; then
-    trap '{ kill $(jobs -p) || true; } 2> /dev/null 9>&2' EXIT
-    # The trace must not end up in the output that a step checks.
-    exec 9>&2
-    BASH_XTRACEFD=9
-    PS4='+ ${SECONDS}s '
-    set -euxo pipefail
-    "step_$2"
-    exit
-fi
-
-scratch=$(mktemp -d)
-trap 'rm -rf "$scratch"' EXIT
-failed=
-for step in ${*:-$(sed -n 's/^step_\(.*\)() {$/\1/p' "$here/tour.sh")}; do
-    cd "$(mktemp -dp "$scratch")"
-    SECONDS=0
-    if timeout -k 5 "${STEP_SECONDS:-600}" "$here/tour.sh" --step "$step" < /dev/null > ../trace 2>&1; then
-        echo "ok     $step ($SECONDS s)"
-    else
-        echo "FAILED $step ($SECONDS s, exit code $?)"
-        tail -qn20 ../trace errors 2> /dev/null | cut -c-500 | sed 's/^/    /'
-        failed+=" $step"
-    fi
-done
-echo "failed:${failed:- none}"
-[ -z "$failed" ]
+run_steps "$@"

@@ -201,6 +201,11 @@ impl Site {
         self.restart_dnsmasq(&["--dhcp-ignore=tag:!known".to_string()])
     }
 
+    /// Makes the server ignore the client with this MAC address, so that another server can answer it.
+    pub fn ignore_dhcp_client(&self, mac: &str) -> Result<()> {
+        self.restart_dnsmasq(&[format!("--dhcp-host={mac},ignore")])
+    }
+
     /// Starts a DHCP server that refuses the PCs' leases, and gives each PC the address that is listed with its number.
     pub fn start_dhcp(&self, addresses: &[(u8, Ipv4Addr)]) -> Result<()> {
         let mut options = vec!["--dhcp-authoritative".to_string()];

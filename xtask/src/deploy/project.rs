@@ -68,7 +68,7 @@ impl LocalProject {
                 check_inside(directory, source)?;
                 add_tree(directory, source, &mut files)
                     .with_context(|| format!("cannot read {source}"))?;
-            } else if directory.join(source).exists() && !mount.value.is_time_zone() {
+            } else if directory.join(source).exists() && mount.value.host_mount().is_none() {
                 // Somebody else's file must not take whatever it likes from this host.
                 eprintln!(
                     "warning: skipped {source}, which is outside of the folder; its place in the project's directory is {target}"

@@ -383,6 +383,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     program! { "nsupdate" from "bind9-dnsutils", LongTests: "adds records to a DNS server in a container" },
     program! { "testssl" from "testssl.sh", LongTests: "scans a node for weak TLS" },
     program! { "mkfs.ext4" from "e2fsprogs", LinuxContainers | Interop | Benchmarks: "formats the disks of Linux guests" },
+    program! { "xz" from "xz-utils", LinuxGuests | LinuxContainers | Interop | Benchmarks: "compresses the modules of Linux guests" },
     program! {
         "busybox" from "busybox-static", LinuxGuests | LinuxContainers | Interop | Benchmarks:
         "is the Linux guest's first process, and pings the kernel", linux::busybox_version()

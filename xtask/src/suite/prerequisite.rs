@@ -29,6 +29,7 @@ pub(super) const ALL: &[Prerequisite] = &[
     NODE_20,
     QEMU_9,
     RUSTFMT,
+    TRAEFIK,
     WASIP2,
 ];
 
@@ -75,6 +76,12 @@ pub const RUSTFMT: Prerequisite = Prerequisite {
     module: "needs_rustfmt",
     reason: "rustfmt is missing; run `cargo xtask doctor --install --for lint`",
     is_met: || output_of("rustfmt", "--version").is_some(),
+};
+
+pub const TRAEFIK: Prerequisite = Prerequisite {
+    module: "needs_traefik",
+    reason: "traefik is not on the PATH; conda-forge has the package traefik",
+    is_met: || process::find_program("traefik").is_some(),
 };
 
 pub const WASIP2: Prerequisite = Prerequisite {

@@ -162,9 +162,9 @@ fn only_active_profiles_count() {
 fn all_errors_are_reported_with_their_lines() {
     let cases = [
         ("build: .", "build is not supported; push"),
-        ("devices: [/dev/dri]", "devices is not"),
-        ("network_mode: host", "network_mode is not"),
-        ("volumes: ['/run/docker.sock:/s']", "the Docker socket"),
+        ("gpus: all", "gpus is not"),
+        ("network_mode: host", "a service has either"),
+        ("volumes: ['/proc:/s']", "a mount of the host's system"),
         ("user: ${U:?who}", "set U in .env: who"),
         ("hostname: ${", "invalid variable"),
         ("mem_limit: much", "expected a size"),
@@ -199,13 +199,7 @@ fn the_system_of_the_host_is_not_mounted() {
             &[],
         )
     };
-    for path in [
-        "/",
-        "/dev/dri",
-        "/a/../proc",
-        "/var/run/dbus",
-        "/tmp/a.sock",
-    ] {
+    for path in ["/", "/dev/dri", "/a/../proc", "/run/udev", "/tmp/a.sock"] {
         assert!(errors_of(path).contains("the host's system"), "{path}");
     }
     for path in ["/development", "./dev", "/etc/pihole/"] {

@@ -16,6 +16,7 @@ use core::time::Duration;
 use rayos_base::sorted::SortedMap;
 use rayos_compose::ComposeErrors;
 use rayos_compose::model::{HealthTest, Located, Port, Service, StartCondition};
+use rayos_compose::parse_boolean;
 use serde_json::{Map, Value, json};
 
 pub(super) const HOST: &str = "HostConfig";
@@ -171,6 +172,29 @@ impl<'a> BodyBuilder<'a> {
         for (key, Located { line, value }) in &service.sysctls {
             self.add(*line, &[HOST, "Sysctls", key], value.as_str().into());
         }
+
+        if let Some(Located { line, value }) = service.other.get("privileged") {
+            match parse_boolean(&value.concat()) {
+                Ok(is_set) => self.add(*line, &[HOST, "Privileged"], is_set.into()),
+                Err(why) => self.errors.add(*line, why),
+            }
+        }
+        for key in ["devices", "devices.source"] {
+            let Some(Located { line, value }) = service.other.get(key) else {
+                continue;
+            };
+            for text in value {
+                // `SOURCE[:TARGET[:PERMISSIONS]]`
+                let mut parts = text.split(':');
+                let source = parts.next().unwrap_or_default();
+                let device = json!({
+                    "PathOnHost": source,
+                    "PathInContainer": parts.next().unwrap_or(source),
+                    "CgroupPermissions": parts.next().unwrap_or("rwm"),
+                });
+                self.add(*line, &[HOST, "Devices"], [device].into());
+            }
+        }
     }
 
     /// Like Docker's client, spells the capabilities as `CAP_KILL`, and sorts them.
@@ -253,6 +277,19 @@ impl<'a> BodyBuilder<'a> {
                     &[HOST, "ExtraHosts"],
                     [format!("{name}:{address}")].into(),
                 );
+            }
+        }
+
+        if let Some(Located { line, value }) = service.other.get("mac_address") {
+            self.add(*line, &["MacAddress"], value.concat().into());
+        }
+        for (key, field) in [
+            ("dns", "Dns"),
+            ("dns_opt", "DnsOptions"),
+            ("dns_search", "DnsSearch"),
+        ] {
+            if let Some(Located { line, value }) = service.other.get(key) {
+                self.add(*line, &[HOST, field], value.clone().into());
             }
         }
 

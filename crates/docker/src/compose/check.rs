@@ -149,11 +149,8 @@ fn parse(body: &Value) -> Result<(), ApiError> {
     }
 
     let mut mounts = requests.mounts.iter().map(|it| &it.mount);
-    let has_volumes = mounts.any(|it| {
-        !matches!(it.source, MountSource::Tmpfs { .. })
-            && !it.is_time_zone()
-            && !it.is_system_data()
-    });
+    let has_volumes = mounts
+        .any(|it| !matches!(it.source, MountSource::Tmpfs { .. }) && it.host_mount().is_none());
     if has_volumes && config.spec.placement.node.is_some() {
         return Err(ApiError::bad_request(
             "a container with volumes cannot be pinned to a node",

@@ -7,7 +7,7 @@ use super::{NamedRequest, PROJECT_BYTES_MAX, Source, too_large};
 use crate::containers::PROJECT_LABEL;
 use crate::json::{self, JsonText};
 use crate::networks::NetworkRequest;
-use crate::volumes::check_driver;
+use crate::volumes::{DriverOptions, VolumeBackend};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -112,7 +112,14 @@ fn complete_volume(volume: &Declaration, body: &mut Value) -> Result<(), String>
         .get("driver")
         .map(|it| it.value.concat())
         .unwrap_or_default();
-    check_driver(&driver, &[]).map_err(|it| it.message)?;
+    let mut options = DriverOptions::new();
+    for (key, Located { value, .. }) in &volume.other {
+        if let Some(option) = key.strip_prefix("driver_opts.") {
+            options.insert(option.into(), value.concat());
+            body["DriverOpts"][option] = value.concat().into();
+        }
+    }
+    VolumeBackend::parse(&driver, &options).map_err(|it| it.message)?;
     body["Driver"] = driver.into();
     JsonText::within_limits(body).ok_or("the volume has too many or too long labels")?;
     Ok(())

@@ -4,8 +4,8 @@ use self::JsonType::{Boolean, List, Number, Object, Text};
 use self::Rule::{Descriptive, Ineffective, Refused, Translated};
 use super::config::ContainerConfig;
 use super::values::{
-    Field, JsonForm, read_microseconds, read_pids_limit, read_security_options, read_variables,
-    write_microseconds, write_security_options,
+    Field, JsonForm, read_devices, read_microseconds, read_pids_limit, read_security_options,
+    read_variables, write_devices, write_microseconds, write_security_options,
 };
 use crate::ApiError;
 use alloc::vec::Vec;
@@ -168,10 +168,19 @@ pub(super) const HOST_CONFIG: Fields = &[
     ("CpusetMems", Ineffective(Text, PROCESSORS)),
     ("DeviceCgroupRules", Refused(List, "device_cgroup_rules")),
     ("DeviceRequests", Refused(List, "gpus")),
-    ("Devices", Refused(List, "devices")),
-    ("Dns", Refused(List, "dns")),
-    ("DnsOptions", Refused(List, "dns_opt")),
-    ("DnsSearch", Refused(List, "dns_search")),
+    (
+        "Devices",
+        translated!("device", spec.security.devices, read_devices, write_devices),
+    ),
+    ("Dns", translated!("dns", spec.network.name_servers)),
+    (
+        "DnsOptions",
+        translated!("dns-option", spec.network.dns_options),
+    ),
+    (
+        "DnsSearch",
+        translated!("dns-search", spec.network.dns_search),
+    ),
     (
         "ExtraHosts",
         translated!("add-host", spec.network.extra_hosts),
@@ -207,7 +216,10 @@ pub(super) const HOST_CONFIG: Fields = &[
             JsonForm::write
         ),
     ),
-    ("Privileged", Refused(Boolean, "privileged")),
+    (
+        "Privileged",
+        translated!("privileged", spec.security.has_all_privileges),
+    ),
     ("ReadonlyPaths", Refused(List, "isolation")),
     (
         "ReadonlyRootfs",

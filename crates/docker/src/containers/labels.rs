@@ -17,7 +17,7 @@ pub const COMPOSE_LABEL_PREFIX: &str = "com.docker.compose.";
 const STEM_BYTES_MAX: usize = 16;
 /// The options of `schedule run` for which Docker has no field.
 const LABEL_OPTIONS: &str = "bandwidth, bucket, connect, disk, gpus, group, handler, health, http-port, key-prefix, \
-    liveness, node, placement, priority, readiness, scrape, secret, startup, tenant";
+    lan-ip, liveness, node, placement, priority, readiness, scrape, secret, startup, tenant";
 
 /// Returns the labels of the image and of the request.
 pub fn merged_labels(body: &Value, image: &Value) -> Result<SortedMap<String, String>, ApiError> {

@@ -24,8 +24,9 @@ fn inspected_example() -> Value {
 
 /// The options of the example that `ContainerConfig` neither reads nor writes. The caller sets some of them from the
 /// request's mounts, networks and ports.
-const NOT_READ: &str = "--depends-on --exclusive --expose --internal --ip --join --log-age --network --network-alias \
-    --node-time-zone --pod --port --project --project-network --tmpfs --volume";
+const NOT_READ: &str = "--depends-on --docker-socket --exclusive --expose --fstab --internal --ip --join --lan --lan-ip \
+    --localtime --log-age --loopback-port --mac-address --modules --network --network-alias --pod --port --project \
+    --project-network --shared --tmpfs --volume";
 /// The options that create reads from labels or from `LogConfig`, which inspect shows only as the client wrote them.
 const NOT_WRITTEN: &str = "--bandwidth --bucket --connect --disk --gpus --group --handler --http-port --key-prefix \
     --liveness --log-size --metrics --node --placement --priority --readiness --scrape --secret --startup --tenant";
@@ -152,7 +153,6 @@ fn a_spelling_does_not_hide_a_change_in_the_shell() {
 #[test]
 fn a_field_without_effect_is_refused_or_warned_about() {
     for (field, is_refused, text) in [
-        (r#""privileged":true"#, true, "cap_add"),
         (r#""PidMode":"host""#, true, "virtual machines"),
         (r#""Devices":[{}]"#, true, "no device"),
         (r#""SecurityOpt":["seccomp={}"]"#, true, "not supported"),

@@ -8,11 +8,13 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt::Display;
+use core::net::IpAddr;
 use core::num::NonZeroU32;
 use rayos_base::failure::excerpt;
 use rayos_base::time::Duration;
 use rayos_compose::{is_supported_security_option, remedy};
 use rayos_oci::Ulimit;
+use rayos_oci::VIRTUAL_DEVICES;
 use rayos_service::health::{PROBE_SPANS, Probe, ProbeAction};
 use rayos_service::lifecycle::RestartPolicy;
 use rayos_service::network::HostEntry;
@@ -195,18 +197,25 @@ impl JsonForm for RestartPolicy {
     }
 }
 
-impl JsonForm for Vec<HostEntry> {
+/// A value that Docker writes as the shell does.
+trait SameText: TextForm {}
+
+impl SameText for HostEntry {}
+
+impl SameText for IpAddr {}
+
+impl<T: SameText> JsonForm for Vec<T> {
     fn read(&mut self, field: &Field<'_>) -> Result<(), ApiError> {
-        let mut hosts = Vec::new();
+        let mut values = Vec::new();
         for text in field.texts()? {
-            hosts.push(HostEntry::parse_text(&text).ok_or_else(|| field.invalid(&text))?);
+            values.push(T::parse_text(&text).ok_or_else(|| field.invalid(&text))?);
         }
-        replace_list(self, hosts);
+        replace_list(self, values);
         Ok(())
     }
 
     fn write(&self) -> Value {
-        json::list_or_null(Vec::from_iter(self.iter().map(HostEntry::to_text)))
+        json::list_or_null(Vec::from_iter(self.iter().map(T::to_text)))
     }
 }
 
@@ -375,6 +384,28 @@ pub(super) fn read_microseconds(
 
 pub(super) fn write_microseconds(time: &Option<Duration>) -> Value {
     time.map_or(0, Duration::as_micros).into()
+}
+
+pub(super) fn read_devices(devices: &mut Vec<String>, field: &Field<'_>) -> Result<(), ApiError> {
+    let mut paths = Vec::new();
+    for entry in json::list(field.object, field.name)? {
+        let path = json::text(entry, "PathOnHost")?;
+        let is_virtual = VIRTUAL_DEVICES.iter().any(|(it, _)| *it == path);
+        if !is_virtual || !["", path].contains(&json::text(entry, "PathInContainer")?) {
+            return Err(refusal(&format!("the device {path}"), "devices"));
+        }
+        if !paths.iter().any(|it| it == path) {
+            paths.push(path.into());
+        }
+    }
+    replace_list(devices, paths);
+    Ok(())
+}
+
+pub(super) fn write_devices(devices: &[String]) -> Value {
+    let entry =
+        |path| json!({ "PathOnHost": path, "PathInContainer": path, "CgroupPermissions": "rwm" });
+    devices.iter().map(entry).collect()
 }
 
 pub(super) fn read_security_options(

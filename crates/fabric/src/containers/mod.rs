@@ -8,12 +8,14 @@
 //! Invariant: a packet leaves a card only with the address of an endpoint on that card, and its `gateway_mac`.
 
 mod handover;
+mod lan;
 mod output;
 #[cfg(test)]
 mod tests;
 mod uploads;
 
 pub use handover::HandOverCounts;
+pub use lan::{LanLink, claimed_addresses};
 pub use uploads::UploadStats;
 
 use self::handover::{DATAGRAM_MARK, HeldPackets, Outbox};
@@ -21,7 +23,7 @@ use crate::contacts::ContactWatch;
 use crate::failover::NameServerFailover;
 use crate::headers::{ACK, ETHERNET_BYTES, IPV4, RST, SYN, array_at, be16_at};
 use crate::names::NameQuery;
-use crate::router::{Conntrack, InterfaceTuple, ipv4};
+use crate::router::{Conntrack, InterfaceTuple, NAT_PORTS, ipv4};
 use crate::tunnel::{CIPHER_TRAILER_BYTES, TunnelCipher};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -29,6 +31,7 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use core::ops::Range;
 use rayos_base::digest::sha256;
 use rayos_base::network_port::Offload;
 use rayos_base::sorted::{SortedMap, SortedSet};
@@ -67,6 +70,8 @@ const ENDPOINTS_MAX: usize = 128;
 const CONTAINER_OWNER: u8 = 0;
 const STACK_OWNER: u8 = 1;
 const CLIENT_OWNER_FIRST: u8 = 128;
+/// The source ports that only root may use, as Linux's NFS client chooses them.
+const RESERVED_PORTS: Range<u16> = 665..1024;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Each new flow pays for this many entries of a search for finished flows.
 const SCAN_CREDIT_PER_FLOW: usize = 64;
@@ -108,12 +113,15 @@ pub struct ContainerEndpoint {
     pub card: Option<[u8; 6]>,
     /// The destination of its frames. Only its namespace knows it, so others on the card cannot forge its address.
     pub gateway_mac: [u8; 6],
+    pub lan: Option<LanLink>,
     /// The inner port for each protocol and port that only this node publishes.
     pub ports: SortedMap<(u8, u16), u16>,
     /// Whether these ports take new clients.
     pub is_ready: bool,
     /// Whether its tenant may use the network.
     pub is_allowed: bool,
+    /// Whether NAT gives its flows from reserved ports such a port too. NFS servers demand that.
+    pub keeps_reserved_ports: bool,
     /// What it has sent and received.
     pub bytes: u64,
     /// What it has sent to other hosts, in flows that it has opened.
@@ -172,6 +180,12 @@ pub struct ClusterRoutes {
     pub migrations: SortedMap<Ipv4Addr, u8>,
     /// The servers for each protocol and published port.
     pub published: SortedMap<(u8, u16), Vec<SocketAddrV4>>,
+    /// The same for the ports that the nodes need themselves. They are open only at the applications' address.
+    pub application_ports: SortedMap<(u8, u16), Vec<SocketAddrV4>>,
+    /// The same for the ports that containers with the host's network reach at `localhost`.
+    pub loopback_ports: SortedMap<(u8, u16), Vec<SocketAddrV4>>,
+    /// The published TCP ports that the node's own sockets serve.
+    pub balanced_ports: SortedSet<u16>,
     pub lost_nodes: SortedSet<u8>,
 }
 
@@ -324,10 +338,12 @@ impl ContainerRouter {
             address,
             aliases: Vec::new(),
             card: None,
+            lan: None,
             gateway_mac: [2, a, b, c, d, e],
             ports: SortedMap::default(),
             is_ready: false,
             is_allowed: true,
+            keeps_reserved_ports: false,
             bytes: 0,
             uploads: UploadStats::default(),
             contacts: ContactWatch::default(),
@@ -338,6 +354,12 @@ impl ContainerRouter {
         self.endpoints.push(endpoint.clone());
         self.are_routes_changed = true;
         Some(endpoint)
+    }
+
+    /// Connects an endpoint to the card of its machine.
+    pub fn set_card(&mut self, endpoint: &EndpointHandle, card: [u8; 6]) {
+        endpoint.borrow_mut().card = Some(card);
+        self.are_routes_changed = true;
     }
 
     /// The endpoint that sends and receives at this address.
@@ -369,6 +391,32 @@ impl ContainerRouter {
         };
         servers.retain(|it| self.can_reach(*it.ip()));
         Some(servers)
+    }
+
+    /// Like `published`, for clients of the applications' address.
+    pub fn published_for_applications(&self, protocol: u8, port: u16) -> Option<Vec<SocketAddrV4>> {
+        let own = self.routes.application_ports.get(&(protocol, port));
+        own.map(|it| self.reachable(it))
+            .or_else(|| self.published(protocol, port))
+    }
+
+    /// The ready servers of one of the `host_ports`.
+    pub fn published_on_loopback(&self, protocol: u8, port: u16) -> Option<Vec<SocketAddrV4>> {
+        Some(self.reachable(self.routes.loopback_ports.get(&(protocol, port))?))
+    }
+
+    /// The protocol and the number of each port that containers with the host's network have at `localhost`.
+    pub fn host_ports(&self) -> impl Iterator<Item = (u8, u16)> {
+        self.routes.loopback_ports.keys().copied()
+    }
+
+    fn reachable(&self, servers: &[SocketAddrV4]) -> Vec<SocketAddrV4> {
+        Vec::from_iter(
+            servers
+                .iter()
+                .copied()
+                .filter(|it| self.can_reach(*it.ip())),
+        )
     }
 
     /// Whether this container is on this node, or behind a tunnel that has keys.
@@ -429,6 +477,19 @@ impl ContainerRouter {
         let local = self.endpoints.iter().map(|it| it.borrow().address);
         let addresses = local.chain(self.routes.replicas.keys().copied());
         rx.tx.stack.container_addresses = addresses.map(IpAddr::V4).collect();
+
+        // The members of a pod have the same link.
+        let links = &mut rx.tx.stack.vm_nics.vlan_links;
+        links.clear();
+        for link in self
+            .endpoints
+            .iter()
+            .filter_map(|it| it.borrow().vlan_link())
+        {
+            if !links.contains(&link) {
+                links.push(link);
+            }
+        }
 
         self.follow_replicas();
         let mut ended = Vec::new();
@@ -681,6 +742,11 @@ impl ContainerRouter {
             _ => CLIENT_OWNER_FIRST | ingress.tuple.to.port() as u8,
         };
 
+        // The members of a pod have an endpoint each, with the same address.
+        let mut endpoints = self.endpoints.iter().map(|it| it.borrow());
+        let keeps_reserved_ports = ingress.interface == Side::Container
+            && endpoints.any(|it| it.address == from && it.keeps_reserved_ports);
+
         let table = &mut self.connections;
         if now >= self.sweep_at {
             self.sweep_at = now + SWEEP_INTERVAL;
@@ -699,7 +765,14 @@ impl ContainerRouter {
         // Replicas tell a node from the hosts behind its NAT by the port.
         let is_masqueraded = matches!(egress.interface, Side::Interface(_));
         let needs_port = is_masqueraded || table.peek(egress.reversed()).is_some();
-        let random = needs_port.then_some(&mut tx.stack.prng);
+        let is_reserved =
+            keeps_reserved_ports && RESERVED_PORTS.contains(&ingress.tuple.from.port());
+        let ports = if is_reserved {
+            RESERVED_PORTS
+        } else {
+            NAT_PORTS
+        };
+        let random = needs_port.then_some((&mut tx.stack.prng, ports));
         table
             .on_request(now, owner, flags, ingress, egress, random)
             .ok()
@@ -776,7 +849,14 @@ impl ContainerRouter {
         if self.local_address(*to.ip()).is_some() {
             return Some(Vec::from([to]));
         }
-        self.published(protocol, to.port())
+        if tx.stack.cluster.application_address() != Some(*to.ip()) {
+            return self.published(protocol, to.port());
+        }
+
+        // At the applications' address, the node offers nothing of its own. So no application has the dashboard's origin.
+        let is_balanced = protocol == TCP && self.routes.balanced_ports.contains(&to.port());
+        let servers = self.published_for_applications(protocol, to.port());
+        servers.or_else(|| (protocol != ICMP && !is_balanced).then(Vec::new))
     }
 }
 
@@ -798,7 +878,8 @@ impl PacketHook for ContainerRouter {
             (_, false) => Side::Interface(interface as u8),
         };
 
-        if (tuple.protocol, tuple.to.port()) == (UDP, TUNNEL_PORT) {
+        let is_for_applications = rx.tx.stack.cluster.application_address() == Some(*tuple.to.ip());
+        if (tuple.protocol, tuple.to.port()) == (UDP, TUNNEL_PORT) && !is_for_applications {
             self.on_tunnel_packet(rx, packet);
             return true;
         }

@@ -8,6 +8,7 @@ use rayos_base::virtual_processor::{VcpuMode, VcpuState};
 use rayos_ip::forwarding::RoutedPacket;
 use rayos_kernel::workloads::containers::images::image_name::parse_name;
 use rayos_kernel::workloads::containers::images::pull;
+use rayos_kernel::workloads::containers::images::transport;
 use rayos_kernel::workloads::containers::linux::archive::{ArchiveIndex, TarHeader};
 use rayos_kernel::workloads::containers::linux::image::ImageProcess;
 use rayos_kernel::workloads::containers::linux::tar::TarReader;
@@ -30,7 +31,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
     ("bzimage", bzimage),
     ("instruction", instruction),
-    ("oci-challenge", |it| accepted(pull::token_url(text(it)?))),
+    ("oci-challenge", |it| {
+        accepted(transport::token_url(text(it)?))
+    }),
     ("wasm-shape", |it| {
         accepted(ProgramShape::parse(it)?.default_memory_bytes())
     }),

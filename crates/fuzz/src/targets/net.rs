@@ -47,6 +47,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(TsigKey::parse(str::from_utf8(it).ok()?))
     }),
     ("container-tunnel", container_tunnel),
+    ("lan-frame", |it| {
+        rayos_fabric::containers::claimed_addresses(it).map(drop)
+    }),
 ];
 
 const TCP: u8 = 6;

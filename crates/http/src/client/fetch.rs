@@ -79,6 +79,10 @@ pub struct Fetch {
     began: Instant,
     last_progress: Instant,
     idle_timeout: Duration,
+    /// How long the server may take to begin its response, if that is longer than `idle_timeout`.
+    response_timeout: Duration,
+    /// Which of the host's addresses to connect to.
+    address_index: usize,
     pacer: Option<Pacer>,
     has_preview: bool,
     /// Whether the connection may come from the pool, and return to it.
@@ -95,8 +99,6 @@ pub struct Fetch {
     /// The file that receives the body, if any.
     file: Option<FileId>,
     file_error: Option<SinkError>,
-    /// The `WWW-Authenticate` header of a 401 response. It is not recorded after a redirect.
-    pub challenge: Option<Box<str>>,
     summary: FetchSummary,
     head: Box<Vec<u8, HTTP_HEADER_BYTES_MAX>>,
     preview: alloc::vec::Vec<u8>,
@@ -109,6 +111,8 @@ impl Fetch {
             began: now,
             last_progress: now,
             idle_timeout: IDLE_TIMEOUT,
+            response_timeout: IDLE_TIMEOUT,
+            address_index: 0,
             pacer: None,
             has_preview: false,
             keeps_alive: false,
@@ -119,7 +123,6 @@ impl Fetch {
             headers: String::new(),
             file: None,
             file_error: None,
-            challenge: None,
             summary: FetchSummary::new(url),
             head: Box::default(),
             preview: alloc::vec::Vec::new(),
@@ -134,8 +137,24 @@ impl Fetch {
         }
     }
 
+    /// Adds header lines, each ending in CRLF.
     pub fn with_headers(self, headers: String) -> Self {
-        Self { headers, ..self }
+        Self {
+            headers: self.headers + &headers,
+            ..self
+        }
+    }
+
+    /// Waits this long for the response to begin, as for a mirror that first fetches the file itself.
+    pub const fn with_response_timeout(mut self, timeout: Duration) -> Self {
+        self.response_timeout = timeout;
+        self
+    }
+
+    /// Connects to another of the host's addresses than the first. A caller that retries passes the number of failures.
+    pub const fn with_address_index(mut self, index: usize) -> Self {
+        self.address_index = index;
+        self
     }
 
     pub const fn with_method(mut self, method: &'static str) -> Self {
@@ -229,6 +248,7 @@ impl Fetch {
         self.summary.status == 206
     }
 
+    /// The head of the last response, also if its status has failed the fetch.
     pub fn response_head(&self) -> Option<response::ResponseHead<'_>> {
         response::parse(&self.head).ok()?
     }
@@ -248,6 +268,9 @@ impl Fetch {
         match self.phase {
             Phase::Start | Phase::Resolving(_) | Phase::Saving(_) | Phase::Done(_) => None,
             Phase::Connecting(_) => Some(self.last_progress + IDLE_TIMEOUT),
+            Phase::Head(_) => {
+                Some(self.last_progress + self.idle_timeout.max(self.response_timeout))
+            }
             _ => Some(self.last_progress + self.idle_timeout),
         }
     }
@@ -291,7 +314,7 @@ impl Fetch {
             Phase::Start => self.start(cx),
             Phase::Resolving(_) => self.resolve(cx),
             Phase::Approved(address) => self.dial(address, cx).map(|()| true),
-            Phase::Denied => Err(FetchError::NotConnected("permission denied")),
+            Phase::Denied => Err(FetchError::DENIED),
             Phase::Connecting(stream) => self.connect(stream, cx),
             Phase::Sending(..) => self.send(cx),
             Phase::Head(stream) => self.receive_head(stream, cx),
@@ -317,7 +340,9 @@ impl Fetch {
             Host::Address(address) => self.dial(*address, cx)?,
             Host::Name(name) => {
                 let lookup = HostLookup::begin(cx.now, name, cx.resolver);
-                self.phase = Phase::Resolving(lookup.map_err(FetchError::Name)?);
+                let mut lookup = lookup.map_err(FetchError::Name)?;
+                lookup.address_index = self.address_index;
+                self.phase = Phase::Resolving(lookup);
             }
         }
         Ok(true)
@@ -465,9 +490,6 @@ impl Fetch {
             return self.follow(next, stream, cx);
         }
 
-        if status == 401 && self.summary.redirects == 0 {
-            self.challenge = head.challenge.map(Box::from);
-        }
         if self.file.is_some() && !(200..300).contains(&status) {
             return Err(FetchError::BadStatus(status));
         }
@@ -485,7 +507,12 @@ impl Fetch {
                 .try_grow_exact(max.min(*bytes as usize))
                 .or(Err(NO_MEMORY))?;
         }
-        self.phase = Phase::Body(stream, head.end);
+        // The response to HEAD describes a body that it does not have (RFC 9110, 9.3.2).
+        let end = match self.method {
+            Some("HEAD") => BodyFraming::NONE,
+            _ => head.end,
+        };
+        self.phase = Phase::Body(stream, end);
         Ok(true)
     }
 
@@ -502,13 +529,14 @@ impl Fetch {
         cx.streams.release(stream);
         self.summary.redirects += 1;
         // Do not leak credentials to another server.
-        if (&next.host, next.port) != (&self.summary.url.host, self.summary.url.port) {
+        if !next.has_origin_of(&self.summary.url) {
             let lines = self.headers.split_inclusive('\n');
             self.headers = lines
                 .filter(|it| !it.starts_with("Authorization:") && !it.starts_with("X-Api-"))
                 .collect();
         }
         self.summary.url = next;
+        self.head.clear();
         self.began = cx.now;
         self.phase = Phase::Start;
         Ok(true)
@@ -669,4 +697,13 @@ pub enum FetchError {
     /// The file cannot be written; see `Fetch::file_error`.
     #[error("the file could not be written")]
     NotSaved,
+}
+
+impl FetchError {
+    /// `Fetch::review` has refused the server.
+    pub const DENIED: Self = Self::NotConnected("permission denied");
+
+    pub fn is_timeout(self) -> bool {
+        self == Self::TimedOut || self == Self::NotConnected(CONNECT_TIMED_OUT)
+    }
 }

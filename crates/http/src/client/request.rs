@@ -27,9 +27,12 @@ impl OutgoingRequest {
         let method = method.unwrap_or(if post_body.is_some() { "POST" } else { "GET" });
         let path = &url.path;
         let host = Authority(url);
-        let mut head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: RayOS\r\nAccept: */*\r\n"
-        );
+        let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n");
+        for (name, default) in [("User-Agent:", "RayOS"), ("Accept:", "*/*")] {
+            if !headers.lines().any(|it| it.starts_with(name)) {
+                head += &format!("{name} {default}\r\n");
+            }
+        }
         if !keeps_alive {
             head.push_str("Connection: close\r\n");
         }

@@ -53,7 +53,10 @@ pub struct ResponseHead<'a> {
     pub reason: &'a str,
     pub content_type: Option<&'a str>,
     pub location: Option<&'a str>,
+    /// `WWW-Authenticate`.
     pub challenge: Option<&'a str>,
+    /// A registry's `Docker-Content-Digest`.
+    pub content_digest: Option<&'a str>,
     pub replay_nonce: Option<&'a str>,
     pub retry_after: Option<Duration>,
     pub keeps_alive: bool,
@@ -93,6 +96,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
     let mut location = None;
     let mut retry_after = None;
     let mut challenge = None;
+    let mut content_digest = None;
     let mut replay_nonce = None;
     for header in head.headers {
         let text = core::str::from_utf8(header.value).ok().map(str::trim);
@@ -103,6 +107,8 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
             location = text;
         } else if is("www-authenticate") {
             challenge = text;
+        } else if is("docker-content-digest") {
+            content_digest = text;
         } else if is("replay-nonce") {
             replay_nonce = text;
         } else if is("retry-after") {
@@ -130,6 +136,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
         content_type,
         location,
         challenge,
+        content_digest,
         replay_nonce,
         retry_after,
         keeps_alive: head.keeps_alive(),

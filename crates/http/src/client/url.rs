@@ -75,6 +75,11 @@ impl Url {
         }
     }
 
+    /// Whether both have the same scheme, host and port (RFC 6454).
+    pub fn has_origin_of(&self, other: &Self) -> bool {
+        self.is_https == other.is_https && self.host == other.host && self.port == other.port
+    }
+
     pub fn tls_mode(&self) -> TlsMode {
         match &self.host {
             _ if !self.is_https => TlsMode::None,

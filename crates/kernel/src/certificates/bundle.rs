@@ -64,7 +64,7 @@ impl IssueInputs {
                 .addresses()
                 .map(|it| it.to_string()),
         );
-        let floating = cx.get::<Network>().stack().cluster.configured();
+        let floating = cx.get::<Network>().stack().cluster.for_nodes();
         names.extend(floating.iter().map(|it| it.to_string()));
         names.retain(|name| is_valid_server_name(name));
 

@@ -6,13 +6,12 @@ use crate::subsystem::{Failure, KernelContext, TaskContext};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::Rc;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use rayos_base::file_sink::{FileId, FileSink, SinkError};
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::time::Duration;
-use rayos_http::{Fetch, Url};
+use rayos_http::Fetch;
 use rayos_socket::packet::Endpoint;
 
 const PIPE_BYTES: usize = 128 << 10;
@@ -52,36 +51,32 @@ impl FileSink for DownloadPipe {
 }
 
 /// Streams the file from `offset` on. Returns the finished fetch, which may have failed; see `check_fetch`.
-pub(crate) async fn stream_url(
+pub(crate) async fn stream_body(
     cx: &mut TaskContext,
-    url: Url,
-    mut headers: String,
+    mut fetch: Box<Fetch>,
     offset: u64,
     filter: Option<ServerFilter>,
     mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
 ) -> Result<Box<Fetch>, Failure> {
-    cx.wait_until(|kernel| kernel.get::<Network>().stack().is_ready_for(url.address()))
+    let address = fetch.url().address();
+    cx.wait_until(|kernel| kernel.get::<Network>().stack().is_ready_for(address))
         .await;
-    while url.is_https && cx.with(|kernel, _| should_wait_for_time(kernel)) {
+    while fetch.url().is_https && cx.with(|kernel, _| should_wait_for_time(kernel)) {
         cx.sleep(TIME_SERVER_POLL_INTERVAL).await;
     }
 
     if offset > 0 {
-        headers += &format!("Range: bytes={offset}-\r\n");
+        *fetch = fetch.with_headers(format!("Range: bytes={offset}-\r\n"));
+    }
+    *fetch = fetch.saving_to(FileId(0));
+    if filter.is_some() {
+        fetch.require_review();
     }
 
     let is_partial = Rc::new(Cell::new(false));
     let bytes = Rc::new(RefCell::new(Vec::new()));
     let (notifier, mut arrivals) = channel();
     let finished = cx.start_request(|kernel, reply| {
-        let mut fetch = Box::new(
-            Fetch::new(kernel.now(), url)
-                .with_headers(headers)
-                .saving_to(FileId(0)),
-        );
-        if filter.is_some() {
-            fetch.require_review();
-        }
         let bytes = bytes.clone();
         let pipe = Some(DownloadPipe {
             bytes,

@@ -47,14 +47,15 @@ impl Network {
         self.stack.vm_nics.add(CARD_PORT, mac)
     }
 
-    /// Ends obsolete flows. The stack offers its packets to the router only while there are Linux containers.
+    /// Ends obsolete flows. The stack offers its packets to the router only while there are Linux containers, or an
+    /// address for applications.
     pub(crate) fn step_container_router(&mut self, cx: &mut KernelContext) {
         let mut router = self.container_router.borrow_mut();
         let mut rx = self
             .stack
             .rx(&mut self.tcp, cx.now(), &mut cx.machine, &mut *cx.handlers);
         router.step(&mut rx);
-        if !router.is_in_use() {
+        if !router.is_in_use() && self.stack.cluster.application_address().is_none() {
             self.stack.hook = None;
         } else if self.stack.hook.is_none() {
             self.stack.hook = Some(self.container_router.clone());
@@ -137,6 +138,34 @@ impl Network {
         })
     }
 
+    /// Bridges a tagged frame of the sandbox `card` to the LAN. Returns false if the port has no free buffer.
+    pub(crate) fn send_to_lan(
+        &mut self,
+        cx: &mut KernelContext,
+        card: [u8; 6],
+        bytes: &[u8],
+    ) -> bool {
+        let directory = self.directory.entries();
+        let is_of_other_node = |address| {
+            [&directory.node_addresses, &directory.cluster_addresses]
+                .iter()
+                .any(|it| it.contains(&address))
+        };
+        let router = self.container_router.borrow();
+        let Some((port, frame)) =
+            router.check_lan_frame(cx.now(), &self.stack, card, bytes, &is_of_other_node)
+        else {
+            return true;
+        };
+
+        // The frame may be for a published port, which the router then serves.
+        drop(router);
+        let rx = self
+            .stack
+            .rx(&mut self.tcp, cx.now(), &mut cx.machine, &mut *cx.handlers);
+        rx.bridge(port, &frame, Offload::None)
+    }
+
     /// Returns the subnet in which floating addresses are routed from now on: the cluster network if this node has a
     /// NIC for it, and otherwise the subnet of `own`, the address to which the other nodes route them.
     pub(crate) fn choose_floating_subnet(&mut self, own: Option<IpAddr>) -> Option<Prefix> {
@@ -164,8 +193,13 @@ impl Network {
         }
     }
 
-    pub(crate) fn set_cluster_addresses(&mut self, addresses: Vec<IpAddr>) {
-        self.stack.set_cluster_addresses(addresses);
+    pub(crate) fn set_cluster_addresses(
+        &mut self,
+        for_nodes: Vec<IpAddr>,
+        for_applications: Option<core::net::Ipv4Addr>,
+    ) {
+        self.stack
+            .set_cluster_addresses(for_nodes, for_applications);
     }
 
     pub fn is_floating(&self, address: IpAddr) -> bool {

@@ -123,6 +123,9 @@ pub(super) const fn is_leased(subject: Subject) -> bool {
 fn check(config: &Configuration) -> Result<(), ResourceError> {
     let (users, errors) = UserTable::default().updated(config);
     errors.into_iter().next().map_or(Ok(()), Err)?;
+    users
+        .check_sockets()
+        .map_err(|why| config.error::<User>("", why))?;
     let mut policy = PolicyResource::load(config)?;
     policy.set_users(users.subjects().collect());
     let cap_error = |name, failure| config.error::<StandingCapabilities>(name, failure);

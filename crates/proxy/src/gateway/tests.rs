@@ -335,7 +335,7 @@ fn a_silent_mirror_delays_nobody_and_holds_few_copies() {
         rig.write(client, GET);
     }
     assert_eq!(rig.copies(), (0, 40 - super::MIRRORS_MAX as u64));
-    rig.now = rig.now + Duration::from_secs(15);
+    rig.now = rig.now + Duration::from_secs(300);
     rig.step();
     assert_eq!(rig.copies(), (0, 40));
 }

@@ -25,7 +25,8 @@ const NOT_OPERATOR: &str = "containers secrets create, schedule apply, schedule 
     diststore rebalance, diststore drain, diststore undrain, storage format, storage accept-loss, storage join, \
     storage degraded, storage system delete, storage unlock, storage seal, monitor receiver add, \
     monitor receiver remove, monitor test, monitor heartbeat, containers volumes import, \
-    containers volumes export, containers registry set, mesh serve";
+    containers volumes export, containers registry set, mesh serve, project shared add, project shared remove, \
+    project shared grant, project shared revoke";
 
 /// Lines whose arguments decide, with the users other than the admin who may run them.
 const LINES: &[(&str, &str)] = &[

@@ -206,7 +206,7 @@ fn a_wrong_key_or_a_flipped_bit_is_detected_before_data_is_replaced() {
     assert_fails(world, "backup target add second backups", "wrong key");
 
     // The longest encrypted file of the exchange partition is a pack. It begins with its version.
-    let files = sectors(world, 0).filter(|it| (2048..18432).contains(&it.0) && it.1[0] == 6);
+    let files = sectors(world, 0).filter(|it| (2048..18432).contains(&it.0) && it.1[0] == 7);
     let sector = files
         .filter(|it| !it.1[..8].contains(&0))
         .max_by_key(|file| file.1.iter().rposition(|it| *it != 0));

@@ -36,7 +36,7 @@ fn a_container_is_shown_as_it_was_created_even_after_a_reboot() {
         (
             r#"{"Image":"sleep","HostConfig":{"Binds":["/var/run/docker.sock:/a"]}}"#,
             400,
-            "TESTCONTAINERS_RYUK_DISABLED=true",
+            "for Linux images",
         ),
     ] {
         let error = docker.expect(world, CREATE, body, status).to_string();

@@ -2,6 +2,8 @@
 //!
 //! The simulator has no virtual machines, so nothing is unpacked.
 
+mod pulls;
+
 use rayos_base::caller::Caller;
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::time::{Duration, Instant};
@@ -21,10 +23,13 @@ use std::collections::BTreeMap;
 use crate::api::docker_client::DockerClient;
 use crate::assert_contains;
 
-const WITHIN: Duration = Duration::from_secs(30);
+const WITHIN: Duration = Duration::from_secs(600);
+const TLS_HANDSHAKE: char = '\x16';
 const CONFIG: &[u8] = br#"{"os":"linux","architecture":"amd64"}"#;
 pub(super) const REGISTRY: &str = "10.77.0.100:5000";
 const CDN: &str = "10.77.0.101:5000";
+/// Redirects all requests of the registry's API to `REGISTRY`.
+const GATEWAY: &str = CDN;
 const CHALLENGE: &str = "401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://10.77.0.100:5000/token\",service=\"hub\",scope=\"repository:app:pull\"";
 
 /// Stands in for Docker Hub: a registry, its token server, and the host to which it redirects for blobs.
@@ -39,6 +44,22 @@ pub(super) struct Hub {
     pub is_private: bool,
     /// A request for a range gets the whole file, and ends the breaking of connections.
     ignores_range: bool,
+    /// Every third request gets the next of these, round and round.
+    faults: Vec<Fault>,
+    /// The first line of each request.
+    requests: Vec<String>,
+    /// Until then, no request is answered.
+    busy_until: Instant,
+}
+
+#[derive(Clone, Copy)]
+enum Fault {
+    Status(&'static str),
+    Reset,
+    HalfBody,
+    NotHttp,
+    /// The connection stays open, and gets no answer.
+    Silence,
 }
 
 pub(super) fn digest(bytes: &[u8]) -> String {
@@ -62,7 +83,7 @@ fn large_layer() -> Vec<u8> {
 }
 
 impl Hub {
-    fn push(&mut self, tag: &str, layers: &[&[u8]]) {
+    pub(super) fn push(&mut self, tag: &str, layers: &[&[u8]]) {
         self.files.insert(tag.into(), manifest(layers));
         for blob in layers.iter().copied().chain([CONFIG]) {
             self.files.insert(digest(blob), blob.into());
@@ -74,7 +95,12 @@ impl Hub {
         let path = request.split(' ').nth(1).unwrap();
         let name = path.rsplit('/').next().unwrap();
 
-        if path == "/token?service=hub&scope=repository:app:pull" {
+        if request.contains(&format!("Host: {GATEWAY}")) && path.starts_with("/v2/") {
+            assert!(!request.contains("Authorization"), "{request}");
+            assert_contains(request, "Docker-Client");
+            let status = format!("307 Temporary Redirect\r\nLocation: http://{REGISTRY}{path}");
+            (status, Vec::new())
+        } else if path == "/token?service=hub&scope=repository:app:pull" {
             // The login `a:c`.
             if request.contains("Authorization: Basic YTpj") {
                 return ("401 Unauthorized".into(), Vec::new());
@@ -120,7 +146,8 @@ impl Hub {
                 Vec::new(),
             )
         } else if let Some(manifest) = self.files.get(name) {
-            ("200 OK".into(), manifest.clone())
+            let status = format!("200 OK\r\nDocker-Content-Digest: {}", digest(manifest));
+            (status, manifest.clone())
         } else {
             ("404 Not Found".into(), Vec::new())
         }
@@ -195,25 +222,55 @@ impl Host for Hub {
         for handle in std::mem::take(&mut self.listeners) {
             let bytes = self.peer.socket(handle).peek(4096).unwrap_or_default();
             let request = String::from_utf8_lossy(bytes).into_owned();
-            if !request.ends_with("\r\n\r\n") {
+            if request.starts_with(TLS_HANDSHAKE) {
+                let socket = self.peer.socket(handle);
+                socket
+                    .send_slice(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+                    .unwrap();
+                socket.close();
+            } else if request.ends_with("\r\n\r\n") && now >= self.busy_until {
+                self.respond(handle, &request);
+            } else {
                 self.listeners.push(handle);
-                continue;
             }
-            let (status, mut body) = self.answer(&request);
-            let head = format!(
-                "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n",
-                body.len()
-            );
-            body.truncate(self.body_bytes_max);
-            let socket = self.peer.socket(handle);
-            socket.send_slice(head.as_bytes()).unwrap();
-            socket.send_slice(&body).unwrap();
-            socket.close();
         }
     }
 
     fn next_event(&mut self) -> Option<Instant> {
         self.peer.next_event()
+    }
+}
+
+impl Hub {
+    fn respond(&mut self, handle: SocketHandle, request: &str) {
+        self.requests.push(request.lines().next().unwrap().into());
+        let (mut status, mut body) = self.answer(request);
+        let mut sent_bytes = self.body_bytes_max;
+        if request.starts_with("HEAD") {
+            sent_bytes = 0;
+        }
+
+        let mut version = "HTTP/1.1";
+        if !self.faults.is_empty() && self.requests.len().is_multiple_of(3) {
+            self.faults.rotate_left(1);
+            match self.faults[0] {
+                Fault::Status(text) => (status, body) = (text.into(), Vec::new()),
+                Fault::Reset => return self.peer.socket(handle).abort(),
+                Fault::HalfBody => sent_bytes = body.len() / 2,
+                Fault::NotHttp => version = "?",
+                Fault::Silence => return,
+            }
+        }
+
+        let head = format!(
+            "{version} {status}\r\nContent-Length: {}\r\n\r\n",
+            body.len()
+        );
+        body.truncate(sent_bytes);
+        let socket = self.peer.socket(handle);
+        socket.send_slice(head.as_bytes()).unwrap();
+        socket.send_slice(&body).unwrap();
+        socket.close();
     }
 }
 
@@ -245,6 +302,9 @@ fn boot_nodes(lan: &Segment, nodes: Vec<Settings>) -> (World, Hub) {
         body_bytes_max: usize::MAX,
         is_private: true,
         ignores_range: false,
+        faults: Vec::new(),
+        requests: Vec::new(),
+        busy_until: Instant::ZERO,
     };
     (world, hub)
 }
@@ -327,78 +387,10 @@ fn images_share_a_layer_until_the_last_is_gone() {
     wait_for_layers(world, 0, 0);
 }
 
-#[test]
-fn a_broken_download_resumes_and_does_not_hold_up_the_next_layer() {
-    let (world, hub) = &mut boot(1);
-    let layer = large_layer();
-    hub.push("1", &[&layer, b"top"]);
-    hub.body_bytes_max = 60_000;
-    assert_contains(&hub.pull(world, "1"), "stored");
-    assert_eq!(hub.request_count(&layer), 3);
-    assert_eq!(hub.cdn_requests.last(), Some(&digest(&layer)));
-}
-
-#[test]
-fn a_broken_download_resumes_from_a_server_that_ignores_the_range() {
-    let (world, hub) = &mut boot(1);
-    let layer = large_layer();
-    hub.push("1", &[&layer]);
-    hub.body_bytes_max = 60_000;
-    hub.ignores_range = true;
-    assert_contains(&hub.pull(world, "1"), "stored");
-    assert_eq!(hub.request_count(&layer), 2);
-}
-
 #[track_caller]
 fn apply(world: &mut World, hub: &mut Hub) {
     let answer = hub.run_command(world, "schedule apply shop.yml");
     assert!(answer.has_succeeded, "{}", answer.text);
-}
-
-#[test]
-fn apply_pulls_its_images_side_by_side_and_each_once() {
-    let (world, hub) = &mut boot(1);
-    let layer = large_layer();
-    hub.push("1", &[&layer]);
-    hub.push("2", &[b"small"]);
-    hub.body_bytes_max = 60_000;
-    hub.is_private = false;
-    let mut file = String::from("services:\n");
-    for (service, tag) in [("a", 1), ("b", 2), ("c", 1)] {
-        // No container can start in the simulator.
-        file += &format!("  {service}:\n    image: {REGISTRY}/app:{tag}\n    scale: 0\n");
-    }
-    world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
-    apply(world, hub);
-    assert_eq!(hub.request_count(CONFIG), 2);
-    assert_eq!(hub.cdn_requests.last(), Some(&digest(&layer)));
-}
-
-#[test]
-fn apply_pulls_again_only_on_request_or_from_another_host() {
-    let (world, hub) = &mut boot(1);
-    hub.push("1", &[b"small"]);
-    hub.is_private = false;
-    for (policy, pulls) in [
-        ("missing", 1),
-        ("missing", 1),
-        ("always", 2),
-        ("daily", 3),
-        ("never", 3),
-    ] {
-        let file = format!(
-            "services: {{a: {{image: '{REGISTRY}/app:1', pull_policy: {policy}, scale: 0}}}}"
-        );
-        world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
-        apply(world, hub);
-        assert_eq!(hub.request_count(CONFIG), pulls);
-    }
-    let file = b"services: {a: {image: '10.77.0.100:5001/app:1'}}";
-    world.put_file(0, "shop.yml", file).unwrap();
-    assert_contains(
-        &hub.exec(world, "schedule apply shop.yml --detach"),
-        "cannot pull",
-    );
 }
 
 #[test]

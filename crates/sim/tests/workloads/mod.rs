@@ -6,6 +6,7 @@ mod core_suite;
 mod docker_create;
 mod footprint;
 mod full_tables;
+mod grants;
 mod handler;
 mod hostile;
 mod layers;

@@ -6,7 +6,9 @@
 //! Invariant: reordering the packet filter never changes a decision. A rule that matches often moves ahead only of
 //! rules with the same verdict.
 
-use super::packet::{self, ETHERNET_BYTES, FRAME_BYTES_MAX, PacketLayout, ip_header};
+use super::packet::{
+    self, ETHERNET_BYTES, FRAME_BYTES_MAX, PacketLayout, VLAN_BYTES, has_vlan_tag, ip_header,
+};
 use super::virtio::{DescriptorChain, GuestTransport};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -31,7 +33,6 @@ const SEND: usize = 1;
 const HEADER_BYTES: usize = 12;
 const NEEDS_CHECKSUM: u8 = 1;
 const SEGMENT_BYTES_MAX: usize = 65_550;
-const VLAN_BYTES: usize = 4;
 /// The maximum number of frames queued in each direction. Further frames wait in the guest's queue or in the NIC.
 pub const FRAMES_MAX: usize = 64;
 const BYTES_MAX: usize = 256 << 10;
@@ -47,6 +48,9 @@ pub struct NetworkCard {
     pub mac: [u8; 6],
     /// The largest frame that the node's NIC can segment.
     pub segments_bytes_max: usize,
+    /// Whether frames with a VLAN tag may have another source address, which the node then checks.
+    #[serde(skip)]
+    pub is_trunk: bool,
     #[serde(skip)]
     pub filter: GuestFilter,
     /// Frames for the guest.
@@ -109,7 +113,10 @@ impl NetworkCard {
             packet::complete_checksum(&mut bytes, word(6), word(8))?;
         }
 
-        if bytes.get(6..12)? != self.mac {
+        // The node's drivers do not segment tagged frames.
+        let is_tagged = has_vlan_tag(&bytes);
+        let may_have_source = bytes.get(6..12)? == self.mac || (self.is_trunk && is_tagged);
+        if !may_have_source || (is_tagged && is_segment) {
             return None;
         }
         if !self.filter.allows(&bytes, Direction::Out) {

@@ -11,6 +11,7 @@ use rayos_socket::packet::protocol::{TCP, UDP};
 
 pub(super) const ETHERNET_BYTES: usize = 14;
 pub(super) const FRAME_BYTES_MAX: usize = 1514;
+pub(super) const VLAN_BYTES: usize = 4;
 /// Minimum segment size. Smaller segments would multiply the work of segmentation.
 const SEGMENT_BYTES_MIN: usize = 256;
 
@@ -21,6 +22,10 @@ pub(super) fn ip_header(frame: &[u8]) -> Option<IpHeader> {
         }
         _ => None,
     }
+}
+
+pub(super) fn has_vlan_tag(frame: &[u8]) -> bool {
+    matches!(frame.get(12..), Some([0x81, 0, ..]))
 }
 
 /// Returns `yiaddr` if the frame is a DHCP server's reply to `mac` (RFC 2131, 2).
@@ -52,6 +57,8 @@ pub(super) fn complete_checksum(frame: &mut [u8], start: usize, offset: usize) -
 /// Layout of an unfragmented TCP or UDP packet in its frame.
 pub(super) struct PacketLayout {
     ip: IpHeader,
+    /// The length of the frame's VLAN tag, or 0.
+    tag_bytes: usize,
     start: usize,
     checksum_offset: usize,
     payload: usize,
@@ -60,9 +67,10 @@ pub(super) struct PacketLayout {
 impl PacketLayout {
     /// Parses the headers and strips the frame's padding.
     pub(super) fn parse(frame: &mut Vec<u8>) -> Option<Self> {
-        let ip = ip_header(frame).filter(|it| it.fragment.is_none())?;
-        frame.truncate(ETHERNET_BYTES + ip.end);
-        let start = ETHERNET_BYTES + ip.payload_start;
+        let tag_bytes = if has_vlan_tag(frame) { VLAN_BYTES } else { 0 };
+        let ip = ip_header(&frame[tag_bytes..]).filter(|it| it.fragment.is_none())?;
+        frame.truncate(ETHERNET_BYTES + tag_bytes + ip.end);
+        let start = ETHERNET_BYTES + tag_bytes + ip.payload_start;
         let (checksum_offset, header_bytes) = match ip.protocol {
             TCP => (16, usize::from(frame.get(start + 12)? >> 4).max(5) * 4),
             UDP => (6, 8),
@@ -74,6 +82,7 @@ impl PacketLayout {
         }
         Some(Self {
             ip,
+            tag_bytes,
             start,
             checksum_offset,
             payload,
@@ -82,7 +91,10 @@ impl PacketLayout {
 
     /// Payload bytes per segment, if the frame needs segmentation.
     fn segment_size(&self, frame: &[u8], wanted: usize) -> Option<usize> {
-        let bytes = wanted.clamp(SEGMENT_BYTES_MIN, FRAME_BYTES_MAX - self.payload);
+        let bytes = wanted.clamp(
+            SEGMENT_BYTES_MIN,
+            FRAME_BYTES_MAX + self.tag_bytes - self.payload,
+        );
         (self.ip.protocol == TCP && frame.len() - self.payload > bytes).then_some(bytes)
     }
 
@@ -129,8 +141,9 @@ impl PacketLayout {
         const PSH_FIN: u8 = 0x09;
         let end = frame.len().min(at + bytes);
         let mut segment = [&frame[..self.payload], &frame[at..end]].concat();
-        let length = (segment.len() - ETHERNET_BYTES) as u16;
-        let (ip, tcp) = segment[ETHERNET_BYTES..].split_at_mut(self.ip.payload_start);
+        let packet = &mut segment[ETHERNET_BYTES + self.tag_bytes..];
+        let length = packet.len() as u16;
+        let (ip, tcp) = packet.split_at_mut(self.ip.payload_start);
         if self.ip.source.is_ipv6() {
             put(ip, 4, length - 40);
         } else {

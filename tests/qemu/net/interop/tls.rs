@@ -186,10 +186,8 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     let sum = shell(lab, "sha256sum large")?;
     ensure!(guest.try_run("sum large")?.1.contains(&sum[..64]));
 
-    guest.expect_error(
-        &format!("net fetch https://{HOST}:9002/"),
-        "does not support TLS 1.3",
-    )?;
+    // That server has only TLS 1.2, like some registries.
+    guest.run(&format!("net fetch https://{HOST}:9002/rsa.key -o rsa.key"))?;
     guest.expect_error(
         &format!("net fetch https://{HOST}:9010/downgrade"),
         "from https to http",

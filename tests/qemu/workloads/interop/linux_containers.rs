@@ -6,8 +6,10 @@ mod clock;
 mod clones;
 mod compose_mounts;
 mod docker;
+mod failover;
 mod fetch;
 mod history;
+mod home;
 mod hostile;
 mod leaks;
 mod migration;
@@ -360,7 +362,8 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
     ] {
         site.expect("containers logs busybox", true, text)?;
     }
-    Ok(())
+
+    home::a_container_gets_the_lan_a_device_and_a_shared_path(&mut site)
 }
 
 #[test]

@@ -9,7 +9,7 @@ use crate::containers::{COMPOSE_LABEL_PREFIX, ContainerConfig};
 use crate::mounts::MountRequests;
 use crate::networks::{NetworkRequest, NetworkingRequest};
 use crate::ports::PortsRequest;
-use crate::volumes::check_driver;
+use crate::volumes::VolumeBackend;
 use crate::{ApiError, json};
 use rayos_compose::join_path;
 use rayos_compose::model::{Located, MountSource};
@@ -285,11 +285,9 @@ fn facts(creations: &[Creation], directory: &str) -> Result<BTreeSet<String>, St
 }
 
 fn volume_facts(body: &Value) -> Result<Vec<String>, ApiError> {
-    check_driver(
-        json::text(body, "Driver")?,
-        &json::pairs(body, "DriverOpts")?,
-    )?;
-    Ok(Vec::new())
+    let options = json::pairs(body, "DriverOpts")?.into_iter().collect();
+    let backend = VolumeBackend::parse(json::text(body, "Driver")?, &options)?;
+    Ok(vec![format!("{backend:?}")])
 }
 
 fn label_facts(body: &Value) -> Vec<String> {

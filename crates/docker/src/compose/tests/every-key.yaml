@@ -26,7 +26,12 @@ services:
     ports: ['8081:80', '53:53/udp']
     expose: [81, 82]
     hostname: www
-    extra_hosts: ['db=10.0.0.5', 'mail=::1']
+    extra_hosts: ['db=10.0.0.5', 'host=host-gateway', 'mail=::1']
+    dns: [10.0.0.2, 10.0.0.3]
+    dns_search: [home.arpa, lan]
+    dns_opt: ['ndots:2', rotate]
+    privileged: true
+    devices: [/dev/fuse, '/dev/net/tun:/dev/net/tun']
     cap_add: [NET_ADMIN, kill]
     cap_drop: [CHOWN, MKNOD]
     group_add: [7, audio]

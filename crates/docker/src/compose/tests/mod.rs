@@ -64,8 +64,8 @@ fn every_field_that_compose_can_express_is_filled_in() {
     }
 
     // The handler of create adds these from the body's labels, mounts, ports and networks.
-    let from_handler = "--depends-on --expose --internal --join --node-time-zone --pod --port --project \
-        --tmpfs --volume";
+    let from_handler = "--depends-on --docker-socket --expose --fstab --internal --join --lan --lan-ip --localtime \
+        --loopback-port --mac-address --modules --pod --port --project --shared --tmpfs --volume";
     let only_in_shell =
         "--exclusive --ip --log-age --network --network-alias --project-network --stdin-once";
     let mut expected = Vec::from_iter(from_handler.split(' ').chain(only_in_shell.split(' ')));
@@ -176,7 +176,7 @@ fn the_errors_of_the_api_name_their_lines() {
         ("tmpfs: '/a:big'", "invalid --tmpfs"),
         ("volumes: ['./a:a']", "invalid mount path"),
         ("restart: sometimes", "invalid --restart"),
-        ("extra_hosts: ['a:host-gateway']", "host-gateway is not"),
+        ("devices: [/dev/dri]", "the device /dev/dri is not"),
         (
             "deploy: {placement: {constraints: [node.role == manager]}}",
             "this constraint",
@@ -220,7 +220,7 @@ fn what_would_fail_halfway_is_refused() {
     }
 
     let text = format!(
-        "{}\nnetworks: {{default: {{driver: macvlan}}}}",
+        "{}\nnetworks: {{default: {{driver: weave}}}}",
         with_keys("")
     );
     assert!(

@@ -40,7 +40,7 @@ fn boot(number: u8) -> Node {
     let mut node = Node::one_of(3, number);
     node.endpoint.borrow_mut().card = None;
     node.stack
-        .set_cluster_addresses(vec![CLUSTER_ADDRESS.into()]);
+        .set_cluster_addresses(vec![CLUSTER_ADDRESS.into()], None);
     for address in [DATABASE, APPLICATION] {
         node.stack.vm_nics.add(CARD_PORT, card_of(address)).unwrap();
     }
@@ -115,7 +115,7 @@ impl Site {
                 replicas: self.plan.clone(),
                 migrations: self.migrations.clone(),
                 published: [((TCP, 5432), vec![SocketAddrV4::new(DATABASE, 5432)])].into(),
-                lost_nodes: SortedSet::new(),
+                ..ClusterRoutes::default()
             };
             self.with_router(own_node, |it, _| it.set_routes(routes));
         }

@@ -12,10 +12,12 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
+use rayos_compose::join_path;
 use rayos_docker::archive::{STAT_HEADER, stat_header};
 use rayos_docker::{ApiError, ArchiveRoute, StatusCode};
 use rayos_http::JSON_CONTENT_TYPE;
 use rayos_oci::archive::{ArchiveEvent, ArchiveOperation, ExtractSpec};
+use rayos_service::mounts::relative_to;
 use serde_json::json;
 
 const TAR_CONTENT_TYPE: &str = "application/x-tar";
@@ -207,6 +209,25 @@ impl RemoteCopy {
                 "cannot copy the files of a WebAssembly container; use containers volumes import or export in the shell",
             ));
         }
+
+        // The machine that copies has no network, and would see the directory that the mount hides. The answer to `Stat`
+        // has no room for an error's text, so only the copy itself is refused.
+        let mounts = &container.settings.spec.mounts;
+        let shared = mounts.shared.iter().map(|it| &it.path);
+        let mut shares = mounts
+            .network_mounts
+            .iter()
+            .map(|it| &it.path)
+            .chain(shared);
+        let absolute = join_path("/", path);
+        if !matches!(operation, ArchiveOperation::Stat(_))
+            && let Some(share) = shares.find(|it| relative_to(&absolute, it).is_some())
+        {
+            return Err(ApiError::unsupported(format!(
+                "cannot copy to or from {share}, because it is mounted through the network; copy to its server, or use tar with docker exec"
+            )));
+        }
+
         let has_files =
             container.kind == ContainerKind::Retained || container.status.state.has_process();
         let Some(node) = container.node.filter(|_| has_files) else {

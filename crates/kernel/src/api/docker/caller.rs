@@ -35,7 +35,7 @@ impl ApiCaller {
     /// Whether the caller may see the container label `key`. Labels can hold passwords, such as those for a proxy. So a
     /// caller who may not see the environment and arguments of containers sees only the labels that Compose sets.
     pub(super) fn sees_label(&self, key: &str) -> bool {
-        self.scope.sees_settings() || key.starts_with(COMPOSE_LABEL_PREFIX)
+        self.scope.sees_labels() || key.starts_with(COMPOSE_LABEL_PREFIX)
     }
 
     /// Checks that the caller may change things in `project`, and returns the `ConfigChange` with which to do so.

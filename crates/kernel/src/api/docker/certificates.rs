@@ -105,7 +105,7 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 
 fn default_host(cx: &KernelContext) -> String {
     let stack = cx.get::<Network>().stack();
-    let floating = stack.cluster.configured().first().copied();
+    let floating = stack.cluster.for_nodes().first().copied();
     let address = floating.or_else(|| stack.addresses().next());
     address.map_or_else(|| "localhost".into(), |it| it.to_string())
 }

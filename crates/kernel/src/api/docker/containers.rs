@@ -9,6 +9,7 @@ use crate::workloads::containers::images::catalog::FoundImage;
 use crate::workloads::containers::{ContainerSettings, limit_to_author};
 use crate::workloads::schedule::lifecycle::{self, ContainerRecord};
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_config::Configuration;
@@ -98,6 +99,9 @@ pub(super) async fn plan(
 
     let mounts = Box::pin(mounts::plan(cx, caller, body, &new.settings)).await?;
     new.settings.spec.mounts.clone_from(&mounts.mounts);
+    let devices = &mut new.settings.spec.security.devices;
+    devices.retain(|it| !mounts.devices.contains(it));
+    devices.extend_from_slice(&mounts.devices);
     new.record.requested.mounts = RequestedMounts::parse(body)?;
     let subject = cx.caller();
     limit_to_author(cx, subject, &change, &mut new.settings).await?;
@@ -110,6 +114,13 @@ pub(super) async fn plan(
     }
     if let Some(owner) = &network_owner {
         Box::pin(networking::join_pod(cx, &change, owner, &mut new.settings)).await?;
+        let mounts = &new.settings.spec.mounts;
+        if !mounts.shared.is_empty() || !mounts.network_mounts.is_empty() {
+            new.warnings.push(format!(
+                "its shares are mounted through the network of {}; a VPN there must let it reach the NAS, or 10.128.0.0/9",
+                owner.name
+            ));
+        }
     }
     Ok((new, mounts, change))
 }

@@ -139,6 +139,7 @@ fn describe(
         }
     }
     networking::describe(cx.config.current(), view, &mut answer);
+    networking::describe_lan(cx, view, &mut answer);
     answer
 }
 
@@ -313,6 +314,10 @@ fn summarize(cx: &KernelContext, view: &ContainerView) -> Value {
     });
     entry["Mounts"] = mounts::mount_points(cx.config.current(), view);
     networking::summarize(cx.config.current(), view, &mut entry);
+    // `docker ps` has no column for an address.
+    if let Some(address) = networking::describe_lan(cx, view, &mut entry) {
+        entry["Status"] = format!("{text} at {address}").into();
+    }
     entry
 }
 

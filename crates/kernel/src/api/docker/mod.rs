@@ -1,10 +1,10 @@
 //! The Docker Engine API: a task for each connection that a server hands over.
 //!
 //! Docker's clients expect one daemon on one host, with one all-powerful user. Here they get a cluster with many users:
-//! a request may arrive at any node, and concern a container on any other. Clients come through SSH, or through TLS
-//! with a certificate. The server authenticates the client and hands its bytes over in a *pipe*, a pair of buffers. A
-//! `Connection` reads the requests, and passes each to its handler as an `Exchange`. The command `schedule apply` is a
-//! client inside the node, which calls the handlers without HTTP.
+//! a request may arrive at any node, and concern a container on any other. Clients come through SSH, through TLS with a
+//! certificate, or through the socket of a container. The server authenticates the client and hands its bytes over in a
+//! *pipe*, a pair of buffers. A `Connection` reads the requests, and passes each to its handler as an `Exchange`. The
+//! command `schedule apply` is a client inside the node, which calls the handlers without HTTP.
 //!
 //! - Each endpoint is authorised and audited as the shell command that does the same.
 //! - A caller's *scope* is the set of projects that the caller may see. A *user with limits* has only some projects.
@@ -28,6 +28,7 @@ mod mounts;
 mod networking;
 mod networks;
 mod relay;
+mod socket;
 mod streams;
 mod system;
 mod tls;
@@ -61,7 +62,7 @@ use tls::DockerPort;
 uses!(Docker: Security, Storage, Network, Cluster, Containers, Scheduler);
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: &[certificates::COMMANDS, compose::COMMANDS],
+    commands: &[certificates::COMMANDS, compose::COMMANDS, socket::COMMANDS],
     listens_while_idle: true,
     ..SubsystemEntry::with_constructor(|_| Box::<Docker>::default())
 };
@@ -94,6 +95,7 @@ pub struct Docker {
     tasks: Vec<ConnectionTask>,
     counters: DockerCounters,
     port: DockerPort,
+    sockets: Vec<socket::SocketRelay>,
     /// The users who have begun a request in this tick (one pass of the control loop). Each user may begin only one.
     requesters: Vec<Subject>,
 }
@@ -149,6 +151,7 @@ impl Docker {
         self.tasks.retain_mut(|task| task.step(now, &authenticator));
         self.accept_tls_clients(cx);
         self.port.relay(cx);
+        self.port.has_changed |= self.maybe_relay_sockets(cx);
     }
 
     /// Returns whether a user may begin a request now, and if so records that the user has. Each user may begin one
@@ -226,10 +229,19 @@ impl Subsystem for Docker {
         needs_tick.then(|| cx.now())
     }
 
-    /// The subsystem is busy only while it has TLS clients, because it moves their bytes itself. The SSH server moves
-    /// the bytes of SSH clients, and the cleanup of their tasks can wait until the control loop next runs.
+    /// The subsystem is busy only while it has TLS clients or containers as clients, because it moves their bytes
+    /// itself. The SSH server moves the bytes of SSH clients, and the cleanup of their tasks can wait until the control
+    /// loop next runs.
     fn is_idle(&self, _: &KernelContext) -> bool {
-        !self.port.has_clients()
+        !self.port.has_clients() && self.sockets.is_empty()
+    }
+
+    fn complete_change(
+        &self,
+        cx: &KernelContext,
+        draft: &mut rayos_config::Configuration,
+    ) -> Result<(), Failure> {
+        socket::update_own_users(cx.config.current(), draft)
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {

@@ -6,11 +6,15 @@
 //! sources have yet to be copied.
 
 use super::caller::ApiCaller;
+use super::socket;
 use super::volumes::{VolumeTable, parse_project};
+use crate::subsystem::KernelContext;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::images::defaults;
 use crate::workloads::containers::images::image_with_digest;
+use crate::workloads::containers::service::all_services;
+use crate::workloads::containers::shared_paths::SharedPath;
 use crate::workloads::containers::volumes::anonymous::{subpath_for, unmounted_image_paths};
 use crate::workloads::containers::volumes::catalog::{VolumeEntry, VolumeResource};
 use crate::workloads::name::Name;
@@ -22,28 +26,31 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
+use rayos_compose::model::HostMount;
 use rayos_compose::model::{Mount, MountSource};
-use rayos_compose::{project_path, quote_word};
+use rayos_compose::{HOST_ROOT, join_path, project_path, quote_word};
 use rayos_config::Configuration;
 use rayos_docker::ApiError;
 use rayos_docker::archive::PROJECT_MOUNT;
 use rayos_docker::mounts::{MountRequest, MountRequests};
-use rayos_docker::volumes::{DRIVER, check_driver};
+use rayos_docker::volumes::{DRIVER, DriverOptions, VolumeBackend};
 use rayos_oci::TmpfsMount;
 use rayos_oci::files::{PathError, PathOperation, PathResponse, PathResult};
 use rayos_service::SpecError;
-use rayos_service::mounts::{Mounts, VolumeMount};
+use rayos_service::mounts::{Mounts, SharedMount, VolumeMount, relative_to};
+use rayos_service::project::DEFAULT_PROJECT;
 use rayos_service::project::{ProjectName, is_directory_volume};
 use serde_json::{Value, json};
 
-/// Containers that belong to no project keep the sources of their bind mounts in this project's directory.
-const DEFAULT_PROJECT: &str = "default";
 const BLANK_DIRECTORIES_MAX: usize = 64;
 
 pub(super) struct MountPlan {
     /// All mounts of the new container.
     pub mounts: Mounts,
+    /// The virtual devices that the request mounts as if they were files.
+    pub devices: Vec<String>,
     project: Option<ProjectName>,
+    sees_all_projects: bool,
     /// The project whose directory has the sources of bind mounts.
     directory: ProjectName,
     requests: MountRequests,
@@ -92,11 +99,16 @@ pub(super) async fn plan(
     let project = settings.project();
     let mut plan = MountPlan {
         mounts: settings.spec.mounts.clone(),
+        devices: Vec::new(),
         project: project.cloned(),
+        sees_all_projects: !caller.scope().is_limited(),
         directory: parse_project(project.map_or(DEFAULT_PROJECT, ProjectName::as_str))?,
         requests: MountRequests::default(),
         new_volumes: Vec::new(),
     };
+    for request in &mut requests.mounts {
+        plan.resolve_bind_volume(&table, request)?;
+    }
     Box::pin(plan.adopt_sources(cx, &mut requests))
         .await
         .map_err(|error| Failure::from(format!("cannot read the project's directory: {error}")))?;
@@ -132,25 +144,64 @@ pub(super) async fn plan(
                 plan.mounts.volumes.push(mount);
             }
         }
+        plan.inherit_shares(&other.settings.spec.mounts, from.is_read_only, &mut targets);
     }
 
     let of_image = unmounted_image_paths(&defaults::read(cx, settings.digest).await?, &targets);
     for path in requests.declared_paths.iter().chain(&of_image) {
         if !targets.contains(path) {
-            let mount = plan.volume_mount(cx, &mut table, "", &[], path)?;
+            let volume = plan.find_or_add_volume(cx, &mut table, None)?;
+            let mount = plan.volume_mount(&volume, path);
             targets.push(mount.path.clone());
             plan.mounts.volumes.push(mount);
         }
     }
 
     if !plan.new_volumes.is_empty() {
-        check_driver(&requests.driver, &[])?;
+        VolumeBackend::parse(&requests.driver, &DriverOptions::new())?;
     }
     plan.requests = requests;
     Ok(plan)
 }
 
 impl MountPlan {
+    /// Adds the shares and shared paths of another container, except those whose mount points are in `targets`.
+    fn inherit_shares(&mut self, other: &Mounts, is_read_only: bool, targets: &mut Vec<String>) {
+        for share in &other.network_mounts {
+            if !targets.contains(&share.path) {
+                targets.push(share.path.clone());
+                self.mounts.network_mounts.push(share.clone().mounted_at(
+                    &share.path,
+                    "",
+                    is_read_only,
+                ));
+            }
+        }
+        for mut shared in other.shared.iter().cloned() {
+            if !targets.contains(&shared.path) {
+                targets.push(shared.path.clone());
+                shared.is_read_only |= is_read_only;
+                self.mounts.shared.push(shared);
+            }
+        }
+    }
+
+    /// Replaces a volume that is only another name for a path of the host by a bind mount of that path.
+    fn resolve_bind_volume(
+        &self,
+        table: &VolumeTable,
+        request: &mut MountRequest,
+    ) -> Result<(), ApiError> {
+        let is_volume = matches!(request.mount.source, MountSource::Volume(_));
+        let volume = table.find(&request.source).filter(|_| is_volume);
+        let options = volume.map_or(&request.driver_options, |it| &it.resource.driver_options);
+        if let VolumeBackend::Bind(device) = VolumeBackend::parse("", options)? {
+            request.source = join_path(&device, &core::mem::take(&mut request.mount.subpath));
+            request.mount.source = MountSource::Bind(request.source.clone());
+        }
+        Ok(())
+    }
+
     /// Makes bind mounts find the data of containers that `schedule apply` has deployed.
     ///
     /// That command stores a source as the Compose file spells it, such as `~/data` or `../data`. Docker Compose sends
@@ -191,6 +242,10 @@ impl MountPlan {
         is_compose: bool,
     ) -> Result<(), ApiError> {
         let wanted = &request.mount;
+        if let Some(shared) = cx.with(|cx, _| shared_mount(cx.config.current(), wanted)) {
+            self.mounts.shared.push(shared);
+            return Ok(());
+        }
         if let Some((what, remedy)) = wanted.refusal() {
             return Err(ApiError::bad_request(format!(
                 "{}: {what} is not supported; {remedy}",
@@ -198,6 +253,9 @@ impl MountPlan {
             )));
         }
 
+        if let Some(HostMount::VirtualDevice(path)) = wanted.host_mount() {
+            self.devices.push(path.into());
+        }
         if matches!(
             wanted.source,
             MountSource::Bind(_) | MountSource::Tmpfs { .. }
@@ -206,8 +264,24 @@ impl MountPlan {
             return added.map_err(ApiError::bad_request);
         }
 
-        let mut mount =
-            self.volume_mount(cx, table, &request.source, &request.labels, &wanted.target)?;
+        let volume = self.find_or_add_volume(cx, table, Some(request))?;
+        match VolumeBackend::parse("", &volume.resource.driver_options)? {
+            VolumeBackend::Cluster | VolumeBackend::Bind(_) => {}
+            VolumeBackend::Tmpfs(options) => {
+                let tmpfs = TmpfsMount::with_options(&wanted.target, &options);
+                self.mounts
+                    .tmpfs
+                    .push(tmpfs.ok_or_else(|| SpecError::invalid("tmpfs", &options))?);
+                return Ok(());
+            }
+            VolumeBackend::Network(share) => {
+                let mount = share.mounted_at(&wanted.target, &wanted.subpath, wanted.is_read_only);
+                self.mounts.network_mounts.push(mount);
+                return Ok(());
+            }
+        }
+
+        let mut mount = self.volume_mount(&volume, &wanted.target);
         mount.subpath.clone_from(&wanted.subpath);
         mount.is_read_only = wanted.is_read_only;
         mount.is_nocopy = wanted.is_nocopy;
@@ -224,37 +298,42 @@ impl MountPlan {
         Ok(())
     }
 
-    fn volume_mount(
+    /// Without a `request`, this adds an anonymous volume.
+    fn find_or_add_volume(
         &mut self,
         cx: &mut TaskContext,
         table: &mut VolumeTable,
-        name: &str,
-        labels: &[(String, String)],
-        path: &str,
-    ) -> Result<VolumeMount, ApiError> {
+        request: Option<&MountRequest>,
+    ) -> Result<VolumeEntry, ApiError> {
+        let name = request.map_or("", |it| &it.source);
         let volume = if let Some(existing) = table.find(name) {
             existing.clone()
         } else {
-            let new = table.add(
-                cx,
-                name,
-                self.project.as_ref(),
-                labels.iter().cloned().collect(),
-            )?;
+            let labels = request
+                .iter()
+                .flat_map(|it| it.labels.iter().cloned())
+                .collect();
+            let options = request
+                .map(|it| it.driver_options.clone())
+                .unwrap_or_default();
+            let new = table.add(cx, name, self.project.as_ref(), labels, options)?;
             self.new_volumes.push(new.clone());
             new
         };
-
         self.check_volume(&volume)?;
+        Ok(volume)
+    }
+
+    fn volume_mount(&self, volume: &VolumeEntry, path: &str) -> VolumeMount {
         let seems_own = self.project.as_ref().is_some_and(|it| it.owns(&volume.key));
-        Ok(VolumeMount {
+        VolumeMount {
             is_external: seems_own && volume.resource.project.is_none(),
-            volume: volume.key,
+            volume: volume.key.clone(),
             path: path.into(),
             is_noimport: true,
             is_private: true,
             ..VolumeMount::default()
-        })
+        }
     }
 
     fn check_volume(&self, volume: &VolumeEntry) -> Result<(), ApiError> {
@@ -307,6 +386,11 @@ impl MountPlan {
     pub(super) async fn warnings(self, cx: &mut TaskContext, id: &str) -> Vec<String> {
         let mut missing = Vec::new();
         let mut warnings = Vec::new();
+        if self.mounts.docker_socket.is_some() && self.sees_all_projects {
+            warnings.extend(
+                cx.with(|cx, _| socket::advice(cx.config.current(), self.directory.as_str())),
+            );
+        }
         for request in &self.requests.mounts {
             let MountRequest {
                 mount,
@@ -314,10 +398,17 @@ impl MountPlan {
                 propagation,
                 ..
             } = request;
-            let Some(subpath) = bind_subpath(mount) else {
+            if mount.host_mount() == Some(HostMount::Dbus) {
+                warnings.push(format!(
+                    "{source} is not mounted, because a node has no D-Bus"
+                ));
+            }
+            let is_shared = self.mounts.shared.iter().any(|it| it.path == mount.target);
+            let Some(subpath) = bind_subpath(mount).filter(|_| !is_shared) else {
                 continue;
             };
 
+            warnings.extend(cx.with(|cx, _| self.sharing_advice(cx, mount)));
             if !matches!(propagation.as_str(), "" | "private" | "rprivate") {
                 warnings.push(format!(
                     "{source}: {propagation} has no effect, because mounts do not propagate"
@@ -343,6 +434,44 @@ impl MountPlan {
             warnings.push(copy_advice(&request.source, &subpath, id));
         }
         warnings
+    }
+
+    /// On a Docker host, two projects that name the same absolute path have the same files. Here they do not by default.
+    fn sharing_advice(&self, cx: &KernelContext, mount: &Mount) -> Option<String> {
+        let source = match &mount.source {
+            MountSource::Bind(source) if source.starts_with('/') && self.sees_all_projects => {
+                source
+            }
+            _ => return None,
+        };
+        let others =
+            all_services(cx.config.current()).filter(|it| it.project() != self.project.as_ref());
+        for other in others {
+            let binds = other
+                .spec
+                .mounts
+                .volumes
+                .iter()
+                .filter(|it| is_directory_volume(&it.volume));
+            for theirs in binds.filter_map(|it| it.subpath.strip_prefix(HOST_ROOT)) {
+                let outer = if theirs.len() < source.len() {
+                    theirs
+                } else {
+                    source
+                };
+                if relative_to(source, outer)
+                    .and(relative_to(theirs, outer))
+                    .is_some()
+                {
+                    let project = other.project().map_or(DEFAULT_PROJECT, ProjectName::as_str);
+                    return Some(format!(
+                        "the project {project} has another {outer}; to make it the same, run: project shared add {}",
+                        quote_word(outer)
+                    ));
+                }
+            }
+        }
+        None
     }
 
     fn file(&self, subpath: &str) -> PathResult<ProjectFile> {
@@ -401,6 +530,19 @@ impl MountPlan {
     }
 }
 
+/// Returns the mount of a shared path, if the source of `mount` lies in one.
+fn shared_mount(config: &Configuration, mount: &Mount) -> Option<SharedMount> {
+    let MountSource::Bind(source) = &mount.source else {
+        return None;
+    };
+    SharedPath::containing(config, source).filter(|_| mount.host_mount().is_none())?;
+    Some(SharedMount {
+        source: source.clone(),
+        path: mount.target.clone(),
+        is_read_only: mount.is_read_only,
+    })
+}
+
 fn copy_advice(source: &str, subpath: &str, id: &str) -> String {
     // With `schedule apply`, the source is already a path in the cluster. `docker cp` would look for that path on the
     // client's machine, so advise `scp` instead.
@@ -427,9 +569,7 @@ fn parent_of(path: &str) -> &str {
 /// and for binds of system files such as `/etc/localtime`, which do not come from that directory.
 pub(super) fn bind_subpath(mount: &Mount) -> Option<String> {
     match &mount.source {
-        MountSource::Bind(path) if !mount.is_time_zone() && !mount.is_system_data() => {
-            Some(project_path(path))
-        }
+        MountSource::Bind(path) if mount.host_mount().is_none() => Some(project_path(path)),
         _ => None,
     }
 }
@@ -470,6 +610,43 @@ pub(super) fn mount_points(config: &Configuration, container: &ContainerView) ->
         point["RW"] = (!mount.is_read_only).into();
         points.push(point);
     }
+
+    for share in &settings.spec.mounts.network_mounts {
+        let request = requests.iter().find(|it| it.mount.target == share.path);
+        points.push(json!({
+            "Type": "volume",
+            "Name": request.map(|it| &it.source),
+            "Source": share.device,
+            "Destination": share.path,
+            "Driver": DRIVER,
+            "Mode": request.map_or("", |it| it.mode.as_str()),
+            "RW": !share.is_read_only(),
+            "Propagation": "",
+        }));
+    }
+
+    let shared = settings
+        .spec
+        .mounts
+        .shared
+        .iter()
+        .map(|it| (it.source.as_str(), &it.path, it.is_read_only));
+    let socket = settings
+        .spec
+        .mounts
+        .docker_socket
+        .iter()
+        .map(|it| ("/var/run/docker.sock", it, false));
+    for (source, path, is_read_only) in shared.chain(socket) {
+        points.push(json!({
+            "Type": "bind",
+            "Source": source,
+            "Destination": path,
+            "Mode": if is_read_only { "ro" } else { "" },
+            "RW": !is_read_only,
+            "Propagation": "rprivate",
+        }));
+    }
     Value::Array(points)
 }
 
@@ -477,6 +654,15 @@ pub(super) fn mount_points(config: &Configuration, container: &ContainerView) ->
 pub(super) fn inspect(config: &Configuration, container: &ContainerView, answer: &mut Value) {
     let requested = &container.requested.mounts;
     requested.describe(&mut answer["HostConfig"]);
+    // The options of a share may hold a password. `docker volume inspect` shows them to those who may see it.
+    let entries = answer["HostConfig"]
+        .get_mut("Mounts")
+        .and_then(Value::as_array_mut);
+    for entry in entries.into_iter().flatten() {
+        if let Some(options) = entry.pointer_mut("/VolumeOptions/DriverConfig/Options") {
+            *options = Value::Null;
+        }
+    }
 
     let image = image_with_digest(config, container.settings.digest).unwrap_or_default();
     let of_image = unmounted_image_paths(&image, &[]);

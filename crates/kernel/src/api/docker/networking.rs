@@ -5,12 +5,14 @@
 
 use super::caller::ApiCaller;
 use crate::security::users::Scope;
+use crate::subsystem::KernelContext;
 use crate::subsystem::{ConfigChange, TaskContext};
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::network::peers::{ConfinedProject, NO_NETWORK};
 use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
 use crate::workloads::schedule::compose_ports::PortTable;
 use crate::workloads::schedule::inventory::ContainerView;
+use crate::workloads::schedule::lan::lan_address;
 use crate::workloads::schedule::lifecycle;
 use crate::workloads::schedule::networks::{self, HOST_NETWORK, NetworkView};
 use alloc::format;
@@ -26,15 +28,18 @@ use rayos_docker::json::{list_or_null, pairs_or_null};
 use rayos_docker::networks::{
     EndpointRequest, NetworkingRequest, SHARED_IS_EXCLUSIVE, ipam_config, network_owner,
 };
+use rayos_docker::ports::PortBinding;
 use rayos_docker::ports::{ContainerPort, PortMapping, PortsRequest, port_list, port_map};
 use rayos_docker::{ApiError, RequestedSettings, json};
 use rayos_fabric::containers::replica_address;
 use rayos_service::TextForm;
+use rayos_service::network::{LanMode, MacAddress, PublishedPort};
 use rayos_service::network::{NETWORKS_MAX, NetworkMembership};
 use rayos_workloads::state::slot_of;
 use rayos_workloads::virtual_address::service_address;
 use serde_json::{Value, json};
 
+const HOST_IS_EXCLUSIVE: &str = "a container cannot be in the network host and in another";
 const NONE_IS_EXCLUSIVE: &str = "a container cannot be in the network none and in another";
 
 pub(super) fn is_visible(scope: &Scope, network: &NetworkView) -> bool {
@@ -107,6 +112,12 @@ pub(super) async fn join_pod(
     }
 
     settings.spec.placement.pod = ensure_pod(cx, change, owner).await?;
+    // Whichever container starts first creates the namespace.
+    let theirs = &owner.settings.spec.network;
+    let own = &mut settings.spec.network;
+    own.lan = theirs.lan;
+    own.lan_ip = theirs.lan_ip;
+    own.mac_address = theirs.mac_address;
     Ok(())
 }
 
@@ -177,6 +188,7 @@ pub(super) fn configure(
     let all = networks::list(config);
     let mut request = NetworkingRequest::parse(body)?;
     let links = request.links.clone();
+    let has_endpoint_mac = request.endpoints.iter().any(|it| it.mac.is_some());
     if request.mode == NO_NETWORK && request.endpoints.iter().any(|it| it.network != NO_NETWORK) {
         return Err(ApiError::bad_request(NONE_IS_EXCLUSIVE));
     }
@@ -201,23 +213,42 @@ pub(super) fn configure(
     if network_owner(&request.mode).is_some() && !(ports.bindings.is_empty() && links.is_empty()) {
         return Err(ApiError::bad_request(SHARED_IS_EXCLUSIVE));
     }
-    if settings.spec.network.is_internal && !ports.bindings.is_empty() {
+    let is_joining = network_owner(&request.mode).is_some();
+    if settings.spec.network.lan.is_some() && !is_joining {
+        complete_lan(settings, &labels, request.mac);
+    } else if request.mac.is_some() || has_endpoint_mac {
+        warnings
+            .push("the MAC address has no effect, because the container is not on the LAN".into());
+    }
+
+    let is_host = settings.spec.network.lan == Some(LanMode::Host);
+    if is_host {
+        if !ports.bindings.is_empty() || !ports.loopback.is_empty() {
+            warnings.push("published ports are discarded when using host network mode".into());
+        }
+    } else if settings.spec.network.is_internal && !ports.bindings.is_empty() {
         warnings.push("no port is published, because all its networks are internal".into());
     } else {
-        publish(config, &ports, &labels, settings, &mut warnings)?;
+        publish(config, &ports, &labels, settings)?;
     }
-    for port in &ports.loopback {
-        warnings.push(format!(
-            "port {port} is not published on loopback, but its networks reach it; see mesh serve"
-        ));
-    }
-    for port in ports.exposed.iter().filter(|it| !it.is_udp) {
+    for port in ports.exposed.iter().filter(|it| !it.is_udp && !is_host) {
         settings.spec.network.expose(port.number);
     }
     let service = settings
         .compose_service(&labels)
         .unwrap_or_else(|| settings.name.clone());
     settings.follow_routes_to(config, &service);
+    for PortBinding { port, host_ports } in ports.loopback.iter().filter(|_| !is_host) {
+        let node = host_ports.as_ref().map_or(port.number, |it| *it.start());
+        settings.spec.network.loopback_ports.push(PublishedPort {
+            node,
+            container: port.number,
+            is_udp: port.is_udp,
+        });
+        warnings.push(format!(
+            "127.0.0.1:{node} is only for a reverse proxy: a container with the host's network reaches it there, and so does: mesh serve HOST {service}"
+        ));
+    }
 
     requested.network_mode = Some(request.mode);
     requested.links = links;
@@ -230,7 +261,6 @@ fn publish(
     ports: &PortsRequest,
     labels: &SortedMap<String, String>,
     settings: &mut ContainerSettings,
-    warnings: &mut Vec<String>,
 ) -> Result<(), ApiError> {
     for is_udp in [false, true] {
         let mut bindings =
@@ -248,7 +278,7 @@ fn publish(
         let mut table = PortTable::for_container(config, is_udp, settings, labels);
         for binding in bindings {
             let wanted = binding.host_ports.clone();
-            table.publish(settings, labels, wanted, binding.port.number, warnings)?;
+            table.publish(settings, wanted, binding.port.number)?;
         }
     }
     Ok(())
@@ -291,11 +321,6 @@ pub(super) fn connect(
     requested: &mut RequestedSettings,
 ) -> Result<(), Failure> {
     let name = &network.resource.name;
-    if network.key == HOST_NETWORK {
-        return Err(Failure::malformed(format_args!(
-            "the network host is not supported; publish ports"
-        )));
-    }
     if !network.admits(settings.project()) {
         let owner = network.resource.project.as_deref().unwrap_or_default();
         let text = format_args!(
@@ -322,6 +347,11 @@ pub(super) fn connect(
         return Err(Failure::malformed(format_args!("{NONE_IS_EXCLUSIVE}")));
     }
 
+    let is_host = network.key == HOST_NETWORK;
+    if !memberships.is_empty() && (is_host || mode == HOST_NETWORK) {
+        return Err(Failure::malformed(format_args!("{HOST_IS_EXCLUSIVE}")));
+    }
+
     network.check_addresses(&endpoint.addresses)?;
     let membership = membership_of(network, endpoint);
     if memberships.len() >= NETWORKS_MAX || !membership.is_valid() {
@@ -331,6 +361,9 @@ pub(super) fn connect(
     }
 
     memberships.push(membership);
+    if is_host || network.resource.lan {
+        join_lan(endpoint, is_host, settings)?;
+    }
     if !endpoint.driver_options.is_empty() {
         let options = SortedMap::from_iter(endpoint.driver_options.clone());
         requested
@@ -338,6 +371,54 @@ pub(super) fn connect(
             .insert(network.key.clone(), options);
     }
     Ok(())
+}
+
+fn join_lan(
+    endpoint: &EndpointRequest,
+    is_host: bool,
+    settings: &mut ContainerSettings,
+) -> Result<(), Failure> {
+    let own = &mut settings.spec.network;
+    if own.lan.is_some() {
+        return Err(Failure::malformed(format_args!(
+            "a container can be in only one network on the LAN"
+        )));
+    }
+    own.lan = Some(if is_host {
+        LanMode::Host
+    } else {
+        LanMode::Macvlan
+    });
+    own.lan_ip = endpoint
+        .addresses
+        .iter()
+        .copied()
+        .find(IpAddr::is_ipv4)
+        .or(own.lan_ip);
+    own.mac_address = endpoint.mac;
+    Ok(())
+}
+
+/// Gives a new container on the LAN a MAC address that stays the same when Compose recreates the container.
+fn complete_lan(
+    settings: &mut ContainerSettings,
+    labels: &SortedMap<String, String>,
+    mac: Option<MacAddress>,
+) {
+    let mut derived = None;
+    if settings.spec.network.lan == Some(LanMode::Host) {
+        // On a Docker host, a project's containers with the host's network reach each other at `localhost`.
+        settings.spec.placement.pod = settings.name_in_project(HOST_NETWORK);
+    } else if let Some(service) = settings.compose_service(labels) {
+        let number = labels.get("com.docker.compose.container-number");
+        derived = Some(MacAddress::of_name(
+            settings.project(),
+            &format!("{service} {}", number.map_or("", |it| it)),
+        ));
+    }
+
+    let own = &mut settings.spec.network;
+    own.mac_address = own.mac_address.or(mac).or(derived);
 }
 
 fn membership_of(network: &NetworkView, endpoint: &EndpointRequest) -> NetworkMembership {
@@ -369,6 +450,12 @@ pub(super) fn disconnect(
     let memberships = &mut settings.spec.network.memberships;
     memberships.retain(|it| it.network != network.key);
     requested.driver_options.remove(&network.key);
+    if network.key == HOST_NETWORK || network.resource.lan {
+        let own = &mut settings.spec.network;
+        own.lan = None;
+        own.lan_ip = None;
+        own.mac_address = None;
+    }
     Ok(())
 }
 
@@ -468,6 +555,26 @@ fn mode(view: &ContainerView, endpoints: &Value) -> Value {
     let first = endpoints.as_object().and_then(|it| it.keys().next());
     let mode = view.requested.network_mode.as_ref().or(first);
     mode.map_or("default", String::as_str).into()
+}
+
+/// Adds a container's addresses on the LAN to `NetworkSettings`, and returns the IP address.
+pub(super) fn describe_lan(
+    cx: &KernelContext,
+    view: &ContainerView,
+    answer: &mut Value,
+) -> Option<Ipv4Addr> {
+    let mac = view.settings.lan_mac().filter(|_| is_attached(view))?;
+    let address = lan_address(cx, &view.settings)?;
+    for membership in &view.settings.spec.network.memberships {
+        let network =
+            NetworkView::of_member(cx.config.current(), &view.settings, &membership.network);
+        if network.key == HOST_NETWORK || network.resource.lan {
+            let endpoint = &mut answer["NetworkSettings"]["Networks"][&network.resource.name];
+            endpoint["IPAddress"] = address.to_string().into();
+            endpoint["MacAddress"] = mac.to_string().into();
+        }
+    }
+    Some(address)
 }
 
 /// Adds the networks and ports to the answer of `inspect`.

@@ -96,6 +96,7 @@ fn driver(network: &NetworkView) -> &str {
     match network.key.as_str() {
         "none" => "null",
         "host" => "host",
+        _ if network.resource.lan => "macvlan",
         _ => "bridge",
     }
 }
@@ -207,6 +208,7 @@ pub(super) async fn create(
         name: name.into(),
         project,
         internal: request.is_internal,
+        lan: request.is_on_lan,
         confined: caller.scope().is_limited(),
         created: now.map(WallTime::as_secs),
         labels,

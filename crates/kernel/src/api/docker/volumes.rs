@@ -23,7 +23,7 @@ use rayos_base::wall_time::WallTime;
 use rayos_docker::containers::PROJECT_LABEL;
 use rayos_docker::json::{pairs, text};
 use rayos_docker::time::rfc3339;
-use rayos_docker::volumes::{DRIVER, check_driver};
+use rayos_docker::volumes::{DRIVER, DriverOptions, VolumeBackend};
 use rayos_docker::{ApiError, ApiVersion, Filters, StatusCode, UNKNOWN, VolumeRoute};
 use rayos_http::JSON_CONTENT_TYPE;
 use rayos_service::project::ProjectName;
@@ -69,11 +69,13 @@ impl VolumeTable {
         name: &str,
         project: Option<&ProjectName>,
         labels: Labels,
+        driver_options: DriverOptions,
     ) -> Result<VolumeEntry, ApiError> {
         let mut resource = VolumeResource {
             name: name.into(),
             project: project.map(ToString::to_string),
             labels,
+            driver_options,
             created_unix_ns: cx
                 .with(|cx, _| cx.clock.at(cx.now()))
                 .map(WallTime::as_nanos),
@@ -141,7 +143,12 @@ pub(super) async fn handle(
         VolumeRoute::Prune => Box::pin(prune(cx, exchange, &table)).await?,
         VolumeRoute::Inspect(name) => {
             let volume = table.find(&name).ok_or_else(|| not_found(&name))?;
-            exchange.reply_json(StatusCode::OK, &describe(volume));
+            let mut answer = describe(volume);
+            let options = &volume.resource.driver_options;
+            if !options.is_empty() && table.scope.sees_settings() {
+                answer["Options"] = json!(options);
+            }
+            exchange.reply_json(StatusCode::OK, &answer);
         }
         VolumeRoute::Delete(name) => match table.find(&name) {
             Some(volume) => delete(cx, exchange, volume).await?,
@@ -245,7 +252,8 @@ pub(super) async fn create(
     table: &mut VolumeTable,
     body: &Value,
 ) -> Result<VolumeEntry, ApiError> {
-    check_driver(text(body, "Driver")?, &pairs(body, "DriverOpts")?)?;
+    let options = DriverOptions::from_iter(pairs(body, "DriverOpts")?);
+    VolumeBackend::parse(text(body, "Driver")?, &options)?;
     let name = text(body, "Name")?;
     if let Some(existing) = table.find(name) {
         return Ok(existing.clone());
@@ -256,7 +264,7 @@ pub(super) async fn create(
         .or(caller.scope().only_project())
         .map(parse_project)
         .transpose()?;
-    let volume = table.add(cx, name, project.as_ref(), labels)?;
+    let volume = table.add(cx, name, project.as_ref(), labels, options)?;
     let change = caller.authorize(volume.resource.project.as_deref())?;
     change
         .commit(cx, &mut |config, _| {

@@ -387,7 +387,7 @@ fn cluster_seed(cx: &KernelContext) -> Option<Digest> {
 
 /// Returns the host key for the cluster's address, which is `known` unless the addresses or the seed have changed.
 fn shared_host_key(known: Option<SharedHostKey>, cx: &KernelContext) -> Option<SharedHostKey> {
-    let addresses = cx.get::<Network>().stack().cluster.configured();
+    let addresses = cx.get::<Network>().stack().cluster.for_nodes();
     if addresses.is_empty() {
         return None;
     }

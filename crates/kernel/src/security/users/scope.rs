@@ -53,6 +53,10 @@ impl Scope {
                 .is_some_and(|it| it.role == Role::Operator)
     }
 
+    pub fn sees_labels(&self) -> bool {
+        self.sees_settings() || self.user.as_ref().is_some_and(|it| it.sees_labels)
+    }
+
     /// The project of a user who is limited to exactly one.
     pub fn only_project(&self) -> Option<&str> {
         match &self.user.as_ref()?.projects[..] {

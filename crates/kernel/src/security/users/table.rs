@@ -8,7 +8,9 @@ use super::{ConsoleSettings, Role, SecretHash, SshKey, User};
 use crate::security::limits::USER_CREDENTIALS_MAX;
 use crate::security::{Lookup, Security};
 use crate::subsystem::{Failure, KernelContext};
+use alloc::format;
 use alloc::rc::Rc;
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::caller::Caller;
 use rayos_base::limits::{SUBJECTS_MAX, USERS_MAX};
@@ -31,6 +33,8 @@ enum Verifier {
     SshKey(Fingerprint),
     Token(SecretHash),
     Certificate(SecretHash),
+    /// The hash of the name of a project, whose container is the client.
+    Socket(SecretHash),
 }
 
 struct Credential {
@@ -82,13 +86,19 @@ impl UserTable {
         if user.role == Role::Admin && user.is_limited() {
             return Err("an admin cannot have limits; use the role operator".into());
         }
-        if !user.projects.iter().all(|it| is_project_name(it)) {
+        if !user
+            .projects
+            .iter()
+            .chain(&user.sockets)
+            .all(|it| is_project_name(it))
+        {
             return Err("a project name has up to 32 lower-case letters, digits, - or _".into());
         }
         if user.limits().into_iter().flatten().any(|it| it.is_empty()) {
             return Err("a key prefix or bucket cannot be empty".into());
         }
-        let count = user.ssh_keys.len() + user.tokens.len() + user.certificates.len();
+        let count =
+            user.ssh_keys.len() + user.tokens.len() + user.certificates.len() + user.sockets.len();
         if self.credentials.len() + count > USER_CREDENTIALS_MAX {
             return Err(format_args!(
                 "too many keys and tokens (at most {USER_CREDENTIALS_MAX}); remove one first"
@@ -105,6 +115,9 @@ impl UserTable {
         }
         for (hash, expires) in &user.certificates {
             verifiers.push((Verifier::Certificate(*hash), parse_expiry(expires)?));
+        }
+        for project in &user.sockets {
+            verifiers.push((Verifier::Socket(SecretHash::of(project.as_bytes())), None));
         }
 
         let is_unchanged = old.user(subject).is_some_and(|it| {
@@ -180,10 +193,49 @@ impl UserTable {
         self.find(Verifier::SshKey(*key))
     }
 
+    pub(crate) fn by_socket(&self, project: &str) -> Option<Caller> {
+        self.find(Verifier::Socket(SecretHash::of(project.as_bytes())))
+    }
+
+    /// Whether the containers of `project` that have the Docker socket see those of `other` there.
+    pub(crate) fn is_seen_by_socket(&self, project: &str, other: Option<&str>) -> bool {
+        let user = self.by_socket(project).and_then(|it| self.user(it.subject));
+        user.is_some_and(|user| !user.is_limited() || other.is_some_and(|it| user.has_project(it)))
+    }
+
+    /// Fails if a limited user could gain rights by entering or changing a container that has the Docker socket.
+    pub(crate) fn check_sockets(&self) -> Result<(), String> {
+        for (holder, rights) in self.users.iter().filter(|(_, it)| !it.sockets.is_empty()) {
+            if rights.role == Role::Admin {
+                return Err(format!(
+                    "{holder} is an admin, whose rights no container gets; name an operator"
+                ));
+            }
+
+            let operators = self
+                .users
+                .iter()
+                .filter(|(_, it)| it.role == Role::Operator);
+            for (subject, user) in operators {
+                let is_wider = !user.has_rights_of(rights);
+                if let Some(project) = rights
+                    .sockets
+                    .iter()
+                    .find(|it| is_wider && user.has_project(it))
+                {
+                    return Err(format!(
+                        "{subject} could use the Docker socket of {project} to act as {holder}; take that project from the user, or see user socket revoke"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
     pub fn ssh_keys(&self) -> impl Iterator<Item = Fingerprint> {
         self.credentials.iter().filter_map(|it| match it.verifier {
             Verifier::SshKey(key) => Some(key),
-            Verifier::Token(_) | Verifier::Certificate(_) => None,
+            _ => None,
         })
     }
 

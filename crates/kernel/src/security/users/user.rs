@@ -77,6 +77,15 @@ pub struct User {
     pub projects: Vec<String>,
     /// The fingerprints of client certificates, which expire like `tokens`.
     pub certificates: SortedMap<SecretHash, String>,
+    /// The projects whose containers log in as this user through the Docker socket.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sockets: Vec<String>,
+    /// Whether a limited user may give containers an address on the LAN.
+    #[serde(rename = "lan", skip_serializing_if = "core::ops::Not::not")]
+    pub may_use_lan: bool,
+    /// Whether a reader sees all labels of containers, as a reverse proxy must.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub sees_labels: bool,
 }
 
 impl Resource for User {
@@ -104,6 +113,15 @@ impl User {
         [&self.key_prefixes, &self.buckets, &self.projects]
     }
 
+    /// Whether this limited user may do all that `other` may, apart from their roles.
+    pub(crate) fn has_rights_of(&self, other: &Self) -> bool {
+        let mut lists = other.limits().into_iter().zip(self.limits());
+        other.is_limited()
+            && lists.all(|(theirs, own)| theirs.iter().all(|it| own.contains(it)))
+            && self.may_use_lan >= other.may_use_lan
+            && self.unlimited_share >= other.unlimited_share
+    }
+
     pub fn has_project(&self, name: &str) -> bool {
         self.projects.iter().any(|it| it == name)
     }
@@ -119,6 +137,20 @@ impl User {
     pub fn allows_bucket(&self, bucket: &str) -> bool {
         !self.is_limited() || self.buckets.iter().any(|it| it == bucket)
     }
+}
+
+/// Returns the limited users who may enter the containers of a project.
+pub(crate) fn limited_operators<'a>(
+    config: &'a Configuration,
+    project: &'a str,
+) -> impl Iterator<Item = (&'a str, User)> {
+    config.all::<User>().filter(move |(_, user)| {
+        let is_person =
+            !user.ssh_keys.is_empty() || !user.tokens.is_empty() || !user.certificates.is_empty();
+        // The project's own Docker socket is no other party than the project's containers.
+        let is_other = is_person || user.sockets.iter().any(|it| it != project);
+        is_other && user.role == Role::Operator && user.has_project(project)
+    })
 }
 
 #[derive(Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -276,9 +276,11 @@ fn entry_addresses(
     view: &ContainerView,
 ) -> Vec<IpAddr> {
     let is_bound = view.kind == ContainerKind::Bound;
-    let floating = cx.get::<Network>().stack().cluster.configured();
-    if !is_bound && !floating.is_empty() {
-        return floating.to_vec();
+    let floating = &cx.get::<Network>().stack().cluster;
+    if !is_bound && let Some(address) = floating.application_address() {
+        return Vec::from([address.into()]);
+    } else if !is_bound && !floating.configured().is_empty() {
+        return floating.configured().to_vec();
     }
     let up = cluster.nodes.iter().filter(|it| it.is_up);
     let nodes = up.filter(|it| !is_bound || view.node == Some(it.number));

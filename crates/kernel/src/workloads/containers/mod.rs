@@ -51,10 +51,12 @@ mod restart;
 mod runs;
 pub(super) mod secrets;
 pub mod service;
+pub(crate) mod shared_paths;
 mod status;
 mod subsystem;
 mod tenants;
 mod throttle;
+mod time_zone;
 pub(crate) mod volumes;
 pub mod wasm;
 
@@ -114,6 +116,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         linux::failpoint::COMMANDS,
         pods::COMMANDS,
         secrets::COMMANDS,
+        time_zone::COMMANDS,
         volumes::commands::COMMANDS,
     ],
     limits: &[
@@ -123,7 +126,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         pods::LIMITS,
         secrets::LIMITS,
     ],
-    controllers: &[service::resource::CONTROLLER],
+    controllers: &[service::resource::CONTROLLER, time_zone::CONTROLLER],
     ..SubsystemEntry::with_constructor(|cx| Box::new(Containers::new(cx)))
 };
 
@@ -207,6 +210,8 @@ pub struct Containers {
 pub struct ContainerTable {
     all: Vec<Container>,
     machines: linux::machine::SharedMachines,
+    /// New clients of Docker sockets, which the Docker API takes from here.
+    pub(crate) socket_clients: Vec<linux::socket::SocketClient>,
     /// Whether the state of any container may differ from the state that is saved on disk.
     pub(super) is_dirty: bool,
     high_water: usize,

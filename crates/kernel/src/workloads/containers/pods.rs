@@ -20,8 +20,8 @@ use rayos_base::tenant::Tenant;
 use rayos_service::mounts::VolumeMount;
 
 limits! {
-    /// The maximum number of containers in a pod. It is enough for a server and its sidecars.
-    POD_CONTAINERS_MAX = 4;
+    /// The maximum number of containers in a pod. It is enough for a VPN client and all the applications behind it.
+    POD_CONTAINERS_MAX = 16;
 }
 
 const POD: Argument = required("POD", ArgumentKind::Text);

@@ -500,6 +500,22 @@ impl Subsystem for Containers {
             if container.state != State::Running {
                 continue;
             }
+
+            let faults = container.network_faults();
+            if faults.has_lost_lease {
+                visit(
+                    "containers",
+                    format_args!(
+                        "no DHCP server renews the address of {name}; fix it with the label rayos.lan-ip"
+                    ),
+                );
+            }
+            if faults.has_silent_share {
+                visit(
+                    "project shared list",
+                    format_args!("a file server of {name} does not answer"),
+                );
+            }
             if container.is_silent() {
                 visit(
                     "vm list",

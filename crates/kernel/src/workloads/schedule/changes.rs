@@ -166,7 +166,7 @@ pub(super) fn deploy(
 /// Fetches a service's image and prepares its storage before the service is changed, so that no replica is stopped for
 /// a replacement that cannot start. The returned `Preload`, if any, keeps the compiled program loaded until it is
 /// dropped.
-async fn prepare(
+pub(super) async fn prepare(
     cx: &mut TaskContext,
     subject: Subject,
     change: &ConfigChange,

@@ -81,7 +81,12 @@ impl Scheduler {
                 continue;
             }
             if !service.is_dormant() {
-                own.extend(super::ports::claims(&template, nodes.len(), cluster));
+                own.extend(super::ports::claims(
+                    &template,
+                    definition.is_linux,
+                    nodes.len(),
+                    cluster,
+                ));
             }
 
             let mut replica = replica_demand(cx, &template, definition.is_linux);

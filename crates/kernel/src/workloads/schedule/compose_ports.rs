@@ -1,49 +1,24 @@
 //! Chooses the published ports of Docker containers.
 //!
-//! A service's port is published on every node, so it can collide with a port that the nodes need themselves. Such a
-//! TCP port is replaced by a *substitute*, a free port above `SUBSTITUTE_OFFSET`. For example, port 80 becomes 30080,
-//! or the next free port after that.
-//!
-//! Containers never get ports 80 and 443, where the nodes serve their dashboard. A web application there would have the
-//! same origin as the dashboard, and could read the dashboard's tokens in the browser.
-//!
-//! A substitute may equal the source port of an outgoing connection. That is harmless, because TCP and NAT tell
-//! connections apart by their remote ends.
+//! A port that the client names is never changed. If it is taken, the start of the container fails, as with Docker.
 
 use super::ports::reserved_for;
 use super::udp_ports;
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::service::record::Labels;
 use crate::workloads::containers::service::{ServiceResource, all_containers};
-use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 use rayos_base::failure::Failure;
 use rayos_base::sorted::SortedSet;
 use rayos_config::Configuration;
-use rayos_http::virtual_hosts::{HTTPS_PORT, is_web_port};
 use rayos_proxy::resources::BalancerResource;
 use rayos_service::network::PublishedPort;
 use rayos_workloads::state::Binding;
 
-const SUBSTITUTE_OFFSET: u16 = 30_000;
 /// The host ports for Docker containers that ask for any port. The range is below the source ports of NAT and of the
 /// nodes' own connections, so they cannot collide.
 const DYNAMIC_PORTS: RangeInclusive<u16> = 16_000..=16_255;
-
-fn substitution_note(name: &str, wanted: u16, port: u16) -> String {
-    let user = reserved_for(wanted).unwrap_or("others");
-    format!("{name} is published at port {port}, because {wanted} is kept for {user}")
-}
-
-fn mesh_advice(name: &str) -> String {
-    format!("to reach {name} at ports 80 and 443, run: mesh serve HOST {name}")
-}
-
-const fn substitutes(wanted: u16) -> RangeInclusive<u16> {
-    SUBSTITUTE_OFFSET + wanted % SUBSTITUTE_OFFSET..=u16::MAX
-}
 
 /// The published ports of one protocol.
 #[derive(Default)]
@@ -128,45 +103,16 @@ impl PortTable {
     pub(crate) fn publish(
         &mut self,
         settings: &mut ContainerSettings,
-        labels: &Labels,
         wanted: Option<RangeInclusive<u16>>,
         inner: u16,
-        notes: &mut Vec<String>,
     ) -> Result<(), Failure> {
-        let name = settings
-            .compose_service(labels)
-            .unwrap_or_else(|| settings.name.clone());
         let range = wanted.unwrap_or(DYNAMIC_PORTS);
-        let first = *range.start();
-        let old = self.earlier.first();
-
-        let port = match self.reserved_for(first) {
-            _ if first != *range.end() => {
-                let unused = self.find(old, inner, range.clone());
-                let port = unused.or_else(|| range.clone().find(|it| self.is_free(*it)));
-                port.ok_or("no port is free")?
-            }
-            None => first,
-            Some(_) if !self.is_udp => {
-                let port = self
-                    .find(old, inner, substitutes(first))
-                    .ok_or("no port is free")?;
-                notes.push(substitution_note(&name, first, port));
-                if is_web_port(first) && !notes.contains(&mesh_advice(&name)) {
-                    notes.push(mesh_advice(&name));
-                }
-                port
-            }
-            Some(_) if first == HTTPS_PORT => {
-                notes.push(format!("{name} is not published at port {first}/udp, because the nodes speak HTTP/3 themselves"));
-                return Ok(());
-            }
-            Some(purpose) => {
-                return Err(Failure::malformed(format_args!(
-                    "port {first}/udp is reserved for {purpose}; publish another"
-                )));
-            }
-        };
+        let mut port = *range.start();
+        if port != *range.end() {
+            let unused = self.find(self.earlier.first(), inner, range.clone());
+            let free = unused.or_else(|| range.clone().find(|it| self.is_free(*it)));
+            port = free.ok_or("no port is free")?;
+        }
 
         self.used.insert(port);
         settings.spec.network.ports.push(PublishedPort {

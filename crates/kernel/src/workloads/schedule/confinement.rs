@@ -8,7 +8,9 @@
 //! A project is *confined* once such a user has chosen a host name or an address in it. The project then gets an
 //! `AddressBlock`: a range of virtual IP addresses to which only this project's host names resolve.
 
-use super::ports::container_names;
+use super::networks::HOST_NETWORK;
+use super::ports::{self, container_names};
+use super::udp_ports;
 use super::{Lookup, Scheduler};
 use crate::net::directory::KnownProjects;
 use crate::security::users::{Scope, User, outside_limits};
@@ -22,6 +24,7 @@ use crate::workloads::containers::secrets::Secret;
 use crate::workloads::containers::service::{
     ServiceDefinition, ServiceResource, all_containers, all_services,
 };
+use crate::workloads::containers::shared_paths::SharedPath;
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{ContainerSettings, ImageResource};
 use alloc::string::{String, ToString};
@@ -32,6 +35,7 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_config::{Configuration, Resource, ResourceKey};
+use rayos_oci::NetworkFileSystem;
 use rayos_service::ServiceSpec;
 use rayos_service::project::ProjectName;
 use rayos_workloads::peers::PeerScope;
@@ -311,6 +315,16 @@ fn excess_options(
     require(owns(&settings.name), "--name", &settings.name);
     require(owns(&needs.group), "--group", &needs.group);
     require(needs.priority == 0, "--priority", &needs.priority);
+    if let Some(mode) = &network.lan {
+        require(user.may_use_lan, "--lan", mode);
+    }
+    // A chosen address could be that of a node or of the router.
+    if let Some(mac) = network
+        .mac_address
+        .filter(|it| !it.belongs_to(settings.project()))
+    {
+        require(false, "--mac-address", &mac);
+    }
     require(!network.is_scraper, "--scrape", &"all");
     require(
         security.tenant == Tenant::KERNEL,
@@ -329,7 +343,10 @@ fn excess_options(
     for name in network.memberships.iter().map(|it| &it.network) {
         let is_own_bridge = name == BRIDGE_NETWORK && settings.project().is_some();
         require(
-            is_own_bridge || name == NO_NETWORK || owns(name),
+            is_own_bridge
+                || name == NO_NETWORK
+                || owns(name)
+                || (name == HOST_NETWORK && user.may_use_lan),
             "--join",
             name,
         );
@@ -346,6 +363,21 @@ fn excess_options(
             None => owns(&mount.volume),
         };
         require(is_own, "--volume", mount);
+    }
+    // An NFS server trusts the node's address, and asks for no password.
+    for share in &mounts.network_mounts {
+        require(
+            share.file_system == NetworkFileSystem::Cifs,
+            "--fstab",
+            &share.device,
+        );
+    }
+    for mount in &mounts.shared {
+        let shared = SharedPath::containing(config, &mount.source);
+        let is_granted = shared
+            .zip(project_name(settings))
+            .is_some_and(|((_, it), project)| it.projects.contains(&project));
+        require(is_granted, "--shared", mount);
     }
     for secret in &mounts.secrets {
         require(owns(&secret.name), "--secret", &secret.name);
@@ -371,6 +403,16 @@ fn excess_options(
     // Refuse UDP port 53, because the service would answer DNS queries in place of the cluster's name server.
     let serves_dns = network.udp_ports().any(|it| it.node == 53);
     require(!serves_dns, "--port", &"53/udp");
+
+    // Whoever has port 443 at the applications' address gets the requests for all of them.
+    for port in &network.ports {
+        let reserved = if port.is_udp {
+            udp_ports::reserved_for(port.node)
+        } else {
+            ports::reserved_for(port.node)
+        };
+        require(reserved.is_none(), "--port", port);
+    }
     excess
 }
 

@@ -8,6 +8,7 @@ use crate::cluster::Cluster;
 use crate::cluster::fetch::{Fetch, FetchRequest, Upload};
 use crate::cluster::kv::Database;
 use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::containers::linux::standby::StandbyImages;
 use crate::workloads::containers::linux::{image, replication};
 use crate::workloads::containers::{Containers, configured_digests};
 use crate::workloads::loading::LOAD_TIMEOUT;
@@ -20,6 +21,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::BulkService;
+use rayos_service::lifecycle::RestartPolicy;
 use rayos_workloads::state::{NodeNumber, ScheduleState, ServiceTemplate, short_id};
 
 /// How long a new image is searched for before that counts as a failure. The node that has it may still be starting.
@@ -35,6 +37,7 @@ type TaskResult = Receiver<Result<(), Failure>>;
 pub struct ImageReplicator {
     fetch: Option<(Digest, TaskResult)>,
     uploads: Vec<TaskResult>,
+    pub(super) standby: StandbyImages,
     /// The images that could not be fetched, with the reason and the time of the last failure.
     pub failures: SortedMap<Digest, FetchFailure>,
 }
@@ -81,6 +84,24 @@ pub(super) fn reported_unpacked(cx: &KernelContext) -> SortedSet<u64> {
     image::unpacked_images(cx).iter().map(short_id).collect()
 }
 
+/// Returns the Linux images of the running services that may fail over to `node`.
+fn failover_images(state: &ScheduleState, node: NodeNumber) -> SortedSet<Digest> {
+    let mut images = SortedSet::new();
+    for (name, rollout) in &state.plan.rollouts {
+        let template = &rollout.target;
+        let is_running = state
+            .plan
+            .replicas_of(name)
+            .any(|it| !state.is_completed(it));
+        let fails_over = template.spec.lifecycle.restart != RestartPolicy::Never
+            && template.needs.node.is_none_or(|it| it == node);
+        if is_running && fails_over && state.is_linux(template.revision) {
+            images.insert(template.digest);
+        }
+    }
+    images
+}
+
 impl ImageReplicator {
     /// Protects the images of services from deletion, lets unused images expire, and starts fetching a missing one.
     pub fn reconcile(&mut self, state: &ScheduleState, cx: &mut KernelContext) {
@@ -92,6 +113,8 @@ impl ImageReplicator {
         });
 
         replication::reconcile(cx, !state.plan.linux_revisions.is_empty());
+        let own = cx.config.current().node();
+        self.standby.step(cx, &|| failover_images(state, own));
         let missing = Containers::missing_programs(cx);
         let programs = &cx.get::<Containers>().programs;
         self.failures.retain(|it, _| missing.contains(it));

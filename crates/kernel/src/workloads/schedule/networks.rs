@@ -28,7 +28,7 @@ use rayos_socket::address::Prefix;
 use rayos_workloads::SCHEDULED_SERVICES_MAX;
 use serde::{Deserialize, Serialize};
 
-/// Docker's host network. It is listed because clients expect it, but no container can join it.
+/// Docker's host network. A container that joins it gets an address of its own on the LAN.
 pub(crate) const HOST_NETWORK: &str = "host";
 const BUILT_IN: [&str; 3] = [BRIDGE_NETWORK, HOST_NETWORK, NO_NETWORK];
 const NETWORKS_MAX: usize = SCHEDULED_SERVICES_MAX;
@@ -40,6 +40,9 @@ pub(crate) struct ContainerNetworkResource {
     pub name: String,
     pub project: Option<String>,
     pub internal: bool,
+    /// Whether its driver is macvlan or ipvlan. Its containers then get addresses on the LAN.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub lan: bool,
     /// Whether a user with limits has chosen the network's name. See `NetworkView::admits` for the effect.
     pub confined: bool,
     /// When the network was created, in seconds since 1970.

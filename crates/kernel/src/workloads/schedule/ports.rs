@@ -9,9 +9,11 @@
 //! on every node that passes HTTP requests to replicas. A *Docker container* is one that the Docker API has created; it
 //! is a service of its own.
 //!
-//! Limits: `PUBLISHED_PORTS_MAX`.
-//! Invariant: the directory never publishes a port of the node's own servers, whether they run or not.
+//! Limits: `PUBLISHED_PORTS_MAX`, `BALANCED_PORTS_MAX`.
+//! Invariant: a port of the node's own servers, whether they run or not, is published only at the applications' address.
 
+use super::address::AddressResource;
+use super::udp_ports;
 use crate::cluster::kv::{REDIS_PORT, REDIS_TLS_PORT};
 use crate::config::values::TestService;
 use crate::net::directory::{
@@ -20,6 +22,7 @@ use crate::net::directory::{
 use crate::net::network::Network;
 use crate::net::tls::NODE_TLS_PORT;
 use crate::workloads::containers::ContainerSettings;
+use crate::workloads::containers::images::image_with_digest;
 use crate::workloads::containers::service::{ServiceResource, all_containers, settings_where};
 use crate::workloads::demand::Demand;
 use alloc::format;
@@ -38,12 +41,15 @@ use rayos_proxy::gateway::{MESH_PORT, MESH_TLS_PORT};
 use rayos_proxy::resources::BalancerResource;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::{TCP, UDP};
-use rayos_workloads::PUBLISHED_PORTS_MAX;
 use rayos_workloads::retained::project_of;
 use rayos_workloads::state::{
     Binding, MESH_PORTS, NodeNumber, PROXY_PORTS, Replica, ReplicaId, ScheduleState,
     ServiceTemplate, address_of, port_of, proxy_port_of, slot_of,
 };
+use rayos_workloads::{BALANCED_PORTS_MAX, PUBLISHED_PORTS_MAX};
+
+/// IPv6 clients reach only the first ports of a Linux service, because each such port needs a load balancer.
+const BALANCED_LINUX_PORTS_MAX: usize = 4;
 
 /// Returns what a node needs this TCP port for.
 pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
@@ -82,9 +88,36 @@ pub(super) fn conflict(user: Option<String>, service: &ContainerSettings, port: 
     }
 }
 
+fn is_linux(config: &Configuration, service: &ContainerSettings) -> bool {
+    // An image whose tag has moved is not listed any more. Only Linux services have a reservation.
+    let has_reservation = service.spec.resources.memory_reservation_bytes.is_some();
+    image_with_digest(config, service.digest).map_or(has_reservation, |it| it.is_linux)
+}
+
+/// Returns why a scheduled service cannot publish a port that the nodes need for `purpose`, unless it can.
+pub(super) fn reserved_error(
+    config: &Configuration,
+    service: &ContainerSettings,
+    port: &str,
+    purpose: &str,
+) -> Option<String> {
+    if !is_linux(config, service) {
+        return Some(format!(
+            "port {port} is reserved for {purpose}; publish another"
+        ));
+    }
+    let has_address = config.singleton::<AddressResource>().applications.is_some();
+    (!has_address).then(|| {
+        format!(
+            "cannot publish {port}: the nodes use that port for {purpose}; give applications an unused address of your network: cluster address add ADDRESS --applications"
+        )
+    })
+}
+
 /// Checks that nothing else uses a port that a scheduled service publishes.
 pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     let mut services = Vec::from_iter(port_holders(config, Binding::Cluster));
+    check_loopback_ports(config, &services)?;
     services.retain(|it| it.spec.network.tcp_ports().next().is_some());
     if services.is_empty() {
         return Ok(());
@@ -101,20 +134,30 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     }
 
     let mut count = 0;
+    let mut balanced_count = 0;
     for service in &services {
         let name = service.name.as_str();
+        let is_linux = is_linux(config, service);
         for port in service.spec.network.tcp_ports().map(|it| it.node) {
             count += 1;
-            let why = if is_web_port(port) {
+            balanced_count += usize::from(!is_linux);
+            let reserved = reserved_for(port);
+            let why = if is_web_port(port) && !is_linux {
                 format!(
                     "port {port} is shared; expose the HTTP port instead, then run: mesh routes add {name} --host HOST --to {name}"
                 )
-            } else if let Some(purpose) = reserved_for(port) {
-                format!("port {port} is reserved for {purpose}; publish another")
+            } else if let Some(why) =
+                reserved.and_then(|it| reserved_error(config, service, &format!("{port}"), it))
+            {
+                why
             } else if let Some(user) = users.insert(port, user_name(service)) {
                 conflict(user, service, &format!("{port}"))
             } else if count > PUBLISHED_PORTS_MAX {
                 format!("too many published ports (at most {PUBLISHED_PORTS_MAX} in all)")
+            } else if balanced_count > BALANCED_PORTS_MAX {
+                format!(
+                    "too many published ports of WebAssembly services (at most {BALANCED_PORTS_MAX} in all)"
+                )
             } else {
                 continue;
             };
@@ -125,19 +168,68 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     Ok(())
 }
 
-/// Returns how much a service's published ports count towards the cluster's limits. Each port takes a TCP listener on
-/// every node.
-pub(super) fn claims(template: &ServiceTemplate, node_count: usize, cluster: Demand) -> Vec<Claim> {
+fn check_loopback_ports(
+    config: &Configuration,
+    services: &[ContainerSettings],
+) -> Result<(), ResourceError> {
+    let mut users = SortedMap::new();
+    for service in services {
+        for port in &service.spec.network.loopback_ports {
+            let why = if let Some(user) = users.insert((port.is_udp, port.node), user_name(service))
+            {
+                conflict(user, service, &format!("127.0.0.1:{}", port.node))
+            } else if users.len() > PUBLISHED_PORTS_MAX {
+                format!("too many ports on loopback (at most {PUBLISHED_PORTS_MAX} in all)")
+            } else {
+                continue;
+            };
+            return Err(config.error::<ServiceResource>(&service.name, why));
+        }
+    }
+    Ok(())
+}
+
+/// Returns how much a service's published ports count towards the cluster's limits. Each port with a load balancer
+/// takes a TCP listener on every node.
+pub(super) fn claims(
+    template: &ServiceTemplate,
+    is_linux: bool,
+    node_count: usize,
+    cluster: Demand,
+) -> Vec<Claim> {
     let count = template.ports.len();
     if count == 0 {
         return Vec::new();
     }
+    let mut claims = Vec::from([Claim::new("published ports", PUBLISHED_PORTS_MAX, count)]);
+    if !is_linux {
+        claims.push(Claim::new(
+            "published ports of WebAssembly",
+            BALANCED_PORTS_MAX,
+            count,
+        ));
+    }
+
     let demand = Demand {
-        ports: count * node_count,
+        ports: balanced_ports(template, is_linux).count() * node_count,
         ..Demand::default()
     };
-    let published = Claim::new("published ports", PUBLISHED_PORTS_MAX, count);
-    demand.claims(cluster).chain([published]).collect()
+    claims.extend(demand.claims(cluster));
+    claims
+}
+
+/// Returns the published ports of a service that should have a load balancer. A node that joins the cluster brings its
+/// own configuration entries, which have not passed `check`, so reserved ports are left out here too.
+fn balanced_ports(template: &ServiceTemplate, is_linux: bool) -> impl Iterator<Item = u16> {
+    let count_max = if is_linux {
+        BALANCED_LINUX_PORTS_MAX
+    } else {
+        usize::MAX
+    };
+    let ports = template.ports.keys().copied();
+    ports
+        .filter(|it| reserved_for(*it).is_none())
+        .take(count_max)
 }
 
 /// The number of listeners that a replica takes on its node.
@@ -307,21 +399,56 @@ fn container_routes(
 ) -> ClusterRoutes {
     let replicas = state.plan.replicas.iter().filter(|it| is_routed(state, it));
     let mut published = SortedMap::new();
-    for (&port, entry) in entries.published.iter().filter(|(_, it)| it.is_linux) {
-        let servers = linux_servers(state, suspected, &entry.service, |it| {
-            it.ports.get(&port).copied()
-        });
-        published.insert((TCP, port), servers);
-    }
-    for (name, rollout) in &state.plan.rollouts {
-        if is_dormant(state, name) {
+    let mut application_ports = SortedMap::new();
+    let mut loopback_ports = SortedMap::new();
+    for (name, template, is_linux) in publishers(state) {
+        if !is_linux {
             continue;
         }
-        for &port in rollout.target.udp_ports.keys() {
-            let servers = linux_servers(state, suspected, name, |it| {
-                it.udp_ports.get(&port).copied()
-            });
-            published.insert((UDP, port), servers);
+        let replicas = serving_linux_replicas(state, suspected, name);
+
+        // A limited user must not receive what other projects send to their `localhost`.
+        let project = template
+            .peer_scope
+            .as_ref()
+            .and_then(|it| it.project.as_ref());
+        let is_trusted = project.is_none_or(|it| !entries.projects.confined.contains_key(it));
+        let network = &template.spec.network;
+        for port in network
+            .loopback_ports
+            .iter()
+            .chain(&network.ports)
+            .filter(|_| is_trusted)
+        {
+            let protocol = if port.is_udp { UDP } else { TCP };
+            let servers = replicas
+                .iter()
+                .map(|(address, _)| SocketAddrV4::new(*address, port.container));
+            loopback_ports
+                .entry((protocol, port.node))
+                .or_insert(Vec::from_iter(servers));
+        }
+        for (protocol, ports) in [(TCP, &template.ports), (UDP, &template.udp_ports)] {
+            for &port in ports.keys() {
+                let reserved = if protocol == TCP {
+                    reserved_for(port)
+                } else {
+                    udp_ports::reserved_for(port)
+                };
+                let is_taken = protocol == TCP
+                    && entries
+                        .published
+                        .get(&port)
+                        .is_some_and(|it| it.service != *name);
+                let table = if reserved.is_some() {
+                    &mut application_ports
+                } else {
+                    &mut published
+                };
+                if !is_taken && !table.contains_key(&(protocol, port)) {
+                    table.insert((protocol, port), linux_servers(&replicas, protocol, port));
+                }
+            }
         }
     }
 
@@ -337,18 +464,19 @@ fn container_routes(
         replicas: replicas.map(|it| (routed_address(it), it.node)).collect(),
         migrations: migrations.collect(),
         published,
+        application_ports,
+        loopback_ports,
+        balanced_ports: entries.published.keys().copied().collect(),
         lost_nodes: state.lost_nodes(),
     }
 }
 
-/// Returns the addresses of a service's ready Linux replicas. `inner_port` gives the container port for each replica's
-/// version of the service.
-fn linux_servers(
-    state: &ScheduleState,
-    suspected: &SortedSet<NodeNumber>,
-    service: &str,
-    inner_port: impl Fn(&ServiceTemplate) -> Option<u16>,
-) -> Vec<SocketAddrV4> {
+/// Returns the addresses of a service's ready Linux replicas, each with its version of the service.
+fn serving_linux_replicas<'a>(
+    state: &'a ScheduleState,
+    suspected: &'a SortedSet<NodeNumber>,
+    service: &'a str,
+) -> Vec<(Ipv4Addr, &'a ServiceTemplate)> {
     let target = state.plan.rollouts.get(service).map(|it| &it.target);
     // As with Docker, a Docker container (a retained service) gets connections whether or not it is ready.
     let mut replicas = if state.plan.retained.contains_key(service) {
@@ -357,9 +485,28 @@ fn linux_servers(
         Vec::from_iter(serving_replicas(state, suspected, service))
     };
     replicas.retain(|it| is_routed(state, it));
-    let servers = replicas.into_iter().filter_map(|replica| {
-        let port = inner_port(state.plan.template(replica).or(target)?)?;
-        Some(SocketAddrV4::new(routed_address(replica), port))
+    let versions = replicas.into_iter().filter_map(|replica| {
+        Some((
+            routed_address(replica),
+            state.plan.template(replica).or(target)?,
+        ))
+    });
+    versions.collect()
+}
+
+/// Returns where a published port leads, for each of `replicas` whose version has that port.
+fn linux_servers(
+    replicas: &[(Ipv4Addr, &ServiceTemplate)],
+    protocol: u8,
+    port: u16,
+) -> Vec<SocketAddrV4> {
+    let servers = replicas.iter().filter_map(|(address, template)| {
+        let ports = if protocol == TCP {
+            &template.ports
+        } else {
+            &template.udp_ports
+        };
+        Some(SocketAddrV4::new(*address, *ports.get(&port)?))
     });
     servers.collect()
 }
@@ -562,56 +709,70 @@ fn proxy_ports(
     endpoints
 }
 
-/// Returns the published TCP ports with their replicas.
+/// Returns the versions of services that publish ports, and whether each service runs Linux. If two have the same port,
+/// the first gets it.
 ///
 /// After an automatic rollback, a service runs an older version, whose ports may differ from those in the
 /// configuration. If the configuration gives one of the older version's ports to another service, that other service
 /// gets the port.
-fn published_ports(
-    state: &ScheduleState,
-    suspected: &SortedSet<NodeNumber>,
-    network: &Network,
-) -> SortedMap<u16, PublishedPort> {
+fn publishers(state: &ScheduleState) -> impl Iterator<Item = (&String, &ServiceTemplate, bool)> {
     let services = state.desired.services.iter();
     let configured = services.map(|(name, it)| (name, &it.template));
     let rollouts = state.plan.rollouts.iter();
     let planned = rollouts.map(|(name, it)| (name, &it.target));
 
-    let mut published = SortedMap::<u16, PublishedPort>::new();
-    for (name, template) in configured.chain(planned) {
-        if is_dormant(state, name) {
-            continue;
+    configured.chain(planned).filter_map(|(name, template)| {
+        let network = &template.spec.network;
+        let has_ports = !network.ports.is_empty() || !network.loopback_ports.is_empty();
+        if !has_ports || is_dormant(state, name) {
+            return None;
         }
-
         let rollout = state.plan.rollouts.get(name);
         let is_linux = state.is_linux(rollout.map_or(template, |it| &it.target).revision);
-        for &port in template.ports.keys() {
-            // Check the port although `check` does so too. A node that joins the cluster brings its own configuration
-            // entries, which have not passed `check`.
-            let is_free = reserved_for(port).is_none() && !published.contains_key(&port);
-            if is_free && published.len() < PUBLISHED_PORTS_MAX {
-                let service = name.clone();
-                let replicas = if is_linux {
-                    let servers =
-                        linux_servers(state, suspected, name, |it| it.ports.get(&port).copied());
-                    Vec::from_iter(
-                        servers
-                            .iter()
-                            .map(|it| Endpoint::new((*it.ip()).into(), it.port())),
-                    )
-                } else {
-                    proxy_ports(state, suspected, network, name, |it| {
-                        it.ports.contains_key(&port)
-                    })
-                };
-                let entry = PublishedPort {
+        Some((name, template, is_linux))
+    })
+}
+
+/// Returns the published TCP ports that have a load balancer, with their replicas.
+fn published_ports(
+    state: &ScheduleState,
+    suspected: &SortedSet<NodeNumber>,
+    network: &Network,
+) -> SortedMap<u16, PublishedPort> {
+    let mut published = SortedMap::<u16, PublishedPort>::new();
+    for (name, template, is_linux) in publishers(state) {
+        for port in balanced_ports(template, is_linux) {
+            if published.contains_key(&port) {
+                continue;
+            }
+            let replicas = if is_linux {
+                let replicas = serving_linux_replicas(state, suspected, name);
+                let servers = linux_servers(&replicas, TCP, port).into_iter();
+                Vec::from_iter(servers.map(|it| Endpoint::new((*it.ip()).into(), it.port())))
+            } else {
+                proxy_ports(state, suspected, network, name, |it| {
+                    it.ports.contains_key(&port)
+                })
+            };
+            let service = name.clone();
+            published.insert(
+                port,
+                PublishedPort {
                     service,
                     is_linux,
                     replicas,
-                };
-                published.insert(port, entry);
-            }
+                },
+            );
         }
+    }
+
+    // Without a load balancer, a Linux service only loses its IPv6 clients, so it gives way.
+    while published.len() > BALANCED_PORTS_MAX {
+        let last = published
+            .iter()
+            .max_by_key(|(port, it)| (it.is_linux, **port));
+        let port = last.map_or(0, |(port, _)| *port);
+        published.remove(&port);
     }
     published
 }

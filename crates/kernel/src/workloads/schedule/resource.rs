@@ -9,15 +9,18 @@
 //!
 //! Invariant: the desired state depends only on replicated data, so every leader plans the same.
 
+use super::address::AddressResource;
 use super::bound::BoundServices;
 use super::networks::ContainerNetworkResource;
 use super::ports::{NamesByService, compose_containers};
 use super::{Lookup, Scheduler};
 use crate::net::directory::KnownProjects;
+use crate::security::users::User;
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::containers::network::peers::ConfinedProject;
 use crate::workloads::containers::service::record::{ContainerRecord, is_one_off, key_of};
 use crate::workloads::containers::service::{ServiceDefinition, ServiceResource, all_services};
+use crate::workloads::containers::shared_paths::SharedPath;
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
     ContainerSettings, ContainerTable, Containers, HttpPortResource, ImageResource,
@@ -52,6 +55,9 @@ pub(super) const CONTROLLER: Controller = Controller {
         Schema::of::<ContainerNetworkResource>(),
         Schema::of::<HttpPortResource>(),
         Schema::of::<ConfinedProject>(),
+        Schema::of::<AddressResource>(),
+        Schema::of::<SharedPath>(),
+        Schema::of::<User>(),
     ],
     check,
     apply,
@@ -150,6 +156,8 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     }
     check_addresses(config, binding, &definitions)?;
     super::networks::check(config)?;
+    super::lan::check(config)?;
+    super::shared_paths::check(config)?;
     super::udp_ports::check(config)?;
     super::ports::check(config)
 }

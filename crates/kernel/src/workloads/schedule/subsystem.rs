@@ -73,6 +73,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::changes::COMMANDS,
         super::amend::COMMANDS,
         super::moves::COMMANDS,
+        super::lan::COMMANDS,
+        super::shared_paths::COMMANDS,
         removal::COMMANDS,
         super::overview::COMMANDS,
         super::projects::COMMANDS,
@@ -518,11 +520,12 @@ impl Scheduler {
             machine_bytes: self.gauge.machine_bytes,
             linux_memory: linux_memory(cx),
             unpacked: reported_unpacked(cx),
-            card_addresses: cx
+            card_addresses: cx.get::<Network>().stack().addresses().collect(),
+            lan_addresses: cx
                 .get::<Network>()
-                .stack()
-                .addresses()
-                .filter(|it| it.is_ipv4())
+                .container_router
+                .borrow()
+                .lan_addresses()
                 .collect(),
             is_ready_for_power_off: false,
         }
@@ -769,6 +772,9 @@ impl Subsystem for Scheduler {
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         self.address.visit_warnings(visit);
         self.cron.visit_warnings(visit);
+        if let Some(warning) = self.images.standby.warning() {
+            visit("containers images", format_args!("{warning}"));
+        }
         outage::visit_warnings(&self.state, visit);
         if let Some(name) = &self.leftovers.oversized {
             visit(

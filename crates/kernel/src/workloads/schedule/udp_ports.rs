@@ -1,6 +1,6 @@
 //! Which UDP ports services may publish.
 
-use super::ports::{conflict, port_holders, user_name};
+use super::ports::{conflict, port_holders, reserved_error, user_name};
 use crate::config::values::TestService;
 use crate::workloads::containers::service::ServiceResource;
 use alloc::format;
@@ -42,10 +42,17 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
             let name = service.name.as_str();
             for port in service.spec.network.udp_ports().map(|it| it.node) {
                 count += 1;
-                let why = if let Some(purpose) = reserved_for(port) {
-                    format!("port {port}/udp is reserved for {purpose}; publish another")
+                let text = format!("{port}/udp");
+                let reserved = reserved_for(port).and_then(|purpose| match binding {
+                    Binding::Cluster => reserved_error(config, &service, &text, purpose),
+                    Binding::Node => Some(format!(
+                        "port {text} is reserved for {purpose}; publish another"
+                    )),
+                });
+                let why = if let Some(why) = reserved {
+                    why
                 } else if let Some(user) = users.insert(port, user_name(&service)) {
-                    conflict(user, &service, &format!("{port}/udp"))
+                    conflict(user, &service, &text)
                 } else if count > PUBLISHED_PORTS_MAX {
                     format!("too many published UDP ports (at most {PUBLISHED_PORTS_MAX} in all)")
                 } else {

@@ -59,31 +59,33 @@ fn a_service_of_the_shell_keeps_its_route_and_its_alias_when_it_is_run_again() {
 }
 
 #[test]
-fn ports_that_are_reserved_or_left_open_get_free_ones_and_keep_them() {
+fn a_named_port_is_never_renumbered_and_an_open_one_is_kept() {
     const FILE: &str = "services:
-  web: {image: web.wasm, mem_limit: 128K, ports: ['80:80', 80]}
-  api: {image: web.wasm, mem_limit: 128K, ports: ['8000:8000']}
+  web: {image: web.wasm, mem_limit: 128K, ports: ['8081:80', 80]}
   db: {image: web.wasm, mem_limit: 128K, ports: ['127.0.0.1:5432:5432']}";
     let mut site = Site::new(1);
-    let answer = site.apply(FILE);
-    assert_contains(&answer, "note: shop-web is published at port 30080");
-    assert_contains(&answer, "mesh serve HOST shop-web");
-    assert_contains(&answer, "is not published on loopback");
-    let blog = format!("name: blog\n{FILE}");
-    assert_contains(&site.apply(&blog), "port 30081, because 80");
-    for port in [30080, 30081, 16000, 16001, 38000, 38001] {
+    assert_contains(
+        &site.apply(FILE),
+        "127.0.0.1:5432 is only for a reverse proxy",
+    );
+    let blog = format!("name: blog\n{}", FILE.replace(":5432:", ":5433:"));
+    assert_contains(&site.apply(&blog), "port is already allocated");
+    assert_contains(
+        &site.apply(&blog.replace("8081", "8000")),
+        "port 8000 is reserved",
+    );
+
+    let blog = blog.replace("8081", "8082");
+    site.apply(&blog);
+    for port in [8081, 8082, 16000, 16001] {
         assert_contains(&site.fetch(1, port, GET), "hello");
     }
     assert_eq!(site.fetch(1, 5432, GET), "");
-    assert_contains(
-        &site.apply(&FILE.replace("8000:", "38001:")),
-        "port is already allocated",
-    );
 
     site.apply("services:");
     let answer = site.apply(&blog.replace("128K", "256K"));
     assert_contains(&answer, "updated blog-web-1");
-    for port in [30081, 16001, 38001] {
+    for port in [8082, 16001] {
         assert_contains(&site.fetch(1, port, GET), "hello");
     }
 }

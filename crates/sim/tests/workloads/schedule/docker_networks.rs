@@ -33,7 +33,7 @@ impl Site {
             "HostConfig": {
                 "Memory": 256 << 10,
                 "NetworkMode": "shop_default",
-                "PortBindings": { "81/tcp": [{ "HostPort": "80" }, { "HostPort": "" }] },
+                "PortBindings": { "81/tcp": [{ "HostPort": "8081-8082" }, { "HostPort": "" }] },
             },
             "NetworkingConfig": { "EndpointsConfig": { "shop_default": { "Aliases": ["web"] } } },
         });
@@ -127,8 +127,7 @@ fn names_count_in_their_network_and_follow_connect_and_disconnect() {
 fn a_recreated_container_gets_the_ports_and_routes_of_its_predecessor() {
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: shop.mesh\r\n\r\n";
     let mut site = Site::with_shop();
-    let warnings = site.create_web("one", "1")["Warnings"].to_string();
-    assert_contains(&warnings, "published at port 30080");
+    site.create_web("one", "1");
     site.start_web("one");
     assert_eq!(site.answer("mesh status"), "none");
     let serve = "mesh serve shop.mesh shop-web --port 81";
@@ -140,7 +139,7 @@ fn a_recreated_container_gets_the_ports_and_routes_of_its_predecessor() {
     site.create_web("successor", "1");
     site.docker("POST /containers/one/stop?t=0", "", 204);
     site.start_web("successor");
-    for port in [30080, 16000] {
+    for port in [8081, 16000] {
         assert_contains(&site.fetch(1, port, GET), "hello");
     }
 

@@ -131,11 +131,12 @@ fn a_udp_port_or_a_fixed_address_has_one_user() {
         assert_contains(&site.answer(line), part);
     }
 
-    let [_, _, third] = [1000, 1100, 1200].map(|first| {
-        let ports = String::from_iter((first..first + 22).map(|it| format!(" -p {it}/udp")));
-        site.answer(&format!(
+    let mut answer = String::new();
+    for first in (1000..=2024).step_by(54) {
+        let ports = String::from_iter((first..first + 54).map(|it| format!(" -p={it}/udp")));
+        answer = site.answer(&format!(
             "schedule run sleep --name p{first} --replicas 0{ports}"
-        ))
-    });
-    assert_contains(&third, "published UDP ports");
+        ));
+    }
+    assert_contains(&answer, "published UDP ports");
 }

@@ -214,26 +214,30 @@ impl ApplicationSite {
         Ok(())
     }
 
-    /// Waits until every PC has all volumes and images.
     fn wait_for_redundancy(&self, pcs: &mut [Pc]) -> Result<()> {
-        self.retry("redundancy", || {
-            for pc in pcs.iter_mut() {
-                // A node that has just booted shows an old state until it has caught up with the log.
-                pc.run("kv set ready yes")?;
-                let volumes = pc.run("diststore volumes | json")?;
-                let in_sync = Report::parse(volumes.trim())?.text_column("volumes", "in_sync")?;
-                let is_whole = in_sync
-                    .iter()
-                    .all(|it| it.split(',').count() == NODES.len());
-                ensure!(is_whole && !in_sync.is_empty(), "{volumes}");
-                let images = pc.run("containers images")?;
-                ensure!(!images.contains("unknown"), "{images}");
-            }
-            Ok(())
-        })?;
+        wait_for_redundancy(pcs)?;
         self.log(&pcs[0].retry("schedule containers")?);
         Ok(())
     }
+}
+
+/// Waits until every PC has all volumes and images.
+pub(super) fn wait_for_redundancy(pcs: &mut [Pc]) -> Result<()> {
+    pcs::retry("redundancy", || {
+        for pc in pcs.iter_mut() {
+            // A node that has just booted shows an old state until it has caught up with the log.
+            pc.run("kv set ready yes")?;
+            let volumes = pc.run("diststore volumes | json")?;
+            let in_sync = Report::parse(volumes.trim())?.text_column("volumes", "in_sync")?;
+            let is_whole = in_sync
+                .iter()
+                .all(|it| it.split(',').count() == NODES.len());
+            ensure!(is_whole && !in_sync.is_empty(), "{volumes}");
+            let images = pc.run("containers images")?;
+            ensure!(!images.contains("unknown"), "{images}");
+        }
+        Ok(())
+    })
 }
 
 fn print_state(pc: &mut Pc) -> Result<()> {

@@ -36,7 +36,7 @@ fn run_client(site: &Site, pc: &mut Pc, line: &str) -> Result<()> {
     site.docker(address)?.show(&line, WITHIN)
 }
 
-fn leased_address(pc: &mut Pc) -> Result<IpAddr> {
+pub(super) fn leased_address(pc: &mut Pc) -> Result<IpAddr> {
     let lease = pc.run("dhcp leases")?;
     let mut addresses = lease.split([' ', '/', '\r', '\n']).flat_map(str::parse);
     addresses.next().with_context(|| lease.clone())

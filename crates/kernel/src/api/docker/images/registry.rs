@@ -27,6 +27,7 @@ use rayos_docker::{ApiError, StatusCode};
 use rayos_http::JSON_CONTENT_TYPE;
 use serde_json::{Value, json};
 
+const UP_TO_DATE: &str = "Image is up to date";
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 fn new_client(cx: &mut TaskContext, exchange: &Exchange) -> Result<RegistryClient, Failure> {
@@ -38,15 +39,15 @@ fn new_client(cx: &mut TaskContext, exchange: &Exchange) -> Result<RegistryClien
         cx.caller()
     };
     let mut client = cx.with(|cx, _| RegistryClient::new(cx, subject, None))?;
-    client.namespace = namespace_of(exchange.caller.scope(), cx.caller());
+    client.limit_to(namespace_of(exchange.caller.scope(), cx.caller()));
     Ok(client)
 }
 
-async fn find(
+async fn connect(
     cx: &mut TaskContext,
     exchange: &Exchange,
     text: &str,
-) -> Result<(RegistryClient, RemoteManifest), ApiError> {
+) -> Result<(RegistryClient, ImageReference), ApiError> {
     let reference = cx.with(|cx, _| ImageReference::resolve(cx, text));
     let reference = reference.ok_or_else(invalid_reference)?;
     let mut client = new_client(cx, exchange)?;
@@ -57,9 +58,18 @@ async fn find(
     {
         client.set_login(&login);
     }
-    let found = Box::pin(client.find(cx, &reference)).await;
+    let reference = Box::pin(client.locate(cx, &reference)).await?;
+    Ok((client, reference))
+}
+
+async fn find(
+    cx: &mut TaskContext,
+    client: &mut RegistryClient,
+    reference: &ImageReference,
+) -> Result<RemoteManifest, ApiError> {
+    let found = Box::pin(client.find(cx, reference)).await;
     let name = &reference.name;
-    let manifest = found.map_err(|failure| match client.refusal {
+    found.map_err(|failure| match client.transport.refusal {
         Some(404) => ApiError::not_found(format!(
             "manifest for {name} not found: no such image in the registry"
         )),
@@ -67,8 +77,7 @@ async fn find(
             "pull access denied for {name}, repository does not exist or may require 'docker login'"
         )),
         _ => ApiError::from(failure),
-    })?;
-    Ok((client, manifest))
+    })
 }
 
 pub(super) async fn pull(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiError> {
@@ -87,7 +96,16 @@ pub(super) async fn pull(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
     }
 
     let text = images::canonical_name(&text)?;
-    let (mut client, manifest) = find(cx, exchange, &text).await?;
+    let (mut client, reference) = connect(cx, exchange, &text).await?;
+    if wanted != Some(ImagePlatform::Wasm)
+        && let Some((_, digest)) = Box::pin(client.find_unchanged(cx, &reference, &name)).await
+    {
+        exchange.start_stream(JSON_CONTENT_TYPE);
+        exchange.write_json(cx, &pull_heading(&text)).await?;
+        return write_result(cx, exchange, &digest, UP_TO_DATE, &text).await;
+    }
+
+    let manifest = find(cx, &mut client, &reference).await?;
     let target = Box::pin(client.select(cx, &manifest)).await?;
     let (mut platform, layers) = match &target {
         ManifestTarget::Linux { layers, .. } => (ImagePlatform::Linux, layers.clone()),
@@ -139,13 +157,23 @@ pub(super) async fn pull(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
 
     let image = stored.await.map_err(Failure::from)?;
     let status = if old_id == Some(cx.with(|cx, _| image_id(cx, &image.digest))) {
-        "Image is up to date"
+        UP_TO_DATE
     } else {
         "Downloaded newer image"
     };
     wait_for_copy(cx, exchange, &image).await?;
+    write_result(cx, exchange, &manifest_digest, status, &text).await
+}
+
+async fn write_result(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    manifest_digest: &str,
+    status: &str,
+    name: &str,
+) -> Result<(), ApiError> {
     write_status(cx, exchange, &format!("Digest: {manifest_digest}")).await?;
-    write_status(cx, exchange, &format!("Status: {status} for {text}")).await
+    write_status(cx, exchange, &format!("Status: {status} for {name}")).await
 }
 
 /// Reports the progress of the layers until the download `task` ends. The task runs by itself, so a client that stops
@@ -199,7 +227,7 @@ pub(super) async fn log_in(
     let mut client = new_client(cx, exchange)?;
     client.set_login(&login);
     let result = client.check_login(cx, server_of(&auth)?).await;
-    if matches!(client.refusal, Some(401 | 403)) {
+    if matches!(client.transport.refusal, Some(401 | 403)) {
         return Err(ApiError::new(
             StatusCode::UNAUTHORIZED,
             "unauthorized: incorrect username or password",
@@ -215,7 +243,8 @@ pub(super) async fn inspect(
     text: &str,
 ) -> Result<Value, ApiError> {
     ImageAuthor::authorize(cx, exchange)?;
-    let (mut client, manifest) = find(cx, exchange, text).await?;
+    let (mut client, reference) = connect(cx, exchange, text).await?;
+    let manifest = find(cx, &mut client, &reference).await?;
     let document = parse(&manifest.bytes)?;
     let entries = document["manifests"].as_array().into_iter().flatten();
     let mut platforms = Vec::from_iter(entries.filter_map(|it| it.get("platform")).cloned());

@@ -12,6 +12,7 @@ pub mod image_name;
 pub(super) mod prefetch;
 pub(super) mod program_files;
 pub mod pull;
+pub mod transport;
 
 use self::catalog::namespace_of;
 use self::image_name::{ImageName, NameParts, digest_of, parse_name};

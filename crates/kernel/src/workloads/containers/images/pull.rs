@@ -11,16 +11,16 @@
 use super::image_name::{
     DEFAULT_TAG, DOCKER_HUB, ImageName, NameParts, parse_digest, parse_name, split_host,
 };
+use super::transport::{RegistryTransport, basic_auth_header, bearer_header};
 use super::{
-    Image, ProgramOrigin, command_task, image_task, read_program, report_stored, stem, store_image,
+    DecodedImage, Image, ProgramOrigin, command_task, image_task, read_program, report_stored,
+    stem, store_image,
 };
-use crate::clients::NetClients;
-use crate::clients::commands::check_capability;
-use crate::clients::download::{ServerFilter, check_fetch, stream_url};
 use crate::storage::commands::files::{STDIN, access_file};
 use crate::subsystem::*;
 use crate::workloads::containers::linux::image::{ImageOrigin, LinuxImage};
-use crate::workloads::containers::linux::layers::{self, NameGuard, POLL_INTERVAL};
+use crate::workloads::containers::linux::layers::{self, NameGuard};
+use crate::workloads::containers::linux::replication::has_layers;
 use crate::workloads::containers::linux::scratch::{extract_program, is_wasm, program_layer};
 use crate::workloads::containers::network::routing::is_public_server;
 use crate::workloads::containers::{Containers, Lookup};
@@ -31,17 +31,14 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::RefCell;
-use rayos_base::capability::Capability;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::failure::Failure;
 use rayos_base::report::Report;
 use rayos_base::subject::{Subject, UserId};
-use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
 use rayos_config::{Configuration, Kind, Resource, ResourceError};
 use rayos_fat::files::{FileAction, FileError, append_chunk, is_program_file};
-use rayos_http::websocket::encode_base64;
-use rayos_http::{FetchError, Url};
+use rayos_http::Url;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -69,10 +66,6 @@ pub const MANIFEST_BYTES_MAX: usize = 128 << 10;
 /// The maximum number of layers in an image. Docker cannot build an image with more layers either.
 pub(crate) const LAYERS_MAX: usize = 128;
 const BLOB_BYTES_MAX: u64 = 1 << 40;
-const TOKEN_ANSWER_BYTES_MAX: usize = 16 << 10;
-/// How long a request may wait while the node's HTTP client is busy with other downloads. The time is long, because
-/// Docker Compose pulls all images of a project at once.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The placeholder that OCI uses as the config blob of an artefact without configuration.
 pub const EMPTY_CONFIG: &[u8] = b"{}";
 /// Media types of WebAssembly layers: the CNCF type, and those used by older tools.
@@ -144,17 +137,12 @@ pub enum RegistrySecret {
 pub(crate) struct RegistryClient {
     subject: Subject,
     secret: Option<RegistrySecret>,
-    /// Header lines of each request.
-    headers: String,
-    /// The header line that carries the password, to be sent if the server asks for one.
-    login: Option<String>,
-    /// The HTTP status with which the last request was refused.
-    pub refusal: Option<u16>,
+    pub transport: RegistryTransport,
     pub received: ReceivedBytes,
     /// If the pull is for a limited user, the namespace in which that user's image names are stored. The client then
     /// connects only to servers that any container could reach. All clients with the same namespace together download
     /// at most one layer and one manifest or configuration at a time.
-    pub namespace: Option<String>,
+    namespace: Option<String>,
 }
 
 /// The bytes of each layer that a client and its clones have downloaded.
@@ -242,19 +230,17 @@ impl RegistryClient {
         secret: Option<&RegistrySecret>,
     ) -> Result<Self, Failure> {
         let value = |name| crate::workloads::containers::secrets::value(cx.config.current(), name);
-        let mut headers = String::new();
-        let mut login = None;
+        let mut transport = RegistryTransport::new(subject);
 
         match secret {
             Some(RegistrySecret::Token(name)) => {
-                headers = bearer_header(value(name)?.trim_ascii())
+                let line = bearer_header(value(name)?.trim_ascii())
                     .ok_or("the secret is not a token: it has spaces or unprintable characters")?;
+                transport.authorization = line;
             }
             Some(RegistrySecret::Login(name)) => {
-                login = Some(
-                    basic_auth_header(value(name)?.trim_ascii())
-                        .ok_or("the secret is not USER:PASSWORD")?,
-                );
+                let line = basic_auth_header(value(name)?.trim_ascii());
+                transport.login = Some(line.ok_or("the secret is not USER:PASSWORD")?);
             }
             None => {}
         }
@@ -262,17 +248,18 @@ impl RegistryClient {
         Ok(Self {
             subject,
             secret: secret.cloned(),
-            headers,
-            login,
-            refusal: None,
+            transport,
             received: Rc::default(),
             namespace: None,
         })
     }
 
-    fn filter(&self) -> Option<ServerFilter> {
-        self.namespace.as_ref()?;
-        Some(is_public_server)
+    /// Makes this the client of the limited user who has `namespace`, if that is not `None`.
+    pub(crate) fn limit_to(&mut self, namespace: Option<String>) {
+        if namespace.is_some() {
+            self.transport.filter = Some(is_public_server);
+        }
+        self.namespace = namespace;
     }
 
     /// If the client belongs to a limited user, waits until that user has no other download of this `kind`, such as
@@ -290,7 +277,7 @@ impl RegistryClient {
     /// Sets the login, `USER:PASSWORD`, for this client's requests. Unlike a `RegistrySecret`, this login is not
     /// recorded with the image, so later downloads of the image's layers cannot use it.
     pub(crate) fn set_login(&mut self, login: &str) {
-        self.login = basic_auth_header(login.as_bytes());
+        self.transport.login = basic_auth_header(login.as_bytes());
     }
 
     /// Fails if the registry does not accept the login.
@@ -302,6 +289,7 @@ impl RegistryClient {
         let name = format!("{host}/a");
         let parts = split_host(&name).0.and(NameParts::parse(&name));
         let url = registry_url(parts.ok_or("invalid address of a registry")?.host);
+        let url = self.choose_scheme(cx, &url).await?;
         self.fetch_document(cx, &url, "").await.map(drop)
     }
 
@@ -313,10 +301,66 @@ impl RegistryClient {
         name: ImageName,
         reference: &ImageReference,
     ) -> Result<Image, Failure> {
+        let reference = &self.locate(cx, reference).await?;
+        if let Some((image, _)) = self.find_unchanged(cx, reference, &name).await {
+            return Ok(image);
+        }
         let manifest = self.find(cx, reference).await?;
         let target = self.select(cx, &manifest).await?;
         let user = cx.with(|kernel, _| kernel.charged_user(self.subject));
         self.store(cx, change, name, &manifest, target, user).await
+    }
+
+    /// Returns `url`, or the same URL with `http` if its server does not speak TLS. Port 443 always needs TLS.
+    async fn choose_scheme(&mut self, cx: &mut TaskContext, url: &str) -> Result<String, Failure> {
+        let _share = self.wait_for_share(cx, "document").await;
+        if self.transport.speaks_tls(cx, url).await? {
+            return Ok(url.into());
+        }
+        Ok(url.replacen("https", "http", 1))
+    }
+
+    /// Returns the reference with the scheme that its registry speaks. The other methods need such a reference.
+    pub(crate) async fn locate(
+        &mut self,
+        cx: &mut TaskContext,
+        reference: &ImageReference,
+    ) -> Result<ImageReference, Failure> {
+        let mut located = reference.clone();
+        let base = self.choose_scheme(cx, &reference.base).await;
+        located.base = base.map_err(|why| reference.failure(&why))?;
+        if located.base != reference.base {
+            located.library_base = located
+                .library_base
+                .map(|it| it.replacen("https", "http", 1));
+        }
+        Ok(located)
+    }
+
+    /// Returns the Linux image `name` with its manifest's digest, if this node has all of it and its tag has not moved.
+    /// That takes only a HEAD request, which Docker Hub does not count towards its limit on pulls.
+    pub(crate) async fn find_unchanged(
+        &mut self,
+        cx: &mut TaskContext,
+        reference: &ImageReference,
+        name: &str,
+    ) -> Option<(Image, String)> {
+        let (image, manifest) = cx.with(|cx, _| {
+            let image = super::find(cx.config.current(), name)?;
+            let resource = &DecodedImage::get(cx.config.current(), name)?.resource;
+            // A pull records its secret with the image.
+            let has_secret = self.secret.is_some() || resource.secret.is_some();
+            let is_complete = !has_secret && has_layers(cx, &image.digest);
+            is_complete.then_some((image, resource.manifest.clone()?))
+        })?;
+
+        let url = format!("{}/manifests/{}", reference.base, reference.version);
+        let _share = self.wait_for_share(cx, "document").await;
+        let digest = self.transport.head(cx, &url, &accept_manifests()).await;
+        Some((
+            image,
+            digest.filter(|it| *it == format!("sha256:{manifest}"))?,
+        ))
     }
 
     pub(crate) async fn find(
@@ -325,12 +369,12 @@ impl RegistryClient {
         reference: &ImageReference,
     ) -> Result<RemoteManifest, Failure> {
         let mut found = self.manifest(cx, &reference.base, &reference.version).await;
-        if self.refusal.is_some()
+        if matches!(self.transport.refusal, Some(400..=404))
             && let Some(base) = &reference.library_base
         {
             found = self.manifest(cx, base, &reference.version).await;
         }
-        found.map_err(|why| format!("cannot pull {}: {}", reference.name, why.text).into())
+        found.map_err(|why| reference.failure(&why))
     }
 
     /// Parses a manifest. Given an index, it first downloads the manifest for WebAssembly, or else for linux/amd64.
@@ -416,9 +460,7 @@ impl RegistryClient {
         version: &str,
     ) -> Result<RemoteManifest, Failure> {
         let url = format!("{base}/manifests/{version}");
-        let accept =
-            format!("Accept: {MANIFEST_MEDIA_TYPE}, {INDEX_MEDIA_TYPE}, {DOCKER_MEDIA_TYPES}\r\n");
-        let bytes = self.fetch_document(cx, &url, &accept).await?;
+        let bytes = self.fetch_document(cx, &url, &accept_manifests()).await?;
         if parse_digest(version).is_some_and(|digest| digest != sha256(&[&bytes])) {
             return Err("the manifest does not match its digest".into());
         }
@@ -435,18 +477,12 @@ impl RegistryClient {
         url: &str,
         accept: &str,
     ) -> Result<Vec<u8>, Failure> {
-        let mut bytes = Vec::new();
-        let append = async |_: &mut TaskContext, chunk: &[u8]| {
-            bytes.extend_from_slice(chunk);
-            if bytes.len() <= MANIFEST_BYTES_MAX {
-                Ok(())
-            } else {
-                Err("the manifest or the configuration is larger than 128 KiB".into())
-            }
-        };
         let _share = self.wait_for_share(cx, "document").await;
-        self.stream(cx, url, accept, 0, append).await?;
-        Ok(bytes)
+        let bytes = self
+            .transport
+            .get(cx, url, accept, MANIFEST_BYTES_MAX)
+            .await?;
+        Ok(bytes.ok_or("the manifest or the configuration is larger than 128 KiB")?)
     }
 
     /// Downloads a program. `size` is 0 if it is unknown.
@@ -468,73 +504,13 @@ impl RegistryClient {
             })
         };
         let _share = self.wait_for_share(cx, "layer").await;
-        self.stream(cx, url, "", 0, append).await?;
+        self.transport.stream(cx, url, append).await?;
         Ok(bytes)
-    }
-
-    /// Downloads `url` from `offset` on, and passes the chunks to `consume`. Logs in if the server asks for that.
-    pub(crate) async fn stream(
-        &mut self,
-        cx: &mut TaskContext,
-        url: &str,
-        header: &str,
-        offset: u64,
-        mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        let allowed = cx.with(|kernel, _| check_capability(Capability::Net, self.subject, kernel));
-        allowed.ok_or("fetching an image needs the capability NET; see cap list")?;
-        let refused = |reason| Failure::malformed(format_args!("\"{url}\": {reason}"));
-        let url = Url::parse(url).map_err(refused)?;
-
-        let mut has_logged_in = false;
-        self.refusal = None;
-        let fetched = loop {
-            wait_for_turn(cx).await?;
-            let fetched = stream_url(
-                cx,
-                url.clone(),
-                format!("{}{header}", self.headers),
-                offset,
-                self.filter(),
-                &mut consume,
-            )
-            .await?;
-
-            if has_logged_in {
-                break fetched;
-            }
-            let Some(challenge) = &fetched.challenge else {
-                break fetched;
-            };
-            match answer_challenge(cx, &url, challenge, self).await? {
-                Some(line) => {
-                    self.headers = line;
-                    has_logged_in = true;
-                }
-                None => break fetched,
-            }
-        };
-
-        let is_partial = matches!(fetched.result(), Some(Ok(summary)) if summary.status == 206);
-        if is_partial && offset > 0 {
-            return Ok(());
-        }
-        if let Some(Err(FetchError::BadStatus(status))) = fetched.result() {
-            self.refusal = Some(status);
-        }
-        check_fetch(&fetched)
     }
 }
 
-async fn wait_for_turn(cx: &mut TaskContext) -> Result<(), Failure> {
-    let deadline = cx.with(|cx, _| cx.now() + QUEUE_TIMEOUT);
-    while !cx.with(|cx, _| cx.get::<NetClients>().has_spare_fetch()) {
-        if cx.with(|cx, _| cx.now()) >= deadline {
-            return Err(NetClients::BUSY_MESSAGE.into());
-        }
-        cx.sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
+fn accept_manifests() -> String {
+    format!("Accept: {MANIFEST_MEDIA_TYPE}, {INDEX_MEDIA_TYPE}, {DOCKER_MEDIA_TYPES}\r\n")
 }
 
 /// Serves the content at `PATH`, the part of an OCI distribution URL that follows `/v2/`.
@@ -574,7 +550,7 @@ async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
 }
 
 /// An image reference such as `registry.example:5000/team/hello:1`, optionally with `@sha256:...`.
-#[derive(PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ImageReference {
     /// The repository's URL.
     pub base: String,
@@ -626,6 +602,10 @@ impl ImageReference {
         Some(reference)
     }
 
+    fn failure(&self, why: &Failure) -> Failure {
+        format!("cannot pull {}: {}", self.name, why.text).into()
+    }
+
     /// Parses a reference that begins with a host.
     pub fn parse(text: &str) -> Option<Self> {
         split_host(text).0?;
@@ -647,14 +627,7 @@ impl ImageReference {
 }
 
 fn registry_url(host: Option<&str>) -> String {
-    let host = host.unwrap_or("registry-1.docker.io");
-    let port = host
-        .rsplit_once(':')
-        .and_then(|(_, port)| port.parse::<u16>().ok());
-    match port {
-        None | Some(443) => format!("https://{host}/v2/"),
-        Some(_) => format!("http://{host}/v2/"),
-    }
+    format!("https://{}/v2/", host.unwrap_or("registry-1.docker.io"))
 }
 
 /// Reads a manifest or an index.
@@ -676,10 +649,14 @@ pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
     };
 
     if let Some(entries) = manifest["manifests"].as_array() {
-        let find =
-            |is_wanted: fn(&Value) -> bool| entries.iter().find(|it| is_wanted(&it["platform"]));
-        let entry = find(is_wasm)
-            .or_else(|| find(|it| it["architecture"] == "amd64" && it["os"] == "linux"));
+        let is_amd64 = |it: &Value| it["architecture"] == "amd64" && it["os"] == "linux";
+        let amd64 = entries.iter().filter(|it| is_amd64(&it["platform"]));
+        // A container may fail over to any node, so take the oldest level of the instruction set, such as v1 before v3.
+        let oldest = amd64.min_by_key(|it| it["platform"]["variant"].as_str());
+        let entry = entries
+            .iter()
+            .find(|it| is_wasm(&it["platform"]))
+            .or(oldest);
         return digest(entry.ok_or(NO_PROGRAM)?).map(ManifestTarget::Manifest);
     }
 
@@ -729,90 +706,6 @@ pub fn manifest_of(digest: &Digest, size: u64) -> String {
     )
 }
 
-/// Builds the `Authorization` header line for a bearer token.
-pub fn bearer_header(token: &[u8]) -> Option<String> {
-    let text = str::from_utf8(token).ok()?;
-    let is_valid = token.iter().all(u8::is_ascii_graphic);
-    is_valid.then(|| format!("Authorization: Bearer {text}\r\n"))
-}
-
-/// Builds the Basic `Authorization` header line for `USER:PASSWORD`.
-pub fn basic_auth_header(login: &[u8]) -> Option<String> {
-    let is_valid = login.contains(&b':');
-    is_valid.then(|| format!("Authorization: Basic {}\r\n", encode_base64(login)))
-}
-
-/// Answers a `WWW-Authenticate` challenge. Returns the header line to retry with, or `None` if unsupported.
-async fn answer_challenge(
-    cx: &mut TaskContext,
-    registry: &Url,
-    challenge: &str,
-    client: &mut RegistryClient,
-) -> Result<Option<String>, Failure> {
-    let login = client.login.as_deref();
-    let (scheme, parameters) = challenge.split_once(' ').unwrap_or((challenge, ""));
-    if scheme.eq_ignore_ascii_case("basic") {
-        return Ok(login.map(String::from));
-    }
-
-    let Some(url) = token_url(parameters) else {
-        return Ok(None);
-    };
-    if registry.is_https && !url.is_https {
-        return Err("the registry's token server does not use HTTPS".into());
-    }
-
-    wait_for_turn(cx).await?;
-    let mut bytes = Vec::new();
-    let append = async |_: &mut TaskContext, chunk: &[u8]| {
-        bytes.extend_from_slice(chunk);
-        if bytes.len() > TOKEN_ANSWER_BYTES_MAX {
-            return Err(Failure::from("the token server's answer is too long"));
-        }
-        Ok(())
-    };
-    let headers = login.unwrap_or_default().into();
-    let fetched = stream_url(cx, url, headers, 0, client.filter(), append).await?;
-    if let Some(Err(FetchError::BadStatus(status))) = fetched.result() {
-        client.refusal = Some(status);
-        return Err(Failure::new(format_args!(
-            "the token server answered {status}; check the image's name and --login"
-        )));
-    }
-    check_fetch(&fetched)?;
-
-    let body = rayos_docker::json::parse(&bytes).unwrap_or_default();
-    let token = body["token"].as_str().or(body["access_token"].as_str());
-    let line = token.and_then(|it| bearer_header(it.as_bytes()));
-    Ok(Some(line.ok_or("the token server sent no valid token")?))
-}
-
-/// Builds the token URL from parameters such as
-/// `realm="https://a.example/token",service="a",scope="repository:b:pull"`.
-pub fn token_url(parameters: &str) -> Option<Url> {
-    let value = |name: &str| {
-        let (_, rest) = parameters.split_once(&format!("{name}=\""))?;
-        let (value, _) = rest.split_once('"')?;
-        Some(value)
-    };
-    let mut url = String::from(value("realm").filter(|it| it.contains("://"))?);
-    for name in ["service", "scope"] {
-        let Some(value) = value(name) else {
-            continue;
-        };
-        let separator = if url.contains('?') { '&' } else { '?' };
-        url += &format!("{separator}{name}=");
-        for byte in value.bytes() {
-            if byte.is_ascii_alphanumeric() || b"-_.:/,".contains(&byte) {
-                url.push(byte.into());
-            } else {
-                url += &format!("%{byte:02X}");
-            }
-        }
-    }
-    Url::parse(&url).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -824,7 +717,7 @@ mod tests {
             base("a.example/b/c:1").as_deref(),
             Some("https://a.example/v2/b/c")
         );
-        assert_eq!(base("a:5000/b").as_deref(), Some("http://a:5000/v2/b"));
+        assert_eq!(base("a:5000/b").as_deref(), Some("https://a:5000/v2/b"));
         assert_eq!(
             base("docker.io/nginx:1.27").as_deref(),
             Some("https://registry-1.docker.io/v2/library/nginx")
@@ -861,6 +754,27 @@ mod tests {
                 Ok(ManifestTarget::Module(Blob { digest, size }))
             );
         }
+    }
+
+    #[test]
+    fn an_index_gives_the_variant_that_runs_on_any_processor() {
+        let entry = |byte: u8, variant: &str| {
+            let platform = format!(r#"{{"os":"linux","architecture":"amd64"{variant}}}"#);
+            format!(
+                r#"{{"digest":"sha256:{}","platform":{platform}}}"#,
+                Hex(&[byte; 32])
+            )
+        };
+        let entries = [
+            entry(3, r#","variant":"v3""#),
+            entry(1, ""),
+            entry(2, r#","variant":"v2""#),
+        ];
+        let index = format!(r#"{{"manifests":[{}]}}"#, entries.join(","));
+        assert_eq!(
+            parse_manifest(index.as_bytes()),
+            Ok(ManifestTarget::Manifest([1; 32]))
+        );
     }
 
     #[test]

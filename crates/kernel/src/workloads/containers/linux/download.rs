@@ -31,8 +31,6 @@ const NODE_DOWNLOADS_MAX: usize = 5;
 /// The most layers that explicit pulls download at once. One download is left for starting containers, so that a
 /// failover does not wait for pulls.
 const PULL_DOWNLOADS_MAX: usize = NODE_DOWNLOADS_MAX - 1;
-/// A download is given up after this many retries in a row that receive no new bytes.
-const RETRIES_MAX: u64 = 5;
 /// The lowest average speed of a download. A slower download fails, because other downloads may be waiting for its
 /// permit or for the same layer.
 const BYTES_PER_S_MIN: u64 = 32 << 10;
@@ -114,7 +112,7 @@ pub(super) async fn download_layers(
 
 fn try_acquire_permit(permits: &Rc<()>, share: &UnpackShare) -> Option<Rc<()>> {
     let limit = match share {
-        UnpackShare::Pull(_) => PULL_DOWNLOADS_MAX,
+        UnpackShare::Pull(_) | UnpackShare::Standby(_) => PULL_DOWNLOADS_MAX,
         UnpackShare::Start(..) => NODE_DOWNLOADS_MAX,
     };
     // Each permit is a clone of the `Rc`. The original in `Containers::downloading` is not a permit.
@@ -177,36 +175,17 @@ impl LayerDownload {
         let progress = &self.progress;
         let received = self.registry.received.clone();
         let digest = self.layer.digest;
-        let mut retries = 0;
-
-        loop {
-            let offset = writer.written;
-            // Retry only if part of the layer has arrived, and the error came from the connection or the registry.
-            // `store` leaves the flag cleared if it fails itself, for example because the disk is full.
-            let mut can_resume = offset > 0;
-            let store = async |cx: &mut TaskContext, chunk: &[u8]| {
-                can_resume = false;
-                let deadline = grace_end + Duration::from_secs(writer.written / BYTES_PER_S_MIN);
-                if cx.with(|cx, _| cx.now()) > deadline {
-                    return Err(Failure::from("the registry is too slow"));
-                }
-                writer.write(cx, chunk).await?;
-                progress.advance(cx, chunk.len() as u64);
-                received.borrow_mut().insert(digest, writer.written);
-                can_resume = true;
-                Ok(())
-            };
-            let result = self.registry.stream(cx, &self.url, "", offset, store).await;
-
-            if writer.written > offset {
-                retries = 0;
+        let store = async |cx: &mut TaskContext, chunk: &[u8]| {
+            let deadline = grace_end + Duration::from_secs(writer.written / BYTES_PER_S_MIN);
+            if cx.with(|cx, _| cx.now()) > deadline {
+                return Err(Failure::from("the registry is too slow"));
             }
-            if result.is_ok() || !can_resume || retries == RETRIES_MAX {
-                return result;
-            }
-            retries += 1;
-            cx.sleep(Duration::from_secs(retries)).await;
-        }
+            writer.write(cx, chunk).await?;
+            progress.advance(cx, chunk.len() as u64);
+            received.borrow_mut().insert(digest, writer.written);
+            Ok(())
+        };
+        self.registry.transport.stream(cx, &self.url, store).await
     }
 }
 

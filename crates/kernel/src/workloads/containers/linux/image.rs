@@ -428,9 +428,8 @@ impl LinuxImage {
             }
             let mut registry =
                 cx.with(|cx, _| RegistryClient::new(cx, Subject::KERNEL, self.secret.as_ref()))?;
-            registry.namespace = NameParts::parse(name)
-                .and_then(|it| it.namespace)
-                .map(String::from);
+            let namespace = NameParts::parse(name).and_then(|it| it.namespace);
+            registry.limit_to(namespace.map(String::from));
             download_layers(cx, &registry, name, self, &share).await?;
         }
 

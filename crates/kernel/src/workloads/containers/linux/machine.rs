@@ -204,6 +204,10 @@ impl SharedMachines {
         let init = members.first().ok_or("it has no containers")?.init()?;
         let machine = self.find(&init).filter(|it| !it.is_closing);
         let machine = machine.ok_or("its machine is being replaced")?;
+        if machine.containers().any(|it| it.is_on_lan) {
+            return Err("a container in its machine has an address on the LAN".into());
+        }
+
         let mut count = 0;
         for own in machine.members.iter().filter(|it| it.container.is_some()) {
             if !members.iter().any(|it| Rc::ptr_eq(it, own)) {

@@ -77,6 +77,7 @@ pub(super) struct ContainerClaim {
     pub group: Name,
     pub trust: TrustDomain,
     pub tenant: Tenant,
+    pub is_on_lan: bool,
 }
 
 pub(crate) struct Member {
@@ -185,6 +186,7 @@ impl Member {
             group: sharing::machine_group(cx.config.current(), settings),
             trust: TrustDomain::of(settings),
             tenant,
+            is_on_lan: settings.spec.network.lan.is_some(),
         });
         member
     }

@@ -36,7 +36,9 @@ pub(crate) mod rootfs;
 pub(crate) mod save;
 pub(crate) mod scratch;
 mod sharing;
+pub(crate) mod socket;
 mod space;
+pub(crate) mod standby;
 mod stdio;
 pub mod tar;
 mod trust;
@@ -46,11 +48,14 @@ use self::health::Watchdog;
 use self::image::LinuxImage;
 use self::member::{Member, MemberPhase};
 use self::migration::MachineTransfer;
+use self::socket::{SocketAcceptor, SocketClient};
 use self::stdio::{ExecProcess, FlowControl, output_of};
 use super::container::{Container, State};
 use super::process::NOT_RUNNING;
+use super::shared_paths;
 use super::wasm::program::{Instance, ProgramError};
 use super::{ContainerSettings, ContainerTable, Lookup};
+use crate::net::network::Network;
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::loading::LOAD_TIMEOUT;
@@ -69,9 +74,10 @@ use rayos_editor::plain_text::PlainTextFilter;
 use rayos_fabric::containers::{EndpointHandle, MTU};
 use rayos_ip::forwarding::{GATEWAY, PREFIX_LENGTH};
 use rayos_oci::{
-    ContainerCommand, ContainerResources, ContainerSpec, ContainerUsage, Event, ExecSpec,
-    HostRequest, NetworkSpec, PORT, SIGKILL, decode, encode, signal_number,
+    ContainerCommand, ContainerResources, ContainerSpec, ContainerUsage, Event, ExecSpec, HostPort,
+    HostRequest, NetworkFaults, NetworkSpec, PORT, SIGKILL, decode, encode, signal_number,
 };
+use rayos_service::network::LanMode;
 use rayos_service::process::GRACE_SECONDS_MAX;
 use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{BLOCK_BYTES, VolumeName, VolumeOwner};
@@ -89,6 +95,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Root disks must leave 1/16 of the storage pool free for other volumes.
 const POOL_RESERVE_DIVISOR: u64 = 16;
 const WATCH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const HOST_PORTS_INTERVAL: Duration = Duration::from_millis(500);
 const NO_ANSWER: &str = "its virtual machine does not answer";
 const PROTOCOL_ERROR: &str = "its virtual machine sent an invalid message";
 
@@ -160,6 +167,11 @@ pub(super) struct LinuxProcess {
     kill_at: Option<Instant>,
     flow: FlowControl,
     execs: Vec<ExecProcess>,
+    docker_socket: SocketAcceptor,
+    /// The ports that were last sent with `SetHostPorts`, and when to compare them next.
+    host_ports: Vec<HostPort>,
+    check_ports_at: Instant,
+    faults: NetworkFaults,
     /// Counts the pending queries for the container's processes or usage: each query holds a clone of this `Rc`. While
     /// a query is pending, the virtual machine keeps running to answer it, even if the container is paused.
     queries: Rc<()>,
@@ -319,6 +331,10 @@ impl LinuxProcess {
             kill_at: None,
             flow: FlowControl::default(),
             execs: Vec::new(),
+            docker_socket: SocketAcceptor::default(),
+            host_ports: Vec::new(),
+            check_ports_at: Instant::ZERO,
+            faults: NetworkFaults::default(),
             queries: Rc::default(),
         }
     }
@@ -341,7 +357,15 @@ impl LinuxProcess {
         spec.id = id;
 
         let mac = cx.with(|cx, _| init.sandbox.mac(cx))?;
-        endpoint.borrow_mut().card = Some(mac);
+        let vlan = endpoint.borrow().lan_vlan();
+        let lan = cx.with(|cx, _| {
+            let network = cx.get_mut::<Network>();
+            network
+                .container_router
+                .borrow_mut()
+                .set_card(&endpoint, mac);
+            settings.lan_spec(vlan, network)
+        })?;
         spec.network = NetworkSpec {
             address: endpoint.borrow().address.octets(),
             prefix_length: PREFIX_LENGTH,
@@ -349,6 +373,7 @@ impl LinuxProcess {
             gateway_mac: endpoint.borrow().gateway_mac,
             mac,
             mtu: MTU,
+            lan,
         };
 
         member
@@ -381,6 +406,27 @@ impl LinuxProcess {
         if now >= self.watch_again_at && self.reports.is_peer_finished() {
             self.reports = init.request(&HostRequest::Watch { container: self.id });
             self.watch_again_at = now + WATCH_RETRY_INTERVAL;
+        }
+    }
+
+    /// Tells a container with the host's network which ports of its `localhost` are published ports.
+    fn update_host_ports(&mut self, cx: &KernelContext, settings: &ContainerSettings) {
+        let has_room = self.member.events.get().is_some_and(VsockStream::has_room);
+        if cx.now() < self.check_ports_at || !has_room {
+            return;
+        }
+        self.check_ports_at = cx.now() + HOST_PORTS_INTERVAL;
+
+        let router = cx.get::<Network>().container_router.borrow();
+        let ports = router
+            .host_ports()
+            .map(|(protocol, port)| HostPort { protocol, port });
+        let has_host_ports = settings.has_host_ports(cx);
+        let ports = Vec::from_iter(ports.filter(|_| has_host_ports));
+        if ports != self.host_ports {
+            self.member
+                .send(&ContainerCommand::SetHostPorts(ports.clone()));
+            self.host_ports = ports;
         }
     }
 
@@ -576,6 +622,14 @@ impl ContainerTable {
         let mut spec = image.process.clone().into_spec(&settings);
         spec.environment.append(&mut wasi.environment);
         spec.secrets = take(&mut wasi.secrets);
+        if let Some(localtime) = &settings.spec.mounts.localtime {
+            spec.time_zone = Some(super::time_zone::resolve(cx.config.current(), localtime)?);
+        }
+        for mount in &settings.spec.mounts.shared {
+            spec.options
+                .network_mounts
+                .push(shared_paths::resolve(cx, mount)?);
+        }
         let image = image.clone();
         spec.resources = resources;
         spec.io.has_input = settings.spec.process.is_interactive;
@@ -636,6 +690,10 @@ impl ContainerTable {
             let is_stop_requested =
                 matches!(&container.linux, LinuxState::Running(it) if it.is_stop_requested);
             let result = container.step_linux(halvings, cx);
+            if let Some(client) = container.accept_socket_client(cx.now()) {
+                self.socket_clients.push(client);
+                cx.wake_all();
+            }
             if let Ok(Some(code)) = result {
                 container.pending_exit_code = Some(code);
             }
@@ -689,6 +747,13 @@ impl Container {
         matches!(&self.linux, LinuxState::Running(process) if process.watchdog == Watchdog::Expired)
     }
 
+    pub(crate) fn network_faults(&self) -> NetworkFaults {
+        match &self.linux {
+            LinuxState::Running(process) => process.faults,
+            _ => NetworkFaults::default(),
+        }
+    }
+
     /// Returns the container's memory without caches, and its limit if it has one. Linux fills a container with caches,
     /// whose growth would look like a leak.
     pub(super) fn memory_and_limit_bytes(&self) -> (u64, Option<u64>) {
@@ -702,6 +767,15 @@ impl Container {
                 Some(self.memory_bytes_max() as u64),
             ),
         }
+    }
+
+    fn accept_socket_client(&mut self, now: Instant) -> Option<SocketClient> {
+        let project = self.settings.spec.socket_project()?;
+        let LinuxState::Running(process) = &mut self.linux else {
+            return None;
+        };
+        let init = process.member.init().ok()?;
+        process.docker_socket.poll(now, &init, process.id, project)
     }
 
     fn initial_limits(&self, cx: &KernelContext) -> SandboxLimits {
@@ -755,6 +829,9 @@ impl Container {
         };
         let init = process.member.init()?;
         process.execs.retain_mut(ExecProcess::step);
+        if self.settings.spec.network.lan == Some(LanMode::Host) {
+            process.update_host_ports(cx, &self.settings);
+        }
         if process.kill_at.is_some() {
             self.clients.detach_full();
         }
@@ -816,6 +893,7 @@ impl Container {
             match event {
                 Event::Listening(ports) => self.probes.on_listening(now, &ports),
                 Event::OutOfMemory => self.is_oom_killed = true,
+                Event::Faults(faults) => process.faults = faults,
                 Event::Unreclaimable(bytes) => process.unreclaimable_bytes = bytes,
                 Event::Usage(ContainerUsage {
                     cpu_us,

@@ -15,12 +15,18 @@ use crate::workloads::containers::volumes::initial_files::InitialFiles;
 use crate::workloads::containers::{ContainerSettings, Containers, Lookup};
 use crate::workloads::vm::sandbox::RootDisk;
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
+use rayos_compose::quote_word;
+use rayos_docker::SHORT_ID_DIGITS;
+use rayos_docker::archive::PROJECT_MOUNT;
 use rayos_oci::MountSpec;
 use rayos_oci::archive::{ROOT_DAMAGED, RootSpec};
+use rayos_service::mounts::VolumeMount;
+use rayos_service::project::is_directory_volume;
 use rayos_volumes::VolumeOwner;
 
 /// Returns the Docker container ID of a retained container, or `None` for any other container.
@@ -85,6 +91,35 @@ pub(super) fn warning(cx: &KernelContext, settings: &ContainerSettings) -> Optio
     archives.is_incomplete.then_some(line)
 }
 
+/// For a bind mount, returns the command that copies its source to the project's directory. `id` is that of a retained
+/// container.
+fn copy_command(
+    settings: &ContainerSettings,
+    id: Option<&str>,
+    mount: &VolumeMount,
+) -> Option<String> {
+    if !is_directory_volume(&mount.volume) {
+        return None;
+    }
+    let subpath = &mount.subpath;
+    let destination = match id {
+        Some(id) => format!("{id:.SHORT_ID_DIGITS$}:{PROJECT_MOUNT}/{subpath}"),
+        None => format!("NODE:/projects/{}/{subpath}", settings.project()?),
+    };
+    let program = if id.is_some() { "docker cp -L" } else { "scp" };
+    // The path of a source beside the Compose file is the same on the user's computer.
+    let source = if subpath.starts_with('_') {
+        "FILE"
+    } else {
+        subpath
+    };
+    Some(format!(
+        "{program} {} {}",
+        quote_word(source),
+        quote_word(&destination)
+    ))
+}
+
 impl Member {
     /// Prepares the container's disks, and waits until they are attached to a virtual machine. This unpacks the image
     /// and creates the root disk if necessary. Returns the descriptions of the root disk and of the volumes that the
@@ -111,9 +146,10 @@ impl Member {
             is_retained: RootDisk::is_retained(name),
             initial_archives: Vec::new(),
         };
-        if let Some(id) = cx.with(|cx, _| retained_id(cx, settings)) {
+        let id = cx.with(|cx, _| retained_id(cx, settings));
+        if let Some(id) = &id {
             root.initial_archives =
-                cx.with(|cx, _| InitialFiles::archives(cx.config.current(), &id).kept);
+                cx.with(|cx, _| InitialFiles::archives(cx.config.current(), id).kept);
         }
 
         let mut mounts = Vec::new();
@@ -124,6 +160,7 @@ impl Member {
                 target: mount.path.clone(),
                 is_read_only: mount.is_read_only,
                 is_nocopy: mount.is_nocopy,
+                copy_command: copy_command(settings, id.as_deref(), mount),
             });
         }
         Ok((root, mounts))

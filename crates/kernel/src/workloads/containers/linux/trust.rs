@@ -40,7 +40,8 @@ impl TrustDomain {
         Self {
             tenant: settings.spec.security.tenant,
             application: Some(application),
-            is_privileged: settings.spec.linux_options().is_privileged(),
+            is_privileged: settings.spec.linux_options().is_privileged()
+                || !settings.spec.mounts.shared.is_empty(),
         }
     }
 

@@ -26,6 +26,8 @@ pub(super) enum UnpackShare {
     /// an administrator may own services in many projects. A user of one project could give such a service a huge
     /// image, and so delay the administrator's services in all other projects.
     Start(Option<UserId>, Option<ProjectName>),
+    /// The preparation for a failover, with the owner of the image.
+    Standby(Option<UserId>),
 }
 
 /// A place in the queue. Dropping it leaves the queue.
@@ -66,7 +68,7 @@ impl UnpackQueue {
 impl UnpackShare {
     /// The user whose disk quota the image counts towards.
     pub(super) const fn user(&self) -> Option<UserId> {
-        let (Self::Pull(user) | Self::Start(user, _)) = self;
+        let (Self::Pull(user) | Self::Start(user, _) | Self::Standby(user)) = self;
         *user
     }
 

@@ -18,6 +18,7 @@
 mod credential;
 mod dns_session;
 pub(super) mod http_port;
+mod lan;
 pub(super) mod links;
 pub(crate) mod peers;
 pub(super) mod routing;

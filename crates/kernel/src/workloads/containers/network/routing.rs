@@ -17,9 +17,11 @@ use super::peers::PeerRoute;
 use crate::cluster::Cluster;
 use crate::net::directory::METRICS_PORT;
 use crate::net::network::Network;
+use crate::security::Security;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::Container;
 use crate::workloads::containers::service::exposed_port;
+use crate::workloads::containers::shared_paths;
 use crate::workloads::containers::wasm::program::ProgramError;
 use crate::workloads::containers::{ContainerTable, Counters, Lookup};
 use crate::workloads::stdout::{OutputStream, log_time_ns};
@@ -30,13 +32,14 @@ use rayos_base::capability::Capability;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_fabric::containers::{
-    Decision, EndpointHandle, TUNNEL_PORT, is_name_server, replica_address,
+    Decision, EndpointHandle, LanLink, TUNNEL_PORT, is_name_server, replica_address,
 };
 use rayos_fabric::names::NameQuery;
 use rayos_fabric::router::ipv4;
 use rayos_http::virtual_hosts::{HOSTS_ONLY_ADDRESS, is_web_port};
 use rayos_ip::forwarding::{GATEWAY, NatTuple, RoutedPacket};
 use rayos_ip::interface::EXTERNAL_NIC;
+use rayos_oci::{NFS_PORT, NetworkFileSystem};
 use rayos_socket::address::is_host_address;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
@@ -94,6 +97,18 @@ impl ContainerTable {
             .ok_or("too many Linux containers")?;
 
         let mut endpoint = handle.borrow_mut();
+        endpoint.lan = settings.lan_mac().map(|it| LanLink::new(it.0));
+        let mounts = &settings.spec.mounts;
+        let has_nfs = mounts
+            .network_mounts
+            .iter()
+            .any(|it| it.file_system != NetworkFileSystem::Cifs);
+        let mut shared = mounts
+            .shared
+            .iter()
+            .flat_map(|it| shared_paths::resolve(cx, it));
+        endpoint.keeps_reserved_ports =
+            has_nfs || shared.any(|it| it.file_system == NetworkFileSystem::Nfs);
         endpoint.aliases.extend(replica);
         endpoint
             .aliases
@@ -184,9 +199,20 @@ impl Reach<'_> {
     }
 
     fn to_name_server(&self, tuple: NatTuple) -> Option<Decision> {
-        if self.own.settings.spec.network.is_internal {
+        let own = &self.own.settings.spec.network;
+        // A server on loopback is the container itself, which asks the node only for what it does not know.
+        let chosen = own
+            .name_servers
+            .iter()
+            .copied()
+            .filter(|it| !it.is_loopback());
+        let chosen = Vec::from_iter(chosen.filter_map(ipv4));
+        if !chosen.is_empty() {
+            return self.to_chosen_name_server(tuple, chosen);
+        } else if own.is_internal {
             return None;
         }
+
         let servers = self
             .network
             .stack()
@@ -206,6 +232,30 @@ impl Reach<'_> {
         None
     }
 
+    /// The user has chosen these servers, so the query goes only where the container could send it itself.
+    fn to_chosen_name_server(
+        &self,
+        tuple: NatTuple,
+        mut servers: Vec<Ipv4Addr>,
+    ) -> Option<Decision> {
+        let router = self.network.container_router.borrow();
+        router.order_name_servers(self.cx.now(), *tuple.from.ip(), &mut servers);
+        servers.into_iter().find_map(|server| {
+            let to = SocketAddrV4::new(server, tuple.to.port());
+            let tuple = NatTuple { to, ..tuple };
+            match self
+                .to_known_host(tuple)
+                .or_else(|| self.to_public_host(tuple))?
+            {
+                Decision::Masquerade => {
+                    is_public_server(self.cx, endpoint_of(to)).then_some(Decision::Forward(to))
+                }
+                Decision::Refuse => None,
+                decision => Some(decision),
+            }
+        })
+    }
+
     /// Decides on a flow to the gateway, a peer, a host in the container's virtual network, or a destination that an
     /// option allows. Returns `None` for any other destination.
     fn to_known_host(&self, tuple: NatTuple) -> Option<Decision> {
@@ -214,11 +264,54 @@ impl Reach<'_> {
             .or_else(|| self.to_neighbour(tuple.to))
             .or_else(|| self.to_granted(tuple))
             .or_else(|| self.to_scrape_target(tuple))
+            .or_else(|| self.to_visible_container(tuple.to))
+            .or_else(|| self.to_shared_path(tuple.to))
+    }
+
+    fn to_shared_path(&self, to: SocketAddrV4) -> Option<Decision> {
+        let directory = self.network.directory.entries();
+        let mounts = self
+            .own
+            .settings
+            .spec
+            .mounts
+            .shared
+            .iter()
+            .filter(|_| to.port() == NFS_PORT);
+        let mut servers =
+            mounts.filter_map(|it| shared_paths::server_for(self.cx.config.current(), it));
+        let server = servers.find(|it| directory.service_address(it) == *to.ip())?;
+        let replicas = directory.linux_replicas.get(server.as_str());
+        Some(replicas.map_or(Decision::Refuse, |it| self.to_replica(it, NFS_PORT)))
+    }
+
+    /// A container reaches the addresses that it can read from its Docker socket, as a reverse proxy must.
+    fn to_visible_container(&self, to: SocketAddrV4) -> Option<Decision> {
+        let project = self.own.settings.spec.socket_project()?;
+        let mut peers = self.network.directory.entries().peers.iter();
+        let (service, peer) = peers.find(|(_, it)| it.linux_addresses.contains(to.ip()))?;
+        // That server asks for no password.
+        if to.port() == NFS_PORT && shared_paths::is_server(self.cx.config.current(), service) {
+            return None;
+        }
+
+        let users = &self.cx.get::<Security>().users;
+        let is_visible = users.is_seen_by_socket(project, peer.scope.project.as_deref());
+        is_visible.then(|| self.to_replica(&[*to.ip()], to.port()))
     }
 
     fn to_gateway(&self, tuple: NatTuple) -> Option<Decision> {
         match (*tuple.to.ip(), tuple.protocol) {
             (GATEWAY, ICMP) => Some(Decision::Forward(tuple.to)),
+            (Ipv4Addr::LOCALHOST, _) if self.own.settings.has_host_ports(self.cx) => {
+                let router = self.network.container_router.borrow();
+                let servers = router.published_on_loopback(tuple.protocol, tuple.to.port())?;
+                Some(
+                    self.choose(&servers)
+                        .copied()
+                        .map_or(Decision::Refuse, Decision::Forward),
+                )
+            }
             (GATEWAY, TCP) => {
                 let service = Endpoint::new(super::credential::NODE_ADDRESS, tuple.to.port());
                 let source = ipv4(self.own.node_service_source(service)?)?;
@@ -296,9 +389,9 @@ impl Reach<'_> {
     fn to_public_host(&self, tuple: NatTuple) -> Option<Decision> {
         let address = IpAddr::V4(*tuple.to.ip());
         let is_container = self.network.stack().container_addresses.contains(&address);
-        if self.own.settings.spec.network.is_internal || is_container || address == GATEWAY {
+        if self.own.settings.spec.network.is_internal || is_container {
             None
-        } else if is_node(self.cx, address) {
+        } else if address == GATEWAY || is_node(self.cx, address) {
             self.to_published_port(tuple)
                 .or_else(|| self.to_virtual_host(tuple))
         } else {
@@ -315,11 +408,21 @@ impl Reach<'_> {
 
     fn to_published_port(&self, tuple: NatTuple) -> Option<Decision> {
         let port = tuple.to.port();
-        if !is_node(self.cx, (*tuple.to.ip()).into()) || MESH_PORTS.contains(&port) {
+        let address = *tuple.to.ip();
+        let is_mesh_port = tuple.protocol == TCP && MESH_PORTS.contains(&port);
+        if (address != GATEWAY && !is_node(self.cx, address.into())) || is_mesh_port {
             return None;
         }
+
+        // The gateway is Docker's `host-gateway`, where a container finds all published ports.
         let router = self.network.container_router.borrow();
-        if let Some(servers) = router.published(tuple.protocol, port) {
+        let applications = self.network.stack().cluster.application_address();
+        let servers = if address == GATEWAY || Some(address) == applications {
+            router.published_for_applications(tuple.protocol, port)
+        } else {
+            router.published(tuple.protocol, port)
+        };
+        if let Some(servers) = servers {
             let server = self.choose(&servers).copied();
             return Some(server.map_or(Decision::Refuse, Decision::Forward));
         }

@@ -706,7 +706,9 @@ fn requirements_of(binding: Binding, settings: &ContainerSettings, is_linux: boo
         node: placement.node,
         pod: placement.pod.as_ref().map(ToString::to_string),
         priority: placement.priority,
-        is_exclusive: placement.is_exclusive || is_in_scheduled_pod,
+        is_exclusive: placement.is_exclusive
+            || is_in_scheduled_pod
+            || settings.spec.network.lan.is_some(),
         volumes: Vec::new(),
     }
 }

@@ -37,6 +37,9 @@ pub(crate) struct VolumeResource {
     pub project: Option<String>,
     pub labels: Labels,
     pub created_unix_ns: Option<u64>,
+    /// A volume that has any is not stored in the cluster; see `VolumeBackend`. They may hold a password.
+    #[serde(skip_serializing_if = "SortedMap::is_empty")]
+    pub driver_options: rayos_docker::volumes::DriverOptions,
 }
 
 impl Resource for VolumeResource {

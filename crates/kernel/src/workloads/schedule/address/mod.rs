@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, FieldCondition, SystemResult, TableUpdate};
 use crate::net::Network;
 use crate::subsystem::{ConfigDisk, KernelContext};
-pub(super) use commands::{COMMANDS, CONTROLLER};
+pub(super) use commands::{AddressResource, COMMANDS, CONTROLLER};
 use core::net::IpAddr;
 use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;

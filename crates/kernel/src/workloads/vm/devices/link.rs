@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 use rayos_fabric::contacts::ContactWatch;
 use rayos_ip::frame_port::remote_port;
+use rayos_ip::vm_nics::has_vlan_tag;
 use rayos_socket::packet::Direction;
 use rayos_socket::packet_buffer::VmFrame;
 use rayos_vmm::VmBoard;
@@ -20,6 +21,8 @@ use rayos_vmm::devices::{VmDeviceKind, leased_address};
 #[derive(Default)]
 pub(crate) struct GuestLink {
     mac: [u8; 6],
+    /// Whether frames with a VLAN tag come from containers with an address on the LAN.
+    is_trunk: bool,
     /// Frames for the guest that have not been passed to its network card yet. They either exceeded the VM's quota for
     /// received bytes, or were forwarded by the VM's previous node during a migration.
     pub rx_queue: VecDeque<VmFrame>,
@@ -51,6 +54,7 @@ impl GuestLink {
         }
         let devices = &mut board.chipset.devices;
         devices.card.segments_bytes_max = network.vm_tso_bytes_max(mac);
+        devices.card.is_trunk = settings.is_sandbox;
         if devices.card.mac != mac {
             devices.card.mac = mac;
             devices
@@ -59,6 +63,7 @@ impl GuestLink {
         }
         Ok(Self {
             mac,
+            is_trunk: settings.is_sandbox,
             contacts: (!settings.is_sandbox).then(ContactWatch::default),
             ..Self::default()
         })
@@ -172,6 +177,9 @@ impl GuestLink {
     pub(crate) fn transmit(&mut self, cx: &mut KernelContext, account: &mut VmAccount) {
         while let Some(VmFrame { bytes, offload }) = self.tx_queue.front() {
             let is_sent = cx.with(|network: &mut Network, cx| {
+                if self.is_trunk && has_vlan_tag(bytes) {
+                    return network.send_to_lan(cx, self.mac, bytes);
+                }
                 network.send_from_vm(cx.now(), &mut cx.machine, &mut cx.handlers, bytes, *offload)
             });
             if !is_sent {

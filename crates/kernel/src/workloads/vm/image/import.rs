@@ -6,7 +6,7 @@
 
 use super::rollback::{ImportRollback, StagedVolume};
 use crate::clients::commands::{check_capability, invalid_argument};
-use crate::clients::download::{check_fetch, stream_url};
+use crate::clients::download::{check_fetch, stream_body};
 use crate::storage::Storage;
 use crate::storage::commands::files::{is_storage_ready, stream_chunks};
 use crate::storage::volume_client::{
@@ -170,7 +170,8 @@ impl StagedImage {
         };
         match source {
             DiskImageSource::Url(url) => {
-                let fetch = stream_url(cx, *url, String::new(), 0, None, append).await?;
+                let fetch = cx.with(|cx, _| Box::new(rayos_http::Fetch::new(cx.now(), *url)));
+                let fetch = stream_body(cx, fetch, 0, None, append).await?;
                 check_fetch(&fetch)?
             }
             DiskImageSource::File(path) => stream_chunks(cx, &path, append).await?,

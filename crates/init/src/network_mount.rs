@@ -1,0 +1,173 @@
+//! Mounts NFS and CIFS shares, through the network of the container that uses them.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow};
+use rayos_oci::{ContainerSpec, NetworkMount};
+use rustix::fs::CWD;
+use rustix::io::Errno;
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, UnmountFlags, fsconfig_create,
+    fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, move_mount, unmount,
+};
+use rustix::process::Pid;
+use rustix::thread::UnshareFlags;
+
+use crate::{BUSYBOX, rootfs, sys};
+
+const STAGING_PATH: &str = "/share";
+/// After a power cut, the server may start later than its clients. mount.nfs(8) waits for as long.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(120);
+/// A probe that has not ended when the next is due has failed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns a detached mount for each of the container's shares. The calling thread must be in the container's network
+/// and UTS namespaces, but still have the init's root, so that no file of the image takes part in resolving names.
+pub fn open_all(spec: &ContainerSpec) -> Result<Vec<OwnedFd>> {
+    let mounts = &spec.options.network_mounts;
+    if mounts.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    sys::unshare(UnshareFlags::NEWNS).context("cannot create a mount namespace")?;
+    fs::create_dir_all(STAGING_PATH)?;
+    fs::create_dir_all("/etc")?;
+    let gateway = Ipv4Addr::from(spec.network.gateway);
+    if !Path::new("/etc/resolv.conf").exists() {
+        fs::write("/etc/resolv.conf", format!("nameserver {gateway}\n"))?;
+    }
+
+    // An NFS 4 server tells its clients apart by their host names, and all containers of a node have one address.
+    let mut random = [0; 8];
+    File::open("/dev/urandom")?.read_exact(&mut random)?;
+    let name = format!("rayos-{:016x}", u64::from_le_bytes(random));
+    rustix::system::sethostname(name.as_bytes())?;
+
+    let trees = mounts.iter().map(|mount| {
+        open(mount).with_context(|| format!("cannot mount {} at {:?}", mount.device, mount.path))
+    });
+    trees.collect()
+}
+
+fn open(mount: &NetworkMount) -> Result<OwnedFd> {
+    let deadline = Instant::now() + SERVER_TIMEOUT;
+    let whole = loop {
+        match connect(mount) {
+            Err(error) if is_server_down(&error) && Instant::now() < deadline => {
+                thread::sleep(RETRY_INTERVAL)
+            }
+            result => break result?,
+        }
+    };
+
+    // Linux 6.1 cannot bind a directory of a detached mount.
+    let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
+    move_mount(whole, "", CWD, STAGING_PATH, flags).context("move_mount")?;
+    let tree = rootfs::clone_subpath(Path::new(STAGING_PATH), &mount.subdirectory());
+    unmount(STAGING_PATH, UnmountFlags::DETACH).context("umount")?;
+    tree
+}
+
+/// Ends the sessions with the servers. The calling thread must have the container's root.
+pub fn unmount_all(mounts: &[NetworkMount]) {
+    for mount in mounts {
+        // An inner mount has gone with the outer one.
+        let _ = unmount(&mount.path, UnmountFlags::DETACH);
+    }
+}
+
+fn is_server_down(error: &anyhow::Error) -> bool {
+    let errors = [
+        Errno::CONNREFUSED,
+        Errno::CONNRESET,
+        Errno::HOSTUNREACH,
+        Errno::INPROGRESS,
+        Errno::TIMEDOUT,
+    ];
+    error.downcast_ref().is_some_and(|it| errors.contains(it))
+}
+
+/// Returns a detached mount of the whole share.
+fn connect(mount: &NetworkMount) -> Result<OwnedFd> {
+    let host = mount.host().context("it names no server")?;
+    let addresses = (host, 0).to_socket_addrs();
+    let address = addresses
+        .ok()
+        .and_then(|mut it| it.find(SocketAddr::is_ipv4));
+    let address = address.with_context(|| format!("{host} has no IPv4 address"))?;
+
+    let context =
+        fsopen(mount.file_system.name(), FsOpenFlags::FSOPEN_CLOEXEC).context("fsopen")?;
+    for (key, value) in mount.driver_options(&address.ip().to_string()) {
+        let result = match value {
+            Some(value) => fsconfig_set_string(&context, key, value),
+            None => fsconfig_set_flag(&context, key),
+        };
+        result.map_err(|_| anyhow!("invalid option {key}"))?;
+    }
+    fsconfig_create(&context)?;
+    let attributes = MountAttrFlags::MOUNT_ATTR_NODEV;
+    fsmount(context, FsMountFlags::FSMOUNT_CLOEXEC, attributes).context("fsmount")
+}
+
+/// Finds out whether the servers of a container's shares answer. A request to an NFS server that is gone waits for ever,
+/// so it is made by a process, which can be killed.
+#[derive(Default)]
+pub struct ShareProbe {
+    process: Option<Child>,
+    started_at: Option<Instant>,
+    has_failed: bool,
+}
+
+impl ShareProbe {
+    /// Returns whether the last probe has failed. `pid` is a process of the container.
+    pub fn step(&mut self, pid: Pid, mounts: &[NetworkMount]) -> bool {
+        if let Some(Ok(Some(status))) = self.process.as_mut().map(Child::try_wait) {
+            self.has_failed = !status.success();
+            self.process = None;
+        }
+        if mounts.is_empty()
+            || self
+                .started_at
+                .is_some_and(|it| it.elapsed() < PROBE_INTERVAL)
+        {
+            return self.has_failed;
+        }
+
+        self.has_failed |= self.process.is_some();
+        self.stop();
+        let paths = mounts
+            .iter()
+            .map(|it| format!("/proc/{}/root{}", pid.as_raw_nonzero(), it.path));
+        let mut command = Command::new(BUSYBOX);
+        command
+            .args(["stat", "-f"])
+            .args(paths)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        self.process = command.spawn().ok();
+        self.started_at = Some(Instant::now());
+        self.has_failed
+    }
+
+    fn stop(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+}
+
+impl Drop for ShareProbe {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}

@@ -1,0 +1,267 @@
+//! Serves the API to containers that mount the Docker socket.
+//!
+//! A project's socket is a credential, like an SSH key: it logs in as the user who lists that project in `sockets`. By
+//! default that is the project's *own user*, an operator who is limited to the project, and who comes and goes with it.
+
+use super::{Docker, Lookup};
+use crate::security::users::{Authenticator, Role, User};
+use crate::subsystem::*;
+use crate::workloads::containers::Containers;
+use crate::workloads::containers::linux::socket::SocketClient;
+use crate::workloads::containers::service::{ServiceResource, all_containers, all_services};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::crc32::crc32;
+use rayos_base::report::Report;
+use rayos_base::sorted::SortedSet;
+use rayos_base::subject::UserId;
+use rayos_config::{Configuration, Resource};
+use rayos_docker::system::refusal;
+use rayos_service::project::{DEFAULT_PROJECT, ProjectName};
+use rayos_vmm::devices::vsock::VsockStream;
+
+const OWN_USER_PREFIX: &str = "sock-";
+const INPUT_BYTES_MAX: usize = 64 << 10;
+const PROJECT: Argument = required("PROJECT", ArgumentKind::Text);
+const USER: Argument = optional("USER", ArgumentKind::Text);
+const VIEW: Argument = flag("--view");
+
+pub(super) const COMMANDS: CommandTable = &[extend_command(
+    "user",
+    actions! {
+        "socket list" [] "show as whom the Docker socket of each project logs in", AUDIT, read_only(list);
+        "socket grant" [PROJECT, USER, VIEW]
+            "give a project's socket a user's rights, or with --view a view of all projects without variables", ADMINISTER, mutating(grant);
+        "socket revoke" [PROJECT] "limit a project's socket to that project again", ADMINISTER, mutating(revoke);
+    },
+)];
+
+/// A connection of a container, and the pipe that the API serves.
+pub(super) struct SocketRelay {
+    client: SocketClient,
+    pipe: SharedPipe,
+}
+
+impl Docker {
+    /// Accepts the new clients of containers, and moves the bytes of all. Returns whether any has moved.
+    pub(super) fn maybe_relay_sockets(&mut self, cx: &mut KernelContext) -> bool {
+        let mut has_changed = false;
+        while !cx.get::<Containers>().table.socket_clients.is_empty() {
+            let client = cx.get_mut::<Containers>().table.socket_clients.remove(0);
+            let pipe = SharedPipe::default();
+            let accepted = match Authenticator::new(cx).users.by_socket(&client.project) {
+                Some(caller) => self.accept(cx, pipe.clone(), caller),
+                None => Err("no user has this project's socket; see user socket list".into()),
+            };
+            if let Err(failure) = accepted {
+                let mut pipe = pipe.borrow_mut();
+                pipe.output
+                    .extend(refusal("503 Service Unavailable", &failure.text).as_bytes());
+                pipe.verdict = Some(failure.verdict);
+            }
+            self.sockets.push(SocketRelay { client, pipe });
+        }
+
+        self.sockets.retain(|SocketRelay { client, pipe }| {
+            let mut pipe = pipe.borrow_mut();
+            has_changed |= maybe_transfer(&client.stream, &mut pipe);
+
+            // As with TLS, only the client of a raw stream may end its input and go on reading.
+            let has_left = client.stream.is_broken() || (pipe.has_input_ended && !pipe.is_upgraded);
+            let is_answered =
+                pipe.verdict.is_some() && pipe.output.is_empty() && client.stream.finish();
+            pipe.is_disconnected |= has_left || is_answered;
+            has_changed |= has_left || is_answered;
+            !has_left && !is_answered
+        });
+        has_changed
+    }
+}
+
+fn maybe_transfer(stream: &VsockStream, pipe: &mut Pipe) -> bool {
+    let received = stream.read(|bytes| {
+        let count = bytes
+            .len()
+            .min(INPUT_BYTES_MAX.saturating_sub(pipe.input.len()));
+        pipe.input.extend(&bytes[..count]);
+        count
+    });
+    let has_just_ended = stream.is_at_eof() && !pipe.has_input_ended;
+    pipe.has_input_ended |= has_just_ended;
+
+    let sent = stream.write(pipe.output.make_contiguous());
+    pipe.output.drain(..sent);
+    received > 0 || sent > 0 || has_just_ended
+}
+
+fn own_user_name(project: &str) -> String {
+    let name = format!("{OWN_USER_PREFIX}{project}");
+    if UserId::named(&name).is_some() {
+        return name;
+    }
+    format!("{OWN_USER_PREFIX}{:08x}", crc32(project.as_bytes()))
+}
+
+fn own_user(project: &str) -> User {
+    User {
+        role: Role::Operator,
+        projects: [project.into()].into(),
+        sockets: [project.into()].into(),
+        ..User::default()
+    }
+}
+
+/// Returns a warning if a project's socket has no grant. A proxy or an updater would then miss other projects silently.
+pub(super) fn advice(config: &Configuration, project: &str) -> Option<String> {
+    let user = config.get::<User>(&own_user_name(project))?;
+    (user == own_user(project)).then(|| {
+        format!("the Docker socket shows only the project {project}; for a reverse proxy, run: user socket grant {project} --view; to let it manage all: user socket grant {project} USER")
+    })
+}
+
+/// Gives each project that has begun to mount the socket its own user, and removes that of a project that is gone.
+pub(super) fn update_own_users(
+    current: &Configuration,
+    draft: &mut Configuration,
+) -> Result<(), Failure> {
+    let kinds = [ServiceResource::KIND.name, User::KIND.name];
+    if !current
+        .changes_to(draft)
+        .iter()
+        .any(|it| kinds.iter().any(|kind| it.key.kind == *kind))
+    {
+        return Ok(());
+    }
+
+    let mut projects = SortedSet::<String>::new();
+    let mut mounting = SortedSet::<String>::new();
+    for settings in all_services(draft).chain(all_containers(draft)) {
+        projects.insert(
+            settings
+                .project()
+                .map_or(DEFAULT_PROJECT, ProjectName::as_str)
+                .into(),
+        );
+        mounting.extend(settings.spec.socket_project().map(String::from));
+    }
+
+    let mut unused = Vec::new();
+    for (name, user) in draft.all::<User>() {
+        for project in &user.sockets {
+            mounting.remove(project);
+            if !projects.contains(project)
+                && name == own_user_name(project)
+                && user == own_user(project)
+            {
+                unused.push(String::from(name));
+            }
+        }
+    }
+    for name in unused {
+        draft.remove::<User>(&name);
+    }
+    mounting
+        .iter()
+        .try_for_each(|project| put_own_user(draft, project, &own_user(project)))
+}
+
+fn put_own_user(config: &mut Configuration, project: &str, user: &User) -> Result<(), Failure> {
+    let name = own_user_name(project);
+    if config.contains::<User>(&name) {
+        return Err(format!(
+            "the user {name} is in the way of the Docker socket of {project}; remove that user"
+        )
+        .into());
+    }
+    config.put(&name, user);
+    Ok(())
+}
+
+/// Takes a project's socket from whoever has it.
+fn withdraw(config: &mut Configuration, project: &str) {
+    let mut users = config.all::<User>();
+    let holder = users.find(|(_, user)| user.sockets.iter().any(|it| it == project));
+    let Some((name, mut user)) = holder.map(|(name, user)| (String::from(name), user)) else {
+        return;
+    };
+    drop(users);
+
+    if name == own_user_name(project) {
+        config.remove::<User>(&name);
+    } else {
+        user.sockets.retain(|it| it != project);
+        config.put(&name, &user);
+    }
+}
+
+fn project_argument(call: &Call) -> Result<ProjectName, Failure> {
+    let project = call.text(PROJECT).and_then(ProjectName::parse);
+    project.ok_or_else(|| Failure::malformed(format_args!("invalid project name")))
+}
+
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table("sockets", columns![project user role sees]);
+    for (name, user) in cx.config.current().all::<User>() {
+        let sees = if user.is_limited() {
+            user.projects.join(",")
+        } else {
+            "all".into()
+        };
+        for project in &user.sockets {
+            table.row(cells! { project.as_str(), name, user.role.name(), sees.as_str() });
+        }
+    }
+    Ok(())
+}
+
+fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let project = project_argument(call)?;
+    match (call.text(USER), call.has(VIEW)) {
+        (Some(name), false) => grant_user(call, cx, project, name.into()),
+        (None, true) => grant_view(call, cx, project),
+        _ => Err(Failure::malformed(format_args!(
+            "name a user, or add --view"
+        ))),
+    }
+}
+
+fn grant_view(call: &Call, cx: &mut KernelContext, project: ProjectName) -> CommandResult {
+    configure(call, cx, move |config, _| {
+        withdraw(config, project.as_str());
+        let reader = User {
+            sockets: [project.as_str().into()].into(),
+            sees_labels: true,
+            ..User::default()
+        };
+        put_own_user(config, project.as_str(), &reader)?;
+        Ok(format!(
+            "the socket of {project} sees all projects, and can change none"
+        ))
+    })
+}
+
+fn grant_user(
+    call: &Call,
+    cx: &mut KernelContext,
+    project: ProjectName,
+    name: String,
+) -> CommandResult {
+    configure(call, cx, move |config, _| {
+        withdraw(config, project.as_str());
+        let mut user = User::find(config, &name)?;
+        user.sockets.push(project.as_str().into());
+        config.put(&name, &user);
+        Ok(format!("the socket of {project} has the rights of {name}"))
+    })
+}
+
+fn revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let project = project_argument(call)?;
+    configure(call, cx, move |config, _| {
+        withdraw(config, project.as_str());
+        Ok(format!(
+            "the socket of {project} is limited to that project"
+        ))
+    })
+}

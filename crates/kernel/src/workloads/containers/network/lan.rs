@@ -1,0 +1,78 @@
+//! A container's address on the LAN: Docker's `--network host` and macvlan.
+
+use crate::net::network::Network;
+use crate::security::users::limited_operators;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::{ContainerSettings, Lookup};
+use alloc::format;
+use alloc::string::String;
+use core::net::IpAddr;
+use rayos_fabric::router::ipv4;
+use rayos_ip::interface::EXTERNAL_NIC;
+use rayos_oci::{FixedAddress, LanSpec};
+use rayos_service::network::{LanMode, MacAddress};
+
+impl ContainerSettings {
+    /// The MAC address of the container's link on the LAN, if it has one. It is the same on every node.
+    pub(crate) fn lan_mac(&self) -> Option<MacAddress> {
+        let network = &self.spec.network;
+        network.lan?;
+        let owner = self.spec.placement.pod.as_ref().unwrap_or(self.service());
+        Some(
+            network
+                .mac_address
+                .unwrap_or_else(|| MacAddress::of_name(self.project(), owner)),
+        )
+    }
+
+    /// Whether the container has the published ports of other projects at its `localhost`. They include those on 127.0.0.1,
+    /// which no host of the LAN reaches, so no limited user gets them.
+    pub(crate) fn has_host_ports(&self, cx: &KernelContext) -> bool {
+        let confined = &cx.get::<Network>().directory.entries().projects.confined;
+        let is_trusted = |project: &str| {
+            !confined.contains_key(project)
+                && limited_operators(cx.config.current(), project)
+                    .next()
+                    .is_none()
+        };
+        self.spec.network.lan == Some(LanMode::Host)
+            && self.project().is_none_or(|it| is_trusted(it.as_str()))
+    }
+
+    /// Describes the link on the LAN for the init. A fixed address gets the subnet and the router of the node.
+    pub(crate) fn lan_spec(&self, vlan: u16, network: &Network) -> Result<Option<LanSpec>, String> {
+        let Some(MacAddress(mac)) = self.lan_mac() else {
+            return Ok(None);
+        };
+        let stack = network.stack();
+        let mut cards = stack
+            .interfaces()
+            .filter(|(_, it)| it.is_primary && it.port() == Some(EXTERNAL_NIC));
+        let (index, card) = cards.next().ok_or("this node has no card on the LAN")?;
+        if stack.interfaces().any(|(_, it)| it.mac.0 == mac) {
+            return Err("its MAC address is that of the node; choose another".into());
+        }
+
+        let mut fixed = None;
+        if let Some(IpAddr::V4(address)) = self.spec.network.lan_ip {
+            let subnet = card.ipv4.iter().find(|it| it.contains(address.into()));
+            let subnet = subnet
+                .ok_or_else(|| format!("{address} is not in the subnet of this node's LAN"))?;
+            if stack.is_local_address(address.into())
+                || stack.cluster.configured().contains(&address.into())
+            {
+                return Err(format!(
+                    "{address} belongs to the node or the cluster; choose another"
+                ));
+            }
+            let mut routes = stack.routes().filter(|it| it.interface == index);
+            let router = routes.find_map(|it| ipv4(it.gateway?));
+            fixed = Some(FixedAddress {
+                address: address.octets(),
+                prefix_length: subnet.length,
+                router: router.map(|it| it.octets()),
+            });
+        }
+        Ok(Some(LanSpec { vlan, mac, fixed }))
+    }
+}

@@ -1,0 +1,126 @@
+//! Who may have an address on the LAN, and which one a container has.
+//!
+//! A container on the LAN is outside the firewall and the rules between projects, so a limited user needs a grant.
+
+use super::Lookup;
+use super::subsystem::Scheduler;
+use crate::security::users::{User, limited_operators};
+use crate::subsystem::*;
+use crate::workloads::containers::ContainerSettings;
+use crate::workloads::containers::service::ServiceResource;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::Ipv4Addr;
+use rayos_base::report::Report;
+use rayos_config::{Configuration, ResourceError};
+use rayos_workloads::state::Binding;
+
+const USER: Argument = required("USER", ArgumentKind::Text);
+
+pub(super) const COMMANDS: CommandTable = &[extend_command(
+    "user",
+    actions! {
+        "lan list" [] "list the limited users who may give containers an address on the LAN", AUDIT, read_only(list);
+        "lan grant" [USER] "let a limited user give containers an address on the LAN", ADMINISTER, mutating(grant);
+        "lan revoke" [USER] "take that right back", ADMINISTER, mutating(revoke);
+    },
+)];
+
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table("users", columns![name projects]);
+    for (name, user) in cx
+        .config
+        .current()
+        .all::<User>()
+        .filter(|(_, it)| it.may_use_lan)
+    {
+        table.row(cells! { name, user.projects.join(",").as_str() });
+    }
+    Ok(())
+}
+
+fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    set_grant(call, cx, true)
+}
+
+fn revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    set_grant(call, cx, false)
+}
+
+fn set_grant(call: &Call, cx: &mut KernelContext, may_use_lan: bool) -> CommandResult {
+    let name = String::from(call.text(USER).unwrap_or_default());
+    configure(call, cx, move |config, _| {
+        let user = User {
+            may_use_lan,
+            ..User::find(config, &name)?
+        };
+        config.put(&name, &user);
+        let verb = if may_use_lan { "may" } else { "may not" };
+        Ok(format!(
+            "{name} {verb} give containers an address on the LAN"
+        ))
+    })
+}
+
+/// Checks that no two links have the same address, and that no user reaches the LAN by entering another's container.
+pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
+    let mut earlier = Vec::<ContainerSettings>::new();
+    for binding in [Binding::Cluster, Binding::Node] {
+        for (name, resource) in ServiceResource::all(config, binding) {
+            if resource.spec.network.lan.is_none() {
+                continue;
+            }
+            let Ok(definition) = resource.definition(config, binding, name) else {
+                continue;
+            };
+            let service = definition.settings;
+
+            let mut why = ungranted_user(config, &service);
+            if resource.replicas > 1 {
+                why = Some("a service with an address on the LAN has at most one replica".into());
+            } else if why.is_none() && !resource.is_dormant() {
+                why = earlier.iter().find_map(|it| conflict(it, &service));
+                earlier.push(service);
+            }
+            if let Some(why) = why {
+                return Err(ResourceError::new(
+                    ServiceResource::key(config, binding, name),
+                    why,
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn ungranted_user(config: &Configuration, service: &ContainerSettings) -> Option<String> {
+    let project = service.project()?;
+    let (name, _) = limited_operators(config, project.as_str()).find(|(_, it)| !it.may_use_lan)?;
+    Some(format!(
+        "{name} may enter the containers of {project}, but has no right to the LAN; an admin grants it with: user lan grant {name}"
+    ))
+}
+
+fn conflict(first: &ContainerSettings, second: &ContainerSettings) -> Option<String> {
+    let pod = &first.spec.placement.pod;
+    let [first_ip, second_ip] = [first, second].map(|it| it.spec.network.lan_ip);
+    let has_same_mac = first.lan_mac() == second.lan_mac();
+    if pod.is_some() && *pod == second.spec.placement.pod {
+        let why = "it shares its network with a container that has another address; give both the same rayos.lan-ip";
+        return (!has_same_mac || first_ip != second_ip).then(|| why.into());
+    }
+    let has_same_ip = first_ip.is_some() && first_ip == second_ip;
+    (has_same_mac || has_same_ip).then(|| "its address on the LAN is already in use".into())
+}
+
+/// Returns the IPv4 address that a running container has on the LAN.
+pub(crate) fn lan_address(cx: &KernelContext, settings: &ContainerSettings) -> Option<Ipv4Addr> {
+    let mac = settings.lan_mac()?;
+    let state = &cx.get::<Scheduler>().state;
+    let mut reports = state
+        .reports
+        .iter()
+        .filter(|(node, _)| !state.is_lost(**node));
+    reports.find_map(|(_, report)| report.lan_addresses.get(&mac.0).copied())
+}

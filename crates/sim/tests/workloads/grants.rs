@@ -1,0 +1,159 @@
+//! What a Linux container may have, and who grants it. The simulator creates such containers, but cannot run them.
+
+use rayos_sim::World;
+
+use super::layers::{Hub, REGISTRY, boot};
+use crate::assert_contains;
+
+const KEY: &str =
+    "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIM5xqtEIz43N32X/BF/CzGD+QbotLAtfuV8stLSNx4Go";
+
+/// Boots a node with a Linux image, and with an operator `ann` who is limited to the project `shop`.
+fn boot_with_image() -> (World, Hub) {
+    let (mut world, mut hub) = boot(1);
+    hub.push("1", &[b"one"]);
+    hub.is_private = false;
+    assert_contains(
+        &hub.run_command(&mut world, &format!("containers pull {REGISTRY}/app:1"))
+            .text,
+        "stored",
+    );
+    world.exec_ok(0, "user create ann --role operator --project shop");
+    world.exec_ok(0, &format!("user key add ann {KEY}"));
+    (world, hub)
+}
+
+/// Creates or updates the service `PROJECT-app`, and returns the answer.
+fn run(world: &mut World, hub: &mut Hub, project: &str, options: &str) -> String {
+    let line =
+        format!("schedule run {REGISTRY}/app:1 --name {project}-app --project {project} {options}");
+    hub.run_command(world, &line).text
+}
+
+#[test]
+fn port_80_needs_the_applications_address_and_outlasts_a_new_image() {
+    let (world, hub) = &mut boot_with_image();
+    assert_contains(
+        &run(world, hub, "proxy", "-p 80:80"),
+        "cluster address add ADDRESS --applications",
+    );
+    world.exec_ok(0, "cluster address add 10.77.0.51 --applications");
+    assert_contains(
+        &run(world, hub, "proxy", "-p 80:80 -p 443:443/udp"),
+        "created",
+    );
+    assert_contains(&run(world, hub, "blog", "-p 80:80"), "proxy-app");
+    assert_contains(
+        &world.exec(0, "cluster address remove 10.77.0.51").text,
+        "cannot publish",
+    );
+
+    hub.push("1", &[b"two"]);
+    assert_contains(
+        &hub.run_command(world, &format!("containers pull {REGISTRY}/app:1"))
+            .text,
+        "stored",
+    );
+}
+
+#[test]
+fn a_limited_user_cannot_enter_a_container_that_has_what_the_user_lacks() {
+    let (world, hub) = &mut boot_with_image();
+    world.exec_ok(0, "project shared add /mnt/media --from nas:/media");
+    for (options, grant) in [
+        ("--lan host", "user lan grant ann"),
+        (
+            "--shared /mnt/media/tv:/tv",
+            "project shared grant /mnt/media shop",
+        ),
+    ] {
+        assert_contains(&run(world, hub, "shop", options), grant);
+        world.exec_ok(0, grant);
+        assert_contains(&run(world, hub, "shop", options), " shop-app");
+        assert!(
+            !world
+                .exec(0, &grant.replace("grant", "revoke"))
+                .has_succeeded
+        );
+    }
+    assert_contains(
+        &run(world, hub, "shop", "--fstab 'nas:/ /all nfs'"),
+        "has no right to a share",
+    );
+}
+
+#[test]
+fn a_socket_has_only_its_project_until_an_admin_grants_more() {
+    let (world, hub) = &mut boot_with_image();
+    for project in ["shop", "proxy"] {
+        run(world, hub, project, "--docker-socket /var/run/docker.sock");
+    }
+    assert_contains(
+        &world.exec(0, "user socket list | match proxy").text,
+        "operator",
+    );
+    world.exec_ok(0, "user socket grant proxy --view");
+    assert_contains(
+        &world.exec(0, "user socket list | match proxy").text,
+        "reader",
+    );
+
+    world.exec_ok(0, "user create root --role admin");
+    world.exec_ok(
+        0,
+        "user create bob --role operator --project shop --bucket backups",
+    );
+    for (line, error) in [
+        (
+            "user socket grant shop --view",
+            "ann could use the Docker socket",
+        ),
+        (
+            "user socket grant shop bob",
+            "ann could use the Docker socket",
+        ),
+        ("user socket grant proxy root", "is an admin"),
+        (
+            "user create eve --role operator --project proxy",
+            "eve could use the Docker socket",
+        ),
+    ] {
+        assert_contains(&world.exec(0, line).text, error);
+    }
+
+    world.exec_ok(0, "schedule delete shop-app");
+    assert!(!world.exec(0, "user list").text.contains("sock-shop"));
+}
+
+#[test]
+fn a_shared_path_keeps_its_server_and_hides_its_password() {
+    let (world, hub) = &mut boot_with_image();
+    world.exec_ok(
+        0,
+        "project shared add /mnt/media --from //nas/media --options user=me,password=sesame",
+    );
+    for (line, error) in [
+        (
+            "project shared add /mnt/media --from other:/media",
+            "has its files elsewhere",
+        ),
+        ("project shared add /mnt --from nas:/", "collides"),
+        ("project shared add media --from nas:/", "absolute path"),
+        ("project shared add /srv --from nas", "expected a share"),
+    ] {
+        assert_contains(&world.exec(0, line).text, error);
+    }
+    let shown = world
+        .exec(0, "project shared list; audit; config history")
+        .text;
+    assert!(
+        shown.contains("//nas/media") && !shown.contains("sesame"),
+        "{shown}"
+    );
+
+    run(world, hub, "films", "--shared /mnt/media:/media");
+    assert_contains(
+        &world.exec(0, "project shared remove /mnt/media").text,
+        "mounted by films",
+    );
+}
