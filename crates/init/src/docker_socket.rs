@@ -19,7 +19,7 @@ use rustix::mount::mount_bind;
 use crate::stream::NodeStream;
 use crate::{container, rootfs};
 
-/// It is in a tmpfs, so that no socket stays on the root disk, which may be read-only.
+/// The socket is created in the tmpfs at `/dev`, because the root disk may be read-only and would keep a stale socket.
 const PATH: &str = "/dev/.docker.sock";
 
 /// Creates the socket, in the root directory of the calling thread.

@@ -121,7 +121,7 @@ pub fn claimed_addresses(frame: &[u8]) -> Option<[Option<IpAddr>; 2]> {
     let ipv4_at = |offset| array_at::<4>(packet, offset).map(IpAddr::from);
     let ipv6_at = |offset| array_at::<16>(packet, offset).map(IpAddr::from);
 
-    // Some hosts go by the version, and not by the frame's type.
+    // Some hosts parse a packet by its IP version and ignore the EtherType, so the two must agree.
     let version = packet.first()? >> 4;
     match be16_at(frame, 12)? {
         WAKE_ON_LAN => Some([None, None]),

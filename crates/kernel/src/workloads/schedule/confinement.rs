@@ -404,7 +404,7 @@ fn excess_options(
     let serves_dns = network.udp_ports().any(|it| it.node == 53);
     require(!serves_dns, "--port", &"53/udp");
 
-    // Whoever has port 443 at the applications' address gets the requests for all of them.
+    // A service on port 443 of the applications' address would receive the requests for all applications.
     for port in &network.ports {
         let reserved = if port.is_udp {
             udp_ports::reserved_for(port.node)

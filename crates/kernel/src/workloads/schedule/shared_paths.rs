@@ -111,7 +111,7 @@ fn ungranted_mount(config: &Configuration, spec: &ServiceSpec) -> Option<String>
     ))
 }
 
-/// Returns the projects of the services and containers for which `holds`.
+/// Returns the projects that have a service or container for which `holds` returns true.
 fn projects_where(
     config: &Configuration,
     holds: &dyn Fn(&ContainerSettings) -> bool,
