@@ -1,5 +1,11 @@
 //! Descriptions of the machine and of actions on it, shared by all layers.
 
+use crate::time::Duration;
+use alloc::string::String;
+
+/// The time after which the test of the cores has its results, even if a core hangs.
+pub const CORE_TEST_TIMEOUT: Duration = Duration::from_secs(10);
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PowerAction {
     Reboot,
@@ -38,6 +44,32 @@ pub struct SelfTestView {
     pub first_failure: Option<u64>,
     /// Number of times that a thread under test was pre-empted.
     pub switches: u64,
+}
+
+/// The outcome of one check, with the reason unless it passed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TestOutcome {
+    Passed,
+    Skipped(&'static str),
+    Failed(String),
+}
+
+impl From<Result<(), String>> for TestOutcome {
+    fn from(result: Result<(), String>) -> Self {
+        result.map_or_else(Self::Failed, |()| Self::Passed)
+    }
+}
+
+/// What the test of the cores found on one core.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CoreTestResult {
+    pub core: usize,
+    /// Whether a minimal guest exits where it should, and reads the host's corrected TSC.
+    pub guest: TestOutcome,
+    /// Whether the clock is never behind another core's, and the timer interrupt arrives.
+    pub clock: TestOutcome,
+    /// The cycles that are added to the core's TSC. It is 0 if the counters of all cores agree.
+    pub tsc_offset: i64,
 }
 
 /// Why a self test cannot be started.

@@ -40,7 +40,8 @@ pub trait VirtualProcessor: Send {
     /// The host's CPUID, with the bits that depend on this vCPU's registers or on the back end adjusted.
     fn cpuid(&self, leaf: u32, subleaf: u32) -> [u32; 4];
 
-    /// Reads the host's time stamp counter (TSC). The guest's counter is ahead by `VcpuState::tsc_offset`.
+    /// Reads the host's time stamp counter (TSC), corrected so that all cores agree. The guest's counter is ahead by
+    /// `VcpuState::tsc_offset`.
     fn time(&self) -> TscReading;
 
     /// Whether other jobs are waiting for a core.

@@ -16,7 +16,9 @@ use rayos_base::entropy::{Seed, SeedSource};
 use rayos_base::fixed::{Full, Text, Vec as FixedVec};
 use rayos_base::job::{FinishedJob, Job, JobQueue};
 use rayos_base::log::Log;
-use rayos_base::machine::{DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView};
+use rayos_base::machine::{
+    CoreTestResult, DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView,
+};
 use rayos_base::network_port::NetworkPort;
 use rayos_base::prng::Prng;
 use rayos_base::sensors::Sensors;
@@ -526,6 +528,14 @@ impl Machine for SimMachine {
 
     fn self_test(&self) -> SelfTestView {
         SelfTestView::default()
+    }
+
+    fn start_core_test(&mut self) -> Result<(), SelfTestError> {
+        Err(SelfTestError::Unsupported)
+    }
+
+    fn core_test_results(&self) -> Option<Vec<CoreTestResult>> {
+        Some(Vec::new())
     }
 }
 

@@ -23,7 +23,9 @@ use rayos_base::input::{InputClass, InputEvent};
 use rayos_base::jitter;
 use rayos_base::job::{FinishedJob, Job, PollFn};
 use rayos_base::log::Log;
-use rayos_base::machine::{DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView};
+use rayos_base::machine::{
+    CoreTestResult, DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView,
+};
 use rayos_base::metric::Usage;
 use rayos_base::network_port::NetworkPort;
 use rayos_base::pause::Pause;
@@ -399,5 +401,13 @@ impl Machine for Metal {
 
     fn self_test(&self) -> SelfTestView {
         sched::selftest::view()
+    }
+
+    fn start_core_test(&mut self) -> Result<(), SelfTestError> {
+        sched::core_test::start()
+    }
+
+    fn core_test_results(&self) -> Option<alloc::vec::Vec<CoreTestResult>> {
+        sched::core_test::results()
     }
 }

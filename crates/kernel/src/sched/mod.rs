@@ -12,6 +12,8 @@ pub mod throttle;
 pub mod view;
 
 #[cfg(target_os = "none")]
+pub mod core_test;
+#[cfg(target_os = "none")]
 pub mod guests;
 #[cfg(target_os = "none")]
 mod hierarchy;

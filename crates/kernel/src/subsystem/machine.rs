@@ -17,7 +17,9 @@ use rayos_base::input::InputEvent;
 use rayos_base::job::{FinishedJob, Job, PollFn};
 use rayos_base::limits::{CONSOLES_MAX, DISKS_MAX};
 use rayos_base::log::Log;
-use rayos_base::machine::{DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView};
+use rayos_base::machine::{
+    CoreTestResult, DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView,
+};
 use rayos_base::metric::Usage;
 use rayos_base::network_port::NetworkPort;
 use rayos_base::pause::Pause;
@@ -167,6 +169,10 @@ pub trait Machine: Any {
     fn debug(&mut self, action: DebugAction);
     fn start_self_test(&mut self, test: SelfTest) -> Result<(), SelfTestError>;
     fn self_test(&self) -> SelfTestView;
+    /// Starts a test of the virtualisation, clock and timer of every core that is online.
+    fn start_core_test(&mut self) -> Result<(), SelfTestError>;
+    /// The results of the last test of the cores, or `None` while it runs, which is at most `CORE_TEST_TIMEOUT`.
+    fn core_test_results(&self) -> Option<Vec<CoreTestResult>>;
 }
 
 impl Disks for Box<dyn Machine> {

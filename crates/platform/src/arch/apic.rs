@@ -62,6 +62,7 @@ static ACCESS: Once<Access> = Once::new();
 static TIMER_KIND: Once<TimerKind> = Once::new();
 /// The deadline of each core's timer in nanoseconds; 0 after it has fired.
 static ARMED: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
+static TIMER_INTERRUPTS: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
 /// Number of inter-processor interrupts that were not accepted in time.
 static UNDELIVERED: AtomicU64 = AtomicU64::new(0);
 
@@ -249,7 +250,14 @@ const fn is_early_enough(armed: u64, now: Instant, deadline: Instant) -> bool {
 
 /// Notes that the running core's timer has fired, perhaps before its deadline.
 pub fn on_timer() {
-    ARMED[core_local::index()].store(0, Relaxed);
+    let core = core_local::index();
+    ARMED[core].store(0, Relaxed);
+    TIMER_INTERRUPTS[core].fetch_add(1, Relaxed);
+}
+
+/// The number of times that the timer of `core` has fired.
+pub fn timer_interrupts(core: usize) -> u64 {
+    TIMER_INTERRUPTS[core].load(Relaxed)
 }
 
 /// Sets whether device interrupts are deferred on the running core. The timer and IPIs are not affected.

@@ -43,13 +43,32 @@ pub(super) fn ordered_ticks() -> u64 {
     ticks()
 }
 
-fn synchronized_ticks() -> u64 {
+/// Keeps a later RDTSC behind all earlier loads. Older AMD processors order it by MFENCE, not by LFENCE.
+fn fence() {
+    // SAFETY: a fence only orders instructions.
+    unsafe { core::arch::asm!("mfence", "lfence", options(nostack, preserves_flags)) };
+}
+
+/// Reads the TSC on the scale of the boot core, whichever core runs the caller.
+pub(super) fn corrected_ticks() -> u64 {
+    if !USES_SYNC.load(Relaxed) {
+        return ticks();
+    }
     let counter = || {
-        // SAFETY: as above. Older AMD processors order RDTSC by MFENCE, not by LFENCE.
-        unsafe { core::arch::asm!("mfence", options(nostack, preserves_flags)) };
-        ordered_ticks()
+        fence();
+        ticks()
     };
     without_interrupts(|| SYNC.read(core_local::index(), counter))
+}
+
+/// The cycles that the clock adds to the running core's TSC.
+pub fn tsc_offset() -> i64 {
+    if !USES_SYNC.load(Relaxed) {
+        return 0;
+    }
+    // A reading raises the offset if this core has fallen behind.
+    corrected_ticks();
+    SYNC.offset(core_local::index())
 }
 
 pub(super) fn to_nanos(ticks: u64, nanos_per_tick: u64) -> u64 {
@@ -75,13 +94,14 @@ pub fn now() -> Instant {
     if let Some(offset) = rate.kvmclock_offset {
         return Instant::from_nanos(kvmclock::nanos().saturating_add_signed(offset));
     }
-    let ticks = if USES_SYNC.load(Relaxed) {
-        synchronized_ticks()
-    } else {
-        ticks()
-    };
-    let elapsed = ticks.saturating_sub(zero().load(Relaxed));
+    let elapsed = corrected_ticks().saturating_sub(zero().load(Relaxed));
     Instant::from_nanos(to_nanos(elapsed, rate.nanos_per_tick))
+}
+
+/// Like `now`, but after all earlier loads, so that the time can be compared with one that another core has stored.
+pub fn ordered_now() -> Instant {
+    fence();
+    now()
 }
 
 /// The value of the running core's TSC at `moment`, or its present value if that has passed.
@@ -143,7 +163,9 @@ pub fn calibrate(
 /// Makes every reading of the clock compare the TSCs. The boot core calls this before it starts the others, and keeps
 /// reading the clock while it waits for them.
 pub fn begin_sync_check() {
-    USES_SYNC.store(true, SeqCst);
+    // With kvmclock, the host corrects each core's time.
+    let uses_tsc = RATE.get().is_some_and(|it| it.kvmclock_offset.is_none());
+    USES_SYNC.store(uses_tsc, SeqCst);
     now();
 }
 

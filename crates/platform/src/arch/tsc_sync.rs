@@ -42,6 +42,11 @@ impl TscSync {
         corrected
     }
 
+    /// What `read` last added to the counter of `core`.
+    pub(super) fn offset(&self, core: usize) -> i64 {
+        self.offsets[core].load(Relaxed)
+    }
+
     pub(super) fn has_skew(&self) -> bool {
         self.has_skew.load(SeqCst)
     }
@@ -63,6 +68,25 @@ mod tests {
                 assert_eq!(read, now - 10 * core as u64, "skew {skew}, step {step}");
             }
             assert_eq!(sync.has_skew(), skew != 0);
+        }
+    }
+
+    #[test]
+    fn a_counter_plus_its_offset_goes_on_where_another_core_stopped() {
+        // Firmware for AMD's Cezanne has been seen to leave this difference.
+        const WARP: i64 = 6_167_734_903;
+        for skew in [WARP, -WARP] {
+            let sync = TscSync::new();
+            let counter = |core: usize, now: u64| now.wrapping_add_signed(skew * core as i64);
+            let mut before = START;
+            for (step, core) in (0..).zip([0, 1, 0, 1, 1, 0]) {
+                let entry = START + 1_000 * step;
+                sync.read(core, || counter(core, entry));
+                let in_guest = counter(core, entry + 500).wrapping_add_signed(sync.offset(core));
+                assert!((before..=entry + 500).contains(&in_guest), "{skew} {step}");
+                before = in_guest;
+                sync.read(core, || counter(core, entry + 990));
+            }
         }
     }
 

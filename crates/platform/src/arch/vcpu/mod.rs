@@ -444,10 +444,17 @@ fn host_cpuid(leaf: u32, subleaf: u32) -> [u32; 4] {
     [result.eax, result.ebx, result.ecx, result.edx]
 }
 
+/// What the running core must add to its own TSC to give the guest's.
+///
+/// The guest is promised one counter on all cores, but firmware may leave the cores' counters seconds apart.
+fn hardware_tsc_offset(state: &VcpuState) -> u64 {
+    state.tsc_offset.wrapping_add_signed(clock::tsc_offset())
+}
+
 pub fn read_tsc() -> TscReading {
     TscReading {
         now: clock::now(),
-        count: clock::ticks(),
+        count: clock::corrected_ticks(),
         hz: clock::hz(),
     }
 }

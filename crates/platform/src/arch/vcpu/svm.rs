@@ -149,7 +149,7 @@ impl VcpuBackend for SvmVcpu {
         let state = &mut guest.state;
         let is_shadowed = self.is_shadowed();
 
-        self.set(TSC_OFFSET, state.tsc_offset);
+        self.set(TSC_OFFSET, hardware_tsc_offset(state));
         self.set(GUEST_RAX, state.general[RAX]);
         self.set(GUEST_RSP, state.general[RSP]);
         self.set(GUEST_RIP, state.ip);

@@ -287,7 +287,7 @@ impl VmxExtraState {
             controls.primary | interrupt_window | nmi_window,
         );
         vmcs.set(ENTRY_CONTROLS, controls.entry | mode);
-        vmcs.set(TSC_OFFSET, state.tsc_offset);
+        vmcs.set(TSC_OFFSET, hardware_tsc_offset(state));
         vmcs.set(GUEST_RSP, state.general[RSP]);
         vmcs.set(GUEST_RIP, state.ip);
         vmcs.set(CR3, state.cr3);
