@@ -32,6 +32,7 @@ extern crate rayos_base;
 
 pub mod acpi;
 pub mod ahci;
+mod amd_temperature;
 pub mod controller;
 pub mod devices;
 mod e1000;

@@ -409,6 +409,11 @@ impl Devices {
         view
     }
 
+    /// The degrees left before an AMD processor throttles. Its sensor is behind the PCI root complex.
+    pub fn thermal_margin(&self) -> Option<u8> {
+        crate::amd_temperature::thermal_margin(self.setup.config.as_ref())
+    }
+
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&Usage::of("DRIVERS_MAX", DRIVERS_MAX).used(self.drivers.len() as u64));
         let slots = self.slots.iter().filter(|it| it.message.is_some());

@@ -369,7 +369,11 @@ impl Machine for Metal {
     }
 
     fn take_sensors(&mut self) -> Sensors {
-        rayos_platform::arch::sensors::read()
+        let mut sensors = rayos_platform::arch::sensors::read();
+        if let (None, Some(devices)) = (sensors.thermal_margin, &self.devices) {
+            sensors.thermal_margin = devices.thermal_margin();
+        }
+        sensors
     }
 
     fn take_power_button(&mut self) -> bool {
