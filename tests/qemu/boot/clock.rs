@@ -1,10 +1,15 @@
 //! The kernel finds the frequency of the TSC with whatever timer a machine has.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use rayos_tests::form::check_each;
+use rayos_tests::poll;
 use rayos_tests::report::{self, Report};
 use xtask::qemu::{Boot, Platform, QemuConfig};
 use xtask::session::Session;
+
+const WITHIN: Duration = Duration::from_secs(120);
 
 /// Boots a machine whose TSC runs at 1 GHz, and in which an instruction takes `2^shift` ns.
 fn boot(platform: Platform, options: &str, shift: u32) -> Result<Session> {
@@ -33,11 +38,19 @@ fn every_timer_gives_the_right_frequency() {
         ("rtc", Platform::Microvm, "pit=off,rtc=on", 7),
     ];
     check_each(&cases, |&(source, platform, options, shift)| {
-        let cpu = Report::query(&mut boot(platform, options, shift)?, "cpu")?;
+        let mut session = boot(platform, options, shift)?;
+        let cpu = Report::query(&mut session, "cpu")?;
         ensure!(cpu.text("processor", "clock_source")? == source, "{cpu:?}");
         let hz = cpu.number("processor", "clock_hz")?;
         ensure!(hz.abs_diff(1_000_000_000) < 2_000_000, "{hz} Hz");
-        Ok(())
+        if !["hpet", "acpi-pm"].contains(&source) {
+            return Ok(());
+        }
+
+        poll::until("a frequency within 2 ppm", WITHIN, || {
+            let hz = Report::query(&mut session, "cpu")?.number("processor", "clock_hz")?;
+            Ok((hz.abs_diff(1_000_000_000) < 2_000).then_some(()))
+        })
     });
 }
 

@@ -298,6 +298,7 @@ impl Machine for Metal {
     }
 
     fn poll_devices(&mut self, now: Instant) {
+        clock::refine_when_due();
         if let Some(devices) = &mut self.devices {
             devices.poll(now);
         }

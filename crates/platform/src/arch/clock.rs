@@ -4,7 +4,7 @@ use super::tsc_sync::TscSync;
 use super::{core_local, kvmclock, port};
 use core::arch::x86_64::{__cpuid, _rdtsc};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::*};
-use rayos_base::calibration::measure_rate;
+use rayos_base::calibration::{measure_rate, read_together, refine_rate};
 use rayos_base::time::Instant;
 use spin::Once;
 use x86_64::instructions::interrupts::without_interrupts;
@@ -24,9 +24,27 @@ struct Rate {
     nanos_per_tick: u64,
     /// What to add to kvmclock for the time since boot, if kvmclock is used.
     kvmclock_offset: Option<i64>,
+    /// The timer for the second measurement, and its first reading. `None` if the frequency is exact.
+    reference: Option<(ReferenceTimer, (u64, u64))>,
+}
+
+/// The frequency after the second measurement. The clock changes over to it at the TSC value `from_ticks`.
+struct RefinedRate {
+    hz: u64,
+    nanos_per_tick: u64,
+    from_ticks: u64,
+    from_nanos: u64,
+}
+
+/// A timer of known frequency that runs all the time.
+#[derive(Clone, Copy)]
+enum ReferenceTimer {
+    Hpet { registers: u64, hz: u64 },
+    AcpiPm { port: u16 },
 }
 
 static RATE: Once<Rate> = Once::new();
+static REFINED: Once<RefinedRate> = Once::new();
 static SYNC: TscSync = TscSync::new();
 /// Whether the TSC is read through `SYNC`, which is slower because all cores write to it.
 static USES_SYNC: AtomicBool = AtomicBool::new(false);
@@ -94,8 +112,20 @@ pub fn now() -> Instant {
     if let Some(offset) = rate.kvmclock_offset {
         return Instant::from_nanos(kvmclock::nanos().saturating_add_signed(offset));
     }
-    let elapsed = corrected_ticks().saturating_sub(zero().load(Relaxed));
-    Instant::from_nanos(to_nanos(elapsed, rate.nanos_per_tick))
+    Instant::from_nanos(nanos_at(rate, corrected_ticks()))
+}
+
+#[inline]
+fn nanos_at(rate: &Rate, ticks: u64) -> u64 {
+    match REFINED.get() {
+        Some(refined) if ticks >= refined.from_ticks => {
+            refined.from_nanos + to_nanos(ticks - refined.from_ticks, refined.nanos_per_tick)
+        }
+        _ => to_nanos(
+            ticks.saturating_sub(zero().load(Relaxed)),
+            rate.nanos_per_tick,
+        ),
+    }
 }
 
 /// Like `now`, but after all earlier loads, so that the time can be compared with one that another core has stored.
@@ -113,7 +143,8 @@ pub fn ticks_at(moment: Instant) -> u64 {
 pub fn hz() -> u64 {
     RATE.get().map_or(0, |rate| {
         let present = rate.kvmclock_offset.and_then(|_| kvmclock::hz());
-        present.unwrap_or(rate.hz)
+        let refined = REFINED.get().map(|it| it.hz);
+        present.or(refined).unwrap_or(rate.hz)
     })
 }
 
@@ -133,11 +164,12 @@ pub fn calibrate(
     const PLAUSIBLE_HZ: core::ops::Range<u64> = 1_000_000..100_000_000_000;
 
     kvmclock::enable();
+    let pm_timer = pm_timer.map(|port| ReferenceTimer::AcpiPm { port });
     let sources: [(&str, &dyn Fn() -> Option<u64>); 6] = [
         ("kvmclock", &kvmclock::hz),
         ("cpuid", &rate_from_cpuid),
-        ("hpet", &|| measure_by_hpet(hpet?)),
-        ("acpi-pm", &|| measure_by_pm_timer(pm_timer?)),
+        ("hpet", &|| ReferenceTimer::start_hpet(hpet?)?.measure()),
+        ("acpi-pm", &|| pm_timer?.measure()),
         ("pit", &measure_by_pit),
         ("rtc", &measure_by_rtc),
     ];
@@ -148,6 +180,13 @@ pub fn calibrate(
     let found = rates.find(|(_, hz)| PLAUSIBLE_HZ.contains(hz));
     let (source, hz) = found.unwrap_or(("assumed", 1_000_000_000));
 
+    let timer = match source {
+        "hpet" => hpet.and_then(ReferenceTimer::start_hpet),
+        "acpi-pm" => pm_timer,
+        _ => None,
+    };
+    let reference = timer.and_then(|it| Some((it, it.read_with_tsc()?)));
+
     let nanos_per_tick = SCALED_SECOND / hz;
     let elapsed = to_nanos(ticks().saturating_sub(zero().load(Relaxed)), nanos_per_tick);
     RATE.call_once(|| Rate {
@@ -156,8 +195,37 @@ pub fn calibrate(
         nanos_per_tick,
         kvmclock_offset: (source == "kvmclock")
             .then(|| elapsed.wrapping_sub(kvmclock::nanos()) as i64),
+        reference,
     });
     found.is_some()
+}
+
+/// Ends the second measurement of the frequency, once a second has passed since `calibrate`. Call this regularly.
+pub fn refine_when_due() {
+    /// The new rate starts 1/100 s ahead, so that no core has yet used the old rate beyond that point.
+    const LEAD_DIVISOR: u64 = 100;
+
+    let Some(rate) = RATE.get() else { return };
+    let Some((timer, first)) = rate.reference else {
+        return;
+    };
+    if REFINED.is_completed() || corrected_ticks().saturating_sub(first.1) < rate.hz {
+        return;
+    }
+
+    let last = timer.read_with_tsc();
+    let refined = last.and_then(|it| refine_rate(rate.hz, first, it, timer.hz(), timer.mask()));
+    let hz = refined.unwrap_or(rate.hz);
+    without_interrupts(|| {
+        let from_ticks = corrected_ticks() + hz / LEAD_DIVISOR;
+        let from_nanos = nanos_at(rate, from_ticks);
+        REFINED.call_once(|| RefinedRate {
+            hz,
+            nanos_per_tick: SCALED_SECOND / hz,
+            from_ticks,
+            from_nanos,
+        });
+    });
 }
 
 /// Makes every reading of the clock compare the TSCs. The boot core calls this before it starts the others, and keeps
@@ -194,12 +262,6 @@ fn measure_by(timer: impl Fn() -> u64, hz: u64, mask: u64) -> Option<u64> {
     measure_rate(ticks, timer, hz, mask)
 }
 
-/// Measures the TSC frequency against the ACPI timer, which has at least 24 bits (ACPI 6.5, 4.8.3.3).
-fn measure_by_pm_timer(timer: u16) -> Option<u64> {
-    const PM_TIMER_HZ: u64 = 3_579_545;
-    measure_by(|| port::read_u32(timer).into(), PM_TIMER_HZ, 0xff_ffff)
-}
-
 fn rate_from_cpuid() -> Option<u64> {
     const HYPERVISOR_TIMING: u32 = 0x4000_0010;
     if __cpuid(0).eax >= 0x15 {
@@ -217,26 +279,62 @@ fn rate_from_cpuid() -> Option<u64> {
     None
 }
 
-/// Measures the TSC frequency against the HPET for two milliseconds.
-fn measure_by_hpet(registers: u64) -> Option<u64> {
-    const CAPABILITIES: u64 = 0x00;
-    const CONFIGURATION: u64 = 0x10;
-    const COUNTER: u64 = 0xf0;
-    const FEMTOS_PER_SECOND: u64 = 1_000_000_000_000_000;
-    // SAFETY: boot has mapped the page permanently and uncached, at the address from the firmware's table; these
-    // registers exist in every HPET.
-    let read = |offset: u64| unsafe { ((registers + offset) as *const u64).read_volatile() };
-    // SAFETY: as for reading; the only write sets the enable bit.
-    let enable =
-        |value: u64| unsafe { ((registers + CONFIGURATION) as *mut u64).write_volatile(value) };
-    let femtos_per_count = read(CAPABILITIES) >> 32;
-    // The specification allows at most 100 ns per count; 0 means that there is no HPET.
-    if femtos_per_count == 0 || femtos_per_count > 100_000_000 {
-        return None;
+fn read_hpet(registers: u64, offset: u64) -> u64 {
+    // SAFETY: boot has mapped the page permanently and uncached, at the address from the firmware's table; the
+    // registers that this module reads exist in every HPET.
+    unsafe { ((registers + offset) as *const u64).read_volatile() }
+}
+
+impl ReferenceTimer {
+    /// Enables the HPET's counter, unless there is none.
+    fn start_hpet(registers: u64) -> Option<Self> {
+        const CAPABILITIES: u64 = 0x00;
+        const CONFIGURATION: u64 = 0x10;
+        const FEMTOS_PER_SECOND: u64 = 1_000_000_000_000_000;
+        let femtos_per_count = read_hpet(registers, CAPABILITIES) >> 32;
+        // The specification allows at most 100 ns per count; 0 means that there is no HPET.
+        if femtos_per_count == 0 || femtos_per_count > 100_000_000 {
+            return None;
+        }
+
+        let enabled = read_hpet(registers, CONFIGURATION) | 1;
+        // SAFETY: as for reading; the write only sets the enable bit.
+        unsafe { ((registers + CONFIGURATION) as *mut u64).write_volatile(enabled) };
+        let hz = FEMTOS_PER_SECOND / femtos_per_count;
+        Some(Self::Hpet { registers, hz })
     }
-    enable(read(CONFIGURATION) | 1);
-    let hz = FEMTOS_PER_SECOND / femtos_per_count;
-    measure_by(|| read(COUNTER), hz, u32::MAX.into())
+
+    const fn hz(self) -> u64 {
+        match self {
+            Self::Hpet { hz, .. } => hz,
+            Self::AcpiPm { .. } => 3_579_545,
+        }
+    }
+
+    /// The bits that every such timer has: 32 for the HPET, and 24 for the ACPI timer (ACPI 6.5, 4.8.3.3).
+    const fn mask(self) -> u64 {
+        match self {
+            Self::Hpet { .. } => 0xffff_ffff,
+            Self::AcpiPm { .. } => 0xff_ffff,
+        }
+    }
+
+    fn read(self) -> u64 {
+        const HPET_COUNTER: u64 = 0xf0;
+        match self {
+            Self::Hpet { registers, .. } => read_hpet(registers, HPET_COUNTER),
+            Self::AcpiPm { port } => port::read_u32(port).into(),
+        }
+    }
+
+    fn read_with_tsc(self) -> Option<(u64, u64)> {
+        read_together(&corrected_ticks, &|| self.read())
+    }
+
+    /// Measures the TSC frequency for two milliseconds.
+    fn measure(self) -> Option<u64> {
+        measure_by(|| self.read(), self.hz(), self.mask())
+    }
 }
 
 /// Measures the TSC frequency against the PIT for two milliseconds. Reads the latched count of channel 0, because some
