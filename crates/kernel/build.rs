@@ -1,6 +1,6 @@
 //! Passes build metadata to `version`, and the linker script to the linker.
 //!
-//! The commit comes from the environment (`RAYOS_COMMIT`), so that the same source
+//! The commit and its time come from the environment (`RAYOS_COMMIT`, `RAYOS_COMMIT_TIME`), so that the same source
 //! gives the same kernel with and without git.
 
 use std::env;
@@ -10,8 +10,10 @@ use std::process::Command;
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-env-changed=RAYOS_COMMIT");
+    println!("cargo:rerun-if-env-changed=RAYOS_COMMIT_TIME");
     let facts = [
         ("RAYOS_BUILD_COMMIT", env::var("RAYOS_COMMIT").ok()),
+        ("RAYOS_BUILD_TIME", env::var("RAYOS_COMMIT_TIME").ok()),
         ("RAYOS_BUILD_RUSTC", rustc_version()),
         ("RAYOS_BUILD_PROFILE", profile()),
         ("RAYOS_BUILD_TARGET", env::var("TARGET").ok()),

@@ -21,6 +21,8 @@ use crate::workspace;
 pub const KERNEL_VARIABLE: &str = "RAYOS_KERNEL";
 /// The commit that the kernel reports. Unless the caller sets it, a new commit alone does not cause a rebuild.
 pub(crate) const COMMIT_VARIABLE: &str = "RAYOS_COMMIT";
+/// The time of that commit in seconds since 1970. The kernel knows that an earlier date is wrong.
+pub(crate) const COMMIT_TIME_VARIABLE: &str = "RAYOS_COMMIT_TIME";
 
 /// Time limit for a kernel build. The first build may fetch and compile every dependency and the core library, while
 /// the host's tests are also being built.
@@ -202,6 +204,12 @@ fn run_cargo(build: BuildProfile, is_own: bool) -> anyhow::Result<()> {
     if let Some(commit) = std::env::var(COMMIT_VARIABLE).ok().or_else(commit) {
         cargo.env(COMMIT_VARIABLE, commit);
     }
+    if let Some(time) = std::env::var(COMMIT_TIME_VARIABLE)
+        .ok()
+        .or_else(commit_time)
+    {
+        cargo.env(COMMIT_TIME_VARIABLE, time);
+    }
     progress::run(
         "building the kernel",
         &mut cargo,
@@ -215,18 +223,23 @@ fn run_cargo(build: BuildProfile, is_own: bool) -> anyhow::Result<()> {
 
 /// The checked-out commit, followed by a plus sign if the tree has changes. Returns `None` without git.
 pub(crate) fn commit() -> Option<String> {
-    let git = |arguments: &[&str]| {
-        let output = std::process::Command::new("git")
-            .args(arguments)
-            .current_dir(workspace::root())
-            .output()
-            .ok()?;
-        let text = String::from_utf8(output.stdout).ok()?;
-        output.status.success().then(|| text.trim().to_string())
-    };
     let commit = git(&["rev-parse", "--short=12", "HEAD"])?;
     let is_changed = !git(&["status", "--porcelain", "--", "crates"])?.is_empty();
     Some(commit + if is_changed { "+" } else { "" })
+}
+
+pub(crate) fn commit_time() -> Option<String> {
+    git(&["log", "-1", "--no-show-signature", "--format=%ct"])
+}
+
+fn git(arguments: &[&str]) -> Option<String> {
+    let output = std::process::Command::new("git")
+        .args(arguments)
+        .current_dir(workspace::root())
+        .output()
+        .ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    output.status.success().then(|| text.trim().to_string())
 }
 
 /// The fingerprints of everything that the kernel is built from.

@@ -109,6 +109,7 @@ pub fn command(options: &Options) -> Result<ExitCode> {
 /// This command again, in a mount namespace. It has its own target directory, because cargo rebuilds what has moved.
 fn with_fixed_paths(options: &Options, output: &Path) -> Result<Command> {
     let commit = kernel::commit().context("a release needs a git checkout")?;
+    let time = kernel::commit_time().context("git does not tell the commit's time")?;
     let mut command = Command::new("unshare");
     if !rustix::process::geteuid().is_root() {
         command.arg("--map-root-user");
@@ -116,6 +117,7 @@ fn with_fixed_paths(options: &Options, output: &Path) -> Result<Command> {
     command
         .current_dir(workspace::root())
         .env(kernel::COMMIT_VARIABLE, commit)
+        .env(kernel::COMMIT_TIME_VARIABLE, time)
         .args(["--mount", "xtask/release/fixed-paths.sh"])
         .arg(workspace::target_dir().join("dist-build"))
         .arg(env::current_exe()?)

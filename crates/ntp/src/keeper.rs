@@ -1,11 +1,12 @@
 //! Sets the wall clock from a time server, the other nodes or an admin.
 //!
 //! A node follows its time server. Without one, it follows the *voters*, the nodes of its cluster that elect the
-//! leader: of those with the highest `ClockRank`, it takes the median.
+//! leader: of those with the highest `ClockRank`, it takes the median. A clock that shows a date before the
+//! kernel's build is known to be wrong, and is followed only by clocks that are no better.
 //!
 //! Invariants: the clock is stepped only when it first agrees with the voters, when it first gets a server's time,
-//! when an administrator sets the date, and when it stays more than `SLEW_OFFSET_MAX` from a server's time. All other
-//! corrections are slewed. The time since boot is never changed.
+//! when an administrator sets the date, when it is known to be wrong, and when it stays more than `SLEW_OFFSET_MAX`
+//! from a server's time. All other corrections are slewed. The time since boot is never changed.
 
 use crate::{NtpClient, NtpContext, NtpKey, NtpSample, TimeServers};
 use alloc::vec::Vec;
@@ -65,9 +66,20 @@ pub struct PeerClocks {
     pub is_voter: bool,
 }
 
+/// The date, and how far it can be trusted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DateStatus {
+    pub time: WallTime,
+    pub source: TimeSource,
+    /// Whether the date is before the kernel's build.
+    pub is_wrong: bool,
+}
+
 pub struct TimeKeeper {
     pub clock: WallClock,
     pub client: NtpClient,
+    /// Any earlier date is known to be wrong.
+    earliest: WallTime,
     /// The latest clock adjustment that has not been reported yet.
     adjustment: Option<ClockAdjustment>,
     /// The latest time from this node's server, and when it arrived.
@@ -93,6 +105,7 @@ impl TimeKeeper {
         servers: TimeServers,
         key: Option<NtpKey>,
         rtc: Option<(Instant, WallTime)>,
+        earliest: WallTime,
     ) -> Self {
         let mut clock = WallClock::default();
         let mut client = NtpClient::new(seed, servers);
@@ -101,6 +114,7 @@ impl TimeKeeper {
         Self {
             clock,
             client,
+            earliest,
             adjustment,
             last_sample: None,
             rate_span: Duration::ZERO,
@@ -121,6 +135,16 @@ impl TimeKeeper {
     /// Whether a time server has answered this node within `HOLDOVER`.
     pub fn has_server(&self, now: Instant) -> bool {
         self.last_sample.is_some_and(|(at, _)| now < at + HOLDOVER)
+    }
+
+    /// Returns `None` while the date is unknown.
+    pub fn date(&self, now: Instant) -> Option<DateStatus> {
+        let time = self.clock.at(now)?;
+        Some(DateStatus {
+            time,
+            source: self.clock.last_adjustment()?.source,
+            is_wrong: time < self.earliest,
+        })
     }
 
     pub fn rank(&self, now: Instant) -> ClockRank {
@@ -201,6 +225,17 @@ impl TimeKeeper {
             return;
         }
         let majority_since = *self.majority_since.get_or_insert(now);
+        let is_complete = clocks.len() >= peers.voter_count;
+
+        // Machines with flat batteries must not outvote one that knows the date.
+        let is_plausible = |clock: &PeerClock| clock.time >= Some(self.earliest);
+        let has_plausible = clocks.iter().any(is_plausible);
+        let is_wrong = self.date(now).is_none_or(|it| it.is_wrong);
+        if has_plausible {
+            clocks.retain(is_plausible);
+        } else if !is_wrong {
+            return;
+        }
 
         let generations = clocks.iter().map(|it| it.rank.generation);
         let generation = generations.max().unwrap_or(0);
@@ -210,12 +245,13 @@ impl TimeKeeper {
         }
 
         let has_server = clocks.iter().any(|it| it.rank.has_server);
-        let is_step = if has_server {
+        let is_step = if is_wrong && has_plausible {
+            true
+        } else if has_server {
             !self.is_synchronized
         } else {
             self.generation != generation.max(1)
         };
-        let is_complete = clocks.len() >= peers.voter_count;
         if is_step && !is_complete && now < majority_since + ALL_VOTERS_TIMEOUT {
             return;
         }
@@ -263,7 +299,7 @@ impl TimeKeeper {
     /// Returns whether the real-time clock should be written after `adjustment`, and assumes that it then is.
     pub fn maybe_claim_rtc_write(&mut self, adjustment: &ClockAdjustment) -> bool {
         let is_due = adjustment.is_step() || adjustment.at >= self.rtc_due;
-        if !is_due || adjustment.source == TimeSource::Rtc {
+        if !is_due || adjustment.source == TimeSource::Rtc || adjustment.time < self.earliest {
             return false;
         }
         self.rtc_due = adjustment.at + RTC_INTERVAL;
@@ -308,7 +344,8 @@ mod tests {
     impl Node {
         fn new(rtc_error_secs: i64, drift_ppm: i64) -> Self {
             let rtc = WallTime::from_secs(START_SECS.saturating_add_signed(rtc_error_secs));
-            let mut keeper = TimeKeeper::new(1, None, None, Some((Instant::ZERO, rtc)));
+            let earliest = WallTime::EARLIEST_PLAUSIBLE;
+            let mut keeper = TimeKeeper::new(1, None, None, Some((Instant::ZERO, rtc)), earliest);
             keeper.take_adjustment();
             Self {
                 keeper,
@@ -388,6 +425,38 @@ mod tests {
             assert_eq!(node.steps, 1);
             // The rate carries the clock through half a day without the server.
             assert!(node.error_ms(143_200).abs() < 100, "{drift_ppm}");
+        }
+    }
+
+    #[test]
+    fn clocks_from_before_the_build_do_not_outvote_a_plausible_one() {
+        let mut nodes = [-11 * YEAR, -10 * YEAR, 0].map(|error| Node::new(error, 0));
+        // The first two have founded the cluster and agree with each other.
+        run(&mut nodes[..2], 2, 0..10);
+        assert!(nodes[0].keeper.date(nodes[0].now(10)).unwrap().is_wrong);
+
+        // The third joins without a vote at first.
+        let peers = PeerClocks {
+            others: nodes[..2].iter().map(|it| it.clock(10)).collect(),
+            voter_count: 2,
+            is_voter: false,
+        };
+        nodes[2].keeper.follow_peers(nodes[2].now(10), peers);
+
+        run(&mut nodes, 3, 11..20);
+        for node in &nodes {
+            assert_eq!(node.error_ms(20), 0);
+            assert!(!node.keeper.date(node.now(20)).unwrap().is_wrong);
+        }
+    }
+
+    #[test]
+    fn a_date_from_before_the_build_is_not_written_to_the_rtc() {
+        let mut keeper = Node::new(0, 0).keeper;
+        for (time, is_written) in [(WallTime::from_secs(1), false), (true_time(0), true)] {
+            keeper.set_date(Instant::ZERO, time);
+            let adjustment = keeper.take_adjustment().unwrap();
+            assert_eq!(keeper.maybe_claim_rtc_write(&adjustment), is_written);
         }
     }
 

@@ -15,7 +15,7 @@ mod keeper;
 mod key;
 pub mod message;
 
-pub use keeper::{ClockRank, PeerClock, PeerClocks, TimeKeeper};
+pub use keeper::{ClockRank, DateStatus, PeerClock, PeerClocks, TimeKeeper};
 pub use key::NtpKey;
 
 use core::fmt;

@@ -62,6 +62,8 @@ pub struct Settings {
     pub has_boot_loader: bool,
     /// What the real-time clock shows at boot; `None` for a machine without one.
     pub rtc: Option<WallTime>,
+    /// The kernel knows that any earlier date is wrong.
+    pub earliest_time: WallTime,
     /// The rate of the kernel's clock, in percent of the true rate.
     pub clock_percent: u64,
     /// Added to `clock_percent`, in parts per million.
@@ -113,6 +115,7 @@ impl Default for Settings {
             kernel_code: KERNEL_CODE,
             has_boot_loader: false,
             rtc: Some(WallTime::EARLIEST_PLAUSIBLE),
+            earliest_time: WallTime::from_secs(0),
             clock_percent: 100,
             clock_drift_ppm: 0,
             failpoint: None,
@@ -163,6 +166,7 @@ impl SimMachine {
             framebuffer: None,
             rtc: settings.rtc.map(|time| (Instant::ZERO, time)),
             rtc_century: None,
+            earliest_time: settings.earliest_time,
             last_panic: None,
             missing: missing(&settings),
         };

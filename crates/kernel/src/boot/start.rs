@@ -226,8 +226,9 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         config: state.config,
         is_config_signed: state.description.is_config_signed,
         framebuffer: screen,
-        rtc: read_clock(&acpi, &mut state.missing),
+        rtc: read_clock(&acpi),
         rtc_century: acpi.century,
+        earliest_time: earliest_time(),
         last_panic: state.last_panic,
         missing: state.missing,
     };
@@ -324,13 +325,19 @@ fn acpi_or_default(state: &mut EarlyBootState) -> Acpi {
 }
 
 /// The time of the real-time clock, and the instant at which it was read.
-fn read_clock(acpi: &Acpi, missing: &mut MissingDevices) -> Option<(Instant, WallTime)> {
+fn read_clock(acpi: &Acpi) -> Option<(Instant, WallTime)> {
     let time = rtc::read_cmos(acpi.century);
     if time.is_none() {
-        let reason = "the real-time clock was not set at boot; see date";
-        note_missing(missing, "date and time", reason);
+        log(Level::Info, format_args!("the real-time clock is not set"));
     }
     Some((clock::now(), time?))
+}
+
+/// A day before the commit that this kernel was built from, which allows for a wrong time zone on either machine.
+fn earliest_time() -> WallTime {
+    const DAY_SECS: u64 = 86_400;
+    let built_secs: u64 = env!("RAYOS_BUILD_TIME").parse().unwrap_or(0);
+    WallTime::from_secs(built_secs.saturating_sub(DAY_SECS)).max(WallTime::EARLIEST_PLAUSIBLE)
 }
 
 fn start_clock(acpi: &Acpi, missing: &mut MissingDevices) {

@@ -108,6 +108,7 @@ impl NetClients {
                 boot.config.time_servers.clone(),
                 boot.config.time_key.clone(),
                 boot.rtc,
+                boot.earliest_time,
             ),
             time_wait_ends: None,
             resolver,

@@ -417,6 +417,8 @@ pub struct BootView {
     pub rtc: Option<(Instant, WallTime)>,
     /// The real-time clock's century register, from the ACPI tables.
     pub rtc_century: Option<u8>,
+    /// Any earlier date is wrong, because this kernel did not exist then.
+    pub earliest_time: WallTime,
     /// The panic that ended the previous boot, if any. The record does not survive a power loss.
     pub last_panic: Option<LastPanic>,
     /// Devices and services that are missing, each with the reason.

@@ -1,5 +1,6 @@
 //! Finds what needs the operator's attention, for `status` and for alerts.
 
+use crate::clients::NetClients;
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::cluster::notary::Notary;
@@ -78,6 +79,7 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem
     let mut found = Problems(Vec::new());
     found.check_disks(cx);
     found.check_pool(cx.get::<Storage>());
+    found.check_date(cx);
     found.check_fencing(cx);
     found.check_peer_versions(cx);
     found.check_nodes(cx, cluster);
@@ -245,6 +247,16 @@ impl Problems {
                 ..Problem::new(Warning, text, "storage volumes")
             });
         }
+    }
+
+    fn check_date(&mut self, cx: &KernelContext) {
+        let fault = match cx.get::<NetClients>().time.date(cx.now()) {
+            None => "the date is unknown",
+            Some(date) if date.is_wrong => "the date is before this kernel was built",
+            Some(_) => return,
+        };
+        let text = format!("{fault}; connect a time server, or run date set");
+        self.add(Warning, text, "help date");
     }
 
     fn check_container_network(&mut self, cx: &KernelContext) {

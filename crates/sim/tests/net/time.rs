@@ -170,6 +170,34 @@ fn without_a_server_the_nodes_agree_and_an_admin_sets_them_all() {
 }
 
 #[test]
+fn a_cluster_that_is_founded_with_a_wrong_date_works_once_the_date_is_set() {
+    let cases = [
+        (None, "the date is unknown"),
+        (Some(off_by(-3 * YEAR)), "the date is before this kernel"),
+    ];
+    for (rtc, problem) in cases {
+        let mut machines = Settings::founding_nodes(&Segment::new(0), 3, "");
+        for machine in &mut machines {
+            machine.rtc = rtc;
+            machine.earliest_time = off_by(-YEAR);
+        }
+        let world = &mut World::with_formatted_disks(machines, Duration::from_secs(10));
+        let status = world.exec(0, "status").text;
+        assert!(status.contains(problem), "{status}");
+        // The node issues its certificate with the wrong date, or fails to.
+        let pull = "containers pull https://127.0.0.1/nothing app";
+        world.exec(0, pull);
+
+        world.exec_ok(1, &format!("date set {ORIGIN}"));
+        world.run_for(Duration::from_secs(10));
+        let status = world.exec(0, "status").text;
+        assert!(!status.contains("the date is"), "{status}");
+        let answer = world.exec(0, pull).text;
+        assert!(answer.contains("404"), "{answer}");
+    }
+}
+
+#[test]
 fn time_servers_of_a_lease_are_left_alone_when_the_configuration_says_so() {
     let (mut world, mut host) =
         with_server(settings(None, "ntp=off"), WallTime::EARLIEST_PLAUSIBLE);
