@@ -23,6 +23,8 @@ use crate::lab::guest::Guest;
 use crate::poll;
 
 pub const WITHIN: Duration = Duration::from_secs(300);
+/// The name of an option ROM that the firmware runs, if the scratch directory has one.
+pub const OPTION_ROM: &str = "option.rom";
 
 /// Builds the Bochs configuration. A triple fault makes Bochs exit, which closes the serial line.
 fn configuration(processor: &str, serial: &TcpListener) -> Result<String> {
@@ -63,10 +65,11 @@ impl Bochs {
         let namespace = Namespace::new()?;
         let serial = namespace.run_inside(|| TcpListener::bind("127.0.0.1:0"))??;
         serial.set_nonblocking(true)?;
-        fs::write(
-            directory.join("bochsrc"),
-            configuration(processor, &serial)?,
-        )?;
+        let mut configuration = configuration(processor, &serial)?;
+        if directory.join(OPTION_ROM).exists() {
+            configuration += &format!("optromimage1: file={OPTION_ROM}, address=0xd0000\n");
+        }
+        fs::write(directory.join("bochsrc"), configuration)?;
         // Debian's build starts in its debugger.
         fs::write(directory.join("debugger"), "continue\nquit\n")?;
         let log = File::create(directory.join("log"))?;

@@ -1,9 +1,9 @@
 //! Boots the BIOS image with two cores in Bochs, and uses its devices.
 
-use std::fs::File;
+use std::fs::{self, File};
 
 use anyhow::{Result, ensure};
-use rayos_tests::bochs::{Bochs, WITHIN, with_bochs};
+use rayos_tests::bochs::{Bochs, OPTION_ROM, WITHIN, with_bochs};
 use rayos_tests::exchange::ExchangePartition;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::report::Report;
@@ -11,6 +11,8 @@ use xtask::serve_once::serve_once;
 use xtask::session::Session;
 use xtask::workspace::TempDir;
 
+use super::kvm::skewing_rom;
+use crate::boot::clock::missing;
 use crate::sched::selftest;
 
 fn run_self_tests(session: &mut Session, vendor: &str) -> Result<()> {
@@ -44,13 +46,19 @@ fn use_devices(guest: &mut Guest, bochs: &Bochs) -> Result<()> {
     guest.check_health()
 }
 
-fn works_on(model: &str, vendor: &str) -> Result<()> {
+fn works_on(model: &str, vendor: &str, has_skewed_tsc: bool) -> Result<()> {
     let scratch = TempDir::new()?;
+    if has_skewed_tsc {
+        fs::write(scratch.path().join(OPTION_ROM), skewing_rom())?;
+    }
     File::create(scratch.path().join("usb.img"))?.set_len(256 << 20)?;
     with_bochs(
         &format!("model={model}, count=2, ips=50000000"),
         scratch,
         |mut guest, bochs| {
+            let missing = missing(&mut guest.session)?;
+            let is_corrected = missing.contains(&"synchronized TSC".into());
+            ensure!(is_corrected || !has_skewed_tsc, "{missing:?}");
             run_self_tests(&mut guest.session, vendor)?;
             use_devices(&mut guest, bochs)
         },
@@ -59,11 +67,11 @@ fn works_on(model: &str, vendor: &str) -> Result<()> {
 
 #[test]
 fn two_intel_cores_use_a_usb_disk_and_the_network() -> Result<()> {
-    works_on("corei7_haswell_4770", "GenuineIntel")
+    works_on("corei7_haswell_4770", "GenuineIntel", false)
 }
 
 #[test]
 #[ignore = "the test of Intel cores is the short form"]
-fn two_amd_cores_use_a_usb_disk_and_the_network() -> Result<()> {
-    works_on("ryzen", "AuthenticAMD")
+fn two_amd_cores_whose_counters_disagree_use_a_usb_disk_and_the_network() -> Result<()> {
+    works_on("ryzen", "AuthenticAMD", true)
 }

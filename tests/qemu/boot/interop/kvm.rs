@@ -31,7 +31,7 @@ exec QEMU -accel kvm -M q35,kernel-irqchip=split -smp 2,maxcpus=288 -m 128 -node
 ";
 
 /// An option ROM that sets the first processor's TSC hours ahead of the other's, as faulty firmware does.
-fn skewing_rom() -> Vec<u8> {
+pub(super) fn skewing_rom() -> Vec<u8> {
     option_rom(&[
         b"\x66\xb9\x10\x00\x00\x00", // mov ecx, IA32_TIME_STAMP_COUNTER
         b"\x66\xba\x00\x40\x00\x00", // mov edx, 0x4000
