@@ -134,6 +134,12 @@ impl DhcpClients {
             .min()
     }
 
+    pub fn view(&self, interface: usize) -> Option<DhcpClientView<'_>> {
+        let mut entries = self.entries.iter();
+        let entry = entries.find(|entry| entry.interface == interface)?;
+        Some(entry.client.view())
+    }
+
     pub fn views(&self) -> impl Iterator<Item = DhcpInterfaceView<'_>> {
         self.entries.iter().map(|entry| DhcpInterfaceView {
             interface: entry.interface,

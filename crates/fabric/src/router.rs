@@ -20,7 +20,6 @@ use rayos_base::time::{Duration, Instant};
 use rayos_firewall::PacketTuple;
 pub use rayos_ip::forwarding::NatTuple;
 use rayos_ip::forwarding::RoutedPacket;
-use rayos_ip::interface::EXTERNAL_NIC;
 use rayos_ip::transport::parse_quoted;
 use rayos_ip::tx::{Hop, TxPath};
 use rayos_socket::address::is_valid_source;
@@ -170,7 +169,7 @@ impl ControlPlane<'_> {
     ) -> Result<Option<InterfaceTuple>, FabricDrop> {
         let interface = usize::from(ingress.interface);
         let mut tuple = ingress.tuple;
-        let outside = self.interface_of(EXTERNAL_NIC);
+        let outside = self.stack.uplink_interface();
         let fabric = &*self.fabric;
 
         let owner = self

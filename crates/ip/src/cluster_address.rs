@@ -6,7 +6,6 @@
 //! Invariant: without a lease, a node neither announces the addresses nor accepts new connections at them.
 
 use super::counters::DropReason;
-use super::interface::EXTERNAL_NIC;
 use super::rx::{Ingress, Rx};
 use super::stack::Stack;
 use super::tx::{Hop, Tx, TxPath};
@@ -94,7 +93,7 @@ impl Stack {
         self.cluster.application_address = for_applications;
     }
 
-    /// Selects the interface for the addresses: the one on their network, or else for IPv6 alone the first NIC.
+    /// Selects the interface for the addresses: the one on their network, or else for IPv6 alone the uplink.
     pub fn cluster_interface(&self, addresses: &[IpAddr]) -> Result<usize, &'static str> {
         let is_taken = |address: &IpAddr| {
             self.addresses().any(|own| own == *address)
@@ -117,7 +116,7 @@ impl Stack {
                     let port = self.interfaces[route.interface].port();
                     nics.find(|(_, nic)| nic.port() == port)
                 }
-                None => nics.find(|(_, nic)| nic.port() == Some(EXTERNAL_NIC)),
+                None => nics.find(|(index, _)| self.is_on_uplink(*index)),
             },
             None => None,
         };
@@ -129,16 +128,15 @@ impl Stack {
         Ok(index)
     }
 
-    /// Returns the cluster's IPv4 address and the first NIC's subnet, if the address is in no subnet of this node.
+    /// Returns the cluster's IPv4 address and the uplink's subnet, if the address is in no subnet of this node.
     pub fn stranded_cluster_address(&self) -> Option<(IpAddr, Prefix)> {
         let address = *self.cluster.addresses.iter().find(|it| it.is_ipv4())?;
-        let nics = || self.interfaces().filter(|(_, it)| it.is_primary);
-        if nics().any(|(_, nic)| nic.ipv4.iter().any(|own| own.contains(address))) {
+        let mut nics = self.interfaces().filter(|(_, it)| it.is_primary);
+        if nics.any(|(_, nic)| nic.ipv4.iter().any(|own| own.contains(address))) {
             return None;
         }
 
-        let (_, first) = nics().find(|(_, nic)| nic.port() == Some(EXTERNAL_NIC))?;
-        let own = first.ipv4.first()?;
+        let own = self.interfaces[self.uplink_interface()?].ipv4.first()?;
         // A link-local address means that the DHCP server is away, not that the subnet has changed.
         let is_link_local = matches!(own.address, IpAddr::V4(it) if it.is_link_local());
         (!is_link_local).then(|| (address, own.network()))

@@ -4,6 +4,7 @@ use super::routes::{RouteEntry, RouteSource};
 use super::rx::Rx;
 use super::tx::{Hop, IpParameters, TxPath};
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::time::Instant;
 use rayos_dhcp::{CLIENT_PORT, DhcpMessage, DhcpOutput, Lease, SERVER_PORT};
 use rayos_socket::address::Prefix;
 use rayos_socket::packet::protocol;
@@ -23,6 +24,26 @@ impl Rx<'_> {
             .step(interface, now, input, &mut stack.dhcp_outputs);
         self.apply_dhcp_outputs(interface);
         has_client
+    }
+
+    /// Releases the interface's lease and removes its client, if it has one.
+    pub(super) fn remove_dhcp_client(&mut self, interface: usize) {
+        if self.step_dhcp(interface, rayos_dhcp::DhcpInput::Release) {
+            self.tx.stack.dhcp.remove(interface);
+            self.tx.stack.firewall.set_dhcp_client(interface, false);
+        }
+    }
+
+    /// Puts the address to use that the client has obtained while its interface was not the uplink.
+    pub(super) fn apply_standby_address(&mut self, interface: usize) {
+        let Some(client) = self.tx.stack.dhcp.view(interface) else {
+            return;
+        };
+        if let Some(lease) = client.lease.cloned() {
+            self.apply_lease(interface, &lease);
+        } else if let Some(address) = client.link_local {
+            self.set_ipv4_address(interface, address, LINK_LOCAL_LENGTH);
+        }
     }
 
     fn apply_dhcp_outputs(&mut self, interface: usize) {
@@ -72,6 +93,10 @@ impl Rx<'_> {
     }
 
     fn on_dhcp_output(&mut self, interface: usize, output: DhcpOutput) {
+        if let DhcpOutput::Configure(_) | DhcpOutput::Deconfigure { .. } = output {
+            self.tx.stack.uplink.check_at = Some(Instant::ZERO);
+        }
+
         match output {
             DhcpOutput::SendDatagram {
                 source,
@@ -82,10 +107,11 @@ impl Rx<'_> {
             DhcpOutput::ArpAnnounce { address } => {
                 self.tx.send_arp_announcement(interface, address)
             }
+            _ if self.tx.stack.is_standby(interface) => {}
             DhcpOutput::Configure(lease) => self.apply_lease(interface, &lease),
             DhcpOutput::LeaseTimesChanged => self.tx.stack.is_lease_unsaved = true,
             DhcpOutput::ConfigureLinkLocal { address } => {
-                self.set_leased_address(interface, address, LINK_LOCAL_LENGTH);
+                self.set_ipv4_address(interface, address, LINK_LOCAL_LENGTH);
             }
             DhcpOutput::Deconfigure { address } => self.drop_address(interface, address),
             // The client itself stores the options from a DHCPINFORM reply, so there is nothing to configure.
@@ -135,7 +161,7 @@ impl Rx<'_> {
     }
 
     fn apply_lease(&mut self, interface: usize, lease: &Lease) {
-        self.set_leased_address(interface, lease.address, lease.prefix);
+        self.set_ipv4_address(interface, lease.address, lease.prefix);
         self.tx.stack.is_lease_unsaved = true;
         self.tx.stack.interfaces[interface].leased_mtu = lease.parameters.mtu;
         for route in lease.routes() {
@@ -148,7 +174,7 @@ impl Rx<'_> {
     }
 
     /// Replaces the interface's IPv4 address.
-    fn set_leased_address(&mut self, interface: usize, address: Ipv4Addr, length: u8) {
+    pub(super) fn set_ipv4_address(&mut self, interface: usize, address: Ipv4Addr, length: u8) {
         let stack = &mut self.tx.stack;
         stack.routes.remove_if(|route| is_leased(route, interface));
         let entry = &mut stack.interfaces[interface];

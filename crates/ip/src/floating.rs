@@ -74,6 +74,15 @@ impl Stack {
         }
     }
 
+    /// Keeps the addresses on the link that the nodes share, if that link moves to another interface.
+    pub(super) fn move_floating_addresses(&mut self, from: usize, to: usize) {
+        if self.floating.interface == from {
+            self.floating.interface = to;
+            let addresses = core::mem::take(&mut self.interfaces[from].floating);
+            self.interfaces[to].floating.extend(addresses);
+        }
+    }
+
     /// Buffers TCP segments for this address until `release_held_segments`.
     pub fn hold_segments(&mut self, address: IpAddr) {
         self.floating.held = Some(HeldSegments {

@@ -9,7 +9,7 @@ use super::udp::{UdpError, UdpSocket};
 use core::net::IpAddr;
 use rayos_base::fixed::Vec;
 use rayos_base::tenant::Tenant;
-use rayos_dhcp::LeaseAddresses;
+use rayos_dhcp::{Lease, LeaseAddresses};
 use rayos_socket::address::{Prefix, is_link_local};
 use rayos_socket::packet::protocol;
 
@@ -18,8 +18,8 @@ const NOT_OPENED: &str = "the port cannot be opened; see net sockets and firewal
 pub(crate) type NameServers = Vec<IpAddr, NAME_SERVERS_MAX>;
 
 impl Stack {
-    /// Returns this node's address and prefix on the network where other nodes are expected. That is the second NIC's
-    /// network if available, and otherwise the first NIC's.
+    /// Returns this node's address and prefix on the network where other nodes are expected. That is the cluster
+    /// network if available, and otherwise the uplink's.
     pub fn peer_network(&self) -> Option<Prefix> {
         self.peer_interface().map(|(_, own)| own)
     }
@@ -28,10 +28,9 @@ impl Stack {
     pub fn peer_interface(&self) -> Option<(usize, Prefix)> {
         let interfaces = self.interfaces.iter();
         let own = interfaces.filter(|(_, iface)| iface.is_up && iface.tenant == Tenant::KERNEL);
-        let networks =
-            own.filter_map(|(index, iface)| Some((iface.port()?, index, iface.ipv4.first()?)));
-        let (_, index, own) = networks.max_by_key(|(port, ..)| *port)?;
-        Some((index, *own))
+        let nics = own.filter(|(_, iface)| iface.port().is_some());
+        let networks = nics.filter_map(|(index, iface)| Some((index, *iface.ipv4.first()?)));
+        networks.min_by_key(|(index, _)| self.is_on_uplink(*index))
     }
 
     /// The kernel's addresses on its network ports, excluding IPv6 link-local addresses.
@@ -70,19 +69,15 @@ impl Stack {
         };
         configured.iter().copied().for_each(&mut add);
         if configured.is_empty() {
-            for client in self.dhcp.views() {
-                let lease = client.client.lease.iter();
-                let leased = lease.flat_map(|lease| lease.parameters.name_servers.iter());
+            for lease in self.leases_in_use() {
+                let leased = lease.parameters.name_servers.iter();
                 leased.for_each(|server| add((*server).into()));
             }
             for (_, interface) in self.interfaces.iter() {
                 let advertised = interface.slaac.routers().name_servers();
                 advertised.for_each(|server| add(server.into()));
             }
-            let gateways = self
-                .dhcp
-                .views()
-                .filter_map(|it| it.client.lease?.gateway());
+            let gateways = self.leases_in_use().filter_map(Lease::gateway);
             let gateways = gateways.filter(|it| !it.is_unspecified());
             gateways.for_each(|gateway| add(gateway.into()));
         }
@@ -92,9 +87,8 @@ impl Stack {
     /// The time servers from DHCP leases.
     pub fn time_servers(&self) -> LeaseAddresses {
         let mut servers = LeaseAddresses::new();
-        for client in self.dhcp.views() {
-            let leased = client.client.lease.iter();
-            for server in leased.flat_map(|lease| lease.parameters.time_servers.iter()) {
+        for lease in self.leases_in_use() {
+            for server in lease.parameters.time_servers.iter() {
                 if !servers.contains(server) {
                     // Excess servers are ignored.
                     let _ = servers.push(*server);
@@ -102,6 +96,12 @@ impl Stack {
             }
         }
         servers
+    }
+
+    fn leases_in_use(&self) -> impl Iterator<Item = &Lease> {
+        let clients = self.dhcp.views();
+        let in_use = clients.filter(|it| !self.is_standby(it.interface));
+        in_use.filter_map(|it| it.client.lease)
     }
 
     /// Binds a kernel UDP port and opens it in the firewall.
@@ -140,9 +140,11 @@ impl Stack {
         interface.map_or("", |interface| interface.name.as_str())
     }
 
-    /// The first non-loopback address, preferring IPv4.
+    /// The first non-loopback address, preferring IPv4 and the uplink.
     pub fn first_address(&self) -> Option<(IpAddr, u8)> {
-        let external = || self.interfaces().filter(|(index, _)| *index != LOOPBACK);
+        let uplink = self.uplink_interface().map(|it| (it, &self.interfaces[it]));
+        let all = || uplink.into_iter().chain(self.interfaces());
+        let external = || all().filter(|(index, _)| *index != LOOPBACK);
         let ipv4 = external().find_map(|(_, interface)| interface.ipv4.first());
         let ipv4 = ipv4.map(|own| (own.address, own.length));
         ipv4.or_else(|| {

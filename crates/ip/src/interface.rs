@@ -4,10 +4,10 @@ use super::counters::{DropReason, InterfaceCounters};
 use super::limits::{INTERFACES_MAX, IPV4_ADDRESSES_MAX};
 use super::nics::NIC_COUNT;
 use super::routers::Router;
-use super::routes::RouteSource;
 use super::rx::Rx;
 use super::slaac::Slaac;
 use super::stack::Stack;
+use super::uplink::UplinkChoice;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use core::ops::{Deref, DerefMut};
 use rayos_base::fixed::{Full, Text, Vec};
@@ -27,10 +27,8 @@ pub const LOOPBACK: usize = 0;
 /// The IPv6 minimum link MTU (RFC 8200 5).
 const IPV6_MTU_MIN: usize = 1280;
 
-/// The NIC that gets the configured address.
-pub const EXTERNAL_NIC: usize = 0;
-/// The NIC of the cluster network. Any further NICs have link-local addresses only.
-const CLUSTER_NIC: usize = 1;
+/// The NIC of the cluster network.
+pub(super) const CLUSTER_NIC: usize = 1;
 /// Maximum random delay before duplicate address detection, so that hosts that boot together do not probe at once (RFC
 /// 4862 5.4.2). The RFC's full second is too long a wait.
 const DAD_JITTER_MICROS: u64 = 100_000;
@@ -66,7 +64,7 @@ pub struct Interface {
     pub counters: InterfaceCounters,
     /// Whether the interface uses the port's own MAC address.
     pub is_primary: bool,
-    /// When the link last changed; `None` when it never did.
+    /// When the link last changed; `None` if the port is not expected to have a cable.
     pub changed_at: Option<Instant>,
 }
 
@@ -317,7 +315,7 @@ impl DerefMut for Interfaces {
     }
 }
 
-/// Where the IPv4 address of the first network port comes from.
+/// Where the IPv4 address of the uplink comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AddressSource {
     Dhcp,
@@ -329,10 +327,11 @@ pub type HostName = Text<63>;
 
 /// The addresses that the boot settings give to the NICs.
 pub struct AddressConfig {
-    /// How the first NIC gets its address.
+    pub uplink: UplinkChoice,
+    /// How the uplink gets its address.
     pub address: AddressSource,
     pub gateway: Option<Ipv4Addr>,
-    /// The address of the second NIC, on the cluster network.
+    /// The address of the second NIC, on the cluster network, unless `uplink` names that NIC.
     pub lan: Option<Prefix>,
 }
 
@@ -353,7 +352,7 @@ impl NicLinks {
         }
     }
 
-    /// Detects added and removed NICs and link changes; returns whether there were any.
+    /// Detects added and removed NICs and link changes, and chooses the uplink. Returns whether anything has changed.
     pub fn poll(&mut self, rx: &mut Rx<'_>) -> bool {
         let mut has_changed = false;
         for index in 0..NIC_COUNT {
@@ -369,68 +368,68 @@ impl NicLinks {
                 rx.take_down(index);
             }
             if let Some(facts) = facts {
-                self.attach_nic(rx.tx.stack, index, &facts);
+                self.attach_nic(rx, index, &facts);
                 rx.bring_up(index, &facts);
             }
+        }
+
+        let check_at = rx.tx.stack.uplink.check_at;
+        if has_changed || check_at.is_some_and(|at| at <= rx.tx.now) {
+            has_changed |= self.maybe_replace_uplink(rx);
         }
         has_changed
     }
 
     /// Creates a NIC's primary interface, or updates its MAC address.
-    fn attach_nic(&self, stack: &mut Stack, port: usize, facts: &NicInfo) {
+    ///
+    /// The first NIC that may be the uplink gets the role at once.
+    fn attach_nic(&self, rx: &mut Rx<'_>, port: usize, facts: &NicInfo) {
         let mac = EthernetAddress(facts.hardware_address);
-        let primary = (0..stack.interfaces.len()).find(|index| {
-            let iface = stack.interfaces.get_mut_on_port(*index, port);
-            iface.is_some_and(|iface| iface.is_primary)
-        });
-        if let Some(index) = primary {
-            if stack.interfaces[index].mac != mac {
-                stack.interfaces[index].mac = mac;
-                self.configure(stack, port, index, facts);
+        let stack = &mut *rx.tx.stack;
+        let primary = stack
+            .interfaces()
+            .find(|(_, it)| it.is_primary && it.port() == Some(port));
+        let index = match primary {
+            Some((_, iface)) if iface.mac == mac => return,
+            Some((index, _)) => {
+                if stack.uplink_interface() == Some(index) {
+                    rx.resign_uplink(index);
+                } else {
+                    rx.remove_dhcp_client(index);
+                }
+                rx.tx.stack.interfaces[index].mac = mac;
+                index
             }
-            return;
-        }
-        let mut interface = Interface::new(facts.name, Medium::Port(port), Tenant::KERNEL, mac);
-        interface.is_primary = true;
-        if let Some(own) = self.fixed_address(port) {
-            let pushed = interface.ipv4.push(own);
-            invariant!(pushed.is_ok(), "a new interface has no room for an address");
-        }
-        // If the interface table is full, the NIC gets no interface; the refusal is counted.
-        if let Ok(index) = stack.add_interface(interface) {
-            self.configure(stack, port, index, facts);
-        }
-    }
+            None => {
+                let mut iface = Interface::new(facts.name, Medium::Port(port), Tenant::KERNEL, mac);
+                iface.is_primary = true;
+                // If the interface table is full, the NIC gets no interface; the refusal is counted.
+                let Ok(index) = stack.add_interface(iface) else {
+                    return;
+                };
+                index
+            }
+        };
 
-    fn fixed_address(&self, port: usize) -> Option<Prefix> {
-        match (port, self.config.address) {
-            (EXTERNAL_NIC, AddressSource::Fixed { address, prefix }) => {
-                Some(Prefix::new(IpAddr::V4(address), prefix))
+        if self.may_be_uplink(&rx.tx.stack.interfaces[index]) {
+            if rx.tx.stack.uplink_interface().is_none() {
+                self.become_uplink(rx, index);
             }
-            (CLUSTER_NIC, _) => self.config.lan,
-            _ => None,
-        }
-    }
-
-    fn configure(&self, stack: &mut Stack, port: usize, index: usize, facts: &NicInfo) {
-        if let Some(own) = self.fixed_address(port) {
-            // Ignore errors: the table is nearly empty at this point, and it counts any rejected route.
-            let _ = stack.routes.add(index, own, None, RouteSource::Address);
-            if let Some(gateway) = self.config.gateway
-                && port == EXTERNAL_NIC
-            {
-                let all = Prefix::new(Ipv4Addr::UNSPECIFIED.into(), 0);
-                let via = gateway.into();
-                let _ = stack.routes.add(index, all, Some(via), RouteSource::Static);
-            }
-        } else if port == EXTERNAL_NIC && self.config.address == AddressSource::Dhcp {
-            // This cannot fail, because there are more DHCP client slots than NICs.
-            let _ = self.add_dhcp(stack, index, facts.hardware_address);
+        } else if port == CLUSTER_NIC
+            && let Some(own) = self.config.lan
+            && let IpAddr::V4(address) = own.address
+        {
+            rx.set_ipv4_address(index, address, own.length);
         }
     }
 
     /// Gives an interface a DHCP client.
-    fn add_dhcp(&self, stack: &mut Stack, index: usize, machine: [u8; 6]) -> Result<(), Full> {
+    pub(super) fn add_dhcp(
+        &self,
+        stack: &mut Stack,
+        index: usize,
+        machine: [u8; 6],
+    ) -> Result<(), Full> {
         let iface = &stack.interfaces[index];
         let identity = DhcpIdentity::new(iface.mac.0, machine, index as u32, &self.host_name);
         let name = iface.name.clone();
@@ -438,7 +437,7 @@ impl NicLinks {
         let seed = stack.prng.next_u64();
         stack.dhcp.add(index, &name, tenant, identity, seed)?;
         stack.firewall.set_dhcp_client(index, true);
-        // The link is not up yet, so starting the client sends nothing.
+        // The client has seen no link yet, so starting it sends nothing.
         let start = rayos_dhcp::DhcpInput::Start {
             previous_address: None,
         };
@@ -529,10 +528,8 @@ impl Rx<'_> {
 
     /// Releases the address of a tenant's interface, and removes the interface.
     pub fn remove_tenant_interface(&mut self, index: usize) {
-        self.step_dhcp(index, rayos_dhcp::DhcpInput::Release);
+        self.remove_dhcp_client(index);
         let tx = &mut self.tx;
-        tx.stack.dhcp.remove(index);
-        tx.stack.firewall.set_dhcp_client(index, false);
         tx.stack.routes.remove_if(|it| it.interface == index);
         tx.stack.interfaces.remove(index);
         while let Some(waiting) = tx.stack.neighbours.remove_one(index) {

@@ -48,4 +48,5 @@ mod tests;
 pub mod transport;
 pub mod tx;
 pub mod udp;
+pub mod uplink;
 pub mod vm_nics;

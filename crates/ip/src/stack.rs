@@ -24,6 +24,7 @@ use super::slaac::{Slaac, SlaacAction};
 use super::transport;
 use super::tx::{Tx, Unreachable};
 use super::udp::Udp;
+use super::uplink::Uplink;
 use super::vm_nics::VmNics;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -57,6 +58,7 @@ const ABSENT_INTERFACE: usize = INTERFACES_MAX;
 
 pub struct Stack {
     pub interfaces: Interfaces,
+    pub(crate) uplink: Uplink,
     pub neighbours: NeighbourCache,
     pub(crate) link_peers: LinkPeers,
     pub conflicts: AddressDefence,
@@ -103,6 +105,7 @@ impl Stack {
 
         Self {
             interfaces: Interfaces::new(LOOPBACK_FRAME_BYTES - ETHERNET_HEADER_BYTES),
+            uplink: Uplink::default(),
             neighbours: NeighbourCache::new(prng.next_u64()),
             link_peers: LinkPeers::default(),
             conflicts: AddressDefence::default(),
@@ -204,6 +207,7 @@ impl Stack {
         let addresses = interfaces.filter_map(|(_, iface)| iface.slaac.next_deadline());
         let own = [
             self.dhcp.next_deadline(),
+            self.uplink.check_at,
             self.neighbours.next_deadline(),
             self.reassembly.next_deadline(),
             self.pings.next_deadline(),

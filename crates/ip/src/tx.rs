@@ -152,7 +152,12 @@ impl Stack {
         destination: IpAddr,
         is_usable: impl Fn(usize) -> bool,
     ) -> Option<(usize, Hop)> {
-        let first_usable = || (1..self.interfaces.len()).find(|index| is_usable(*index));
+        let first_usable = || {
+            let uplink = self.uplink_interface().into_iter();
+            uplink
+                .chain(1..self.interfaces.len())
+                .find(|index| is_usable(*index))
+        };
         let broadcast = Hop::Direct(EthernetAddress::BROADCAST);
         match destination {
             _ if destination.is_unspecified() => None,

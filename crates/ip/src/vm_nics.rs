@@ -28,6 +28,8 @@ const VLAN_TAG_BYTES: usize = 4;
 
 struct VmNic {
     port: usize,
+    /// Whether `port` changes with the uplink.
+    follows_uplink: bool,
     mac: EthernetAddress,
     inbox: VecDeque<VmFrame>,
     inbox_bytes: usize,
@@ -45,10 +47,9 @@ impl VmNic {
     }
 }
 
-/// A further MAC address of a VM, which is bridged to a port. The VM sends and receives its frames with a VLAN tag.
+/// A further MAC address of a VM, which is bridged to the uplink. The VM sends and receives its frames with a VLAN tag.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VlanLink {
-    pub port: usize,
     pub mac: [u8; 6],
     /// The MAC address of the VM's NIC.
     pub card: [u8; 6],
@@ -100,6 +101,8 @@ pub fn has_vlan_tag(frame: &[u8]) -> bool {
 pub struct VmNics {
     entries: Vec<VmNic>,
     pub vlan_links: Vec<VlanLink>,
+    /// The port of `vlan_links`.
+    uplink_port: Option<usize>,
     refused: u64,
     dropped: u64,
 }
@@ -112,6 +115,7 @@ impl VmNics {
         }
         self.entries.push(VmNic {
             port,
+            follows_uplink: false,
             mac: EthernetAddress(mac),
             inbox: VecDeque::new(),
             inbox_bytes: 0,
@@ -138,9 +142,12 @@ impl VmNics {
             }
         }
 
+        if self.uplink_port != Some(port) {
+            return is_consumed;
+        }
         for index in 0..self.vlan_links.len() {
             let link = self.vlan_links[index];
-            if link.port == port && link.mac != from.0 && (is_multicast || link.mac == to.0) {
+            if link.mac != from.0 && (is_multicast || link.mac == to.0) {
                 is_consumed |= !is_multicast;
                 self.push_frame(link.card, link.add_tag(bytes, offload));
             }
@@ -167,7 +174,7 @@ impl VmNics {
 
     pub fn any_on_port(&self, port: usize) -> bool {
         self.entries.iter().any(|it| it.port == port)
-            || self.vlan_links.iter().any(|it| it.port == port)
+            || self.uplink_port == Some(port) && !self.vlan_links.is_empty()
     }
 
     pub const fn is_empty(&self) -> bool {
@@ -193,6 +200,22 @@ impl VmNics {
         let port = (0..NIC_COUNT).find(named);
         let port = port.ok_or("no network port has that name; see net interfaces")?;
         self.add(port, mac)
+    }
+
+    /// Bridges a VM NIC to the uplink, which is now `port`.
+    pub fn attach_to_uplink(&mut self, port: usize, mac: [u8; 6]) -> Result<(), &'static str> {
+        self.add(port, mac)?;
+        if let Some(added) = self.entries.last_mut() {
+            added.follows_uplink = true;
+        }
+        Ok(())
+    }
+
+    pub(super) fn follow_uplink(&mut self, port: usize) {
+        self.uplink_port = Some(port);
+        for vm_nic in self.entries.iter_mut().filter(|it| it.follows_uplink) {
+            vm_nic.port = port;
+        }
     }
 
     pub fn detach(&mut self, mac: [u8; 6]) {

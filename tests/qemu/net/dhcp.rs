@@ -56,6 +56,30 @@ fn leased(guest: &mut Guest, within: Duration) -> Ipv4Addr {
     .unwrap()
 }
 
+#[test]
+fn the_second_port_gets_the_lease_if_the_first_has_no_server() -> anyhow::Result<()> {
+    let config = QemuConfig::new(Boot::Pvh)
+        .qemu_args(&[
+            "-netdev",
+            "hubport,id=dead-end,hubid=0",
+            "-netdev",
+            "user,id=lan",
+        ])
+        .qemu_args(&[
+            "-device",
+            "e1000e,netdev=dead-end",
+            "-device",
+            "e1000e,netdev=lan",
+        ]);
+    let mut guest = Guest::boot_plain(&config)?;
+
+    guest.wait_for_output("log", "the uplink is now eth1")?;
+    guest.expect_output("net interfaces | where role=uplink", "eth1")?;
+    guest.wait_for_output("net routes", "10.0.2.2")?;
+    guest.run("net ping 10.0.2.2 --count 1")?;
+    guest.check_health()
+}
+
 /// Number of occurrences of an event in the history, including repetitions.
 fn times(guest: &mut Guest, event: &str) -> u64 {
     let report = guest.run("dhcp history").unwrap();

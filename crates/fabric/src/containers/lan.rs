@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::time::{Duration, Instant};
 use rayos_ip::forwarding::is_on_container_network;
-use rayos_ip::interface::EXTERNAL_NIC;
 use rayos_ip::stack::Stack;
 use rayos_ip::vm_nics::VlanLink;
 use rayos_socket::packet::protocol::{TCP, UDP};
@@ -58,7 +57,6 @@ impl ContainerEndpoint {
 
     pub(super) fn vlan_link(&self) -> Option<VlanLink> {
         Some(VlanLink {
-            port: EXTERNAL_NIC,
             mac: self.lan?.mac,
             card: self.card?,
             vlan: self.lan_vlan(),
@@ -82,9 +80,10 @@ impl ContainerRouter {
         bytes: &[u8],
         is_of_other_node: &dyn Fn(IpAddr) -> bool,
     ) -> Option<(usize, Vec<u8>)> {
-        let (endpoint, port, frame) = self.endpoints.iter().find_map(|endpoint| {
+        let port = stack.uplink_port()?;
+        let (endpoint, frame) = self.endpoints.iter().find_map(|endpoint| {
             let link = endpoint.borrow().vlan_link().filter(|it| it.card == card)?;
-            Some((endpoint, link.port, link.remove_tag(bytes)?))
+            Some((endpoint, link.remove_tag(bytes)?))
         })?;
 
         let is_protected = |address: &IpAddr| {

@@ -42,7 +42,7 @@ use rayos_firewall::PacketTuple;
 use rayos_ip::forwarding::{
     ECHO_REPLY, ECHO_REQUEST, GATEWAY, NatTuple, PacketHook, RoutedPacket, is_on_container_network,
 };
-use rayos_ip::interface::{EXTERNAL_NIC, LOOPBACK};
+use rayos_ip::interface::LOOPBACK;
 use rayos_ip::rx::Rx;
 use rayos_ip::stack::Stack;
 use rayos_ip::tx::{Hop, Tx};
@@ -955,8 +955,7 @@ fn is_outside(tx: &Tx<'_>, egress: SideTuple) -> bool {
         return false;
     };
     // A cloud serves the node's credentials at a link-local address.
-    tx.stack.interfaces[usize::from(index)].port() == Some(EXTERNAL_NIC)
-        && !egress.tuple.to.ip().is_link_local()
+    tx.stack.is_on_uplink(index.into()) && !egress.tuple.to.ip().is_link_local()
 }
 
 /// Rules see a flow as it is on the node's interface. Flows that use none pass.

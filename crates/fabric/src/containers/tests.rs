@@ -11,6 +11,7 @@ use rayos_firewall::parser::parse_rule;
 use rayos_ip::handoff::FramePool;
 use rayos_ip::interface::{AddressConfig, AddressSource, NicLinks};
 use rayos_ip::nics::{FrameAdmission, Nics};
+use rayos_ip::uplink::UplinkChoice;
 use rayos_socket::packet_buffer::PacketBuffer;
 use rayos_tcp::Tcp;
 
@@ -163,6 +164,7 @@ impl Node {
 
         let address = Ipv4Addr::new(10, 0, 0, number);
         let config = AddressConfig {
+            uplink: UplinkChoice::Auto,
             address: AddressSource::Fixed {
                 address,
                 prefix: 24,

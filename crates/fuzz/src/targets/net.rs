@@ -104,6 +104,7 @@ fn new_network() -> Network {
         tcp_buffer_bytes: 1 << 20,
         tls_bytes: 2 << 20,
         flows: rayos_firewall::FlowLimits::MIN,
+        uplink: config.uplink,
         address: config.ip,
         gateway: config.gateway,
         lan: None,

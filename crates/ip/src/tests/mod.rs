@@ -6,6 +6,7 @@ mod fuzz;
 mod golden;
 mod routers;
 mod unreachable;
+mod uplink;
 mod vm_nics;
 
 use crate::handoff::FramePool;
@@ -15,6 +16,7 @@ use crate::ping::{PingRequest, PingView};
 use crate::rx::Rx;
 use crate::stack::Stack;
 use crate::tx::{Hop, Tx};
+use crate::uplink::UplinkChoice;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Full;
@@ -266,6 +268,7 @@ impl Rig {
             per_tenant: 128,
         };
         let config = AddressConfig {
+            uplink: UplinkChoice::Auto,
             address: AddressSource::Fixed {
                 address: OWN_IP.into(),
                 prefix: 24,

@@ -25,6 +25,7 @@ use rayos_base::wall_time::WallTime;
 use rayos_dhcp::limits::LEASE_ADDRESSES_MAX;
 use rayos_dns::limits::DNS_NAME_MAX;
 use rayos_ip::interface::{AddressSource, HostName};
+use rayos_ip::uplink::UplinkChoice;
 use rayos_monitoring::alert::rule::{AlertRule, RuleLine};
 use rayos_ntp::{NtpKey, TimeServers};
 use rayos_socket::address::is_host_address;
@@ -102,6 +103,7 @@ pub struct Config {
     pub capacities: CapacitySettings,
     pub shell: ShellMode,
     pub log_levels: LogFilter,
+    pub uplink: UplinkChoice,
     pub ip: AddressSource,
     /// The default gateway, used with a static address.
     pub gateway: Option<Ipv4Addr>,
@@ -192,6 +194,7 @@ impl Default for Config {
             capacities: CapacitySettings::default(),
             shell: ShellMode::Interactive,
             log_levels: LogFilter::new(),
+            uplink: UplinkChoice::Auto,
             ip: AddressSource::Dhcp,
             gateway: None,
             dns: Vec::new(),
@@ -302,6 +305,7 @@ impl Config {
             }
             "services" => self.services = TestServiceSet::parse(value)?,
             "log" => self.log_levels = LogFilter::parse(value)?,
+            "uplink" => self.uplink = parse_uplink(value)?,
             "ip" => self.ip = parse_address_source(value)?,
             "gateway" => self.gateway = parse_gateway(value)?,
             "dns" => self.dns = parse_name_servers(value)?,

@@ -51,6 +51,20 @@ fn addresses_must_be_host_addresses() {
 }
 
 #[test]
+fn the_uplink_is_chosen_by_name_or_mac_address() {
+    assert_eq!(Config::parse("uplink=eth1").uplink, UplinkChoice::Port(1));
+    for word in ["uplink=02:00:00:00:00:1f", "uplink=02-00-00-00-00-1f"] {
+        assert_eq!(
+            Config::parse(word).uplink,
+            UplinkChoice::Mac([2, 0, 0, 0, 0, 0x1f])
+        );
+    }
+    for word in ["uplink=eth4", "uplink=1", "uplink="] {
+        assert_eq!(Config::parse(word).problems.len(), 1, "{word}");
+    }
+}
+
+#[test]
 fn trusted_hosts_are_names_or_addresses_without_ports() {
     let config = Config::parse("hosts=rayos.example.com,fd00::5,10.0.0.5");
     assert_eq!((config.hosts.len(), config.problems.len()), (3, 0));

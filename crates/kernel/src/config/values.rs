@@ -4,6 +4,9 @@ use super::*;
 use rayos_base::digest::parse_hex;
 use rayos_base::machine::DebugAction;
 use rayos_base::quantity::parse_size;
+use rayos_ip::nics::NIC_COUNT;
+use rayos_service::TextForm;
+use rayos_service::network::MacAddress;
 
 pub(super) fn parse_switch(value: &str) -> Result<bool, &'static str> {
     match value {
@@ -132,6 +135,19 @@ pub(super) fn parse_keymap(value: &str) -> Result<Keymap, &'static str> {
         "de" => Ok(Keymap::De),
         "fr" => Ok(Keymap::Fr),
         _ => Err("must be us, de or fr"),
+    }
+}
+
+pub(super) fn parse_uplink(value: &str) -> Result<UplinkChoice, &'static str> {
+    if value == "auto" {
+        return Ok(UplinkChoice::Auto);
+    }
+    if let Some(MacAddress(mac)) = MacAddress::parse_text(value) {
+        return Ok(UplinkChoice::Mac(mac));
+    }
+    match value.strip_prefix("eth").map(str::parse) {
+        Some(Ok(port @ ..NIC_COUNT)) => Ok(UplinkChoice::Port(port)),
+        _ => Err("must be auto, a port from eth0 to eth3, or a port's MAC address"),
     }
 }
 

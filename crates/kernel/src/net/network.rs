@@ -27,6 +27,7 @@ use rayos_ip::interface::{AddressConfig, AddressSource, NicLinks};
 use rayos_ip::nics::Nics;
 use rayos_ip::stack::Stack;
 use rayos_ip::tx::Tx;
+use rayos_ip::uplink::UplinkChoice;
 use rayos_socket::address::Prefix;
 use rayos_tcp::Tcp;
 
@@ -42,7 +43,8 @@ pub struct NetworkConfig {
     /// The memory budget of all TLS connections.
     pub tls_bytes: usize,
     pub flows: rayos_firewall::FlowLimits,
-    /// How the first NIC gets its address.
+    pub uplink: UplinkChoice,
+    /// How the uplink gets its address.
     pub address: AddressSource,
     pub gateway: Option<Ipv4Addr>,
     /// The address of the second NIC, on the cluster network.
@@ -75,7 +77,7 @@ pub struct Network {
     pub(super) floating_subnet: Option<Prefix>,
     /// The DHCP lease as it is, or is about to be, on disk.
     pub(super) saved_lease: Option<SavedLease>,
-    /// Whether `saved_lease` comes from the disk, and the DHCP client has not seen it yet.
+    /// Whether `saved_lease` comes from the disk, and the uplink has had no lease since the boot.
     pub(super) is_lease_restorable: bool,
     /// Whether the last `receive` left frames in a device.
     has_more: bool,
@@ -104,6 +106,7 @@ impl Network {
             mdns: Mdns::new(&config.secret),
             test_host: Box::new(TestServiceHost::new(config.services)),
             links: NicLinks::new(AddressConfig {
+                uplink: config.uplink,
                 address: config.address,
                 gateway: config.gateway,
                 lan: config.lan,

@@ -1,10 +1,9 @@
-//! Keeps the DHCP lease of the first network card on disk across boots.
+//! Keeps the DHCP lease of the uplink on disk across boots.
 
 use super::network::{Network, SavedLease};
 use crate::subsystem::{KernelContext, SavedSettings};
-use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_dhcp::{DhcpInput, DhcpInterfaceView};
+use rayos_dhcp::DhcpInput;
 use rayos_ip::interface::AddressSource;
 
 const LEASE_LIST: &str = "dhcp lease";
@@ -29,45 +28,51 @@ impl Network {
         self.stack.is_lease_unsaved = true;
     }
 
-    /// Hands the lease from the disk to the DHCP client once the card is there, and then follows the client's lease.
+    /// Offers the lease from the disk to the DHCP clients until the uplink has a lease, and then follows that one.
     pub(super) fn step_saved_lease(&mut self, cx: &mut KernelContext) {
         if !self.stack.is_lease_unsaved {
             return;
         }
-        let Some(interface) = self.kernel_dhcp_client().map(|it| it.interface) else {
-            // Without a card, look again in the next tick if a lease from the disk waits for one.
-            self.stack.is_lease_unsaved = self.is_lease_restorable;
-            return;
-        };
-
-        if core::mem::take(&mut self.is_lease_restorable)
-            && let Some(lease) = &self.saved_lease
-        {
-            let now = cx.now();
-            // If the clock has gone back, the lease counts as new.
-            let age = unix_secs_at(now, cx).saturating_sub(lease.obtained_unix_secs);
-            let input = DhcpInput::Restore {
-                saved: &lease.bytes,
-                age: Duration::from_secs(age),
-            };
-            let mut rx = self
-                .stack
-                .rx(&mut self.tcp, now, &mut cx.machine, &mut *cx.handlers);
-            rx.step_dhcp(interface, input);
+        if self.is_lease_restorable {
+            self.offer_saved_lease(cx);
         }
-
         self.stack.is_lease_unsaved = false;
-        self.saved_lease = self.lease_to_save(cx);
+
+        // The card of the lease on the disk may yet appear, or become the uplink.
+        let current = self.lease_to_save(cx);
+        if current.is_none() && (self.is_lease_restorable || self.saved_lease.is_none()) {
+            return;
+        }
+        self.is_lease_restorable = false;
+        self.saved_lease = current;
         cx.is_unsaved = true;
     }
 
-    fn kernel_dhcp_client(&self) -> Option<DhcpInterfaceView<'_>> {
-        let mut clients = self.stack.dhcp.views();
-        clients.find(|it| it.tenant == Tenant::KERNEL)
+    /// Only the client of the card that obtained the lease accepts it.
+    fn offer_saved_lease(&mut self, cx: &mut KernelContext) {
+        let Some(lease) = &self.saved_lease else {
+            return;
+        };
+        let now = cx.now();
+        // If the clock has gone back, the lease counts as new.
+        let age = unix_secs_at(now, cx).saturating_sub(lease.obtained_unix_secs);
+        let input = DhcpInput::Restore {
+            saved: &lease.bytes,
+            age: Duration::from_secs(age),
+        };
+
+        let mut rx = self
+            .stack
+            .rx(&mut self.tcp, now, &mut cx.machine, &mut *cx.handlers);
+        for index in 0..rx.tx.stack.interfaces.len() {
+            if rx.tx.stack.interfaces[index].is_primary {
+                rx.step_dhcp(index, input);
+            }
+        }
     }
 
     fn lease_to_save(&self, cx: &KernelContext) -> Option<SavedLease> {
-        let client = self.kernel_dhcp_client()?.client;
+        let client = self.stack.dhcp.view(self.stack.uplink_interface()?)?;
         let lease = client.lease?;
         Some(SavedLease {
             bytes: lease.to_saved(client.identity.hardware_address)?,

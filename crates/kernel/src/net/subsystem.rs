@@ -62,6 +62,7 @@ fn network_config(cx: &mut KernelContext) -> NetworkConfig {
             total: cx.capacity(Capacity::Flows),
             per_tenant: cx.capacity(Capacity::TenantFlows),
         },
+        uplink: config.uplink,
         address: config.ip,
         gateway: config.gateway,
         lan: config
@@ -105,6 +106,9 @@ impl Subsystem for Network {
         cx.evidence.take_from(&mut guard.evidence);
         if let Some(conflict) = self.stack.conflicts.take_unlogged_conflict() {
             cx.write_log(Level::Warn, "net", format_args!("{conflict}"));
+        }
+        if let Some(name) = self.stack.take_unlogged_uplink() {
+            cx.write_log(Level::Info, "net", format_args!("the uplink is now {name}"));
         }
     }
 

@@ -73,7 +73,8 @@ impl PanelWriter {
 
         let address = cx.get::<Network>().stack().first_address();
         let address = address.map(|(ip, length)| Text::format(format_args!("{ip}/{length}")));
-        let port = cx.machine.port(0).map(|port| port.info());
+        let uplink = cx.get::<Network>().stack().uplink_port();
+        let port = uplink.and_then(|index| Some(cx.machine.port(index)?.info()));
 
         let seconds = now.as_nanos() / 1_000_000_000;
         let hours = seconds / 3600;

@@ -21,6 +21,7 @@ mod shards;
 mod store;
 mod system;
 mod update;
+mod uplink;
 mod without_rayos;
 
 use rayos_redis::entry::{EntryStamp, write_stamp};

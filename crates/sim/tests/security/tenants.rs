@@ -12,6 +12,7 @@ use rayos_block::BlockQueues;
 use rayos_ip::interface::AddressSource;
 use rayos_ip::nics::Nics;
 use rayos_ip::udp::UdpSocket;
+use rayos_ip::uplink::UplinkChoice;
 use rayos_kernel::config::values::TestServiceSet;
 use rayos_kernel::handlers::{DeviceClass, DeviceHandlers, Resource};
 use rayos_kernel::net::network::{Network, NetworkConfig};
@@ -149,6 +150,7 @@ impl World {
                 total: 2048,
                 per_tenant: 128,
             },
+            uplink: UplinkChoice::Auto,
             address: AddressSource::Off,
             gateway: None,
             lan: None,

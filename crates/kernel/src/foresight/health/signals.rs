@@ -232,7 +232,9 @@ fn read_network(cx: &KernelContext, readings: &mut Readings) {
     let cards = network.stack().interfaces().map(|(_, it)| it);
     for card in cards.filter(|it| it.is_primary && it.name.starts_with("eth")) {
         let is_up = card.is_up;
-        let changed = card.changed_at.unwrap_or_default();
+        let Some(changed) = card.changed_at else {
+            continue;
+        };
         readings.add(
             Signal::Link,
             &card.name,

@@ -56,14 +56,16 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 fn interfaces(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let network = cx.get::<Network>().stack();
     let columns = columns![
-        name state tenant hardware mtu received_frames received_bytes sent_frames
+        name state role tenant hardware mtu received_frames received_bytes sent_frames
         sent_bytes received_drops sent_drops
     ];
     let mut table = report.table("interfaces", columns);
-    for (_, iface) in network.interfaces() {
+    for (index, iface) in network.interfaces() {
         let counters = &iface.counters;
+        let is_uplink = network.uplink_interface() == Some(index);
         table.row(cells! {
             iface.name.as_str(), if iface.is_up { "up" } else { "down" },
+            if is_uplink { "uplink" } else { "-" },
             Value::Count(iface.tenant.index() as u64),
             Value::Format(format_args!("{}", iface.mac)), iface.mtu(),
             counters.received_frames, counters.received_bytes, counters.sent_frames,

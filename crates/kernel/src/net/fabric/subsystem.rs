@@ -43,8 +43,11 @@ impl Netio {
     }
 }
 
+/// The name for whichever NIC is the uplink.
+const UPLINK: &str = "uplink";
+
 impl Network {
-    /// Connects a workload to the virtual network or NIC named `to`.
+    /// Connects a workload to the virtual network or NIC named `to`, or to the `UPLINK`.
     pub fn attach_workload(
         &mut self,
         name: &str,
@@ -53,9 +56,17 @@ impl Network {
     ) -> Result<(), &'static str> {
         let network = self.fabric().and_then(|fabric| match fabric.find(to) {
             Ok(network) => Some(network),
+            Err(_) if to == UPLINK => fabric.ports[self.stack.uplink_port()?].network,
             Err(_) => fabric.ports[fabric.nic(to)?].network,
         });
         let (Some(network), Some(netio)) = (network, &mut self.netio) else {
+            if to == UPLINK {
+                let port = self
+                    .stack
+                    .uplink_port()
+                    .ok_or("this node has no uplink; see net interfaces")?;
+                return self.stack.vm_nics.attach_to_uplink(port, mac);
+            }
             return self.stack.vm_nics.attach(&self.links, to, mac);
         };
 

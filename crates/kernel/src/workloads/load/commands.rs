@@ -37,7 +37,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     "device",
     actions! {
         "tenant" [required("TENANT", GUEST)]
-            "create a network interface for a tenant on the first port",
+            "create a network interface for a tenant on the uplink",
             ADMINISTER, mutating(add_interface);
         "load" [] "show the latest load of each tenant", READ_ONLY, read_only(show);
         "load start" [
@@ -99,9 +99,13 @@ fn apply_interfaces(config: &Configuration, cx: &mut KernelContext) -> Vec<Resou
             .filter_map(|it| Tenant::new((*it).into()));
         let mut errors = Vec::new();
         for tenant in tenants {
-            // Use the first NIC, where addresses are assigned externally.
-            let added = network.add_tenant_interface(now, 0, tenant, nics, handlers);
-            if added.is_err() {
+            let uplink = network.stack().uplink_port();
+            let added = uplink.and_then(|port| {
+                network
+                    .add_tenant_interface(now, port, tenant, nics, handlers)
+                    .ok()
+            });
+            if added.is_none() {
                 errors.push(config.error::<TenantInterfaces>("", FULL));
             }
         }

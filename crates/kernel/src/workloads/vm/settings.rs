@@ -38,7 +38,7 @@ pub const OPTIONS: &[OptionSpec<VmSettings>] = choices! { it, word;
         "512 or 4096" => it.sector_bytes = Some(word.parse().ok().filter(|it| [SECTOR_BYTES, BLOCK_BYTES].contains(it))?);
     "--seed on" as "seed=" "the volume ends with cloud-init's disk; set by --image",
         "on" => it.has_seed = (word == "on").then_some(true)?;
-    "--network NETWORK" as "net=" "a virtual network, or a card such as eth0",
+    "--network NETWORK" as "net=" "a virtual network, a card such as eth0, or uplink",
         "a network port" => it.port = word.into();
     "--mac ADDRESS" as "mac=" "its MAC address",
         "a unicast MAC address" => it.mac = Some(parse_mac(word)?);
@@ -68,8 +68,8 @@ pub struct VmSettings {
     /// the seed as a second, read-only disk. The seed shares the volume so that every clone, snapshot and migration
     /// includes it.
     pub has_seed: bool,
-    /// The virtual network, or the node's network card (such as `eth0`), to which the VM is connected. Empty if the VM
-    /// has no network.
+    /// The virtual network, or the node's network card (such as `eth0` or `uplink`), to which the VM is connected.
+    /// Empty if the VM has no network.
     pub port: String,
     pub command_line: String,
     pub processors: usize,

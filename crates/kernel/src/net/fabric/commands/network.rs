@@ -63,7 +63,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "routes add" [NAME, OTHER] "route between a network and another one or a card", ADMINISTER, mutating(route);
         "routes remove" [NAME, OTHER] "stop routing between them", ADMINISTER, mutating(route);
         "nat add" [PROTOCOL, NUMBER, DESTINATION]
-            "forward a port of eth0 to a host in a network", ADMINISTER, mutating(add_forward);
+            "forward a port of the uplink to a host in a network", ADMINISTER, mutating(add_forward);
         "nat remove" [PROTOCOL, NUMBER] "remove a port forward", ADMINISTER, mutating(remove_forward);
         "peers add" [NAME, ADDRESS] "add a VXLAN peer that is no node of the cluster", ADMINISTER, mutating(peer);
         "peers remove" [NAME, ADDRESS] "remove such a peer", ADMINISTER, mutating(peer);

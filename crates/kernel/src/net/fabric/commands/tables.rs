@@ -173,9 +173,10 @@ pub(super) fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Resul
     for (one, other) in fabric(cx).into_iter().flat_map(|it| &it.routes) {
         table.row(cells![name(*one), name(*other), "both ways"]);
     }
+    let uplink = cx.get::<Network>().stack.uplink_interface();
     for (_, _, switch) in switches(cx) {
         if switch.gateway.as_ref().is_some_and(|it| it.has_nat) {
-            table.row(cells![&*switch.name, "eth0", "nat"]);
+            table.row(cells![&*switch.name, uplink.map_or("none", name), "nat"]);
         }
     }
     Ok(())

@@ -8,7 +8,6 @@ use alloc::format;
 use alloc::string::String;
 use core::net::IpAddr;
 use rayos_fabric::router::ipv4;
-use rayos_ip::interface::EXTERNAL_NIC;
 use rayos_oci::{FixedAddress, LanSpec};
 use rayos_service::network::{LanMode, MacAddress};
 
@@ -45,10 +44,10 @@ impl ContainerSettings {
             return Ok(None);
         };
         let stack = network.stack();
-        let mut cards = stack
-            .interfaces()
-            .filter(|(_, it)| it.is_primary && it.port() == Some(EXTERNAL_NIC));
-        let (index, card) = cards.next().ok_or("this node has no card on the LAN")?;
+        let index = stack
+            .uplink_interface()
+            .ok_or("this node has no card on the LAN")?;
+        let card = &stack.interfaces[index];
         if stack.interfaces().any(|(_, it)| it.mac.0 == mac) {
             return Err("its MAC address is that of the node; choose another".into());
         }

@@ -38,7 +38,6 @@ use rayos_fabric::names::NameQuery;
 use rayos_fabric::router::ipv4;
 use rayos_http::virtual_hosts::{HOSTS_ONLY_ADDRESS, is_web_port};
 use rayos_ip::forwarding::{GATEWAY, NatTuple, RoutedPacket};
-use rayos_ip::interface::EXTERNAL_NIC;
 use rayos_oci::{NFS_PORT, NetworkFileSystem};
 use rayos_socket::address::is_host_address;
 use rayos_socket::packet::Endpoint;
@@ -481,11 +480,11 @@ pub(crate) fn is_public_server(cx: &KernelContext, server: Endpoint) -> bool {
     if is_node(cx, address) {
         return network.directory.entries().published.contains_key(&port);
     }
-    // Accept the server only if the route to it leaves through the external network card. This rules out the addresses
+    // Accept the server only if the route to it leaves through the uplink. This rules out the addresses
     // of containers, which are routed through the loopback interface.
     let stack = network.stack();
     let path = stack.path(cx.now(), Tenant::KERNEL, None, address, None);
-    path.is_some_and(|it| stack.interfaces[it.interface].port() == Some(EXTERNAL_NIC))
+    path.is_some_and(|it| stack.is_on_uplink(it.interface))
 }
 
 /// Decides where a new flow or a DNS query goes. Returns `None` if it is denied.

@@ -88,7 +88,7 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
 
     let disk = format!("disk={}", call.arguments[0]);
     let words = [
-        &["mem=512M", "net=eth0", "sector=512"],
+        &["mem=512M", "net=uplink", "sector=512"],
         &others[..],
         &[&disk, "seed=on"],
     ]
