@@ -10,6 +10,7 @@ pub mod cut_state;
 pub mod docker;
 pub mod exchange;
 pub mod form;
+pub mod interrupts;
 pub mod lab;
 pub mod panic_report;
 pub mod poll;

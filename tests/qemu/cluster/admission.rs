@@ -1,10 +1,10 @@
-//! Three blank PCs become a cluster, as `docs/guide/first-cluster.md` describes.
+//! Three awkward PCs become a cluster by `docs/guide/first-cluster.md`.
 
 use std::fs::File;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use rayos_tests::{poll, screen};
+use rayos_tests::{interrupts, poll, screen};
 use xtask::cluster::{NetworkFaults, Switch};
 use xtask::deadline::Deadline;
 use xtask::qemu::devices::{Device, HardwareModel, NetBackend};
@@ -12,9 +12,45 @@ use xtask::qemu::{Boot, BootMedium, BootSource, Machine, QemuConfig};
 use xtask::workspace::TempDir;
 
 const WITHIN: Duration = Duration::from_secs(300);
-const PCS: usize = 3;
+const PCS: usize = FLAWS.len();
+const FLAWS: [Flaw; 3] = [
+    Flaw::CableInSecondPort,
+    Flaw::DeadCardBesideUsbAdapter,
+    Flaw::OldClockAndLostInterrupts,
+];
 
-fn start(scratch: &TempDir, switch: &Switch, index: usize, has_stick: bool) -> Result<Machine> {
+#[derive(Clone, Copy, PartialEq)]
+enum Flaw {
+    CableInSecondPort,
+    DeadCardBesideUsbAdapter,
+    OldClockAndLostInterrupts,
+}
+
+/// Returns a PC's network cards. The last leads to `switch`, and one before it to `dead_end`.
+fn cards(switch: &Switch, dead_end: &Switch, index: usize) -> Vec<Device> {
+    let card = |port: usize, to: &Switch, model| {
+        let mac = format!("52:54:00:00:0{}:0{index}", port + 1);
+        Device::network(&format!("net{port}"), to.backend(index), &mac).with_model(model)
+    };
+    let second = match FLAWS[index] {
+        Flaw::CableInSecondPort => HardwareModel::E1000E,
+        Flaw::DeadCardBesideUsbAdapter => HardwareModel::USB_NET,
+        Flaw::OldClockAndLostInterrupts => return vec![card(0, switch, HardwareModel::E1000E)],
+    };
+    vec![
+        card(0, dead_end, HardwareModel::E1000E),
+        card(1, switch, second),
+    ]
+}
+
+fn start(
+    scratch: &TempDir,
+    switch: &Switch,
+    dead_end: &Switch,
+    index: usize,
+    has_stick: bool,
+) -> Result<Machine> {
+    let flaw = FLAWS[index];
     let path = scratch.path().join(format!("disk{index}"));
     let mut disk = Device::disk(&path).with_model(HardwareModel::NVME);
     if has_stick {
@@ -23,11 +59,8 @@ fn start(scratch: &TempDir, switch: &Switch, index: usize, has_stick: bool) -> R
         disk = disk.with_property("bootindex=1");
     }
 
-    let mac = format!("52:54:00:00:01:0{index}");
-    let card = Device::network("net0", switch.backend(index), &mac);
     let mut pc = QemuConfig::new(Boot::Uefi)
         .medium(BootMedium::UsbStorage)
-        .with_device(card.with_model(HardwareModel::E1000E))
         .with_device(disk)
         .qemu_args(&["-machine", "i8042=off"])
         .qemu_args(&[
@@ -36,6 +69,12 @@ fn start(scratch: &TempDir, switch: &Switch, index: usize, has_stick: bool) -> R
             "-device",
             "usb-kbd,bus=keys.0",
         ]);
+    for card in cards(switch, dead_end, index) {
+        pc = pc.with_device(card);
+    }
+    if flaw == Flaw::OldClockAndLostInterrupts {
+        pc = pc.qemu_args(&["-rtc", "base=2019-01-01"]);
+    }
 
     if index == 0 {
         // The first QEMU also connects its DHCP server to the switch.
@@ -58,11 +97,18 @@ fn start(scratch: &TempDir, switch: &Switch, index: usize, has_stick: bool) -> R
         BootSource::Installed
     };
     let mut machine = Machine::start(&pc, &source, Deadline::after(WITHIN))?;
+    if flaw == Flaw::CableInSecondPort {
+        // The e1000e gets its link back at each negotiation, unless the link of its backend is down.
+        machine.qmp().set_link("net0-backend", false)?;
+    }
 
     // The firmware stalls if nobody reads the serial line.
     let mut serial = machine.take_serial().context("no serial line")?;
     std::thread::spawn(move || std::io::copy(&mut serial, &mut std::io::sink()));
     see(&mut machine, "has the address 10.0.2.", "boot")?;
+    if flaw == Flaw::OldClockAndLostInterrupts {
+        interrupts::lose_messages(machine.qmp(), "net0")?;
+    }
     Ok(machine)
 }
 
@@ -88,12 +134,14 @@ fn read_command(machine: &mut Machine, label: &str, picture: &str) -> Result<Str
 
 #[test]
 #[ignore = "it boots several machines"]
-fn three_pcs_become_a_cluster_from_the_default_stick() -> Result<()> {
+fn three_awkward_pcs_become_a_cluster_from_the_default_stick() -> Result<()> {
     let scratch = TempDir::new()?;
     let switch = Switch::new(scratch.path(), PCS + 1, NetworkFaults::default(), 1)?;
+    let other_scratch = TempDir::new()?;
+    let dead_end = Switch::new(other_scratch.path(), PCS, NetworkFaults::default(), 1)?;
     let start_all = |has_stick: bool| -> Result<Vec<Machine>> {
         (0..PCS)
-            .map(|index| start(&scratch, &switch, index, has_stick))
+            .map(|index| start(&scratch, &switch, &dead_end, index, has_stick))
             .collect()
     };
     for pc in &mut start_all(true)? {

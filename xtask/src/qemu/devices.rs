@@ -320,13 +320,14 @@ impl HardwareModel {
 
     pub const E1000E: Self = Self::new("e1000e", "e1000e", None);
     pub const IGB: Self = Self::new("igb", "igb", None);
+    pub const USB_NET: Self = Self::new("usb-net", "usb-net", Some("qemu-xhci"));
     pub const CARDS: [Self; 6] = [
         Self::E1000E,
         Self::IGB,
         Self::new("rtl8139", "rtl8139", None),
         Self::new("e1000", "e1000", None),
         Self::new("vmxnet3", "vmxnet3", None),
-        Self::new("usb-net", "usb-net", Some("qemu-xhci")),
+        Self::USB_NET,
     ];
 
     const fn new(
