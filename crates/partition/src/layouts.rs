@@ -27,7 +27,7 @@ use core::future::poll_fn;
 use core::task::Poll;
 use rayos_base::buffer::Buffer;
 use rayos_base::crc32c::crc32c;
-use rayos_base::disk::DiskOperation::{self, Flush, Read, Write};
+use rayos_base::disk::DiskOperation::{self, Discard, Flush, Read, Write};
 use rayos_base::disk::{BLOCK_BYTES, DiskError, DiskInfo, SECTOR_BYTES};
 use rayos_base::limits::DISKS_MAX;
 use rayos_base::oneshot::Sender;
@@ -53,6 +53,10 @@ pub(crate) struct Shared {
     pub is_queue_empty: Cell<bool>,
     /// Whether the disk was written to since the probe began.
     pub is_outdated: Cell<bool>,
+    /// The time of the current poll.
+    now: Cell<Instant>,
+    /// How much of the disk an installation has discarded, while it does so.
+    discarded_percent: Cell<Option<u64>>,
     request: Cell<Option<IoRequest>>,
     result: Cell<Option<Result<(), IoError>>>,
 }
@@ -60,7 +64,7 @@ pub(crate) struct Shared {
 impl Shared {
     /// Asks `DiskLayouts` to submit a request with the buffer, and waits for it to complete.
     pub(crate) async fn execute(&self, mut request: IoRequest) -> Result<(), IoError> {
-        if request.operation != DiskOperation::Flush {
+        if matches!(request.operation, Read | Write) {
             request.data = self.buffer.take();
         }
         self.request.set(Some(request));
@@ -90,6 +94,8 @@ impl DiskLayouts {
             facts: Cell::new(None),
             is_queue_empty: Cell::new(false),
             is_outdated: Cell::new(false),
+            now: Cell::new(Instant::ZERO),
+            discarded_percent: Cell::new(None),
             request: Cell::new(None),
             result: Cell::new(None),
         };
@@ -140,6 +146,11 @@ impl DiskLayouts {
     pub fn is_idle(&self) -> bool {
         let is_busy = |state| matches!(state, DiskState::Probing | DiskState::Formatting);
         self.job.is_none() && !self.states().any(is_busy)
+    }
+
+    /// How much of its disk an installation has discarded, or `None` if it is not discarding.
+    pub fn discarded_percent(&self) -> Option<u64> {
+        self.shared.discarded_percent.get()
     }
 
     /// Probes the disk again after a raw write.
@@ -244,6 +255,7 @@ impl DiskLayouts {
         };
         let facts = io.facts(*disk);
         let is_queue_empty = facts.is_some() && io.space(*disk) >= IO_REQUESTS_MAX;
+        self.shared.now.set(now);
         self.shared.facts.set(facts);
         self.shared.is_queue_empty.set(is_queue_empty);
         if poll_once(job).is_some() {
@@ -268,6 +280,8 @@ pub enum FormatRequest {
 impl FormatRequest {
     /// Timeout of a request. It is long because writing a large file allocation table to a slow disk takes time.
     pub const TIMEOUT: Duration = Duration::from_secs(300);
+    /// How long an installation spends on discarding the old contents. The rest of the disk is left as it is.
+    pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -502,6 +516,9 @@ impl LayoutJob {
             self.request(Write, first, count).await?;
         }
         self.request(Flush, 0, 0).await?;
+        if self.image.is_some() && self.facts.can_discard {
+            self.discard_contents().await;
+        }
 
         let cipher = self.format_keys(old_keys, layout.keys).await;
         let cipher = cipher.map_err(|error| self.fail(error))?;
@@ -540,6 +557,29 @@ impl LayoutJob {
             self.request(Flush, 0, 0).await?;
         }
         Ok(table)
+    }
+
+    /// Tells an SSD that the old contents are not needed, so that it can use their space for wear levelling.
+    ///
+    /// Nothing depends on this, so an error only ends it. The erased tables are spared, because a discarded sector may
+    /// read as anything.
+    async fn discard_contents(&self) {
+        const RUN_SECTORS: u64 = (256 << 20) / SECTOR_BYTES as u64;
+        let shared = &self.shared;
+        let deadline = shared.now.get() + FormatRequest::DISCARD_TIMEOUT;
+        let (end, _) = GptGeometry::of(&self.facts).table_extent(false);
+
+        for first in (PARTITION_AT..end).step_by(RUN_SECTORS as usize) {
+            shared
+                .discarded_percent
+                .set(Some(first / end.div_ceil(100)));
+            let count = RUN_SECTORS.min(end - first);
+            let request = IoRequest::for_kernel(IoOwner::Layout, self.disk, Discard, first, count);
+            if shared.execute(request).await.is_err() || shared.now.get() >= deadline {
+                break;
+            }
+        }
+        shared.discarded_percent.set(None);
     }
 
     /// Copies the boot image in batches of sectors. Each batch is read, written and then read back.

@@ -6,9 +6,9 @@ use crate::layouts::FormatOutcome;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::Report;
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
 use rayos_block::rig::RamDisks;
-use rayos_block::{IoOwner, IoRequest, SubmitIo};
+use rayos_block::{IoCompletion, IoOwner, IoRequest, SubmitIo};
 use std::string::String;
 use std::vec;
 
@@ -342,6 +342,54 @@ fn the_table_is_written_only_after_the_whole_boot_image() {
     assert_eq!(
         fixture.layouts.state(0).layout().unwrap().exchange.first,
         4096 + 2 * crate::install::UPDATE_SLOT_SECTORS_MIN
+    );
+}
+
+#[test]
+fn an_installation_discards_the_old_contents_and_goes_on_if_that_fails() {
+    const OLD: u64 = 150_000;
+    for is_failing in [false, true] {
+        let mut fixture = Fixture::with_sticks(1);
+        fixture.rig.disks[0][OLD as usize * SECTOR_BYTES] = 1;
+        fixture.rig.bad_sectors.extend(is_failing.then_some(OLD));
+        assert_eq!(fixture.install(Some(fixture.code()), |_| {}), Ok(1));
+        assert!(fixture.layouts.state(0).layout().is_some());
+        let is_kept = fixture.rig.disks[0][OLD as usize * SECTOR_BYTES] == 1;
+        assert_eq!(is_kept, is_failing);
+    }
+}
+
+#[test]
+fn an_installation_shows_its_progress_and_stops_discarding_on_a_slow_disk() {
+    let mut fixture = Fixture::with_sticks(1);
+    fixture.rig.disks[0] = vec![0; 1 << 30];
+    let (reply, response) = channel();
+    let code = Some(fixture.code());
+    let request = FormatRequest::Install { disk: 0, code };
+    let layouts = &mut fixture.layouts;
+    layouts
+        .start_format(reply, request, None, &fixture.rig)
+        .unwrap();
+
+    let mut now = Instant::ZERO;
+    let mut progress = vec![];
+    layouts.step(now, &mut fixture.rig);
+    while let Some(request) = fixture.rig.waiting.pop_front() {
+        let done = if request.operation == DiskOperation::Discard {
+            progress.push(layouts.discarded_percent());
+            now = now + Duration::from_secs(40);
+            let result = Ok(());
+            IoCompletion { request, result }
+        } else {
+            fixture.rig.execute(request)
+        };
+        layouts.on_done(now, done, &mut fixture.rig);
+    }
+
+    assert_eq!(progress, [Some(0), Some(25)]);
+    assert_eq!(
+        (outcome(&response), layouts.discarded_percent()),
+        (Ok(1), None)
     );
 }
 

@@ -3,10 +3,12 @@
 use super::disk::disk_argument;
 use crate::storage::{Lookup, Storage};
 use crate::subsystem::*;
+use alloc::format;
 use rayos_base::disk::{BLOCK_BYTES, SECTOR_BYTES};
 use rayos_base::limits::DISKS_MAX;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
+use rayos_base::time::Duration;
 use rayos_partition::gpt::GptError;
 use rayos_partition::keys::{DiskKeys, RecoveryKey};
 use rayos_partition::{DiskContents, DiskState, FormatRequest};
@@ -156,6 +158,19 @@ fn report_other_pools(storage: &Storage, installed: usize, report: &mut Report) 
     }
 }
 
+/// Shows how far `install` has got with discarding, until it is done or the time for discarding is over.
+async fn show_discard_progress(cx: &mut TaskContext, is_done: &dyn Fn() -> bool) {
+    let until = cx.with(|kernel, _| kernel.now()) + FormatRequest::DISCARD_TIMEOUT;
+    while !is_done() && cx.with(|kernel, _| kernel.now()) < until {
+        cx.wait_at_most(Duration::from_secs(2), &|_| is_done())
+            .await;
+        let percent = cx.with(|kernel, _| kernel.get::<Storage>().layouts.discarded_percent());
+        if let Some(percent) = percent {
+            cx.set_progress(format!("discarding the old contents: {percent} %"));
+        }
+    }
+}
+
 fn run_layout(call: &Call, request: FormatRequest) -> CommandResult {
     let is_encrypted = call.has(ENCRYPT);
     Ok(CommandOutcome::wait(
@@ -170,12 +185,15 @@ fn run_layout(call: &Call, request: FormatRequest) -> CommandResult {
             };
 
             let keys = encryption.clone().map(|(keys, _)| keys);
-            let outcome = cx.request(|kernel, reply| {
+            let outcome = cx.start_request(|kernel, reply| {
                 let storage = kernel.get_mut::<Storage>();
                 storage
                     .layouts
                     .start_format(reply, request, keys, &storage.queues)
-            });
+            })?;
+            if matches!(request, FormatRequest::Install { code: Some(_), .. }) {
+                show_discard_progress(&mut cx, &|| outcome.is_ready()).await;
+            }
             let outcome = outcome.await?;
 
             cx.with(|kernel, report| {
