@@ -70,7 +70,7 @@ pub enum TpmFault {
 pub enum TpmInterface {
     /// The FIFO interface, at its standard address.
     Tis,
-    /// The command response buffer (CRB) interface, at its standard address.
+    /// The command response buffer (CRB) interface, at the address that the ACPI table gives.
     Crb,
 }
 

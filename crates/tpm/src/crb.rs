@@ -1,11 +1,15 @@
 //! The command response buffer, CRB (PC Client Platform TPM Profile, 6.5.3).
 //!
+//! AMD's firmware TPM has a reduced CRB: a control area with the start bit and the error bit, and two buffers in
+//! memory that the firmware has reserved. It has no localities, no idle state and no IDs.
+//!
 //! Limits: `ACCESSES_PER_POLL_MAX` register accesses per poll; every phase has a timeout.
-//! Invariants: only buffers inside the mapped registers are accessed; the locality is released after every exchange.
+//! Invariants: only mapped buffers are accessed; the locality is released after every exchange.
 
-use crate::REGISTERS_ADDRESS;
 use crate::codec::packet::HEADER_BYTES;
+use crate::limits::TPM_MESSAGE_BYTES_MAX;
 use crate::transport::*;
+use crate::{MapRegisters, NO_RESPONSE, NOT_MAPPED, REGISTERS_BYTES};
 use core::ops::Range;
 use rayos_base::registers::Registers;
 use rayos_base::tpm::TpmFault;
@@ -49,11 +53,59 @@ pub(crate) mod status {
     pub(crate) const IS_IDLE: u32 = 1 << 1;
 }
 
+const NO_BUFFERS: &str = "the firmware has not reserved its buffers; update the firmware";
+
 /// The interface type of a CRB, in the lowest four bits of `INTERFACE`.
 const TYPE_CRB: u32 = 1;
 
+/// The size of a locality's registers. A complete CRB begins at a multiple of it.
+const LOCALITY_BYTES: u64 = 0x1000;
+
+/// Opens the CRB that has its control area at this address.
+pub(crate) fn open(control_address: u64, map: MapRegisters<'_>) -> Result<TpmDevice, &'static str> {
+    let address = control_address.checked_sub(register::REQUEST as u64);
+    let address = address.ok_or(NOT_MAPPED)?;
+    if !address.is_multiple_of(LOCALITY_BYTES) {
+        return open_reduced(address, map);
+    }
+
+    let registers = map(address, REGISTERS_BYTES).ok_or(NOT_MAPPED)?;
+    let identity = probe(&*registers).ok_or(NO_RESPONSE)?;
+    Ok(TpmDevice::new(
+        registers,
+        Transport::Crb { address },
+        identity,
+    ))
+}
+
+/// `address` is where the registers of a complete CRB would begin, so that the offsets are the same.
+fn open_reduced(address: u64, map: MapRegisters<'_>) -> Result<TpmDevice, &'static str> {
+    use register::*;
+    let registers = map(address, RESPONSE_HIGH + 4).ok_or(NOT_MAPPED)?;
+    // The response's size is not checked, because some of these TPMs replace it with the length of their last response.
+    match registers.read_u32(COMMAND_BYTES) {
+        u32::MAX => return Err(NO_RESPONSE),
+        bytes if (bytes as usize) < TPM_MESSAGE_BYTES_MAX => return Err(NO_BUFFERS),
+        _ => {}
+    }
+
+    let map_buffer = |low, high| match read_address(&*registers, low, high) {
+        0 => Err(NO_BUFFERS),
+        buffer => map(buffer, TPM_MESSAGE_BYTES_MAX).ok_or(NO_BUFFERS),
+    };
+    let transport = Transport::ReducedCrb {
+        command: map_buffer(COMMAND_LOW, COMMAND_HIGH)?,
+        response: map_buffer(RESPONSE_LOW, RESPONSE_HIGH)?,
+    };
+    Ok(TpmDevice::new(registers, transport, (0, 0)))
+}
+
+fn read_address(registers: &dyn Registers, low: usize, high: usize) -> u64 {
+    u64::from(registers.read_u32(high)) << 32 | u64::from(registers.read_u32(low))
+}
+
 /// Returns the device and vendor IDs and the revision, or `None` if there is no CRB.
-pub(crate) fn probe(registers: &dyn Registers) -> Option<(u32, u8)> {
+fn probe(registers: &dyn Registers) -> Option<(u32, u8)> {
     let interface = registers.read_u32(register::INTERFACE);
     let ids = registers.read_u32(register::VENDOR_AND_DEVICE);
     (interface & 0xf == TYPE_CRB).then_some((ids, (interface >> 24) as u8))
@@ -66,8 +118,10 @@ pub(crate) struct Crb<'a> {
 
 impl Crb<'_> {
     /// Sends the command in the message buffer, then reads the response into the same buffer.
-    pub(crate) async fn run(&self) -> Result<(), TpmFault> {
-        let result = self.transfer().await;
+    ///
+    /// `base` is the physical address of the registers.
+    pub(crate) async fn run(&self, base: u64) -> Result<(), TpmFault> {
+        let result = self.transfer(base).await;
         if result.is_err() {
             self.set(register::CANCEL, 0);
             self.set(register::REQUEST, request::GO_IDLE);
@@ -76,14 +130,32 @@ impl Crb<'_> {
         result
     }
 
-    async fn transfer(&self) -> Result<(), TpmFault> {
+    /// Like `run`, for a reduced CRB with these buffers.
+    pub(crate) async fn run_reduced(
+        &self,
+        command: &dyn Registers,
+        response: &dyn Registers,
+    ) -> Result<(), TpmFault> {
+        // A command that has timed out may still be using the buffers.
+        let is_ready = &mut || Ok(self.read(register::START)? & 1 == 0);
+        if !self.exchange.wait(TIMEOUT_B, is_ready).await? {
+            return Err(not_ready("readiness"));
+        }
+
+        self.write_command(command, 0..TPM_MESSAGE_BYTES_MAX)
+            .await?;
+        self.execute().await?;
+        self.read_response(response, 0..TPM_MESSAGE_BYTES_MAX).await
+    }
+
+    async fn transfer(&self, base: u64) -> Result<(), TpmFault> {
         use register::*;
         self.prepare().await?;
-        let command = self.window(COMMAND_LOW, COMMAND_HIGH, COMMAND_BYTES)?;
-        let response = self.window(RESPONSE_LOW, RESPONSE_HIGH, RESPONSE_BYTES)?;
-        self.write_command(command).await?;
+        let command = self.window(base, COMMAND_LOW, COMMAND_HIGH, COMMAND_BYTES)?;
+        let response = self.window(base, RESPONSE_LOW, RESPONSE_HIGH, RESPONSE_BYTES)?;
+        self.write_command(self.registers, command).await?;
         self.execute().await?;
-        self.read_response(response).await?;
+        self.read_response(self.registers, response).await?;
         // A timeout is harmless here, because the response has arrived.
         self.set(REQUEST, request::GO_IDLE);
         let is_idle = &mut || Ok(self.read(REQUEST)? & request::GO_IDLE == 0);
@@ -114,7 +186,11 @@ impl Crb<'_> {
         Ok(())
     }
 
-    async fn write_command(&self, buffer: Range<usize>) -> Result<(), TpmFault> {
+    async fn write_command(
+        &self,
+        memory: &dyn Registers,
+        buffer: Range<usize>,
+    ) -> Result<(), TpmFault> {
         let bytes = self.exchange.length();
         if bytes > buffer.len() {
             return Err(TpmFault::BadCommand { bytes });
@@ -124,7 +200,7 @@ impl Crb<'_> {
                 next_step().await;
             }
             let byte = self.exchange.message.borrow()[index];
-            self.registers.write_u8(buffer.start + index, byte);
+            memory.write_u8(buffer.start + index, byte);
         }
         Ok(())
     }
@@ -143,9 +219,13 @@ impl Crb<'_> {
         Err(timed_out("answer"))
     }
 
-    async fn read_response(&self, buffer: Range<usize>) -> Result<(), TpmFault> {
+    async fn read_response(
+        &self,
+        memory: &dyn Registers,
+        buffer: Range<usize>,
+    ) -> Result<(), TpmFault> {
         self.exchange.message.borrow_mut().clear();
-        let read = |index| self.registers.read_u8(buffer.start + index);
+        let read = |index| memory.read_u8(buffer.start + index);
         loop {
             next_step().await;
             match self.exchange.read_chunk(CHUNK_BYTES, read)? {
@@ -178,17 +258,22 @@ impl Crb<'_> {
 
     /// Locates a buffer, which must be inside of the mapped registers and after the control
     /// registers.
-    fn window(&self, low: usize, high: usize, size: usize) -> Result<Range<usize>, TpmFault> {
+    fn window(
+        &self,
+        base: u64,
+        low: usize,
+        high: usize,
+        size: usize,
+    ) -> Result<Range<usize>, TpmFault> {
         const FIRST: usize = 0x80;
-        let word = |offset| self.registers.read_u32(offset);
-        let address = u64::from(word(high)) << 32 | u64::from(word(low));
-        let bytes = word(size) as usize;
+        let address = read_address(self.registers, low, high);
+        let bytes = self.registers.read_u32(size) as usize;
         if address == u64::MAX {
             return Err(TpmFault::Gone);
         }
         let outside = invalid("the address of a buffer", address);
         // The device gives buffers as physical addresses.
-        let offset = address.checked_sub(REGISTERS_ADDRESS).ok_or(outside)?;
+        let offset = address.checked_sub(base).ok_or(outside)?;
         let offset = usize::try_from(offset).map_err(|_| outside)?;
         let end = offset.checked_add(bytes).ok_or(outside)?;
         let is_inside = offset >= FIRST && end <= self.registers.bytes();

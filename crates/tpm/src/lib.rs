@@ -42,43 +42,29 @@ mod transport;
 
 use alloc::boxed::Box;
 use rayos_base::registers::Registers;
-use rayos_base::tpm::{TpmInfo, TpmInterface, TpmTable};
+use rayos_base::tpm::{TpmInterface, TpmTable};
 pub use shutdown::shut_down;
 pub use transport::TpmDevice;
+use transport::Transport;
 
-/// The physical address of the TPM's registers in a PC. There are five pages of registers, one per locality.
-pub const REGISTERS_ADDRESS: u64 = 0xfed4_0000;
-pub const REGISTERS_BYTES: usize = 0x5000;
-/// The only supported address of a CRB's control area. The ACPI table must give this address.
-const CONTROL_ADDRESS: u64 = REGISTERS_ADDRESS + crb::register::REQUEST as u64;
+/// The usual physical address of the TPM's registers in a PC. There are five pages of registers, one per locality.
+const REGISTERS_ADDRESS: u64 = 0xfed4_0000;
+const REGISTERS_BYTES: usize = 0x5000;
+
+const NO_RESPONSE: &str = "the ACPI table lists one, but its registers do not respond";
+const NOT_MAPPED: &str = "its registers cannot be mapped";
+
+/// Maps a range of physical addresses. It must refuse RAM that the kernel uses.
+pub type MapRegisters<'a> = &'a dyn Fn(u64, usize) -> Option<Box<dyn Registers + Send>>;
 
 /// Opens the TPM with the interface from the ACPI table.
-pub fn open<R: Registers + Send + 'static>(
-    registers: R,
-    table: &TpmTable,
-) -> Result<TpmDevice, &'static str> {
-    const NO_RESPONSE: &str = "the ACPI table lists one, but its registers do not respond";
-    const UNSUPPORTED_ADDRESS: &str =
-        "its registers are at a non-standard address, which is not supported";
-    let interface = table.interface.map_err(|method| method.reason())?;
-    let (name, probed) = match interface {
-        // Firmware TPMs may have their control area anywhere in memory, which is not supported.
-        TpmInterface::Crb if table.control_address != CONTROL_ADDRESS => {
-            return Err(UNSUPPORTED_ADDRESS);
+pub fn open(table: &TpmTable, map: MapRegisters<'_>) -> Result<TpmDevice, &'static str> {
+    match table.interface.map_err(|method| method.reason())? {
+        TpmInterface::Crb => crb::open(table.control_address, map),
+        TpmInterface::Tis => {
+            let registers = map(REGISTERS_ADDRESS, REGISTERS_BYTES).ok_or(NOT_MAPPED)?;
+            let identity = tis::probe(&*registers).ok_or(NO_RESPONSE)?;
+            Ok(TpmDevice::new(registers, Transport::Tis, identity))
         }
-        TpmInterface::Crb => ("crb", crb::probe(&registers)),
-        TpmInterface::Tis => ("tis", tis::probe(&registers)),
-    };
-    let (ids, revision) = probed.ok_or(NO_RESPONSE)?;
-    Ok(TpmDevice {
-        registers: Box::new(registers),
-        interface,
-        info: TpmInfo {
-            interface: name,
-            vendor_id: ids as u16,
-            device_id: (ids >> 16) as u16,
-            revision,
-            faults: 0,
-        },
-    })
+    }
 }

@@ -14,7 +14,7 @@ use rayos_base::pause::Pause;
 use rayos_base::registers::Registers;
 use rayos_base::task::{LocalBoxFuture, poll_once, wait_until};
 use rayos_base::time::{Duration, Instant};
-use rayos_base::tpm::{TpmFault, TpmInfo, TpmInterface, TpmPort};
+use rayos_base::tpm::{TpmFault, TpmInfo, TpmPort};
 
 /// The maximum number of bytes transferred in one step.
 pub(crate) const CHUNK_BYTES: usize = 32;
@@ -45,12 +45,48 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 
 /// A TPM that has been detected. It can be sent to another thread, whereas the port from `into_port` cannot.
 pub struct TpmDevice {
-    pub(crate) registers: Box<dyn Registers + Send>,
-    pub(crate) interface: TpmInterface,
-    pub(crate) info: TpmInfo,
+    registers: Box<dyn Registers + Send>,
+    transport: Transport,
+    info: TpmInfo,
+}
+
+pub(crate) enum Transport {
+    Tis,
+    /// A complete CRB, whose registers begin at this physical address.
+    Crb {
+        address: u64,
+    },
+    /// A CRB that has only a control area, and its buffers elsewhere.
+    ReducedCrb {
+        command: Box<dyn Registers + Send>,
+        response: Box<dyn Registers + Send>,
+    },
 }
 
 impl TpmDevice {
+    /// `ids` holds the device ID above the vendor ID.
+    pub(crate) fn new(
+        registers: Box<dyn Registers + Send>,
+        transport: Transport,
+        (ids, revision): (u32, u8),
+    ) -> Self {
+        let info = TpmInfo {
+            interface: match transport {
+                Transport::Tis => "tis",
+                Transport::Crb { .. } | Transport::ReducedCrb { .. } => "crb",
+            },
+            vendor_id: ids as u16,
+            device_id: (ids >> 16) as u16,
+            revision,
+            faults: 0,
+        };
+        Self {
+            registers,
+            transport,
+            info,
+        }
+    }
+
     /// Creates the port, and allocates all its memory.
     pub fn into_port(self) -> Box<dyn TpmPort> {
         let exchange = Rc::new(Exchange::default());
@@ -75,9 +111,12 @@ impl TpmDevice {
             exchange,
         };
         loop {
-            exchange.result.set(Some(match self.interface {
-                TpmInterface::Tis => tis.run().await,
-                TpmInterface::Crb => crb.run().await,
+            exchange.result.set(Some(match &self.transport {
+                Transport::Tis => tis.run().await,
+                Transport::Crb { address } => crb.run(*address).await,
+                Transport::ReducedCrb { command, response } => {
+                    crb.run_reduced(&**command, &**response).await
+                }
             }));
             next_step().await;
         }

@@ -2,9 +2,10 @@
 
 use super::notes::{MissingDevices, note_missing};
 use crate::config::Config;
+use alloc::boxed::Box;
 use rayos_drivers::acpi::Acpi;
 use rayos_platform::memory::DeviceRegisters;
-use rayos_tpm::{REGISTERS_ADDRESS, REGISTERS_BYTES, TpmDevice};
+use rayos_tpm::TpmDevice;
 
 /// Maps and probes the TPM; sends no commands yet.
 pub(crate) fn probe_tpm(
@@ -17,9 +18,10 @@ pub(crate) fn probe_tpm(
         note_missing(missing, "tpm", "disabled by tpm=off");
         return None;
     }
-    let registers = DeviceRegisters::map(REGISTERS_ADDRESS, REGISTERS_BYTES, "tpm");
-    let registers = registers.map_err(|_| "its registers cannot be mapped");
-    let device = registers.and_then(|registers| rayos_tpm::open(registers, &table));
+    let device = rayos_tpm::open(&table, &|address, bytes| {
+        let registers = DeviceRegisters::map(address, bytes, "tpm").ok()?;
+        Some(Box::new(registers))
+    });
     device
         .map_err(|reason| note_missing(missing, "tpm", reason))
         .ok()

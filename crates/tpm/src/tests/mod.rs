@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 mod crb_model;
 mod fuzz;
+mod reduced_crb;
 mod shutdown;
 mod tis_model;
 mod transports;
@@ -142,7 +143,7 @@ fn open(interface: TpmInterface, defect: Defect) -> (Model, Box<dyn TpmPort>) {
         accesses: 0,
         prng: Prng::new(1),
     })));
-    let device = crate::open(model.clone(), &table(interface)).unwrap();
+    let device = crate::open(&table(interface), &|_, _| Some(Box::new(model.clone()))).unwrap();
     model.state().defect = defect;
     (model, device.into_port())
 }

@@ -208,20 +208,38 @@ fn an_idle_poll_accesses_no_register() {
 }
 
 #[test]
+fn a_crb_works_at_another_address() {
+    let (model, _) = open(Crb, Defect::Buffers(0xfe00_8080, 0xf80));
+    let mut table = table(Crb);
+    table.control_address = 0xfe00_8040;
+    let device = crate::open(&table, &|address, _| {
+        assert_eq!(address, 0xfe00_8000);
+        Some(Box::new(model.clone()))
+    });
+    let mut port = device.unwrap().into_port();
+    let response = run(&mut *port, &model, START, &command(40)).result;
+    assert_eq!(response, Ok(echo_response(&command(40))));
+}
+
+#[test]
 fn an_absent_or_unsupported_device_is_not_opened() {
     let error = |table| {
-        crate::open(open(Tis, Defect::Vanishes(0)).0, &table)
-            .err()
-            .unwrap()
+        crate::open(&table, &|_, _| {
+            Some(Box::new(open(Tis, Defect::Vanishes(0)).0))
+        })
+        .err()
+        .unwrap()
     };
     for interface in [Tis, Crb] {
         assert!(error(table(interface)).contains("do not respond"));
     }
     let mut table = table(Crb);
-    for elsewhere in [0, REGISTERS_ADDRESS, 0xfed4_1040, 0xbd00_0000, u64::MAX] {
+    for elsewhere in [REGISTERS_ADDRESS, 0xfed4_1040, 0xbd00_0000, u64::MAX] {
         table.control_address = elsewhere;
-        assert!(error(table).contains("non-standard address"));
+        assert!(error(table).contains("do not respond"));
     }
+    table.control_address = 0;
+    assert!(error(table).contains("cannot be mapped"));
     table.interface = Err(UnsupportedStartMethod(2));
     assert!(error(table).contains("ACPI start method"));
 }
