@@ -38,6 +38,9 @@ machines! {
     memory_of_128_gib: machine(format!(
         "-m 128G -object memory-backend-ram,id=ram,size=128G,reserve=off -machine memory-backend=ram {NVME} {CARD}"
     )) => MemoryGib(128), Files, Network;
+    // The write to PCIEXBAR leaves the chipset with less than the MCFG claims.
+    ecam_that_is_not_decoded: machine(format!("-cpu max,-hypervisor {NVME}"))
+        .firmware_writes(0xb000_0060, 0xb000_0000) => Sector;
     a_bar_of_8_gib: machine(format!("-device pci-testdev,membar=8G {NVME} {CARD}")) => Sector, Network;
     a_pcie_switch: machine(format!(
         "-device pcie-root-port,id=link -device x3130-upstream,id=up,bus=link \

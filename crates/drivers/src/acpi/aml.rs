@@ -9,6 +9,8 @@ pub(crate) struct AmlFacts {
     /// Whether a host bridge states its bus number, as it does if there are several (`_BBN`, 6.5.5).
     pub has_bus_numbers: bool,
     pub has_vmbus: bool,
+    /// Whether a device has an ID from PNP0300 to PNP03FF.
+    pub has_ps2_keyboard: bool,
 }
 
 impl AmlFacts {
@@ -22,6 +24,9 @@ impl AmlFacts {
                 b"\x0dVMB" => {
                     self.has_vmbus |= matches!(after.first_chunk(), Some(b"US\0" | b"us\0"))
                 }
+                // The ID is either a compressed EISA ID in a DWord (6.1.5), or a string.
+                b"\x0c\x41\xd0\x03" => self.has_ps2_keyboard = true,
+                b"PNP0" => self.has_ps2_keyboard |= after.starts_with(b"3"),
                 _ => {}
             }
             rest = &rest[1..];

@@ -1,7 +1,7 @@
 //! ACPI tables: cores, interrupts, timer, power.
 //!
-//! Tables are read once at boot and copied into plain data. They are not trusted: lengths,
-//! checksums and counts are validated. AML is not interpreted; the few facts that are needed
+//! Tables are read once at boot and copied into plain data. They are not trusted: lengths
+//! and counts are validated, and wrong checksums are reported. AML is not interpreted; the few facts that are needed
 //! from it are found by their byte patterns.
 
 mod aml;
@@ -70,6 +70,10 @@ pub struct Acpi {
     pub topology: NumaTopology,
     /// The register of the real-time clock that holds the century.
     pub century: Option<u8>,
+    /// Whether the tables agree that there is no PS/2 controller.
+    pub lacks_i8042: bool,
+    /// The signature of the first table that was used despite a wrong checksum.
+    pub wrong_checksum: Option<[u8; 4]>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -99,6 +103,7 @@ impl Acpi {
         let list = tables::list(root, read).ok_or(AcpiError::BadRoot)?;
 
         let mut acpi = Self::default();
+        acpi.note_checksum(&list);
         let mut has_madt = false;
         let mut fadt = None;
         let mut aml = aml::AmlFacts::default();
@@ -106,6 +111,10 @@ impl Acpi {
             let Some(table) = Table::read(address, read) else {
                 continue;
             };
+            // Some firmware lists the FACS, which has no checksum.
+            if table.signature() != b"FACS" {
+                acpi.note_checksum(&table);
+            }
             match table.signature() {
                 b"APIC" => {
                     has_madt = true;
@@ -125,7 +134,10 @@ impl Acpi {
 
         if let Some(fadt) = fadt {
             if let Some(dsdt) = power::dsdt(&fadt, read) {
+                acpi.note_checksum(&dsdt);
                 aml.search(&dsdt);
+                // Some firmware clears the flag by mistake, so Linux also looks for a keyboard.
+                acpi.lacks_i8042 = power::denies_i8042(&fadt) && !aml.has_ps2_keyboard;
                 acpi.has_single_pci_root = !aml.has_bus_numbers;
             }
             power::parse(&fadt, &mut acpi, aml.sleep_types);
@@ -136,6 +148,12 @@ impl Acpi {
             Ok(acpi)
         } else {
             Err(AcpiError::NoInterruptTable)
+        }
+    }
+
+    fn note_checksum(&mut self, table: &Table) {
+        if !table.has_valid_checksum() {
+            self.wrong_checksum.get_or_insert(*table.signature());
         }
     }
 

@@ -139,5 +139,13 @@ fn register_at(table: &Table, offset: usize) -> Option<Register> {
 
 pub(crate) fn dsdt<'a>(table: &Table, read: Reader<'_, 'a>) -> Option<Table<'a>> {
     let wide = table.u64_at(140).filter(|address| *address != 0);
-    Table::read(wide.or_else(|| table.u32_at(40).map(u64::from))?, read)
+    let address = wide.or_else(|| table.u32_at(40).map(u64::from))?;
+    Table::read(address, read).filter(|it| it.signature() == b"DSDT")
+}
+
+/// Whether the flag for the 8042 in IAPC_BOOT_ARCH is clear (5.2.9.3). The field exists since revision 3.
+pub(crate) fn denies_i8042(table: &Table) -> bool {
+    const HAS_8042: u16 = 1 << 1;
+    let flags = table.u16_at(109).filter(|_| table.u8_at(8) >= Some(3));
+    flags.is_some_and(|it| it & HAS_8042 == 0)
 }

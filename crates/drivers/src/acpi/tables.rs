@@ -9,7 +9,7 @@ const HEADER_BYTES: usize = 36;
 /// The maximum size of a table. A longer table is considered damaged.
 const TABLE_BYTES_MAX: usize = 4 << 20;
 
-/// A complete table with a valid checksum.
+/// A complete table. Its checksum may be wrong, because some firmware patches a table and does not update it.
 pub(crate) struct Table<'a> {
     bytes: &'a [u8],
 }
@@ -22,7 +22,11 @@ impl<'a> Table<'a> {
             return None;
         }
         let bytes = read(address, length)?;
-        is_checksum_valid(bytes).then_some(Self { bytes })
+        Some(Self { bytes })
+    }
+
+    pub(crate) fn has_valid_checksum(&self) -> bool {
+        is_checksum_valid(self.bytes)
     }
 
     pub(crate) fn signature(&self) -> &[u8; 4] {

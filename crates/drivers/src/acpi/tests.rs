@@ -136,6 +136,39 @@ fn a_machine_is_read_from_its_tables() {
     assert_eq!(acpi.tpm, Some(tpm));
 }
 
+#[test]
+fn a_table_with_a_wrong_checksum_is_used_and_named() {
+    for signature in [*b"RSDT", *b"APIC", *b"FACP", *b"DSDT"] {
+        let (root, mut bytes) = machine();
+        let at = bytes.windows(4).position(|it| it == signature).unwrap();
+        bytes[at + 9] ^= 1;
+        let acpi = Acpi::read(Some(root), &Memory::read(bytes.leak())).unwrap();
+        assert!(acpi.cores.len() == 2 && acpi.power_off.is_some());
+        assert_eq!(acpi.wrong_checksum, Some(signature));
+    }
+    assert_eq!(read_tables(&[]).wrong_checksum, None);
+}
+
+#[test]
+fn the_i8042_is_absent_only_if_the_fadt_and_the_dsdt_agree() {
+    let lacks_i8042 = |revision, flags, aml: &[u8]| {
+        let (root, mut bytes) = machine();
+        let dsdt = BASE as u32 + bytes.len() as u32;
+        bytes.extend(table(b"DSDT", aml));
+        let fadt = bytes.windows(4).position(|it| it == b"FACP").unwrap();
+        bytes[fadt + 8] = revision;
+        bytes[fadt + 40..][..4].copy_from_slice(&dsdt.to_le_bytes());
+        bytes[fadt + 109] = flags;
+        let acpi = Acpi::read(Some(root), &Memory::read(bytes.leak()));
+        acpi.unwrap().lacks_i8042
+    };
+    assert!(lacks_i8042(6, 1, b"\x08_HID\x0dPNP0A08\0"));
+    assert!(!lacks_i8042(6, 2, b""));
+    assert!(!lacks_i8042(1, 0, b""));
+    assert!(!lacks_i8042(6, 0, b"\x08_HID\x0c\x41\xd0\x03\x03"));
+    assert!(!lacks_i8042(6, 0, b"\x08_CID\x0dPNP030B\0"));
+}
+
 /// Reads a machine that has an empty MADT and these tables.
 fn read_tables(tables: &[(&[u8; 4], &[u8])]) -> Acpi {
     let mut memory = Memory(table(b"APIC", &[]));
@@ -206,6 +239,11 @@ fn only_known_tpm_start_methods_are_accepted() {
         let table = read(&tpm_body(other, None)).unwrap();
         assert_eq!(table.interface, Err(UnsupportedStartMethod(other)));
     }
+    for (control_address, is_amd) in [(0xfd21_0510u64, true), (0xfed7_0000, false)] {
+        let mut body = tpm_body(2, None);
+        body[4..12].copy_from_slice(&control_address.to_le_bytes());
+        assert_eq!(read(&body).unwrap().interface.is_ok(), is_amd);
+    }
     // A table that ends before the start method gives no TPM. One that ends before the log area gives no log.
     let whole = tpm_body(7, Some((1, 1)));
     for length in 0..whole.len() {
@@ -234,27 +272,6 @@ fn damaged_tables_never_panic() {
         for _ in 0..=prng.below(4) {
             let index = prng.below(damaged.len() as u64) as usize;
             damaged[index] = prng.next_u64() as u8;
-        }
-
-        // Fix the checksums, so that the damage reaches the parsers.
-        for start in (0..damaged.len() - 36)
-            .filter(|start| {
-                [b"APIC", b"FACP", b"TPM2"]
-                    .iter()
-                    .any(|name| damaged[*start..].starts_with(*name))
-            })
-            .collect::<std::vec::Vec<_>>()
-        {
-            let length =
-                u32::from_le_bytes(damaged[start + 4..start + 8].try_into().unwrap()) as usize;
-            if let Some(table) = damaged
-                .get(start..)
-                .and_then(|rest| rest.get(..length))
-                .filter(|table| table.len() > 36)
-            {
-                let fixed = sealed(table.to_vec(), 9);
-                damaged[start..start + length].copy_from_slice(&fixed);
-            }
         }
 
         let _ = Acpi::read(Some(root), &Memory::read(damaged.leak()));

@@ -84,6 +84,7 @@ fn run(_: usize) {
 
 /// Shows what a tick has logged, and ends the boot once commands are accepted. Returns whether the boot goes on.
 fn follow_boot(kernel: &mut Kernel) -> bool {
+    kernel.machine_mut::<Metal>().start_keyboard();
     progress::print_log();
     if !kernel.cx().accepts_commands() {
         return true;

@@ -86,6 +86,15 @@ pub(super) fn disable_iommus(acpi: &Acpi, missing: &mut MissingDevices) {
 }
 
 fn find_config(acpi: &Acpi) -> Option<(Box<dyn ConfigSpace>, &'static str)> {
+    // Some firmware claims more buses for ECAM than the chipset decodes, and the rest of the range belongs to other
+    // devices. The ports reach all registers that the drivers use, and Linux prefers them too. In a virtual machine
+    // they cost two exits instead of one, so the table is trusted there.
+    if !cpu::has_hypervisor()
+        && let Some(ports) = LegacyPorts::detect()
+    {
+        return Some((Box::new(ports), "ports"));
+    }
+
     let memory = acpi.pci.and_then(|memory| {
         let buses = usize::from(memory.last_bus) + 1;
         let bytes = buses * BUS_BYTES;

@@ -119,6 +119,15 @@ impl Metal {
         self
     }
 
+    /// Starts the PS/2 keyboard, unless that has been done or is not yet safe.
+    ///
+    /// A PC's firmware may emulate the controller until the USB driver has taken over. A hypervisor's does not.
+    pub(crate) fn start_keyboard(&mut self) {
+        if self.are_devices_started() || cpu::has_hypervisor() {
+            screen::start_keyboard(&mut self.boot.missing);
+        }
+    }
+
     /// Draws pending changes to the virtual display. Returns whether more remain.
     pub(crate) fn draw_display(&mut self) -> bool {
         let display = self.devices.as_mut().and_then(Devices::display);
@@ -383,7 +392,8 @@ impl Machine for Metal {
 
     fn power(&mut self, action: PowerAction) {
         serial::flush();
-        if let (PowerAction::PowerOff, Some(devices)) = (action, &mut self.devices) {
+        // A reset may cut the disks' power too, and SSDs count it as an unsafe shutdown.
+        if let Some(devices) = &mut self.devices {
             devices.shut_down(&mut clock::now);
         }
         if let Some(port) = &mut self.tpm {

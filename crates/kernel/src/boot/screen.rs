@@ -1,10 +1,11 @@
 //! Connects the screen and its keyboard to this machine's ports and memory.
 
 use super::description::FirmwareScreen;
-use super::devices::route_legacy_irq;
+use super::devices::route_line;
 use super::notes::{MissingDevices, note_missing};
 use super::{control, progress};
 use core::fmt::{self, Write};
+use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use rayos_base::console::{Console, ConsoleView};
 use rayos_base::fixed::Queue;
 use rayos_base::input::{InputEvent, Keymap};
@@ -12,9 +13,9 @@ use rayos_base::late::LateInit;
 use rayos_base::metric::Usage;
 use rayos_base::sync::IrqLock;
 use rayos_console::limits::KEYBOARD_SCANCODES_MAX;
-use rayos_console::ps2::{Ps2Controller, Ps2Ports, ScancodeSet};
+use rayos_console::ps2::{Ps2Controller, Ps2Ports};
 use rayos_console::screen::{EarlyScreen, Framebuffer, ScreenConsole, TextConsole};
-use rayos_drivers::acpi::Acpi;
+use rayos_drivers::acpi::{Acpi, IrqOverride};
 use rayos_platform::arch::port;
 use rayos_platform::memory;
 use spin::Mutex;
@@ -32,6 +33,9 @@ static CONSOLE: Mutex<LateInit<ScreenConsole>> = Mutex::new(LateInit::new());
 /// Stands in for the console until `start`, and for a panic that interrupts it.
 static EARLY: Mutex<LateInit<EarlyScreen>> = Mutex::new(LateInit::new());
 static SCANCODES: IrqLock<Queue<u8, KEYBOARD_SCANCODES_MAX>> = IrqLock::new(Queue::new());
+/// The interrupt of a PS/2 controller that is still to be probed.
+static UNPROBED_KEYBOARD: Mutex<Option<IrqOverride>> = Mutex::new(None);
+static HAS_I8042: AtomicBool = AtomicBool::new(false);
 
 /// Lets boot messages and panics reach the screen, through the boot loader's mapping.
 pub(super) fn start_early(display: FirmwareScreen, memory: &'static mut [u8]) {
@@ -68,7 +72,7 @@ pub(super) fn print(text: fmt::Arguments<'_>) {
     }
 }
 
-/// Sets up the screen console and its keyboard; returns width, height and bytes per pixel.
+/// Sets up the screen console; returns width, height and bytes per pixel.
 pub(crate) fn start(
     display: Option<FirmwareScreen>,
     keymap: Keymap,
@@ -79,31 +83,41 @@ pub(crate) fn start(
         note_missing(missing, "screen", "no frame buffer; use the serial line");
         return None;
     };
-    let scancodes = start_keyboard(acpi, missing);
     let framebuffer = map_framebuffer(display)
         .map_err(|reason| note_missing(missing, "screen", reason))
         .ok()?;
-    let mut console = ScreenConsole::new(framebuffer, keymap);
-    if let Some(set) = scancodes {
-        console.text.set_scancode_set(set);
+    CONSOLE.lock().set(ScreenConsole::new(framebuffer, keymap));
+
+    if acpi.lacks_i8042 {
+        let reason =
+            "the firmware lists no PS/2 controller; use a USB keyboard or the serial console";
+        note_missing(missing, "keyboard", reason);
+    } else {
+        *UNPROBED_KEYBOARD.lock() = Some(acpi.route_of_irq(KEYBOARD_IRQ));
     }
-    CONSOLE.lock().set(console);
+
     let shape = display.geometry;
     Some((shape.width, shape.height, shape.bytes_per_pixel))
 }
 
-fn start_keyboard(acpi: &Acpi, missing: &mut MissingDevices) -> Option<ScancodeSet> {
-    let started = Ps2Controller::new(I8042)
-        .start()
-        .map_err(|error| note_missing(missing, "keyboard", error.reason()))
-        .ok()?;
+/// Probes and starts the screen's PS/2 keyboard. Later calls do nothing.
+pub(super) fn start_keyboard(missing: &mut MissingDevices) {
+    let Some(line) = UNPROBED_KEYBOARD.lock().take() else {
+        return;
+    };
+    let started = match Ps2Controller::new(I8042).start() {
+        Ok(started) => started,
+        Err(error) => return note_missing(missing, "keyboard", error.reason()),
+    };
+
+    HAS_I8042.store(true, Relaxed);
+    ScreenHandle::with(|console| console.set_scancode_set(started.scancodes));
     if !started.has_keyboard {
         note_missing(missing, "keyboard", "no PS/2 keyboard found; plug one in");
     }
-    if let Err(reason) = route_legacy_irq(acpi, KEYBOARD_IRQ, "keyboard", on_interrupt) {
+    if let Err(reason) = route_line(line, "keyboard", on_interrupt) {
         note_missing(missing, "keyboard interrupt", reason);
     }
-    Some(started.scancodes)
 }
 
 /// The I/O ports of the i8042 keyboard controller.
@@ -148,7 +162,7 @@ pub(crate) fn poll() -> bool {
     while let Some(code) = SCANCODES.with(Queue::pop) {
         console.text.feed_scancode(code);
     }
-    let can_take = port::read_u8(STATUS) & INPUT_FULL == 0;
+    let can_take = HAS_I8042.load(Relaxed) && port::read_u8(STATUS) & INPUT_FULL == 0;
     if can_take && let Some(command) = console.text.take_keyboard_command() {
         port::write_u8(DATA, command);
     }

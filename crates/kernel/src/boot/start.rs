@@ -181,6 +181,11 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     }
 
     let acpi = acpi_or_default(&mut state);
+    if let Some(signature) = acpi.wrong_checksum {
+        let name = signature.escape_ascii();
+        let text = format_args!("the ACPI table {name} has a wrong checksum; using it anyway");
+        log(Level::Warn, text);
+    }
     stage("clock");
     start_clock(&acpi, &mut state.missing);
     stage("interrupts");
