@@ -151,12 +151,12 @@ impl MachineDrill {
     }
 
     pub fn inject_hardware_faults(&mut self) -> anyhow::Result<()> {
-        for signal in ["corrected-errors", "disk-wear", "link"] {
+        for signal in ["corrected-errors", "disk-failing", "link"] {
             self.await_signal(signal, json!(["ok"]))?;
         }
         let began = Instant::now();
-        let worn = json!({ "path": "/machine/peripheral/disk0", "property": "smart_critical_warning", "value": 4 });
-        self.qmp()?.execute("qom-set", worn)?;
+        let failing = json!({ "path": "/machine/peripheral/disk0", "property": "smart_critical_warning", "value": 4 });
+        self.qmp()?.execute("qom-set", failing)?;
         self.qmp()?.set_link("net0", false)?;
         // Inject a memory controller error, marked as valid and corrected, into each of nine machine-check banks.
         for bank in 0..9 {
@@ -166,7 +166,7 @@ impl MachineDrill {
         for (what, signal) in [
             ("cable pulled", "link"),
             ("9 corrected memory errors", "corrected-errors"),
-            ("NVMe critical warning", "disk-wear"),
+            ("NVMe critical warning", "disk-failing"),
         ] {
             self.await_signal(signal, json!(["emergency"]))?;
             self.note(what, "noticed after", began.elapsed());

@@ -3,6 +3,8 @@
 //! Each port runs as a separate task. Invariants: a non-NCQ command never runs concurrently with another command;
 //! requests are returned only after their port has completed them or has stopped.
 
+mod health;
+
 use crate::controller::disk::{
     COMMAND_TIMEOUT_MILLIS, Command, DiskGeometry, DiskRequests, ScatterList,
 };
@@ -11,8 +13,10 @@ use crate::controller::{
     ControllerKind, Error, Host, PAGE_BYTES, Result, Task, invalid, sanitize_string, try_join_all,
     wait_until, with_events,
 };
+use crate::pci::function::PciFunction;
 use alloc::boxed::Box;
 use core::cell::Cell;
+use health::HealthReader;
 use rayos_base::disk::DiskOperation::{self, Discard, Flush, Read};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, IO_SEGMENTS_MAX};
@@ -20,7 +24,7 @@ use rayos_platform::memory::SharedMemory;
 
 pub const KIND: ControllerKind = ControllerKind {
     name: "ahci",
-    matches: |it| (it.class, it.subclass, it.interface) == (1, 6, 1),
+    matches: |it| (it.class, it.subclass, it.interface) == (1, 6, 1) || is_in_raid_mode(it),
     bars: &[5],
     uses_msix: false,
     run: |host| Box::pin(run(host)),
@@ -82,12 +86,34 @@ struct AtaCommand {
     is_write: bool,
 }
 
+impl AtaCommand {
+    fn new(code: u8) -> Self {
+        Self {
+            code,
+            ..Self::default()
+        }
+    }
+}
+
 struct Port<'a> {
     host: &'a Host,
     number: usize,
     capabilities: u32,
     events: &'a Cell<u32>,
     page: SharedMemory,
+}
+
+/// Whether this is an Intel SATA controller in RAID mode (RST).
+///
+/// It is still an AHCI controller, because the RAID is made by software. Intel VMD has the same class, but is not.
+pub(crate) fn is_in_raid_mode(function: &PciFunction) -> bool {
+    /// Most chipsets use one of the first two IDs. The others belong to servers and to the chipsets since 2015.
+    const DEVICES: [u16; 20] = [
+        0x2822, 0x282a, 0x2826, 0x2827, 0x282f, 0x02d7, 0x06d6, 0x06d7, 0x43d4, 0x43d5, 0x43d6,
+        0x43d7, 0x9d05, 0x9d07, 0xa105, 0xa106, 0xa107, 0xa10f, 0xa356, 0xa386,
+    ];
+    (function.vendor, function.class, function.subclass) == (0x8086, 1, 4)
+        && DEVICES.contains(&function.device)
 }
 
 const fn register(port: usize, offset: usize) -> usize {
@@ -264,12 +290,13 @@ impl Port<'_> {
             Some(tables) => tables,
             None => tables.insert(self.host.allocate(32 * TABLE_BYTES)?),
         };
-        self.execute(tables, IDENTIFY, &[self.data()]).await?;
+        self.execute(tables, &AtaCommand::new(IDENTIFY), &[self.data()])
+            .await?;
         let disk = self.host.register_disk(unit, self.identity(unit)?)?;
-        self.serve(&disk, tables).await?;
+        self.serve(unit, &disk, tables).await?;
         // Flush and spin down the disk. Losing power while it spins would force an emergency head retract.
-        self.execute(tables, FLUSH, &[]).await?;
-        self.execute(tables, STANDBY, &[]).await
+        self.execute(tables, &AtaCommand::new(FLUSH), &[]).await?;
+        self.execute(tables, &AtaCommand::new(STANDBY), &[]).await
     }
 
     fn data(&self) -> (u64, u32) {
@@ -312,18 +339,16 @@ impl Port<'_> {
     }
 
     /// Runs an internal command on an idle port.
-    async fn execute(&self, tables: &SharedMemory, code: u8, segments: &[(u64, u32)]) -> Result {
-        self.prepare(
-            tables,
-            0,
-            &AtaCommand {
-                code,
-                ..AtaCommand::default()
-            },
-            segments,
-        );
+    async fn execute(
+        &self,
+        tables: &SharedMemory,
+        command: &AtaCommand,
+        segments: &[(u64, u32)],
+    ) -> Result {
+        self.prepare(tables, 0, command, segments);
         self.write(ISSUED, 1);
-        let is_done = || self.read(ISSUED) & 1 == 0 || self.events.get() & !COMPLETED != 0;
+        let has_failed = || self.events.get() & (LINK_CHANGED | BUS_ERRORS | DISK_ERROR) != 0;
+        let is_done = || self.read(ISSUED) & 1 == 0 || has_failed();
         self.host
             .wait_for("disk command", COMMAND_TIMEOUT_MILLIS, is_done)
             .await?;
@@ -333,14 +358,15 @@ impl Port<'_> {
         }
     }
 
-    /// Serves requests until power-off.
-    async fn serve(&self, disk: &DiskRequests, tables: &SharedMemory) -> Result {
+    /// Serves requests until power-off. The port's page must hold the IDENTIFY DEVICE data.
+    async fn serve(&self, unit: &Unit, disk: &DiskRequests, tables: &SharedMemory) -> Result {
         let can_queue =
             |it: DiskOperation| disk.geometry.slots > 1 && !matches!(it, Flush | Discard);
         let mut segments = ScatterList::new();
         let mut active = 0_u32;
         let mut is_queued = false;
         let mut suspects = 0_u32;
+        let mut health = HealthReader::new(self);
 
         loop {
             if self.take_completions(disk, &mut active, is_queued)? {
@@ -358,11 +384,17 @@ impl Port<'_> {
                 return Ok(());
             }
 
+            if active == 0 && health.is_due(self.host.now.get()) {
+                health.update(self, tables, unit).await?;
+            }
+
+            // While the health is due, no command is added, so that the queue drains.
             let now = self.host.now.get();
             let before = active;
             disk.check_timeouts(now)?;
             while (active == 0
                 || is_queued && suspects == 0 && disk.next_operation().is_some_and(can_queue))
+                && !health.is_due(now)
                 && let Some(command) = disk.next_command(now, &mut segments)
             {
                 let bit = 1 << command.slot;

@@ -9,6 +9,7 @@ use crate::controller::disk::{
 use crate::controller::{
     ControllerKind, Error, Host, PAGE_BYTES, Result, invalid, sanitize_string,
 };
+use crate::devices::health::{DiskFailure, DiskHealth};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
@@ -43,6 +44,18 @@ const GET_LOG_PAGE: u8 = 0x02;
 const CREATE_COMPLETIONS: u8 = 0x05;
 const IDENTIFY: u8 = 0x06;
 const SET_FEATURES: u8 = 0x09;
+
+const FLUSH: u8 = 0x00;
+
+/// The bit for the temperature in the health log's Critical Warning field (5.14.1.2).
+const TEMPERATURE_WARNING: u8 = 1 << 1;
+/// The other bits, worst first. Bit 5 concerns the persistent memory region, which is not used.
+const FAILURES: [(u8, DiskFailure); 4] = [
+    (1 << 3, DiskFailure::ReadOnly),
+    (1 << 2, DiskFailure::Unreliable),
+    (1 << 0, DiskFailure::LowSpare),
+    (1 << 4, DiskFailure::NoPowerLossProtection),
+];
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(10);
 const ADMIN_ENTRIES: usize = 32;
@@ -106,11 +119,24 @@ impl HealthLog {
             && let Some((_, status)) = admin.take_completion()
         {
             admin.ring_doorbells();
-            let is_critical = self.page.read_u8(0) != 0;
-            let used = self.page.read_u8(5);
-            let wear = if is_critical { 100 } else { used };
-            host.wear_percent.set((status == 0).then_some(wear));
+            let health = (status == 0).then(|| self.parse());
+            for unit in host.units.borrow().iter() {
+                unit.info.borrow_mut().health = health;
+            }
             self.due = (status == 0).then(|| host.now.get() + HEALTH_INTERVAL);
+        }
+    }
+
+    fn parse(&self) -> DiskHealth {
+        let warnings = self.page.read_u8(0);
+        let failure = FAILURES.iter().find(|(bit, _)| warnings & bit != 0);
+        let kelvins = u16::from_le_bytes([self.page.read_u8(1), self.page.read_u8(2)]);
+        let celsius = u8::try_from(kelvins.saturating_sub(273)).ok();
+        DiskHealth {
+            wear_percent: Some(self.page.read_u8(5)),
+            temperature_celsius: celsius.filter(|_| kelvins != 0),
+            has_temperature_warning: warnings & TEMPERATURE_WARNING != 0,
+            failure: failure.map(|(_, failure)| *failure),
         }
     }
 }
@@ -169,10 +195,21 @@ async fn run(host: &Host) -> Result {
     host.is_started.set(true);
 
     let mut segments = ScatterList::new();
-    while !host.is_powering_off.get() {
+    loop {
         io.serve(&namespaces, &mut segments)?;
+        if host.is_powering_off.get() && io.is_idle() {
+            break;
+        }
         health.step(&mut admin);
         host.next_poll().await;
+    }
+
+    // Flush the cache, and then announce the shutdown (7.6.2).
+    for namespace in &namespaces {
+        if namespace.disk.geometry.has_write_cache {
+            // The shutdown must be announced even if the flush fails.
+            let _ = io.execute(FLUSH, namespace.id, 0, 0).await;
+        }
     }
     host.write(CONFIGURATION, ENABLED | SHUT_DOWN);
     host.wait_for("shutdown", timeout, || host.read(STATUS) >> 2 & 3 == 2)
@@ -275,6 +312,10 @@ impl<'a> NvmeQueuePair<'a> {
         self.counts[0] += 1;
     }
 
+    const fn is_idle(&self) -> bool {
+        self.counts[0] == self.counts[1]
+    }
+
     /// Takes the next completion and returns its command ID and status.
     fn take_completion(&mut self) -> Option<(u16, u16)> {
         let round = self.counts[1] / self.entries;
@@ -298,7 +339,7 @@ impl<'a> NvmeQueuePair<'a> {
         }
     }
 
-    /// Runs an admin command.
+    /// Runs a command on an idle queue.
     async fn execute(&mut self, opcode: u8, namespace: u32, address: u64, argument: u64) -> Result {
         let host = self.host;
         let id = self.counts[0] as u16;

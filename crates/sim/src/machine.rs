@@ -29,7 +29,8 @@ use rayos_base::tpm::TpmPort;
 use rayos_base::trace::TraceRing;
 use rayos_base::wall_time::WallTime;
 use rayos_drivers::devices::ResetError;
-use rayos_drivers::devices::entry::{DeviceStatus, DeviceView, DevicesView};
+use rayos_drivers::devices::entry::{DeviceStatus, DeviceView, DevicesView, UnitView};
+use rayos_drivers::devices::health::DiskHealth;
 use rayos_drivers::pci::config::PciAddress;
 use rayos_kernel::config::{BootView, Config};
 use rayos_kernel::sched::view::{ThreadView, ThreadsView};
@@ -552,8 +553,8 @@ pub struct Hardware {
     pub labels: Vec<&'static str>,
     /// Number of device resets; the drill decides their effect.
     pub resets: u64,
-    /// The wear that each listed device reports, as an NVMe drive does.
-    pub wear_percent: Option<u8>,
+    /// The health that each listed device reports, as a disk does.
+    pub disk_health: Option<DiskHealth>,
 }
 
 impl Hardware {
@@ -583,8 +584,16 @@ impl Hardware {
                 errors: 0,
                 last_error: "",
                 queues: Default::default(),
-                wear_percent: self.wear_percent,
             });
+            if self.disk_health.is_some() {
+                view.units.push(UnitView {
+                    controller: address.to_string(),
+                    label,
+                    state: DeviceStatus::Driven,
+                    health: self.disk_health,
+                    ..UnitView::default()
+                });
+            }
         }
     }
 

@@ -174,6 +174,35 @@ fn press_power_button(mut guest: Guest) -> Result<()> {
 }
 
 #[test]
+fn disks_report_their_health_and_are_told_of_a_reboot() -> Result<()> {
+    let scratch = TempDir::new()?;
+    let (_, nvme) = disk(&scratch, HardwareModel::NVME)?;
+    let (_, sata) = disk(&scratch, HardwareModel::SATA)?;
+    let trace = scratch.path().join("trace");
+    let config = QemuConfig::new(Boot::Pvh)
+        .with_device(nvme.with_property("smart_critical_warning=2"))
+        .with_device(sata)
+        .qemu_args(&["-trace", "pci_nvme_mmio_shutdown_set"])
+        .qemu_args(&["-D", &trace.to_string_lossy()]);
+    let mut guest = Guest::boot_plain(&config)?;
+
+    poll::until("the health of both disks", WITHIN, || {
+        let stats = guest.run("device stats")?;
+        let names = stats.column("disk health", "name");
+        Ok(names.is_ok_and(|it| it.len() == 2).then_some(()))
+    })?;
+    let (_, status) = guest.try_run("status")?;
+    ensure!(status.contains("is too hot"), "{status}");
+    ensure!(!status.contains("failing"), "{status}");
+
+    guest.run("reboot")?;
+    poll::until("the NVMe controller's shutdown", WITHIN, || {
+        let events = fs::read_to_string(&trace)?;
+        Ok(events.contains("shutdown_set").then_some(()))
+    })
+}
+
+#[test]
 fn a_bad_sector_fails_its_own_request_and_no_other() {
     with_each(&HardwareModel::DISKS, |model| {
         let scratch = TempDir::new()?;

@@ -67,6 +67,7 @@ signals! {
     DiskQueue "disk-queue" "storage" "overload" DEGRADING;
     DiskStall "disk-stall" "storage" "deadlock" None;
     DiskWear "disk-wear" "storage" "storage failure" None;
+    DiskFailing "disk-failing" "storage" "storage failure" None;
     Retransmits "retransmits" "network" "network loss" DEGRADING;
     Connections "connections" "network" "exhaustion" FILLING;
     Link "link" "network" "network loss" None;

@@ -89,7 +89,6 @@ pub struct Host {
     /// A NIC that has not been named yet.
     pub card: Cell<Option<card::PendingCard>>,
     pub is_link_up: Cell<bool>,
-    pub wear_percent: Cell<Option<u8>>,
     pub keys: RefCell<Queue<InputEvent, USB_KEY_EVENTS_MAX>>,
     /// Log lines that the device table collects after each poll.
     pub log_lines: RefCell<Vec<(Level, String)>>,

@@ -21,7 +21,7 @@ use rayos_base::time::{Duration, Instant};
 
 /// The maximum number of bytes mapped per BAR.
 const REGISTER_BYTES_MAX: u64 = 1 << 20;
-/// How long power-off waits for disks to flush their caches.
+/// How long a reboot or power-off waits for disks to flush their caches.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Controller {
@@ -394,7 +394,7 @@ impl Devices {
         Ok(port)
     }
 
-    /// Flushes and stops the disks before power-off.
+    /// Flushes and stops the disks before a reboot or power-off.
     pub fn shut_down(&mut self, clock: &mut dyn FnMut() -> Instant) {
         let end = clock() + SHUTDOWN_TIMEOUT;
         while self.controllers.iter().any(|it| it.task.is_some()) && clock() < end {
@@ -443,7 +443,6 @@ impl Devices {
             let _ = write!(view.reason, "{separator}{MODEL_ONLY}");
         }
 
-        view.wear_percent = host.wear_percent.get();
         view.errors += host.unit_errors.get();
         if let ("", Some(error)) = (view.last_error, host.last_unit_error.get()) {
             view.last_error = error.field_name();

@@ -1,5 +1,6 @@
 //! An entry of the device table, and its snapshot for reports.
 
+use super::health::DiskHealth;
 use super::platform::{InterruptSignal, Platform};
 use crate::limits::{DEVICE_ERRORS_MAX, DEVICE_QUEUES_SHOWN_MAX, DEVICE_REASON_BYTES};
 use crate::pci::bars::Bars;
@@ -108,6 +109,8 @@ pub(crate) struct Entry {
     pub reason: StateReason,
     /// Whether the device would be useful if it had a driver.
     pub needs_driver: bool,
+    /// Whether the device is a SATA controller whose RAID mode seems to hide disks.
+    pub may_hide_disks: bool,
     pub since: Instant,
     /// The index of the device's driver.
     pub driver: Option<usize>,
@@ -127,6 +130,7 @@ impl Entry {
             state: DeviceState::Idle,
             reason: StateReason::new(),
             needs_driver: false,
+            may_hide_disks: false,
             since: now,
             driver: None,
             link: None,
@@ -279,6 +283,12 @@ pub struct DevicesView {
 }
 
 impl DevicesView {
+    /// The names and the reports of the disks that report their health.
+    pub fn disk_health(&self) -> impl Iterator<Item = (&'static str, DiskHealth)> {
+        let named = self.units.iter().filter(|it| !it.label.is_empty());
+        named.filter_map(|it| Some((it.label, it.health?)))
+    }
+
     /// Whether a device provides a feature that was reported missing at boot.
     pub fn provides_feature(&self, feature: &str) -> bool {
         feature == "keyboard"
@@ -320,9 +330,6 @@ pub struct DeviceView {
     /// The name of the field that caused the last protocol error; empty if there was none.
     pub last_error: &'static str,
     pub queues: Vec<QueueView, DEVICE_QUEUES_SHOWN_MAX>,
-    /// The wear of an NVMe drive, as a percentage of its expected life. It comes from the health log, and is 100 after
-    /// a critical warning.
-    pub wear_percent: Option<u8>,
 }
 
 impl DeviceView {
@@ -350,4 +357,6 @@ pub struct UnitView {
     pub state: DeviceStatus,
     pub errors: u64,
     pub reason: String,
+    /// The latest report of an NVMe or SATA disk.
+    pub health: Option<DiskHealth>,
 }

@@ -95,8 +95,10 @@ impl Devices {
         }
 
         let config = self.setup.config.as_ref();
-        let impact = undriven::impact(&function, config, self.setup.platform.as_ref());
+        let platform = self.setup.platform.as_ref();
+        let impact = undriven::impact(&function, config, platform);
         let entry = &mut self.entries[index];
+        entry.may_hide_disks = undriven::may_hide_disks(&function, config, platform);
         if function.header == HeaderType::Bridge {
             match BusRange::read(config, &function) {
                 Some(_) => entry.set_state(DeviceState::Driven, now, format_args!("")),

@@ -7,6 +7,7 @@
 mod controllers;
 pub mod driver;
 pub mod entry;
+pub mod health;
 mod lifecycle;
 pub mod platform;
 mod undriven;
@@ -27,7 +28,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use controllers::Controller;
 use driver::{Driver, VirtioKind};
-use entry::{DeviceState, DeviceView, DevicesView, Entry, Interrupts};
+use entry::{DeviceState, DeviceView, DevicesView, Entry, Interrupts, StateReason};
 use lifecycle::SlotEntry;
 use platform::Platform;
 use rayos_base::console::Console;
@@ -352,6 +353,10 @@ impl Devices {
             if let Some(controller) = self.controller_of(index) {
                 self.view_controller(controller, &mut device, &mut view.units);
             }
+            if entry.may_hide_disks && entry.state != DeviceState::Gone {
+                device.needs_driver = true;
+                device.reason = StateReason::format(format_args!("{}", undriven::RAID_REMEDY));
+            }
             view.devices.push(device);
         }
         view.devices.sort_unstable_by_key(|device| device.address);
@@ -397,7 +402,6 @@ impl Devices {
             errors: entry.errors,
             last_error: entry.last_error.map_or("", |error| error.field_name()),
             queues: fixed::Vec::new(),
-            wear_percent: None,
         };
 
         if let Some(slot) = slot {

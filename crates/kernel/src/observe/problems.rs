@@ -78,6 +78,7 @@ impl Problem {
 pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem> {
     let mut found = Problems(Vec::new());
     found.check_disks(cx);
+    found.check_disk_health(cx);
     found.check_pool(cx.get::<Storage>());
     found.check_date(cx);
     found.check_fencing(cx);
@@ -213,6 +214,25 @@ impl Problems {
         } else if is_diskless {
             let next = format_command.as_deref().unwrap_or("storage status");
             self.add(Info, "data and workloads need a formatted disk", next);
+        }
+    }
+
+    fn check_disk_health(&mut self, cx: &KernelContext) {
+        let next = "device stats";
+        for (name, health) in cx.devices().disk_health() {
+            if let Some(failure) = health.failure {
+                let text = format!("{name} is failing: {}; replace it", failure.reason());
+                self.add(Critical, text, next);
+            }
+            if health.has_temperature_warning {
+                let is_cold = health.temperature_celsius == Some(0);
+                let fault = if is_cold {
+                    "too cold"
+                } else {
+                    "too hot; improve its cooling"
+                };
+                self.add(Warning, format!("{name} is {fault}"), next);
+            }
         }
     }
 

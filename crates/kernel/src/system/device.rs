@@ -4,6 +4,7 @@ use crate::subsystem::*;
 use rayos_base::report::{Report, Value};
 use rayos_drivers::devices::ResetError;
 use rayos_drivers::devices::entry::DeviceView;
+use rayos_drivers::devices::health::DiskFailure;
 use rayos_drivers::pci::config::PciAddress;
 
 pub(crate) const COMMANDS: CommandTable = &[command(
@@ -13,7 +14,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "ADDRESS is a PCI address from device list, such as 00:03.0. An unplugged device stays in the list until another one takes its place. LIMIT is a number with an optional unit, or none. AMOUNT is bytes per second for network and block, and operations per second for the others. TARGET is the address and port that a network load sends to, such as 10.0.2.2:9 or [fe80::2]:9.",
     actions! {
         "list" [] "list the PCI devices with their drivers and states", READ_ONLY, read_only(list);
-        "stats" [] "show interrupts, resets, protocol errors and queues of devices",
+        "stats" [] "show interrupts, resets, protocol errors, queues and disk health",
             READ_ONLY, read_only(stats);
         "reset" [required("ADDRESS", ArgumentKind::Text)] "reset a device and start it again",
             ADMINISTER, mutating(reset);
@@ -74,6 +75,16 @@ fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
                 format_args!("{}", device.address), or_none(device.label), u32::from(queue.index),
                 u32::from(queue.size), u32::from(queue.in_flight), queue.added, queue.used,
                 queue.notifications, queue.refused
+            });
+        }
+    }
+    if view.disk_health().next().is_some() {
+        let columns = columns![name wear_percent temperature_celsius failure];
+        let mut table = report.table("disk health", columns);
+        for (name, health) in view.disk_health() {
+            let failure = health.failure.map_or("", DiskFailure::reason);
+            table.row(cells! {
+                name, health.wear_percent, health.temperature_celsius, or_none(failure)
             });
         }
     }

@@ -2,6 +2,7 @@
 
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
+use rayos_drivers::devices::health::{DiskFailure, DiskHealth};
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World, programs};
@@ -331,10 +332,51 @@ fn a_vacant_address_and_a_worn_ssd_are_sent_with_their_ends() {
 
     let hardware = &mut lab.world.machine(0).hardware;
     hardware.labels = vec!["disk0"];
-    hardware.wear_percent = Some(100);
+    hardware.disk_health = Some(DiskHealth {
+        wear_percent: Some(100),
+        ..DiskHealth::default()
+    });
     lab.expect_once(&format!("firing {WORN}"), 120);
-    lab.world.machine(0).hardware.wear_percent = Some(0);
+    lab.world.machine(0).hardware.disk_health = Some(DiskHealth {
+        wear_percent: Some(0),
+        ..DiskHealth::default()
+    });
     lab.expect_once(&format!("resolved {WORN}"), 120);
+}
+
+#[test]
+fn status_tells_a_hot_disk_from_a_failing_one() {
+    let mut lab = Lab::new(1);
+    let mut status_with = |health| {
+        let hardware = &mut lab.world.machine(0).hardware;
+        hardware.labels = vec!["disk0"];
+        hardware.disk_health = Some(health);
+        lab.world.run_for(Duration::from_secs(60));
+        lab.world.exec(0, "status").text
+    };
+
+    let hot = status_with(DiskHealth {
+        wear_percent: Some(3),
+        temperature_celsius: Some(85),
+        has_temperature_warning: true,
+        failure: None,
+    });
+    assert!(hot.contains("disk0 is too hot"), "{hot}");
+    assert!(
+        !hot.contains("disk-wear") && !hot.contains("failing"),
+        "{hot}"
+    );
+
+    let failing = status_with(DiskHealth {
+        failure: Some(DiskFailure::LowSpare),
+        ..DiskHealth::default()
+    });
+    for text in [
+        "disk0 is failing: it is running out of spare",
+        "disk-failing of disk0",
+    ] {
+        assert!(failing.contains(text), "{failing}");
+    }
 }
 
 #[test]

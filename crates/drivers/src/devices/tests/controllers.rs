@@ -1,5 +1,8 @@
 //! Controller drivers against working, faulty and disappearing devices.
 
+mod disk_models;
+mod disks;
+
 use super::bus::{BASE, Board, Model};
 use super::ethernet_model::{ECM, JAMMED, NCM, NO_CABLE};
 use super::models::{Ahci, E1000, Nvme, Realtek, VirtioScsi, Vmxnet3};

@@ -16,6 +16,8 @@ pub(crate) const KEYBOARD: &[u8] = &[9, 4, 0, 0, 1, 3, 1, 1, 0, 7, 5, 0x81, 3, 8
 pub(crate) const HUB: &[u8] = &[9, 4, 0, 0, 1, 9, 0, 0, 0, 7, 5, 0x81, 3, 2, 0, 12];
 /// A test-only register for injecting keys. Its value becomes the first half of the keyboard's next report.
 pub(crate) const TYPED: usize = 0x3000;
+/// A test-only register. If it is not 0, the disk sends the status of a failed command in place of its data.
+pub(crate) const SKIPS_DATA: usize = 0x3100;
 const SUCCESS: u32 = 1;
 const STALL: u32 = 6;
 
@@ -178,6 +180,11 @@ impl Usb {
             ) =>
             {
                 self.command.1 += buffer.1
+            }
+            _ if bus.get(SKIPS_DATA) != 0 => {
+                let command = std::mem::take(&mut self.command.0);
+                bus.write(buffer.0, &[b"USBS", &command[4..8], &[0; 4], &[1]].concat());
+                self.residue = buffer.1 as u32 - 13;
             }
             _ => {
                 self.command.2 = true;

@@ -244,20 +244,24 @@ fn read_network(cx: &KernelContext, readings: &mut Readings) {
 }
 
 fn read_devices(cx: &KernelContext, readings: &mut Readings) {
-    for device in cx
-        .devices()
+    let view = cx.devices();
+    for (name, health) in view.disk_health() {
+        if let Some(percent) = health.wear_percent {
+            readings.add(Signal::DiskWear, name, level(percent.into(), 100));
+        }
+        let is_failing = health.failure.is_some();
+        readings.add(Signal::DiskFailing, name, level(is_failing.into(), 1));
+    }
+
+    for device in view
         .devices
         .iter()
         .filter(|it| it.state != DeviceStatus::Gone)
     {
-        let address = || Name::format(format_args!("{}", device.address));
-        if let Some(percent) = device.wear_percent {
-            readings.add(Signal::DiskWear, &address(), level(percent.into(), 100));
-        }
         if device.is_virtual_display() {
             readings.add(
                 Signal::Display,
-                &address(),
+                &Name::format(format_args!("{}", device.address)),
                 level((device.state == DeviceStatus::Failed).into(), 1),
             );
         }

@@ -330,7 +330,7 @@ pub(crate) const fn remedies(signal: Signal) -> &'static [RecoveryStrategy] {
         Signal::Retransmits | Signal::Link => &[ResetNetwork],
         Signal::Connections => &[FlushCaches, Degrade],
         Signal::Display => &[ResetDisplay],
-        Signal::CorrectedErrors | Signal::DiskWear => &[Drain, Degrade],
+        Signal::CorrectedErrors | Signal::DiskWear | Signal::DiskFailing => &[Drain, Degrade],
         Signal::StoreQuota | Signal::DiskQueue | Signal::Audit | Signal::LateSamples => &[],
     }
 }

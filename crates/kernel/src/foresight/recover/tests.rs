@@ -86,7 +86,7 @@ rows! {
     a_bad_link_is_reset: Retransmits Link, "all" => "reset-network reset-network reset-network person";
     idle_connections_make_room: Connections, "all" => "flush-caches degrade flush-caches person";
     a_failed_display_is_reset: Display, "all" => "reset-display reset-display reset-display person";
-    worn_hardware_is_left_and_gets_no_new_work: CorrectedErrors DiskWear, "all" => "drain degrade degrade person";
+    worn_hardware_is_left_and_gets_no_new_work: CorrectedErrors DiskWear DiskFailing, "all" => "drain degrade degrade person";
     some_warnings_are_for_people_only: StoreQuota DiskQueue Audit LateSamples, "all" => "";
 }
 
