@@ -16,6 +16,17 @@ const CONNECTED: u32 = 1;
 const ENABLED: u32 = 1 << 1;
 const RESETTING: u32 = 1 << 4;
 
+// Bits and link states of a USB 3 root port (xHCI 1.2, 5.4.8).
+const COLD_ATTACHED: u32 = 1 << 24;
+const WARM_RESET: u32 = 1 << 31;
+const INACTIVE: u32 = 6;
+const COMPLIANCE: u32 = 10;
+
+/// Whether a root port's link is in a state that only a warm reset ends.
+pub(crate) const fn needs_warm_reset(status: u32) -> bool {
+    matches!(status >> 5 & 15, INACTIVE | COMPLIANCE) || status & COLD_ATTACHED != 0
+}
+
 pub(crate) struct UsbPort<'a> {
     pub xhci: &'a Xhci<'a>,
     pub hub: Option<&'a UsbDevice<'a>>,
@@ -70,6 +81,7 @@ impl<'a> UsbPort<'a> {
         let host = self.xhci.host;
         while !self.is_closed() {
             let unit = host.start_unit(&self.path());
+            self.recover_link().await;
             let mut result = Ok(());
             while self.is_connected().await
                 && result
@@ -90,6 +102,24 @@ impl<'a> UsbPort<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Retrains the link of a USB 3 root port that is stuck. Such a port may not even report its device.
+    async fn recover_link(&self) {
+        let host = self.xhci.host;
+        if self.hub.is_some() || !self.status().await.is_ok_and(needs_warm_reset) {
+            return;
+        }
+
+        self.xhci.write_port(self.number, WARM_RESET);
+        // The reset takes 100 ms. If it fails, the port counts as empty until its next change.
+        host.sleep(100).await;
+        let resetting = (self.xhci.port_register(self.number), RESETTING);
+        let _ = host.wait_for_zero("warm reset", 1000, resetting).await;
+
+        // The changes that the reset has caused must not start the port anew.
+        host.sleep(100).await;
+        self.has_changed.set(false);
     }
 
     /// Assigns the device an address and runs its driver. On return, the controller no longer uses the device's memory.

@@ -9,7 +9,7 @@ use crate::controller::unit::Unit;
 use crate::controller::{Error, Result, invalid, wait_until};
 use crate::scsi::{self, Cdb, REQUEST_SENSE, SENSE_BYTES, ScsiStatus};
 use alloc::string::String;
-use rayos_base::disk::DiskOperation;
+use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::time::Duration;
 
 const COMMAND_SIGNATURE: u32 = u32::from_le_bytes(*b"USBC");
@@ -118,8 +118,21 @@ impl Transport<'_> {
         memory.write_bytes(DATA_AT, data);
         let segment = (memory.device_address() + DATA_AT as u64, data.len() as u32);
         let missing = self.execute(cdb, &[segment], !data.is_empty()).await?;
-        memory.read_bytes(DATA_AT, data);
+        if missing.is_some() {
+            memory.read_bytes(DATA_AT, data);
+        }
         Ok(missing.is_some())
+    }
+
+    /// Whether the `bytes` that a data stage has received at `address` end with the command's status.
+    fn has_received_status(&self, address: u64, bytes: u32) -> bool {
+        let memory = &self.device.memory;
+        if address == memory.device_address() + DATA_AT as u64 {
+            bytes as usize == STATUS_BYTES && memory.read_u32(DATA_AT) == STATUS_SIGNATURE
+        } else {
+            // A request's buffer is not accessible here, but the data for it comes in whole sectors.
+            bytes as usize % SECTOR_BYTES == STATUS_BYTES
+        }
     }
 
     /// Runs the command, data and status stages (5.3). Returns the residue in bytes, or `None` if the command failed.
@@ -155,6 +168,10 @@ impl Transport<'_> {
         let pipe = if is_read { &self.input } else { &self.output };
         for &segment in segments {
             let bytes = device.transfer(pipe, segment, timeout).await?.unwrap_or(0);
+            // Some sticks skip the data stage of a failed command without a stall. No second status follows.
+            if is_read && self.has_received_status(segment.0, bytes) {
+                return Ok(None);
+            }
             missing -= bytes;
             if bytes < segment.1 {
                 break;

@@ -1,6 +1,6 @@
 //! The host controller (xHCI 1.2): its start, rings, commands and events.
 
-use super::port::UsbPort;
+use super::port::{UsbPort, needs_warm_reset};
 use crate::controller::{
     ControllerKind, Error, Host, PAGE_BYTES, Result, Task, invalid, try_join_all, wait_until,
     with_events,
@@ -384,10 +384,11 @@ impl<'a> Xhci<'a> {
                 let Some(port) = ports.iter().find(|port| port.number == number) else {
                     return invalid("port number", number);
                 };
-                let changes = self.host.read(self.port_register(number)) & PORT_CHANGES;
-                self.write_port(number, changes);
-                port.has_changed
-                    .update(|it| it || changes & CONNECTION_CHANGED != 0);
+                let status = self.host.read(self.port_register(number));
+                self.write_port(number, status & PORT_CHANGES);
+                if status & CONNECTION_CHANGED != 0 || needs_warm_reset(status) {
+                    port.has_changed.set(true);
+                }
             }
             CONTROLLER_EVENT => return invalid("controller event", code),
             ..TRANSFER_EVENT => return invalid("event type", kind),
