@@ -6,6 +6,7 @@
 use crate::time::Instant;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::fmt;
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use serde::{Deserialize, Serialize};
 
@@ -198,8 +199,59 @@ pub enum VmExit {
     Hypercall,
     /// A triple fault.
     Shutdown,
-    /// An exit that should not occur, with the hardware's exit code.
-    Unexpected(u64),
+    Unexpected(UnexpectedExit),
+}
+
+/// A failed VM entry, or an exit that should not occur, as the processor reports it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct UnexpectedExit {
+    pub cause: ExitCause,
+    /// The exit qualification of VT-x, or EXITINFO1 of AMD-V.
+    pub qualification: u64,
+    pub ip: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ExitCause {
+    /// The core cannot enter VMX operation.
+    VmxDisabled,
+    /// VMLAUNCH failed with this VM-instruction error (Intel SDM 3C, "VM Instruction Error Numbers").
+    VmxInstruction(u32),
+    /// The exit reason, with its flags (Intel SDM 3D, appendix C).
+    VmxExit(u32),
+    /// The interruption information of an exception that is not intercepted.
+    VmxException(u32),
+    /// The exit code (AMD64 APM 2, appendix C).
+    SvmExit(u32),
+}
+
+impl fmt::Display for UnexpectedExit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const VMX_ENTRY_FAILED: u32 = 1 << 31;
+        const SVM_INVALID: u32 = u32::MAX;
+        match self.cause {
+            ExitCause::VmxDisabled => return write!(f, "VM entry failed: VT-x is off on a core"),
+            ExitCause::VmxInstruction(error) => {
+                let ip = self.ip;
+                return write!(
+                    f,
+                    "VM entry failed: VM-instruction error {error}, RIP {ip:#x}"
+                );
+            }
+            ExitCause::VmxExit(reason) if reason & VMX_ENTRY_FAILED != 0 => {
+                write!(f, "VM entry failed: VT-x exit reason {}", reason as u16)?
+            }
+            ExitCause::VmxExit(reason) => write!(f, "unknown VT-x exit reason {}", reason as u16)?,
+            ExitCause::VmxException(event) => write!(f, "unexpected VT-x exception {event:#x}")?,
+            ExitCause::SvmExit(SVM_INVALID) => write!(f, "VM entry failed: AMD-V VMEXIT_INVALID")?,
+            ExitCause::SvmExit(code) => write!(f, "unknown AMD-V exit code {code:#x}")?,
+        }
+        write!(
+            f,
+            ", qualification {:#x}, RIP {:#x}",
+            self.qualification, self.ip
+        )
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

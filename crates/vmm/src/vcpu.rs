@@ -10,7 +10,8 @@ use alloc::boxed::Box;
 use core::sync::atomic::Ordering::SeqCst;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::virtual_processor::{
-    InjectedEvent, PortAccess, RAX, RBX, RCX, RDI, RDX, TscReading, VirtualProcessor, VmExit,
+    InjectedEvent, PortAccess, RAX, RBX, RCX, RDI, RDX, TscReading, UnexpectedExit,
+    VirtualProcessor, VmExit,
 };
 use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY, PAGE_BYTES};
 
@@ -60,6 +61,7 @@ pub enum SliceOutcome {
     /// The VM was switched off from outside. A vCPU never returns this itself.
     Killed,
     Failed(&'static str),
+    Crashed(UnexpectedExit),
 }
 
 struct SpinWait {
@@ -331,9 +333,7 @@ impl Vcpu {
             // No hypercalls are supported: return `-KVM_ENOSYS`.
             VmExit::Hypercall => state.general[RAX] = -1000_i64 as u64,
             VmExit::Shutdown => return Err(SliceOutcome::Failed("crashed (triple fault)")),
-            VmExit::Unexpected(_) => {
-                return Err(SliceOutcome::Failed("crashed (invalid processor state)"));
-            }
+            VmExit::Unexpected(exit) => return Err(SliceOutcome::Crashed(exit)),
         }
         Ok(())
     }

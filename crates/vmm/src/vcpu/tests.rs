@@ -173,7 +173,7 @@ fn an_interrupt_ends_without_an_exit_unless_another_one_waits() {
 #[test]
 fn a_fatal_exit_stops_the_guest_with_a_reason() {
     let far = VmExit::Memory { address: u64::MAX };
-    for exit in [far, VmExit::Shutdown, VmExit::Unexpected(7)] {
+    for exit in [far, VmExit::Shutdown] {
         assert!(matches!(
             run_script(&[(exit, |_| {})]),
             SliceOutcome::Failed(_)
@@ -181,6 +181,41 @@ fn a_fatal_exit_stops_the_guest_with_a_reason() {
     }
     let asleep = run_script(&[(VmExit::Halted, |it| it.is_interruptible = false)]);
     assert!(matches!(asleep, SliceOutcome::Failed(_)));
+}
+
+#[test]
+fn a_failed_entry_or_an_unknown_exit_names_its_reason() {
+    use rayos_base::virtual_processor::ExitCause::*;
+    let cases = [
+        (VmxInstruction(7), "VM entry failed: VM-instruction error 7"),
+        (
+            VmxExit(0x8000_0021),
+            "VM entry failed: VT-x exit reason 33, qualification 0x4",
+        ),
+        (
+            VmxExit(67),
+            "unknown VT-x exit reason 67, qualification 0x4",
+        ),
+        (
+            SvmExit(u32::MAX),
+            "VM entry failed: AMD-V VMEXIT_INVALID, qualification 0x4",
+        ),
+        (
+            SvmExit(0xa5),
+            "unknown AMD-V exit code 0xa5, qualification 0x4",
+        ),
+    ];
+    for (cause, text) in cases {
+        let exit = VmExit::Unexpected(UnexpectedExit {
+            cause,
+            qualification: 4,
+            ip: 0x7c00,
+        });
+        let SliceOutcome::Crashed(reported) = run_script(&[(exit, |_| {})]) else {
+            panic!("the guest survives {cause:?}");
+        };
+        assert_eq!(reported.to_string(), format!("{text}, RIP 0x7c00"));
+    }
 }
 
 #[test]

@@ -236,6 +236,7 @@ impl Guest {
     }
 
     fn end(&mut self, cx: &mut KernelContext, running: RunningVm) {
+        let crash;
         let (level, reason, after_stop) = match running.stop_reason {
             _ if running.has_migrated => (Level::Info, "moved to another node", AfterStop::Remove),
             Some(SliceOutcome::Reset) if self.settings.is_sandbox => {
@@ -254,6 +255,10 @@ impl Guest {
             ),
             Some(SliceOutcome::Killed) => (Level::Info, "killed", AfterStop::Off),
             Some(SliceOutcome::Failed(reason)) => (Level::Warn, reason, AfterStop::Off),
+            Some(SliceOutcome::Crashed(exit)) => {
+                crash = alloc::format!("crashed ({exit})");
+                (Level::Warn, crash.as_str(), AfterStop::Off)
+            }
             _ => (Level::Info, "powered off", AfterStop::Off),
         };
         self.record_stop(cx, level, reason);

@@ -364,7 +364,10 @@ impl RunningVm {
 
                     if matches!(
                         outcome,
-                        SliceOutcome::PoweredOff | SliceOutcome::Reset | SliceOutcome::Failed(_)
+                        SliceOutcome::PoweredOff
+                            | SliceOutcome::Reset
+                            | SliceOutcome::Failed(_)
+                            | SliceOutcome::Crashed(_)
                     ) {
                         self.stop_reason.get_or_insert(outcome);
                     }

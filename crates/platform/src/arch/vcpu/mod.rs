@@ -23,7 +23,8 @@ use core::arch::x86_64::__cpuid_count;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use rayos_base::limits::CORES_MAX;
 use rayos_base::virtual_processor::{
-    Doorbell, InjectedEvent, RAX, RCX, RDX, TscReading, VcpuMode, VcpuState, VmExit,
+    Doorbell, ExitCause, InjectedEvent, RAX, RCX, RDX, TscReading, UnexpectedExit, VcpuMode,
+    VcpuState, VmExit,
 };
 use speculation::{ARCH_CAPABILITIES, barriers};
 use spin::Once;
@@ -142,6 +143,14 @@ struct GuestContext {
 }
 
 impl GuestContext {
+    fn unexpected(&self, cause: ExitCause, qualification: u64) -> VmExit {
+        VmExit::Unexpected(UnexpectedExit {
+            cause,
+            qualification,
+            ip: self.state.ip,
+        })
+    }
+
     /// The event to inject at this entry, or 0.
     fn take_event(&mut self) -> u64 {
         if self.undelivered & VALID != 0 {

@@ -313,7 +313,7 @@ impl SvmVcpu {
             XSETBV if guest.try_xsetbv(self.get(CPL) >> 24 & 3) => (VmExit::Paused, 3),
             XSETBV => (guest.raise(InjectedEvent::GeneralProtection), 0),
             0x400 => (VmExit::Memory { address }, 0),
-            code => (VmExit::Unexpected(code.into()), 0),
+            code => (guest.unexpected(ExitCause::SvmExit(code), detail), 0),
         }
     }
 }

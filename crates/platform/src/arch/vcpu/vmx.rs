@@ -233,10 +233,11 @@ impl VcpuBackend for VmxVcpu {
             if extra.try_enter(guest) {
                 extra.on_exit(vmcs, guest)
             } else {
-                VmExit::Unexpected(vmcs.get(INSTRUCTION_ERROR) << 32)
+                let error = vmcs.get(INSTRUCTION_ERROR) as u32;
+                guest.unexpected(ExitCause::VmxInstruction(error), 0)
             }
         });
-        exit.unwrap_or(VmExit::Unexpected(u64::MAX))
+        exit.unwrap_or_else(|| guest.unexpected(ExitCause::VmxDisabled, 0))
     }
 }
 
@@ -389,7 +390,10 @@ impl VmxExtraState {
             }
             XSETBV if guest.try_xsetbv(vmcs.get(SS_ATTRIBUTES) >> 5 & 3) => (VmExit::Paused, true),
             XSETBV => (guest.raise(InjectedEvent::GeneralProtection), false),
-            _ => (VmExit::Unexpected(reason), false),
+            _ => {
+                let cause = ExitCause::VmxExit(vmcs.get(EXIT_REASON) as u32);
+                (guest.unexpected(cause, detail), false)
+            }
         }
     }
 
@@ -407,7 +411,10 @@ impl VmxExtraState {
             2 => (forward_to_host::<2>(), false),
             ALIGNMENT => (guest.reflect(WITH_CODE | ALIGNMENT), false),
             MACHINE_CHECK => (forward_to_host::<MACHINE_CHECK>(), false),
-            _ => (VmExit::Unexpected(event), false),
+            _ => {
+                let cause = ExitCause::VmxException(event as u32);
+                (guest.unexpected(cause, vmcs.get(QUALIFICATION)), false)
+            }
         }
     }
 }
