@@ -1,8 +1,7 @@
 //! Breaks crash loops: work that crashed the kernel twice is not run again.
 //!
 //! A kernel that panics or hangs saves the crash counts next to its crash record, and the next boot loads them. A clean
-//! reboot or a power cycle clears the counts. This lets an operator retry the work, at the cost of at most two more
-//! crashes.
+//! reboot clears the counts. This lets an operator retry the work, at the cost of at most two more crashes.
 
 use crate::crc32::crc32;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed, Ordering::SeqCst, compiler_fence};

@@ -19,7 +19,7 @@ const FIELDS_AT: usize = 16;
 /// The number of 8-byte header fields. They hold the uptime, the wall time (0 if unknown), the core and the length of
 /// the panic reason.
 const FIELDS: usize = 4;
-const REASON_BYTES_MAX: usize = 240;
+pub(crate) const REASON_BYTES_MAX: usize = 240;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LastPanic {
@@ -97,13 +97,14 @@ impl<'a> PanicRecordWriter<'a> {
         writer
     }
 
-    /// Updates the checksum and length to cover everything written so far.
-    pub fn seal(&mut self) {
+    /// Updates the checksum and length to cover everything written so far. Returns the size of the record.
+    pub fn seal(&mut self) -> usize {
         let sealed = self.memory.get(FIELDS_AT..self.end).unwrap_or_default();
         let sum = crc32(sealed);
         let length = sealed.len() as u32;
         self.put_at(CHECKSUM_AT, &sum.to_le_bytes());
         self.put_at(LENGTH_AT, &length.to_le_bytes());
+        self.end
     }
 
     /// Appends `bytes`; returns whether they fit.

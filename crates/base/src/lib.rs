@@ -78,6 +78,7 @@ pub mod memory_settings;
 pub mod names;
 pub mod network_port;
 pub mod numa;
+pub mod panic_variable;
 pub mod pause;
 pub mod prng;
 pub mod profiler;

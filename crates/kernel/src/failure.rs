@@ -1,28 +1,30 @@
 //! The panic handler: prints diagnostics, then halts or reboots.
 //!
 //! The report goes to the serial line (between CAN and EOT, for programs) and to the
-//! screen, and into memory where the next boot finds it. Nothing here allocates, waits for a
-//! lock or relies on what may be broken.
+//! screen, and into memory where the next boot finds it. A shorter one goes into a firmware variable.
+//! Nothing here allocates, waits for a lock or relies on what may be broken.
 
-use crate::config::OnPanic;
+use crate::config::{OnPanic, VERSION};
 use crate::records::{CRASH_GUARD, LOG, TRACE};
 use crate::sched::{self, ThreadId};
 use core::fmt::{self, Write};
 use core::panic::PanicInfo;
-use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering::*};
+use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::*};
 use rayos_base::fixed::Ring;
 use rayos_base::last_panic;
 use rayos_base::limits::CORES_MAX;
 use rayos_base::log::Level;
 use rayos_base::machine::DebugAction;
+use rayos_base::panic_variable::PanicVariable;
 use rayos_base::symbols::{Location, Symbols};
+use rayos_base::sync::IrqLock;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::trace::TraceEventKind;
 use rayos_drivers::{rtc, serial};
 use rayos_platform::arch::machine_check::{self, BankErrors};
 use rayos_platform::arch::traps::TrapFrame;
 use rayos_platform::arch::vectors::{EXCEPTION_NAMES, PAGE_FAULT};
-use rayos_platform::arch::{apic, backtrace, clock, core_local, cpu};
+use rayos_platform::arch::{apic, backtrace, clock, core_local, cpu, nmi, vcpu};
 use rayos_platform::memory::address_space::is_mapped;
 use rayos_platform::memory::{self, crash_record, image};
 use spin::Once;
@@ -35,6 +37,10 @@ const TRACE_TAIL: usize = 16;
 const LOG_TAIL: usize = 8;
 const FRAMES_SHOWN_MAX: usize = 48;
 const NONE: usize = usize::MAX;
+/// How long a report stays on the screen. Halting instead would keep an update from being rolled back.
+const PAUSE_SECONDS: u64 = 30;
+/// The time after which the standby core reboots the machine.
+const STANDBY_SECONDS: u64 = PAUSE_SECONDS + 60;
 
 /// The core that writes the report.
 static REPORTER: AtomicUsize = AtomicUsize::new(NONE);
@@ -42,7 +48,11 @@ static REPORTER: AtomicUsize = AtomicUsize::new(NONE);
 /// read the bank with the cause.
 static BANKS: [Once<BankErrors>; CORES_MAX] = [const { Once::new() }; _];
 static HALTS: AtomicBool = AtomicBool::new(false);
-static IS_BOOTING: AtomicBool = AtomicBool::new(true);
+static PAUSES: AtomicBool = AtomicBool::new(true);
+/// Makes the next core that is stopped stand by: it reboots the machine if the firmware never returns to the reporter.
+static NEEDS_STANDBY: AtomicBool = AtomicBool::new(false);
+static UNKNOWN_NMIS: AtomicU64 = AtomicU64::new(0);
+pub(crate) static PANIC_VARIABLE: IrqLock<Option<PanicVariable>> = IrqLock::new(None);
 static HOOKS: Once<FailureHooks> = Once::new();
 
 type WithScreen = fn(&mut dyn FnMut(&mut dyn Write));
@@ -51,7 +61,8 @@ type WithScreen = fn(&mut dyn FnMut(&mut dyn Write));
 pub(crate) struct FailureHooks {
     /// Calls its argument with a writer for the screen, if there is one.
     pub with_screen: WithScreen,
-    pub reboot: fn() -> !,
+    /// Resets the machine, whose other cores have been stopped.
+    pub reset: fn() -> !,
 }
 
 pub(crate) fn set_hooks(hooks: FailureHooks) {
@@ -63,20 +74,27 @@ pub fn set_panic_action(end: OnPanic) {
     HALTS.store(end == OnPanic::Halt, Relaxed);
 }
 
-/// Makes later panics reboot at once, because the next boot can show their report.
-pub fn end_boot() {
-    IS_BOOTING.store(false, Relaxed);
+/// Makes later panics reboot at once, except on a real machine with a screen: its reset may clear the crash record.
+pub fn end_boot(has_screen: bool) {
+    PAUSES.store(has_screen && !cpu::has_hypervisor(), Relaxed);
 }
 
-/// Leaves the report of a failed boot on the screen for a while. Halting instead would keep an update from being rolled
-/// back.
-fn pause_for_reader() {
-    const SECONDS: u64 = 30;
+fn pause(seconds: u64) {
     /// The clock may not be calibrated yet.
     const TYPICAL_HZ: u64 = 2_000_000_000;
+    let hz = match clock::hz() {
+        0 => TYPICAL_HZ,
+        hz => hz,
+    };
     let start = clock::ticks();
-    let ticks = SECONDS * clock::hz().max(TYPICAL_HZ);
-    while clock::ticks().wrapping_sub(start) < ticks {}
+    while clock::ticks().wrapping_sub(start) < seconds * hz {}
+}
+
+fn reset() -> ! {
+    match HOOKS.get() {
+        Some(hooks) => (hooks.reset)(),
+        None => cpu::triple_fault(),
+    }
 }
 
 /// Where the failure occurred: the first frame, and the registers if they are known.
@@ -155,20 +173,35 @@ pub fn on_exception(frame: &TrapFrame) -> ! {
 }
 
 /// Handles a non-maskable interrupt (NMI). If another core is writing a panic report, this core records where it was
-/// interrupted and halts. Otherwise the NMI is reported as a hardware failure.
+/// interrupted and halts. Otherwise the NMI is a panic only if the chipset names an error.
 pub fn on_nmi(frame: &TrapFrame) {
     let reporter = REPORTER.load(Acquire);
     if reporter == NONE {
-        let reason = format_args!("non-maskable interrupt: hardware failure");
-        report_and_end(reason, &FaultContext::of(frame));
+        if let Some(error) = nmi::hardware_error() {
+            let reason = format_args!("non-maskable interrupt: {error}");
+            report_and_end(reason, &FaultContext::of(frame));
+        }
+        UNKNOWN_NMIS.fetch_add(1, Relaxed);
+        return;
     }
+
     if reporter != core_local::index() {
         save_banks();
         let cells = core_local::current();
         cells.stopped_frame.store(frame.rbp, Relaxed);
         cells.stopped_at.store(frame.rip, Release);
+        if NEEDS_STANDBY.swap(false, AcqRel) {
+            vcpu::leave_vmx_operation();
+            pause(STANDBY_SECONDS);
+            reset();
+        }
         cpu::halt_forever();
     }
+}
+
+/// The number of NMIs without a known reason. Their handler cannot log them, as it may have interrupted the log.
+pub(crate) fn unknown_nmi_count() -> u64 {
+    UNKNOWN_NMIS.load(Relaxed)
 }
 
 fn save_banks() {
@@ -179,7 +212,7 @@ fn save_banks() {
 pub fn on_hang(thread: ThreadId, ran: Duration) -> ! {
     let reason = format_args!("the control loop hangs: one tick has been running for {ran}");
     let location = sched::locate(thread);
-    become_reporter();
+    begin_report();
     let (at, frame) = match location.saved_stack {
         Some(stack) => backtrace::saved_frame(stack),
         None => core_local::for_core(location.core).map_or((0, 0), |it| {
@@ -192,6 +225,12 @@ pub fn on_hang(thread: ThreadId, ran: Duration) -> ! {
         registers: None,
     };
     report_and_end(reason, &fault)
+}
+
+fn begin_report() {
+    let calls_firmware = PANIC_VARIABLE.try_with(|it| it.is_some()) == Some(true);
+    NEEDS_STANDBY.store(calls_firmware && !HALTS.load(Relaxed), Release);
+    become_reporter();
 }
 
 /// Makes this core the reporter and stops the other cores. Returns immediately on a nested failure, when this core is
@@ -220,10 +259,10 @@ pub(crate) fn become_reporter() {
 static IS_REPORTING: AtomicBool = AtomicBool::new(false);
 
 fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
-    become_reporter();
+    begin_report();
     let is_halting = HALTS.load(Relaxed);
-    let is_booting = IS_BOOTING.load(Relaxed);
-    let end = match (is_halting, is_booting) {
+    let is_pausing = PAUSES.load(Relaxed);
+    let end = match (is_halting, is_pausing) {
         (true, _) => "halted",
         (false, true) => "rebooting after a pause",
         (false, false) => "rebooting",
@@ -255,6 +294,7 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
             let _ = report(&mut writer, reason, fault, TRACE_TAIL);
             writer.seal();
         }
+        cpu::write_back_caches();
 
         if let Some(hooks) = HOOKS.get() {
             (hooks.with_screen)(&mut |screen| {
@@ -263,6 +303,18 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
                 let _ = writeln!(screen, "{end}");
             });
         }
+
+        // The firmware comes last, because it may hang. Registers and log stay out of its flash, which is never erased
+        // with the disks.
+        PANIC_VARIABLE.try_with(|variable| {
+            let variable = variable.as_mut()?;
+            Some(
+                variable.maybe_save(when, core, reason, &CRASH_GUARD, |out| {
+                    let _ = write_heading(out, reason, when.0);
+                    let _ = write_backtrace(out, fault);
+                }),
+            )
+        });
     }
 
     serial::write_unlocked(END);
@@ -271,13 +323,10 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
         cpu::halt_forever()
     } else {
         cpu::write_back_caches();
-        if is_booting {
-            pause_for_reader();
+        if is_pausing {
+            pause(PAUSE_SECONDS);
         }
-        match HOOKS.get() {
-            Some(hooks) => (hooks.reboot)(),
-            None => cpu::triple_fault(),
-        }
+        reset()
     }
 }
 
@@ -288,22 +337,28 @@ fn report(
     trace_events: usize,
 ) -> fmt::Result {
     let now = clock::now();
-    writeln!(out, "\npanic: {reason}")?;
-    let core = core_local::index();
-    match sched::current_name() {
-        Some(name) => writeln!(out, "core {core}, thread \"{name}\", {now} s after boot")?,
-        None => writeln!(out, "core {core}, {now} s after boot")?,
-    }
-    for (core, errors) in BANKS.iter().enumerate() {
-        for error in errors.get().into_iter().flatten() {
-            writeln!(out, "machine check: core {core} {error}")?;
-        }
-    }
+    write_heading(out, reason, now)?;
     if let Some(registers) = fault.registers {
         write_registers(out, registers)?;
     }
     write_backtrace(out, fault)?;
     write_recent_events(out, now, trace_events)
+}
+
+fn write_heading(out: &mut dyn Write, reason: fmt::Arguments<'_>, now: Instant) -> fmt::Result {
+    writeln!(out, "\npanic: {reason}")?;
+    let core = core_local::index();
+    match sched::current_name() {
+        Some(name) => write!(out, "core {core}, thread \"{name}\"")?,
+        None => write!(out, "core {core}")?,
+    }
+    writeln!(out, ", {now} s after boot, RayOS {VERSION}")?;
+    for (core, errors) in BANKS.iter().enumerate() {
+        for error in errors.get().into_iter().flatten() {
+            writeln!(out, "machine check: core {core} {error}")?;
+        }
+    }
+    Ok(())
 }
 
 fn write_registers(out: &mut dyn Write, frame: &TrapFrame) -> fmt::Result {

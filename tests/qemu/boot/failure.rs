@@ -5,15 +5,18 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_tests::cores;
 use rayos_tests::form::{check_each, is_long_run};
 use rayos_tests::panic_report::{PanicReport, StackFrame};
+use rayos_tests::{cores, poll};
 use xtask::deadline::Deadline;
 use xtask::qemu::{Boot, Machine, QemuConfig};
 use xtask::session::{PROMPT, Session, SessionError, Terminal};
+use xtask::workspace::TempDir;
 
 const REPORT_WITHIN: Duration = Duration::from_secs(60);
 const END_WITHIN: Duration = Duration::from_secs(60);
+/// Hides the hypervisor, so that the kernel behaves as on a real machine.
+const REAL_PROCESSOR: &str = "max,-hypervisor";
 
 fn config(cores: u32) -> QemuConfig {
     QemuConfig::new(Boot::Pvh).cores(cores).setting("debug=1")
@@ -71,6 +74,16 @@ fn expect_frame(report: &PanicReport, function: &str, text: &str) -> anyhow::Res
         report.text()
     );
     Ok(())
+}
+
+#[test]
+fn an_unknown_nmi_is_logged_and_ignored() -> anyhow::Result<()> {
+    let mut session = Session::boot(&config(2))?;
+    machine(&mut session)?.qmp().run_monitor_command("nmi")?;
+    poll::until("the NMI is logged", REPORT_WITHIN, || {
+        let log = session.run("log")?.output;
+        Ok(log.contains("NMIs with an unknown reason").then_some(()))
+    })
 }
 
 #[test]
@@ -246,4 +259,38 @@ fn the_interactive_shell_shows_the_panic_report() {
     check_report(&report).unwrap();
     let failure = terminal.expect(PROMPT, END_WITHIN).unwrap_err();
     assert!(matches!(failure, SessionError::Ended(_)), "{failure}");
+}
+
+mod interop {
+    use super::*;
+
+    #[test]
+    fn a_panic_stays_on_the_screen_and_can_be_read_after_a_cold_start() -> anyhow::Result<()> {
+        let scratch = TempDir::new()?;
+        let mut config = QemuConfig::new(Boot::Uefi)
+            .processor(REAL_PROCESSOR)
+            .setting("debug=1");
+        config.uefi_variables = Some(scratch.path().join("variables"));
+
+        let (report, session) = crash_with(&config, "debug panic")?;
+        assert_eq!(report.last_line(), Some("rebooting after a pause"));
+        drop(session);
+
+        let mut session = Session::boot(&config)?;
+        for command in ["status", "log previous", "log"] {
+            let output = session.run(command)?.output;
+            ensure!(output.contains("debug panic requested"), "{output}");
+        }
+        let output = session.run("log panic")?.output;
+        for part in ["after boot, RayOS ", "failure::inject_failure"] {
+            ensure!(output.contains(part), "{output}");
+        }
+
+        // A shutdown deletes the variable.
+        session.run("poweroff")?;
+        session.wait_for_exit(END_WITHIN)?;
+        let answer = Session::boot(&config)?.run("log panic")?;
+        ensure!(!answer.ok, "{}", answer.output);
+        Ok(())
+    }
 }

@@ -1,7 +1,7 @@
 //! The control loop: the thread that owns the kernel and runs its ticks.
 
 use super::machine::Metal;
-use super::{progress, screen};
+use super::{progress, screen, uefi};
 use crate::failure;
 use crate::kernel::Kernel;
 use crate::sched::throttle::Throttle;
@@ -11,6 +11,7 @@ use alloc::boxed::Box;
 use core::sync::atomic::{AtomicU64, Ordering::*};
 use rayos_base::acceleration;
 use rayos_base::job::JobOptions;
+use rayos_base::panic_variable;
 use rayos_base::time::{Duration, Instant};
 use rayos_drivers::serial;
 use rayos_platform::arch::{clock, crypto};
@@ -48,6 +49,7 @@ fn run(_: usize) {
     let mut kernel = Kernel::new(metal());
     progress::stage("devices");
     let mut is_booting = true;
+    let mut delete_panic_at = Instant::ZERO + panic_variable::KEPT_FOR;
 
     let mut throttle = Throttle::new(clock::now());
     loop {
@@ -56,6 +58,10 @@ fn run(_: usize) {
         let next = kernel.tick();
         if is_booting {
             is_booting = follow_boot(&mut kernel);
+        }
+        if tick_start >= delete_panic_at {
+            uefi::delete_panic_variable();
+            delete_panic_at = Instant::FAR_FUTURE;
         }
 
         let metal: &mut Metal = kernel.machine_mut();
@@ -91,7 +97,7 @@ fn follow_boot(kernel: &mut Kernel) -> bool {
     }
     progress::stage("shell");
     progress::set_verbose(false);
-    failure::end_boot();
+    failure::end_boot(kernel.cx().boot_view().framebuffer.is_some());
     start_acceleration(kernel);
     wake();
     false

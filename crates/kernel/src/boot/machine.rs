@@ -2,7 +2,7 @@
 
 use super::notes::note_missing;
 use super::screen::{self, ScreenHandle};
-use super::uefi::FirmwareVariables;
+use super::uefi::{FirmwareVariables, delete_panic_variable};
 use super::{cloud, power, progress};
 use crate::config::BootView;
 use crate::records::{CRASH_GUARD, LOG, TRACE};
@@ -400,6 +400,7 @@ impl Machine for Metal {
             // Proceed even if the TPM does not respond.
             let _ = rayos_tpm::shut_down(&mut **port, &mut clock::now);
         }
+        delete_panic_variable();
         match action {
             PowerAction::Reboot => power::reboot(),
             PowerAction::PowerOff => power::power_off(),

@@ -74,15 +74,19 @@ impl Target {
     }
 }
 
-/// Restarts the machine by the first method that works.
 pub(super) fn reboot() -> ! {
+    crate::failure::become_reporter();
+    reset()
+}
+
+/// Restarts the machine by the first method that works. The other cores must have been stopped.
+pub(super) fn reset() -> ! {
     const RESET_CONTROL: u16 = 0xcf9;
     const HARD_RESET: u8 = 1 << 1;
     const RESET_CPU: u8 = 1 << 2;
     const KEYBOARD_COMMAND: u16 = 0x64;
     const PULSE_RESET: u8 = 0xfe;
     // Some methods fail while any core is in VMX operation. The other cores leave it when they halt.
-    crate::failure::become_reporter();
     vcpu::leave_vmx_operation();
     if let Some((register, value)) = METHODS.get().and_then(|methods| methods.reset.as_ref()) {
         register.write(*value);

@@ -6,7 +6,7 @@ use super::firmware_log::{self, FirmwareLog};
 use super::machine::Metal;
 use super::notes::{MissingDevices, log, note_missing};
 use super::progress::{self, stage};
-use super::{control, cores, devices, loader, power, pvh, screen, tpm, watchdog};
+use super::{control, cores, devices, loader, power, pvh, screen, tpm, uefi, watchdog};
 use crate::config::{BootView, Config};
 use crate::records::{CRASH_GUARD, LOG, TRACE};
 use crate::{failure, sched};
@@ -81,7 +81,7 @@ extern "C" fn on_early_stack(info: &'static mut BootInfo) -> ! {
 fn prepare_core() -> MissingDevices {
     failure::set_hooks(failure::FailureHooks {
         with_screen: screen::with_panic_writer,
-        reboot: power::reboot,
+        reset: power::reset,
     });
     core_local::install(0);
     gdt::load_early();
@@ -169,9 +169,8 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     memory::reclaim_loader_memory();
     cores::load_exception_stacks(0);
 
-    if let Some(LastPanic { core, reason, .. }) = &state.last_panic {
-        let text = format_args!("the previous boot panicked on core {core}: {reason}");
-        log(Level::Critical, text);
+    if let Some(last) = &state.last_panic {
+        log_last_panic(last);
     }
     if let Some((what, reason)) = state.description.missing_config {
         note_missing(&mut state.missing, what, reason);
@@ -224,6 +223,15 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     stage("TPM");
     let tpm = tpm::probe_tpm(&acpi, &state.config, &mut state.missing);
 
+    let uefi = state.description.runtime_services.map(UefiRuntime::new);
+    if let Some(runtime) = uefi.filter(|_| !state.config.is_safe) {
+        stage("UEFI variables");
+        if let Some(last) = uefi::open_panic_variable(runtime, state.last_panic.is_some()) {
+            log_last_panic(&last);
+            state.last_panic = Some(last);
+        }
+    }
+
     stage("control loop");
     let boot = BootView {
         path: state.description.path,
@@ -253,7 +261,6 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     }
 
     let cores_present = acpi.cores.len() + acpi.excess_cores;
-    let uefi = state.description.runtime_services.map(UefiRuntime::new);
     let metal =
         move || Metal::new(boot, inputs, cores_present, devices, tpm, uefi).with_cloud_settings();
     control::start(alloc::boxed::Box::new(metal));
@@ -303,6 +310,11 @@ fn take_last_panic() -> Option<LastPanic> {
     memory.fill(0);
     crash_record::release(memory);
     last
+}
+
+fn log_last_panic(LastPanic { core, reason, .. }: &LastPanic) {
+    let text = format_args!("the previous boot panicked on core {core}: {reason}");
+    log(Level::Critical, text);
 }
 
 /// The ACPI tables, or the conventional PC defaults if there are none.

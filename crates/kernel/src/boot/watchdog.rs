@@ -8,6 +8,7 @@
 use super::control;
 use super::notes::log;
 use crate::failure;
+use crate::records::LOG;
 use crate::sched::{self, PRIORITY_WATCHDOG, SpawnOptions};
 use rayos_base::log::Level;
 use rayos_base::time::Duration;
@@ -40,6 +41,7 @@ pub(crate) fn start() {
 fn run(_: usize) {
     let mut watched = None;
     let mut intervals = 0;
+    let mut logged_nmis = 0;
     loop {
         let start = control::tick_started_at();
         let is_same_tick = start.is_some() && start == watched;
@@ -50,6 +52,15 @@ fn run(_: usize) {
             failure::on_hang(thread, clock::now().since(start));
         }
         watched = start;
+
+        // Some machines raise NMIs all the time, so the count must double between two messages.
+        let nmis = failure::unknown_nmi_count();
+        if nmis > 2 * logged_nmis {
+            let text = format_args!("ignored NMIs with an unknown reason: {nmis} since boot");
+            LOG.write(clock::now(), Level::Warn, "watchdog", text);
+            logged_nmis = nmis;
+        }
+
         sched::sleep_until(clock::now() + INTERVAL);
     }
 }

@@ -423,7 +423,7 @@ pub struct BootView {
     pub rtc_century: Option<u8>,
     /// Any earlier date is wrong, because this kernel did not exist then.
     pub earliest_time: WallTime,
-    /// The panic that ended the previous boot, if any. The record does not survive a power loss.
+    /// The panic that ended the previous boot, if any.
     pub last_panic: Option<LastPanic>,
     /// Devices and services that are missing, each with the reason.
     pub missing: Vec<(&'static str, &'static str), 16>,

@@ -34,6 +34,8 @@ mod kvmclock;
 pub mod machine_check;
 #[cfg(target_os = "none")]
 mod msr;
+#[cfg(any(test, target_os = "none"))]
+pub mod nmi;
 #[cfg(target_os = "none")]
 pub mod pic;
 #[cfg(target_os = "none")]

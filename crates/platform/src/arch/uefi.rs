@@ -1,7 +1,8 @@
-//! Reads and writes the firmware's global variables (UEFI 2.10, 8.2).
+//! Reads and writes the firmware's variables (UEFI 2.10, 8.2).
 //!
 //! The firmware runs at its physical addresses, with its own page tables and stack, and with interrupts off (2.3.4).
-//! An exception in it becomes an error.
+//! An exception in it becomes an error. A panic may write a variable: only the first call and `get_variable` allocate,
+//! and no call waits for another.
 //!
 //! Invariant: one call runs at a time, and none follows an exception.
 
@@ -20,11 +21,13 @@ use x86_64::registers::control::Cr3;
 /// Offsets in `EFI_RUNTIME_SERVICES` (4.5).
 const GET_VARIABLE: u64 = 72;
 const SET_VARIABLE: u64 = 88;
+const QUERY_VARIABLE_INFO: u64 = 128;
 /// The GUID 8be4df61-93ca-11d2-aa0d-00e098032b8c (3.3).
-static GLOBAL_VARIABLE: [u64; 2] = [0x11d2_93ca_8be4_df61, 0x8c2b_0398_e000_0daa];
+pub const GLOBAL_VARIABLE: VendorGuid = [0x11d2_93ca_8be4_df61, 0x8c2b_0398_e000_0daa];
 /// Non-volatile, with access for boot services and at run time.
 const ATTRIBUTES: u64 = 0b111;
 const VARIABLE_BYTES_MAX: usize = 4096;
+const NAME_UNITS_MAX: usize = 31;
 const ERROR_BIT: u64 = 1 << 63;
 const NOT_FOUND: u64 = 14;
 
@@ -32,6 +35,9 @@ static ENVIRONMENT: Once<CallEnvironment> = Once::new();
 static CALL_LOCK: IrqLock<()> = IrqLock::new(());
 static KERNEL_STACK_POINTER: AtomicU64 = AtomicU64::new(0);
 static HAS_CRASHED: AtomicBool = AtomicBool::new(false);
+
+/// The namespace of a variable, as a GUID is stored in memory.
+pub type VendorGuid = [u64; 2];
 
 struct CallEnvironment {
     stack_top: u64,
@@ -44,10 +50,13 @@ pub enum UefiError {
     Status(u64),
     #[error("the firmware has crashed")]
     Crashed,
+    #[error("the firmware is busy")]
+    Busy,
     #[error(transparent)]
     Memory(#[from] MemoryError),
 }
 
+#[derive(Clone, Copy)]
 pub struct UefiRuntime {
     table: u64,
 }
@@ -59,12 +68,19 @@ impl UefiRuntime {
     }
 
     /// A variable that does not exist is empty.
-    pub fn get_variable(&self, name: &str) -> Result<Vec<u8>, UefiError> {
+    pub fn get_variable(&self, vendor: &VendorGuid, name: &str) -> Result<Vec<u8>, UefiError> {
+        let name = encode_name(name);
         let mut value = vec![0u8; VARIABLE_BYTES_MAX];
         let mut size = value.len();
-        let arguments = [0, &raw mut size as u64, value.as_mut_ptr() as u64];
+        let arguments = [
+            name.as_ptr() as u64,
+            vendor.as_ptr() as u64,
+            0,
+            &raw mut size as u64,
+            value.as_mut_ptr() as u64,
+        ];
         // SAFETY: the pointer to the attributes is optional, and `value` has room for `size` bytes.
-        match unsafe { self.call(GET_VARIABLE, name, arguments) } {
+        match unsafe { self.call(GET_VARIABLE, arguments) } {
             Ok(()) => value.truncate(size),
             Err(UefiError::Status(NOT_FOUND)) => value.clear(),
             Err(error) => return Err(error),
@@ -72,31 +88,55 @@ impl UefiRuntime {
         Ok(value)
     }
 
-    pub fn set_variable(&self, name: &str, value: &[u8]) -> Result<(), UefiError> {
-        let arguments = [ATTRIBUTES, value.len() as u64, value.as_ptr() as u64];
-        // SAFETY: the firmware only reads `value`.
-        unsafe { self.call(SET_VARIABLE, name, arguments) }
+    /// An empty value deletes the variable.
+    pub fn set_variable(
+        &self,
+        vendor: &VendorGuid,
+        name: &str,
+        value: &[u8],
+    ) -> Result<(), UefiError> {
+        let name = encode_name(name);
+        let arguments = [
+            name.as_ptr() as u64,
+            vendor.as_ptr() as u64,
+            ATTRIBUTES,
+            value.len() as u64,
+            value.as_ptr() as u64,
+        ];
+        // SAFETY: the firmware only reads the name, the vendor and `value`.
+        unsafe { self.call(SET_VARIABLE, arguments) }
+    }
+
+    /// Returns the space that is left for non-volatile variables.
+    pub fn free_variable_bytes(&self) -> Result<u64, UefiError> {
+        let mut total = 0u64;
+        let mut free = 0u64;
+        let mut largest = 0u64;
+        let arguments = [
+            ATTRIBUTES,
+            &raw mut total as u64,
+            &raw mut free as u64,
+            &raw mut largest as u64,
+            0,
+        ];
+        // SAFETY: the firmware writes 64 bits through each pointer. The service exists since UEFI 2.0.
+        unsafe { self.call(QUERY_VARIABLE_INFO, arguments) }?;
+        Ok(free)
     }
 
     /// # Safety
     ///
-    /// The service takes a variable's name and vendor, and the other three arguments are valid for it.
-    unsafe fn call(
-        &self,
-        service: u64,
-        name: &str,
-        [attributes, size, data]: [u64; 3],
-    ) -> Result<(), UefiError> {
+    /// The arguments are valid for the service.
+    unsafe fn call(&self, service: u64, arguments: [u64; 5]) -> Result<(), UefiError> {
         let environment = ENVIRONMENT.try_call_once(CallEnvironment::new)?;
-        let name: Vec<u16> = name.encode_utf16().chain([0]).collect();
-        let vendor = GLOBAL_VARIABLE.as_ptr();
-        let arguments = [name.as_ptr() as u64, vendor as u64, attributes, size, data];
 
-        CALL_LOCK.with(|_| {
+        let result = CALL_LOCK.try_with(|_| {
             if HAS_CRASHED.load(Relaxed) {
                 return Err(UefiError::Crashed);
             }
 
+            // SAFETY: these tables are used only while the lock is held.
+            unsafe { memory::address_space::share_kernel_half(environment.root_table) };
             let mut registers = SavedVectorRegisters::empty();
             registers.save();
             vector_registers::reset_control();
@@ -119,8 +159,21 @@ impl UefiRuntime {
                 return Err(UefiError::Status(status & !ERROR_BIT));
             }
             Ok(())
-        })
+        });
+        result.unwrap_or(Err(UefiError::Busy))
     }
+}
+
+/// Converts a name to UTF-16, with a zero at its end.
+fn encode_name(name: &str) -> [u16; NAME_UNITS_MAX + 1] {
+    let mut units = [0; _];
+    for (slot, unit) in units
+        .iter_mut()
+        .zip(name.encode_utf16().take(NAME_UNITS_MAX))
+    {
+        *slot = unit;
+    }
+    units
 }
 
 impl CallEnvironment {

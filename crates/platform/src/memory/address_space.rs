@@ -58,23 +58,17 @@ impl AddressSpace {
         })
     }
 
-    /// Creates the tables for calls into the firmware, with the kernel's half of `self`.
+    /// Creates the tables for calls into the firmware. `share_kernel_half` completes them.
     ///
     /// All but the kernel's RAM is identity-mapped, and the MTRRs decide on caching, as before the boot. Firmware that
     /// uses memory which it has given away therefore faults. Its images mix code and data, so pages allow both.
     pub(super) fn for_firmware(
-        &self,
         frames: &mut FrameAllocator,
         map: &MemoryMap,
     ) -> Result<Self, MemoryError> {
         /// Covers the registers below 4 GiB, and what the firmware keeps at the end of RAM.
         const BYTES_AFTER_RAM: u64 = 4 << 30;
-        const KERNEL_ENTRIES: Range<usize> = 256..512;
         let mut space = Self::new(frames)?;
-        for index in KERNEL_ENTRIES {
-            // SAFETY: both are root tables, and no core uses the new one yet.
-            unsafe { entry_at(space.root, index).write(entry_at(self.root, index).read()) };
-        }
         let mut start = 0;
         for ram in map.ram() {
             space.map_identity(frames, start..ram.start)?;
@@ -252,6 +246,20 @@ pub(super) fn next_entry(pages: &mut Range<u64>) -> Option<(&'static AtomicU64, 
         }
     }
     None
+}
+
+/// Copies the kernel's half of the running core's root table to `root`. The kernel adds entries as it runs.
+///
+/// # Safety
+///
+/// `root` is a root table that no core uses.
+pub(crate) unsafe fn share_kernel_half(root: u64) {
+    const KERNEL_ENTRIES: Range<usize> = 256..512;
+    let current = Cr3::read().0.start_address().as_u64();
+    for index in KERNEL_ENTRIES {
+        // SAFETY: both are root tables, and the caller owns the one that is written.
+        unsafe { entry_at(root, index).write(entry_at(current, index).read()) };
+    }
 }
 
 fn entry_at(table: u64, index: usize) -> *mut PageTableEntry {

@@ -151,9 +151,7 @@ pub fn root_page_table() -> u64 {
 /// Creates the page tables for calls into the firmware, and returns their root. They are never freed.
 pub(crate) fn create_firmware_tables() -> Result<u64, MemoryError> {
     try_with(|memory| {
-        let space = memory
-            .space
-            .for_firmware(&mut memory.frames, &memory.ranges)?;
+        let space = AddressSpace::for_firmware(&mut memory.frames, &memory.ranges)?;
         Ok(space.root_address())
     })
 }

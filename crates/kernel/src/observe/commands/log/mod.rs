@@ -157,7 +157,7 @@ fn status(_: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure>
 fn panic(_: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure> {
     let last = cx.boot_view().last_panic.as_ref();
     let last = last.ok_or(
-        "no panic is recorded for the previous boot; the record does not survive a power-off",
+        "no panic is recorded for the previous boot; only UEFI keeps the record through a power-off",
     )?;
     last.show(out);
     let mut lines = out.text("report");
