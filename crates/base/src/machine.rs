@@ -18,6 +18,8 @@ pub enum DebugAction {
     Fault,
     Overflow,
     Hang,
+    /// Stops all cores with interrupts off.
+    Freeze,
 }
 
 /// A test that the kernel runs on the live machine.

@@ -51,3 +51,4 @@ mod serial_flow;
 pub mod usb;
 pub mod virtio;
 mod vmxnet3;
+pub mod watchdog;

@@ -63,6 +63,8 @@ pub(crate) struct FailureHooks {
     pub with_screen: WithScreen,
     /// Resets the machine, whose other cores have been stopped.
     pub reset: fn() -> !,
+    /// Stops the chipset's watchdog and the calling core. The other cores have been stopped.
+    pub halt: fn() -> !,
 }
 
 pub(crate) fn set_hooks(hooks: FailureHooks) {
@@ -307,20 +309,22 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
         // The firmware comes last, because it may hang. Registers and log stay out of its flash, which is never erased
         // with the disks.
         PANIC_VARIABLE.try_with(|variable| {
-            let variable = variable.as_mut()?;
-            Some(
+            if let Some(variable) = variable {
                 variable.maybe_save(when, core, reason, &CRASH_GUARD, |out| {
                     let _ = write_heading(out, reason, when.0);
                     let _ = write_backtrace(out, fault);
-                }),
-            )
+                });
+            }
         });
     }
 
     serial::write_unlocked(END);
     serial::wait_until_sent();
     if is_halting {
-        cpu::halt_forever()
+        match HOOKS.get() {
+            Some(hooks) => (hooks.halt)(),
+            None => cpu::halt_forever(),
+        }
     } else {
         cpu::write_back_caches();
         if is_pausing {
@@ -506,6 +510,10 @@ pub fn inject_failure(action: DebugAction) {
             overflow(0);
         }
         DebugAction::Hang => hang(),
+        DebugAction::Freeze => {
+            become_reporter();
+            cpu::halt_forever()
+        }
     }
     // Prevent the calls above from becoming tail calls, which would omit this frame from the backtrace.
     core::hint::black_box(0u8);

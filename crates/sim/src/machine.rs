@@ -169,6 +169,7 @@ impl SimMachine {
             rtc_century: None,
             earliest_time: settings.earliest_time,
             last_panic: None,
+            was_reset_by_watchdog: false,
             missing: missing(&settings),
         };
         let inputs = inputs(&boot, &settings);

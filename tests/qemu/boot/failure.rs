@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use rayos_tests::form::{check_each, is_long_run};
 use rayos_tests::panic_report::{PanicReport, StackFrame};
+use rayos_tests::report::Report;
 use rayos_tests::{cores, poll};
 use xtask::deadline::Deadline;
 use xtask::qemu::{Boot, Machine, QemuConfig};
@@ -173,6 +174,54 @@ pub fn names_the_hang(report: &PanicReport) -> anyhow::Result<()> {
 fn a_hang_is_caught_and_named_from_another_core() {
     let (report, _session) = crash_with(&config(2), "debug hang").unwrap();
     names_the_hang(&report).unwrap();
+}
+
+/// A machine whose TCO timer can reset it. Its clock skips the time in which the only core is halted.
+fn config_with_watchdog() -> QemuConfig {
+    config(1)
+        .processor(REAL_PROCESSOR)
+        .qemu_args(&["-global", "ICH9-LPC.noreboot=false"])
+        .qemu_args(&["-icount", "shift=2,sleep=off"])
+}
+
+fn is_tco_halted(machine: &mut Machine) -> anyhow::Result<bool> {
+    const HALT: u16 = 1 << 11;
+    let answer = machine.qmp().run_monitor_command("i /h 0x668")?;
+    let (_, control) = answer.trim().rsplit_once("0x").context("no value")?;
+    Ok(u16::from_str_radix(control, 16)? & HALT != 0)
+}
+
+#[test]
+fn the_chipset_resets_a_frozen_machine_but_not_a_healthy_or_halted_one() -> anyhow::Result<()> {
+    /// Longer than both rounds of the timer.
+    const HEALTHY_NS: u64 = 300_000_000_000;
+    const MESSAGE: &str = "watchdog reset the machine";
+    let config = config_with_watchdog().setting("panic=halt").allow_reboot();
+    let mut session = Session::boot(&config)?;
+    poll::until("five minutes of uptime", 5 * REPORT_WITHIN, || {
+        let uptime = Report::query(&mut session, "uptime | json")?;
+        Ok((uptime.number("uptime", "uptime_ns")? > HEALTHY_NS).then_some(()))
+    })?;
+    let log = session.run("log")?.output;
+    ensure!(!log.contains(MESSAGE), "{log}");
+
+    session.run("debug freeze")?;
+    let qmp = machine(&mut session)?.qmp();
+    qmp.wait_for_event("WATCHDOG", Deadline::after(END_WITHIN), |_| true)?;
+    session.wait_until_ready(END_WITHIN)?;
+    let status = session.run("status")?.output;
+    ensure!(status.contains(MESSAGE), "{status}");
+
+    ensure!(
+        !is_tco_halted(machine(&mut session)?)?,
+        "the timer does not run"
+    );
+    session.run("debug panic")?;
+    PanicReport::wait(&mut session, REPORT_WITHIN)?;
+    let machine = machine(&mut session)?;
+    poll::until("the timer is halted", END_WITHIN, || {
+        Ok(is_tco_halted(machine)?.then_some(()))
+    })
 }
 
 const CRASH_COMMANDS: [&str; 4] = ["debug panic", "debug fault", "debug overflow", "debug hang"];

@@ -12,9 +12,11 @@ mod power;
 mod srat;
 mod tables;
 mod tpm2;
+mod wdat;
 
 pub use mcfg::PciConfigRegion;
 pub use power::{AddressSpace, PowerButton, PowerOffMethod, Register, ResetMethod};
+pub use wdat::{WdatInstruction, WdatOperation, WdatTable};
 
 use crate::iommu::IommuKind;
 use crate::limits::IOMMUS_MAX;
@@ -62,6 +64,7 @@ pub struct Acpi {
     pub iommus: Vec<(IommuKind, u64), IOMMUS_MAX>,
     pub has_excess_iommus: bool,
     pub tpm: Option<TpmTable>,
+    pub watchdog: Option<WdatTable>,
     pub reset: Option<ResetMethod>,
     pub power_off: Option<PowerOffMethod>,
     pub power_button: Option<PowerButton>,
@@ -126,6 +129,7 @@ impl Acpi {
                 b"IVRS" => iommu::parse(&table, IommuKind::Amd, &mut acpi),
                 b"SRAT" => acpi.topology = srat::parse(&table),
                 b"TPM2" => acpi.tpm = tpm2::parse(&table),
+                b"WDAT" => acpi.watchdog = wdat::parse(&table),
                 b"FACP" => fadt = Some(table),
                 b"SSDT" => aml.search(&table),
                 _ => {}
@@ -171,3 +175,5 @@ impl Acpi {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+pub(crate) use tests::wdat_from_body;

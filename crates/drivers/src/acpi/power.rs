@@ -16,6 +16,18 @@ pub struct Register {
     pub address: u64,
 }
 
+impl Register {
+    pub(crate) const fn memory(address: u64) -> Self {
+        let space = AddressSpace::Memory;
+        Self { space, address }
+    }
+
+    pub(crate) const fn port(address: u64) -> Self {
+        let space = AddressSpace::Port;
+        Self { space, address }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ResetMethod {
     pub register: Register,
@@ -126,7 +138,7 @@ fn power_button(table: &Table) -> Option<PowerButton> {
 }
 
 /// A generic address (5.2.3.2) in memory or I/O space.
-fn register_at(table: &Table, offset: usize) -> Option<Register> {
+pub(super) fn register_at(table: &Table, offset: usize) -> Option<Register> {
     let space = match table.u8_at(offset)? {
         0 => AddressSpace::Memory,
         1 => AddressSpace::Port,

@@ -24,6 +24,11 @@ fn table(signature: &[u8; 4], body: &[u8]) -> std::vec::Vec<u8> {
     sealed(bytes, 9)
 }
 
+pub(crate) fn wdat_from_body(body: &[u8]) -> Option<WdatTable> {
+    let bytes = table(b"WDAT", body).leak();
+    wdat::parse(&Table::read(BASE, &Memory::read(bytes))?)
+}
+
 impl Memory {
     fn add(&mut self, bytes: &[u8]) -> u64 {
         let address = BASE + self.0.len() as u64;

@@ -2,7 +2,7 @@
 
 use super::devices::route_line;
 use super::notes::{MissingDevices, log, note_missing};
-use super::{control, screen};
+use super::{control, screen, watchdog};
 use core::sync::atomic::AtomicBool;
 use core::sync::atomic::Ordering::Relaxed;
 use rayos_base::log::Level;
@@ -86,6 +86,8 @@ pub(super) fn reset() -> ! {
     const RESET_CPU: u8 = 1 << 2;
     const KEYBOARD_COMMAND: u16 = 0x64;
     const PULSE_RESET: u8 = 0xfe;
+    // The timer may outlast the reset, and would then interrupt the firmware.
+    watchdog::stop_hardware();
     // Some methods fail while any core is in VMX operation. The other cores leave it when they halt.
     vcpu::leave_vmx_operation();
     if let Some((register, value)) = METHODS.get().and_then(|methods| methods.reset.as_ref()) {
@@ -101,8 +103,18 @@ pub(super) fn reset() -> ! {
     cpu::triple_fault()
 }
 
+/// Halts until the machine is switched off. The other cores must have been stopped.
+pub(super) fn halt() -> ! {
+    watchdog::stop_hardware();
+    cpu::halt_forever()
+}
+
 /// Powers the machine off; if that fails, prints a message and halts.
 pub(crate) fn power_off() -> ! {
+    // If the machine stays on, neither watchdog may take that for a hang.
+    crate::failure::become_reporter();
+    watchdog::stop_hardware();
+
     let method = METHODS.get().and_then(|methods| methods.off);
     if let Some(PowerOffMethod::Control {
         a,

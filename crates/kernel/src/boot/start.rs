@@ -82,6 +82,7 @@ fn prepare_core() -> MissingDevices {
     failure::set_hooks(failure::FailureHooks {
         with_screen: screen::with_panic_writer,
         reset: power::reset,
+        halt: power::halt,
     });
     core_local::install(0);
     gdt::load_early();
@@ -223,6 +224,15 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     stage("TPM");
     let tpm = tpm::probe_tpm(&acpi, &state.config, &mut state.missing);
 
+    let is_real_machine = !cpu::has_hypervisor();
+    let mut was_reset_by_watchdog = false;
+    // A host may stop a virtual machine for any time while its chipset goes on counting.
+    if state.config.has_watchdog && is_real_machine && !state.config.is_safe {
+        stage("watchdog");
+        let pci = devices.as_ref().map(|setup| &*setup.config);
+        was_reset_by_watchdog = watchdog::start_hardware(&acpi, pci);
+    }
+
     let uefi = state.description.runtime_services.map(UefiRuntime::new);
     if let Some(runtime) = uefi.filter(|_| !state.config.is_safe) {
         stage("UEFI variables");
@@ -243,6 +253,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         rtc_century: acpi.century,
         earliest_time: earliest_time(),
         last_panic: state.last_panic,
+        was_reset_by_watchdog,
         missing: state.missing,
     };
     let inputs = BootInputs {

@@ -1,7 +1,8 @@
-//! The watchdog: a thread that reports a hanging control loop.
+//! A thread that reports a hanging control loop and feeds the chipset's timer.
 //!
 //! The watchdog has priority over every other thread. On a single core it relies on the timer interrupt, so it cannot
-//! catch a loop that hangs with interrupts disabled.
+//! catch a loop that hangs with interrupts disabled. The chipset's watchdog ends such a hang, and any other that stops
+//! this thread.
 //!
 //! The watchdog counts its own checks instead of time, so a pause of the machine counts as at most one interval.
 
@@ -10,15 +11,69 @@ use super::notes::log;
 use crate::failure;
 use crate::records::LOG;
 use crate::sched::{self, PRIORITY_WATCHDOG, SpawnOptions};
+use alloc::boxed::Box;
+use alloc::sync::Arc;
 use rayos_base::log::Level;
 use rayos_base::time::Duration;
+use rayos_drivers::acpi::{Acpi, AddressSpace, Register};
+use rayos_drivers::pci::config::{ConfigSpace, NoPciBus, SharedRegisters};
+use rayos_drivers::watchdog::{self, Watchdog};
+use rayos_platform::arch::port::PortRegisters;
 use rayos_platform::arch::{clock, core_local};
 use rayos_platform::limits::STACK_BYTES;
+use rayos_platform::memory::DeviceRegisters;
+use spin::Once;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The number of intervals after which a tick counts as hung. It matches Linux's soft lockup detector. A tick normally
 /// takes milliseconds, but can take seconds on a starved virtual machine.
 const INTERVALS_MAX: u32 = 20;
+
+/// The chipset's watchdog, once it runs.
+static HARDWARE: Once<Box<dyn Watchdog>> = Once::new();
+
+/// Starts the chipset's watchdog, if there is one. Returns whether it has ended the previous boot.
+pub(super) fn start_hardware(acpi: &Acpi, pci: Option<&dyn ConfigSpace>) -> bool {
+    let pci = pci.unwrap_or(&NoPciBus);
+    let Some(hardware) = watchdog::find(acpi.watchdog.as_ref(), pci, &map_registers) else {
+        log(Level::Info, format_args!("no hardware watchdog found"));
+        return false;
+    };
+
+    let name = hardware.name();
+    let has_fired = hardware.has_fired();
+    if has_fired {
+        let text =
+            format_args!("the previous boot hung, and the {name} watchdog reset the machine");
+        log(Level::Critical, text);
+    }
+
+    match hardware.start() {
+        Ok(()) => {
+            HARDWARE.call_once(|| hardware);
+            log(Level::Info, format_args!("started the {name} watchdog"));
+        }
+        Err(reason) => log(
+            Level::Info,
+            format_args!("cannot start the {name} watchdog: {reason}"),
+        ),
+    }
+    has_fired
+}
+
+fn map_registers(Register { space, address }: Register, bytes: usize) -> Option<SharedRegisters> {
+    Some(match space {
+        AddressSpace::Port => Arc::new(PortRegisters::new(address, bytes)?),
+        AddressSpace::Memory => Arc::new(DeviceRegisters::map(address, bytes, "watchdog").ok()?),
+    })
+}
+
+/// The watchdog thread must not run after this, because feeding starts some watchdogs again.
+pub(super) fn stop_hardware() {
+    if let Some(hardware) = HARDWARE.get() {
+        hardware.stop();
+    }
+}
 
 pub(crate) fn start() {
     let last = core_local::online_cores().map(|(index, _)| index).last();
@@ -31,6 +86,7 @@ pub(crate) fn start() {
         stack_bytes: STACK_BYTES,
     });
     if let Err(error) = started {
+        stop_hardware();
         log(
             Level::Error,
             format_args!("cannot start the watchdog: {error}"),
@@ -43,6 +99,10 @@ fn run(_: usize) {
     let mut intervals = 0;
     let mut logged_nmis = 0;
     loop {
+        if let Some(hardware) = HARDWARE.get() {
+            hardware.feed();
+        }
+
         let start = control::tick_started_at();
         let is_same_tick = start.is_some() && start == watched;
         intervals = if is_same_tick { intervals + 1 } else { 0 };

@@ -93,6 +93,8 @@ pub struct Config {
     /// Whether the `debug` command is allowed to crash the kernel on purpose.
     pub is_debug: bool,
     pub on_panic: OnPanic,
+    /// Whether to use the chipset's watchdog on a real machine.
+    pub has_watchdog: bool,
     pub is_boot_verbose: bool,
     /// A failure to cause on purpose before memory is set up.
     pub boot_failure: Option<DebugAction>,
@@ -186,6 +188,7 @@ impl Default for Config {
         Self {
             is_debug: false,
             on_panic: OnPanic::Reboot,
+            has_watchdog: true,
             is_boot_verbose: false,
             boot_failure: None,
             is_safe: false,
@@ -287,6 +290,7 @@ impl Config {
         match key {
             "debug" => self.is_debug = parse_switch(value)?,
             "panic" => self.on_panic = OnPanic::parse(value).ok_or("must be reboot or halt")?,
+            "watchdog" => self.has_watchdog = parse_on_off(value)?,
             "boot" => self.is_boot_verbose = parse_boot(value)?,
             "debug-boot" => self.boot_failure = Some(parse_boot_failure(value)?),
             "safe" => self.is_safe = parse_switch(value)?,
@@ -425,6 +429,8 @@ pub struct BootView {
     pub earliest_time: WallTime,
     /// The panic that ended the previous boot, if any.
     pub last_panic: Option<LastPanic>,
+    /// Whether the chipset says that its watchdog ended the previous boot.
+    pub was_reset_by_watchdog: bool,
     /// Devices and services that are missing, each with the reason.
     pub missing: Vec<(&'static str, &'static str), 16>,
 }

@@ -517,6 +517,10 @@ impl Problems {
                 next,
             );
         }
+        if boot.was_reset_by_watchdog {
+            let text = "the previous boot hung, and the watchdog reset the machine";
+            self.add(Warning, text, "log previous");
+        }
 
         for (what, reason) in boot.faults() {
             self.add(Warning, format!("{what}: {reason}"), next);

@@ -26,6 +26,9 @@ pub(crate) const COMMANDS: CommandTable = &[Command {
             "hang" [] "stop the control loop, which triggers the watchdog",
                 ADMINISTER,
                 mutating(|_, cx, report| inject_failure(DebugAction::Hang, cx, report));
+            "freeze" [] "stop all cores, which triggers the chipset's watchdog",
+                ADMINISTER,
+                mutating(|_, cx, report| inject_failure(DebugAction::Freeze, cx, report));
             "job" [] "panic in a job on another core, which ends only that job",
                 ADMINISTER, mutating(job);
             "busy" [] "keep the control loop from sleeping until a job has run",
