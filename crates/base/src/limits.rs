@@ -38,7 +38,7 @@ limits! {
     /// Maximum number of call sites for which lock contention is tracked.
     LOCK_SITES_MAX = 64;
 
-    /// Maximum number of receive buffers per network port. Machines with little memory use fewer.
+    /// Maximum number of receive buffers per virtio card or USB adapter. Machines with little memory use fewer.
     NETWORK_RECEIVE_FRAMES_MAX = 256;
 
     /// Maximum number of tenants, including the kernel. Each has its own quotas and counters.

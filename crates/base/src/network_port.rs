@@ -5,6 +5,7 @@ use crate::limits::NETWORK_RECEIVE_FRAMES_MAX;
 use crate::sync::IrqLock;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::fmt;
 use core::ops::Range;
 
 /// An Ethernet device, real or simulated.
@@ -104,12 +105,40 @@ pub struct NicInfo {
     pub name: &'static str,
     pub hardware_address: [u8; 6],
     pub is_link_up: bool,
+    /// `None` if the link is down, or if the device does not report its speed.
+    pub link_mode: Option<LinkMode>,
+    /// The revision of the chip: Realtek's XID, or the PCI revision of an Intel card.
+    pub revision: Option<u16>,
     /// The maximum packet size, excluding the Ethernet header.
     pub mtu: usize,
     /// Whether the device completes TCP and UDP checksums on transmit.
     pub has_checksum_offload: bool,
     /// The maximum frame size for TCP segmentation offload, including all headers; 0 if unsupported.
     pub tso_bytes_max: usize,
+}
+
+/// The speed and duplex mode of a link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LinkMode {
+    pub megabits: u16,
+    pub is_full_duplex: bool,
+}
+
+impl LinkMode {
+    /// Whether the link has 10 Mbit/s or half duplex, which points to a fault.
+    pub const fn is_degraded(self) -> bool {
+        self.megabits <= 10 || !self.is_full_duplex
+    }
+
+    pub const fn duplex(self) -> &'static str {
+        if self.is_full_duplex { "full" } else { "half" }
+    }
+}
+
+impl fmt::Display for LinkMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} Mbit/s, {} duplex", self.megabits, self.duplex())
+    }
 }
 
 /// An Ethernet frame, stored as a window into a DMA buffer.
@@ -265,6 +294,8 @@ pub struct NicCounters {
     pub send_refused: u64,
     /// The number of received frames that were too short or too long.
     pub receive_errors: u64,
+    /// The number of frames that the device dropped for lack of buffers; `None` if it does not count them.
+    pub missed_frames: Option<u64>,
 }
 
 impl NicInfo {

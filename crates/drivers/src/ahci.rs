@@ -189,6 +189,7 @@ fn collect_events(host: &Host, ports: u32, events: &[Cell<u32>; 32]) {
         events[port].update(|old| old | new);
     }
     if interrupted != 0 {
+        host.expects_interrupt.set(true);
         host.write(INTERRUPTED_PORTS, interrupted);
     }
 }

@@ -3,11 +3,21 @@
 //! Section numbers refer to the 82574 datasheet, revision 3.4. The igb and igc families have the same registers, some
 //! as aliases, but use the advanced descriptors of the 82576 datasheet, 7.1.5 and 7.2.2.
 
+mod phy;
+
 use crate::controller::card::{
-    FRAGMENT_BYTES, NicRings, RECEIVE_ENTRIES, SEND_ENTRIES, TcpOffload,
+    FRAGMENT_BYTES, NicRings, RECEIVE_ENTRIES, SEND_ENTRIES, STATISTICS_MILLIS, TcpOffload,
 };
-use crate::controller::{ControllerKind, Error, Host, Result};
+use crate::controller::{
+    ControllerKind, Error, Host, Result, try_join_all, wait_until, with_events,
+};
+use crate::mii::Phy;
 use alloc::boxed::Box;
+use alloc::{format, vec};
+use phy::{Mdi, PchPhy};
+use rayos_base::log::Level;
+use rayos_base::network_port::LinkMode;
+use rayos_base::time::Duration;
 use rayos_platform::memory::SharedMemory;
 
 pub(crate) const KIND: ControllerKind = ControllerKind {
@@ -72,7 +82,7 @@ impl Chip {
 /// The bits that every chipset's MAC needs. Intel documents them only in its drivers for Linux and FreeBSD.
 const PCH_SETUP: &[Bits] = &[
     // CTRL_EXT: a required bit, and no relaxed ordering.
-    (0x0018, 0, 1 << 22 | 1 << 17),
+    (EXTENDED_CONTROL, 0, 1 << 22 | 1 << 17),
     // TCTL.MULR, and the transmit arbitration that goes with it in TARC0 and TARC1.
     (SEND_CONTROL, 0, 1 << 28),
     (0x3840, 0, 3 << 23 | 3 << 26),
@@ -95,22 +105,32 @@ const SUNRISE_POINT: &[Bits] = &[
 const TIGER_POINT: &[Bits] = &[NO_RESET_HANG, (0x5f04, 0, 1 << 12)];
 /// The default sizes of the packet buffers, RXPBS and TXPBS. A reset keeps what another system has put there.
 const PACKET_BUFFERS: &[Bits] = &[(0x2404, u32::MAX, 0xa2), (0x3404, u32::MAX, 0x0400_0014)];
+/// The bits of IPCNFG with which an I225 advertises Energy Efficient Ethernet (EEE), and those of EEER with which it
+/// uses it. With EEE, its link drops now and then.
+const EEE_ADVERTISEMENT: (usize, u32) = (0x0e38, 7 << 2);
+const EEE_IDLE: (usize, u32) = (0x0e30, 7 << 16);
+
+/// How long the PHY of a chipset's MAC may take to find a link before it is assumed to be asleep.
+const LINK_TIMEOUT: Duration = Duration::from_secs(5);
 
 const CONTROL: usize = 0x0000;
 const SET_LINK_UP: u32 = 1 << 6;
 /// The control bits for link reset, forced speed and duplex, VLAN tag removal and PHY reset.
 const OVERRIDES: u32 = 1 << 3 | 3 << 11 | 3 << 30;
 const RESET: u32 = 1 << 26;
+const PHY_RESET: u32 = 1 << 31;
 const STATUS: usize = 0x0008;
+const FULL_DUPLEX: u32 = 1;
 const LINK_UP: u32 = 1 << 1;
+/// An I225 reports 2500 Mbit/s as 1000 with this bit.
+const SPEED_2500: u32 = 1 << 22;
 /// EERD, with the fields of the 8254x (its manual, 13.4.4).
 const EEPROM_READ: usize = 0x0014;
 const EEPROM_START: u32 = 1;
 const EEPROM_DONE: u32 = 1 << 4;
-const PHY: usize = 0x0020;
-/// Writes the PHY's control register: power up and restart autonegotiation.
-const PHY_NEGOTIATE: u32 = 1 << 26 | 0x1340;
-const PHY_ADDRESS_1: u32 = 1 << 21;
+const EXTENDED_CONTROL: usize = 0x0018;
+/// Tells the Management Engine that a driver is in charge of the link.
+const DRIVER_LOADED: u32 = 1 << 28;
 const CAUSES: usize = 0x00c0;
 const THROTTLE: usize = 0x00c4;
 const UNMASK: usize = 0x00d0;
@@ -140,6 +160,8 @@ const IGB_QUEUES: [(usize, u32); 3] = [
     (0x3828, QUEUE_ON),
 ];
 const QUEUE_ON: u32 = 1 << 25;
+/// MPC, which a read clears.
+const MISSED_FRAMES: usize = 0x4010;
 const RECEIVE_CHECKSUMS: usize = 0x5000;
 const ADDRESS: usize = 0x5400;
 
@@ -157,6 +179,7 @@ const ADVANCED_SEGMENT: u32 = 1 << 31;
 
 struct Descriptors {
     chip: Chip,
+    revision: u8,
     receive: SharedMemory,
     send: SharedMemory,
     /// The offload context last written to the card.
@@ -169,6 +192,14 @@ fn halt(host: &Host) {
     host.write(MASK, u32::MAX);
     host.write(RECEIVE_CONTROL, 0);
     host.modify(SEND_CONTROL, SEND_ON, 0);
+    release_link(host);
+}
+
+/// Leaves the link of a chipset's MAC to the Management Engine.
+fn release_link(host: &Host) {
+    if let Some(Chip::Pch(_)) = Chip::of(host.device) {
+        host.modify(EXTENDED_CONTROL, DRIVER_LOADED, 0);
+    }
 }
 
 /// Resets the MAC, but not the PHY.
@@ -189,6 +220,7 @@ async fn reset(host: &Host, chip: Chip) -> Result {
     if let Chip::Pch(workarounds) = chip {
         apply(PCH_SETUP);
         apply(workarounds);
+        host.modify(EXTENDED_CONTROL, 0, DRIVER_LOADED);
     }
     Ok(())
 }
@@ -214,6 +246,7 @@ async fn run(host: &Host) -> Result {
         receive: ring(RECEIVE_RING, RECEIVE_ENTRIES)?,
         send: ring(SEND_RING, SEND_ENTRIES)?,
         chip,
+        revision: host.pci_revision,
         context: None,
         continued_at: None,
     };
@@ -242,21 +275,102 @@ async fn run(host: &Host) -> Result {
     // A queue ignores its tail register until it is enabled.
     let is_on = || !is_advanced || host.read(IGB_QUEUES[1].0) & QUEUE_ON != 0;
     host.wait_for("receive queue", 100, is_on).await?;
-    match chip {
-        _ if host.read(STATUS) & LINK_UP != 0 => {}
-        // This PHY is shared with the Management Engine, and stays as the firmware has set it up.
-        Chip::Pch(_) => {}
-        Chip::I225 => host.write(PHY, PHY_NEGOTIATE),
-        _ => host.write(PHY, PHY_NEGOTIATE | PHY_ADDRESS_1),
-    }
 
     let (low, high) = read_address(host).await?;
     host.register_card(Box::new(descriptors), low, high)?;
 
-    while !host.is_powering_off.get() {
+    let collect = || {
         host.write(CAUSES, u32::MAX);
-        host.is_link_up.set(host.read(STATUS) & LINK_UP != 0);
-        host.next_poll().await;
+        let mode = read_link(host, chip);
+        host.is_link_up.set(mode.is_some());
+        host.link_mode.set(mode);
+        Ok(())
+    };
+    let tasks = try_join_all(vec![
+        Box::pin(start_link(host, chip)),
+        Box::pin(count_missed_frames(host)),
+    ]);
+    with_events(collect, tasks).await?;
+    release_link(host);
+    Ok(())
+}
+
+/// The mode of the link; `None` if it is down.
+fn read_link(host: &Host, chip: Chip) -> Option<LinkMode> {
+    let status = host.read(STATUS);
+    let megabits = match status >> 6 & 3 {
+        0 => 10,
+        1 => 100,
+        _ if chip == Chip::I225 && status & SPEED_2500 != 0 => 2500,
+        _ => 1000,
+    };
+    (status & LINK_UP != 0).then_some(LinkMode {
+        megabits,
+        is_full_duplex: status & FULL_DUPLEX != 0,
+    })
+}
+
+/// Undoes what the previous system has done to the PHY. A good link is kept, and a failure is only logged, because the
+/// card may work all the same.
+async fn start_link(host: &Host, chip: Chip) -> Result {
+    let result = match chip {
+        Chip::Pch(_) => start_pch_link(host).await,
+        _ => start_own_link(host, chip).await,
+    };
+    if let Err(error) = result {
+        let line = format!("cannot negotiate a link: {error}");
+        host.log_lines.borrow_mut().push((Level::Warn, line));
+    }
+    Ok(())
+}
+
+async fn start_own_link(host: &Host, chip: Chip) -> Result {
+    let mut is_good = host.link_mode.get().is_some_and(|it| !it.is_degraded());
+    if chip == Chip::I225 {
+        is_good &= host.read(EEE_ADVERTISEMENT.0) & EEE_ADVERTISEMENT.1 == 0;
+        for (register, bits) in [EEE_ADVERTISEMENT, EEE_IDLE] {
+            host.modify(register, bits, 0);
+        }
+    }
+    if is_good {
+        return Ok(());
+    }
+
+    let address = if chip == Chip::I225 { 0 } else { 1 };
+    let phy = Mdi { host, address };
+    // A PHY that is powered down may not answer before `negotiate`.
+    let _ = phy.advertise_speeds(true).await;
+    phy.negotiate().await
+}
+
+/// This PHY is shared with the Management Engine, so it is left alone unless its first link is missing or degraded.
+/// Each remedy is tried once, because a port without a cable looks the same.
+async fn start_pch_link(host: &Host) -> Result {
+    let end = host.now.get() + LINK_TIMEOUT;
+    wait_until(|| host.is_link_up.get() || host.now.get() >= end || host.is_powering_off.get())
+        .await;
+
+    let phy = PchPhy::new(host);
+    match host.link_mode.get() {
+        _ if host.is_powering_off.get() => Ok(()),
+        Some(mode) if mode.is_degraded() => phy.negotiate().await,
+        Some(_) => Ok(()),
+        None => {
+            let line = "has no link; waking its PHY".into();
+            host.log_lines.borrow_mut().push((Level::Info, line));
+            phy.recover().await
+        }
+    }
+}
+
+async fn count_missed_frames(host: &Host) -> Result {
+    // Frames that came before the ring had buffers do not count.
+    host.wait_for_buffers().await;
+    host.read(MISSED_FRAMES);
+
+    while !host.is_powering_off.get() {
+        host.add_missed_frames(host.read(MISSED_FRAMES).into());
+        host.sleep_deferrable(STATISTICS_MILLIS).await;
     }
     Ok(())
 }
@@ -310,6 +424,10 @@ impl NicRings for Descriptors {
     /// Segmentation hangs some of the chipsets' MACs, and others on links slower than a gigabit.
     fn has_offloads(&self) -> bool {
         !matches!(self.chip, Chip::Pch(_))
+    }
+
+    fn revision(&self) -> Option<u16> {
+        Some(self.revision.into())
     }
 
     fn add_buffer(&self, at: usize, address: u64) {

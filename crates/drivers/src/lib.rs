@@ -39,6 +39,7 @@ mod e1000;
 pub mod input_queue;
 pub mod iommu;
 pub mod limits;
+mod mii;
 pub mod nvme;
 pub mod pci;
 mod realtek;

@@ -23,6 +23,8 @@ limits! {
     NETWORK_PORTS_MAX = 4;
     /// Maximum number of cores dedicated to forwarding frames. Each has a queue pair on every NIC.
     FORWARDING_CORES_MAX = 4;
+    /// Maximum number of receive buffers of other PCI cards. They hold 5 ms at 2.5 Gbit/s. Small machines use fewer.
+    CARD_RECEIVE_FRAMES_MAX = 1024;
     /// Maximum number of send buffers for ordinary frames, per network port.
     NETWORK_SEND_FRAMES_MAX = 256;
     /// Maximum number of large send buffers (up to 64 KiB), which the device splits into frames.

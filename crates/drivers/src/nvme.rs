@@ -323,6 +323,7 @@ impl<'a> NvmeQueuePair<'a> {
         let status = self.completions.read_u16_acquire(at + 14);
         (usize::from(status & 1) != round & 1).then(|| {
             self.counts[1] += 1;
+            self.host.expects_interrupt.set(true);
             (self.completions.read_u16(at + 12), status >> 1)
         })
     }

@@ -7,6 +7,7 @@ use crate::controller::card::{
 };
 use crate::controller::{ControllerKind, Error, Host, PAGE_BYTES, Result, invalid};
 use alloc::boxed::Box;
+use rayos_base::network_port::LinkMode;
 use rayos_platform::memory::SharedMemory;
 
 pub(crate) const KIND: ControllerKind = ControllerKind {
@@ -100,7 +101,13 @@ async fn run(host: &Host) -> Result {
         }
         if events != 0 || !host.is_link_up.get() {
             control.write_u32(EVENTS, events);
-            host.is_link_up.set(execute(GET_LINK) & 1 != 0);
+            let link = execute(GET_LINK);
+            let mode = LinkMode {
+                megabits: (link >> 16) as u16,
+                is_full_duplex: true,
+            };
+            host.is_link_up.set(link & 1 != 0);
+            host.link_mode.set(Some(mode).filter(|it| it.megabits > 0));
         }
         host.next_poll().await;
     }

@@ -29,7 +29,7 @@ use rayos_base::tpm::TpmPort;
 use rayos_base::trace::TraceRing;
 use rayos_base::wall_time::WallTime;
 use rayos_drivers::devices::ResetError;
-use rayos_drivers::devices::entry::{DeviceStatus, DeviceView, DevicesView, UnitView};
+use rayos_drivers::devices::entry::{DeviceStatus, DeviceView, DevicesView, PortView, UnitView};
 use rayos_drivers::devices::health::DiskHealth;
 use rayos_drivers::pci::config::PciAddress;
 use rayos_kernel::config::{BootView, Config};
@@ -497,6 +497,8 @@ impl Machine for SimMachine {
 
     fn devices(&self, view: &mut DevicesView) {
         self.hardware.fill_view(view);
+        let plugged = self.ports.iter().filter(|it| it.is_plugged());
+        view.ports = plugged.map(|it| PortView::of(it)).collect();
     }
 
     fn reset_device(&mut self, address: PciAddress) -> Result<(), ResetError> {
@@ -581,6 +583,7 @@ impl Hardware {
                 since: Instant::ZERO,
                 interrupts: "polled",
                 interrupts_count: None,
+                has_fallen_back: false,
                 resets: self.resets,
                 errors: 0,
                 last_error: "",

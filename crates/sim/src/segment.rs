@@ -330,6 +330,7 @@ impl NetworkPort for SegmentPort {
             mtu: features.mtu,
             has_checksum_offload: features.completes_checksums,
             tso_bytes_max: features.segments_bytes_max,
+            ..NicInfo::default()
         }
     }
 

@@ -237,6 +237,20 @@ fn stream_reset_and_unplug(model: HardwareModel) -> Result<()> {
     rayos_base::prng::Prng::new(1).fill(&mut bytes);
     // Repeat the transfer often enough for every ring to wrap around.
     (0..40).try_for_each(|_| host::check_echo(&lab, ADDRESS, &bytes))?;
+    if model.controller.is_none() {
+        // The RTL8139 reports no speed.
+        let interfaces = guest.run("net interfaces")?;
+        let megabits = interfaces.column("cards", "megabits")?[0];
+        ensure!(
+            megabits.is_null() == (model.device == "rtl8139"),
+            "{megabits}"
+        );
+    }
+    let status = guest.try_run("status")?.1;
+    ensure!(
+        !status.contains("is polled") && !status.contains("duplex"),
+        "{status}"
+    );
     let (card, history) = match model.controller {
         Some(_) => (find_bus_address(&mut guest, "driver", "xhci")?, "log warn"),
         None => (find_bus_address(&mut guest, "name", "eth0")?, "device list"),

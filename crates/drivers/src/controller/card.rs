@@ -3,8 +3,8 @@
 //! The port outlives its card, because frames that the stack holds return to its pools.
 //! Invariant: every buffer is in a pool, in one of the two rings, or with the caller.
 
-use super::{Error, Host, Result, invalid};
-use crate::limits::{NETWORK_SEND_FRAMES_MAX, NETWORK_SEND_SEGMENTS_MAX};
+use super::{Error, Host, PAGE_BYTES, Result, invalid, wait_until};
+use crate::limits::{CARD_RECEIVE_FRAMES_MAX, NETWORK_SEND_FRAMES_MAX, NETWORK_SEND_SEGMENTS_MAX};
 use crate::virtio::network::frames::{BufferPlan, ETHERNET_BYTES, FramePools};
 use crate::virtio::transport::ProtocolError;
 use alloc::boxed::Box;
@@ -20,7 +20,12 @@ use rayos_platform::memory;
 pub(crate) const MTU: usize = 1500;
 /// The most bytes that a card may write to a receive buffer. Buffers are whole pages, so they are large enough.
 pub(crate) const RECEIVE_BYTES: usize = 2048;
-pub(crate) const RECEIVE_ENTRIES: usize = 2 * NETWORK_RECEIVE_FRAMES_MAX;
+/// The size of a receive ring with a head and a tail, which cannot be completely full.
+pub(crate) const RECEIVE_ENTRIES: usize = 2 * CARD_RECEIVE_FRAMES_MAX;
+/// A card gets more receive buffers than a virtio card only while they fit in this fraction of the free memory.
+const RECEIVE_MEMORY_DIVISOR: u64 = 32;
+/// How often drivers read a card's counter of missed frames, at most.
+pub(crate) const STATISTICS_MILLIS: u64 = 500;
 pub(crate) const SEND_ENTRIES: usize = 1024;
 /// The buffer size per descriptor that every supported card can handle.
 pub(crate) const FRAGMENT_BYTES: usize = 4096;
@@ -48,6 +53,12 @@ pub(crate) trait NicRings {
     /// The length to which frames are padded before the card gets them.
     fn frame_bytes_min(&self) -> usize {
         0
+    }
+    fn revision(&self) -> Option<u16> {
+        None
+    }
+    fn receive_buffers_max(&self) -> usize {
+        CARD_RECEIVE_FRAMES_MAX
     }
     fn send_entries(&self) -> usize {
         SEND_ENTRIES
@@ -90,6 +101,16 @@ impl Host {
         self.has_changes.set(true);
         self.is_started.set(true);
         Ok(())
+    }
+
+    /// Waits until the registered card has its receive buffers, or until power-off.
+    pub(crate) async fn wait_for_buffers(&self) {
+        wait_until(|| self.has_buffers.get() || self.is_powering_off.get()).await;
+    }
+
+    pub(crate) fn add_missed_frames(&self, count: u64) {
+        let before = self.missed_frames.get().unwrap_or(0);
+        self.missed_frames.set(Some(before + count));
     }
 }
 
@@ -157,20 +178,21 @@ impl Card {
         // The session of a USB adapter, which does no DMA to these buffers, lasts until the next card comes.
         self.detach();
 
+        let free_bytes = memory::free_bytes().saturating_add(self.frames.total_bytes());
         let plan = BufferPlan {
             packet_bytes: RECEIVE_BYTES,
             receives_large: false,
             sends_large: rings.has_offloads(),
-            receive: NETWORK_RECEIVE_FRAMES_MAX,
+            receive: affordable_buffers(free_bytes).min(rings.receive_buffers_max()),
             send_small: NETWORK_SEND_FRAMES_MAX,
             // The ring has no room for more of the large send buffers than this.
             send_large: NETWORK_SEND_SEGMENTS_MAX / 2,
         };
-        let plan =
-            plan.shrink_to_fit(memory::free_bytes().saturating_add(self.frames.total_bytes()));
+        let plan = plan.shrink_to_fit(free_bytes);
         self.frames.prepare(&plan)?;
 
         self.facts.hardware_address = address;
+        self.facts.revision = rings.revision();
         self.facts.has_checksum_offload = rings.has_offloads();
         self.facts.tso_bytes_max = if plan.sends_large {
             SEGMENTS_BYTES_MAX
@@ -180,7 +202,7 @@ impl Card {
 
         self.session = Some(Session {
             progress: (0, host.now.get()),
-            host,
+            host: host.clone(),
             frame_start: rings.frame_start(),
             rings,
             error: None,
@@ -197,6 +219,8 @@ impl Card {
             is_awaited: false,
         });
         self.refill();
+        host.has_buffers.set(true);
+        host.wake();
         Ok(())
     }
 
@@ -325,10 +349,7 @@ impl Session {
         let has_next =
             self.buffers.len() > 1 && self.rings.received(self.receive_at + 1)?.is_some();
         if has_next && self.peek()?.is_none() {
-            invalid(
-                "skipped descriptor",
-                (self.receive_at % RECEIVE_ENTRIES) as u64,
-            )
+            invalid("skipped descriptor", self.receive_at as u64)
         } else {
             Ok(has_next)
         }
@@ -343,6 +364,12 @@ impl Session {
             bytes => Ok(bytes),
         }
     }
+}
+
+/// The number of receive buffers to plan for. `BufferPlan::shrink_to_fit` reduces it further on the smallest machines.
+fn affordable_buffers(free_bytes: u64) -> usize {
+    let count = free_bytes / RECEIVE_MEMORY_DIVISOR / PAGE_BYTES as u64;
+    1 << count.max(NETWORK_RECEIVE_FRAMES_MAX as u64).ilog2()
 }
 
 fn release(frames: &mut FramePools, (_, owner, frame): (usize, Option<u8>, Frame)) {
@@ -428,8 +455,10 @@ const fn fold(sum: u64) -> u16 {
 
 impl NetworkPort for Card {
     fn info(&self) -> NicInfo {
+        let linked = self.session.as_ref().filter(|it| it.is_link_up());
         NicInfo {
-            is_link_up: self.session.as_ref().is_some_and(Session::is_link_up),
+            is_link_up: linked.is_some(),
+            link_mode: linked.and_then(|it| it.host.link_mode.get()),
             ..self.facts
         }
     }
@@ -446,6 +475,7 @@ impl NetworkPort for Card {
                 .rings
                 .copy_received(&mut buffer.bytes_mut()[session.frame_start..]);
             session.receive_at += 1;
+            session.host.expects_interrupt.set(true);
             if bytes >= ETHERNET_BYTES {
                 self.counters.received_frames += 1;
                 self.counters.received_bytes += bytes as u64;
@@ -518,6 +548,21 @@ impl NetworkPort for Card {
     }
 
     fn counters(&self) -> NicCounters {
-        self.counters
+        let session = self.session.as_ref();
+        NicCounters {
+            missed_frames: session.and_then(|it| it.host.missed_frames.get()),
+            ..self.counters
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_receive_ring_follows_the_free_memory() {
+        let counts = [0, 63, 64, 128].map(|mebibytes| affordable_buffers(mebibytes << 20));
+        assert_eq!(counts, [256, 256, 512, 1024]);
     }
 }

@@ -26,6 +26,7 @@ use core::task::Poll;
 use rayos_base::fixed::Queue;
 use rayos_base::input::InputEvent;
 use rayos_base::log::Level;
+use rayos_base::network_port::LinkMode;
 use rayos_base::task::LocalBoxFuture;
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory::SharedMemory;
@@ -61,6 +62,7 @@ pub struct ControllerKind {
 pub struct Host {
     /// The PCI device ID, which tells the variants of a chip apart.
     pub device: u16,
+    pub pci_revision: u8,
     /// Whether `MODEL_ONLY` applies to this variant.
     pub is_model_only: Cell<bool>,
     /// The mapped registers of each BAR, in the order of `ControllerKind::bars`.
@@ -74,6 +76,8 @@ pub struct Host {
     pub due: Rc<Cell<Instant>>,
     /// Whether the device may have raised an interrupt since the last poll.
     pub is_interrupted: Cell<bool>,
+    /// Whether the driver has found work that the device announces with an interrupt. The device table clears it.
+    pub expects_interrupt: Cell<bool>,
     pub is_powering_off: Cell<bool>,
     pub wants_dma: Cell<bool>,
     /// Whether the controller is initialised far enough to probe attached devices.
@@ -88,7 +92,12 @@ pub struct Host {
     pub last_unit_error: Cell<Option<ProtocolError>>,
     /// A NIC that has not been named yet.
     pub card: Cell<Option<card::PendingCard>>,
+    /// Whether the NIC has a network port, which has filled its receive ring.
+    pub has_buffers: Cell<bool>,
     pub is_link_up: Cell<bool>,
+    /// The mode of the link while it is up.
+    pub link_mode: Cell<Option<LinkMode>>,
+    pub missed_frames: Cell<Option<u64>>,
     pub keys: RefCell<Queue<InputEvent, USB_KEY_EVENTS_MAX>>,
     /// Log lines that the device table collects after each poll.
     pub log_lines: RefCell<Vec<(Level, String)>>,
@@ -162,6 +171,12 @@ impl Host {
             self.wake_at(end);
             self.next_poll().await;
         }
+    }
+
+    /// Like `sleep`, but does not wake the machine, so it may take a second longer. Ends early at power-off.
+    pub(crate) async fn sleep_deferrable(&self, millis: u64) {
+        let end = self.now.get() + Duration::from_millis(millis);
+        wait_until(|| self.now.get() >= end || self.is_powering_off.get()).await;
     }
 
     /// Polls, with backoff, for a condition that raises no interrupt.

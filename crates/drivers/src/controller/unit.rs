@@ -190,6 +190,7 @@ impl Host {
         self.memory.take();
         self.card.take();
         self.is_started.set(false);
+        self.has_buffers.set(false);
         self.is_link_up.set(false);
         self.wake();
     }

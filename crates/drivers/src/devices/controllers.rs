@@ -1,8 +1,8 @@
 //! The life cycle of controllers, and the names of their disks and cards.
 
+use super::Devices;
 use super::entry::{DeviceState, DeviceStatus, DeviceView, UnitView, connect_line};
 use super::platform::{InterruptSignal, PendingInterrupts, signal_bit};
-use super::{Devices, FAST_POLL_INTERVAL};
 use crate::controller::card::{Card, PendingCard};
 use crate::controller::disk::SharedDisk;
 use crate::controller::{ControllerKind, Error, Host, MODEL_ONLY, Result, Task};
@@ -14,7 +14,6 @@ use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::string::ToString;
 use alloc::vec::Vec;
-use core::fmt::Write;
 use rayos_base::network_port::NetworkPort;
 use rayos_base::task::poll_once;
 use rayos_base::time::{Duration, Instant};
@@ -54,16 +53,18 @@ impl Controller {
 
     pub(crate) fn next_deadline(&self, now: Instant) -> Instant {
         let due = self.host.due.get() + self.host.paused.get();
-        match self.interrupt {
-            Interrupt::Polled => due.clamp(now, now + FAST_POLL_INTERVAL),
-            _ => due.max(now),
-        }
+        due.max(now)
     }
 }
 
 impl Devices {
     pub(super) fn controller_of(&self, entry: usize) -> Option<usize> {
         self.controllers.iter().position(|it| it.entry == entry)
+    }
+
+    pub(super) fn is_polled(&self, controller: &Controller) -> bool {
+        matches!(controller.interrupt, Interrupt::Polled)
+            || self.entries[controller.entry].watchdog.has_fallen_back
     }
 
     pub(super) fn start_controller(
@@ -83,6 +84,7 @@ impl Devices {
         let map = &mut |physical, bytes| platform.map(physical, bytes);
         let mut host = Host {
             device: function.device,
+            pci_revision: function.revision(config),
             ..Host::default()
         };
         for index in kind.bars {
@@ -179,10 +181,11 @@ impl Devices {
                 ref interrupt,
                 ..
             } = self.controllers[index];
+            let is_polled = self.is_polled(&self.controllers[index]);
             let is_interrupted = match interrupt {
                 Interrupt::Message(..) => signals.queues & signal_bit(entry) != 0,
                 Interrupt::Line(line) => signals.lines & 1 << line != 0,
-                Interrupt::Polled => true,
+                Interrupt::Polled => false,
             };
 
             if is_interrupted
@@ -198,7 +201,7 @@ impl Devices {
             let result = if is_check_due && !self.is_present(entry) {
                 Err(Error::Gone)
             } else {
-                self.run(index, now, is_interrupted || is_check_due)
+                self.run(index, now, is_interrupted || is_polled || is_check_due)
             };
             result.unwrap_or_else(|error| self.on_controller_error(entry, error, now));
         }
@@ -438,9 +441,7 @@ impl Devices {
             view.state = DeviceStatus::Starting;
         }
         if host.is_model_only.get() {
-            let separator = if view.reason.is_empty() { "" } else { "; " };
-            // A text that is too long is truncated.
-            let _ = write!(view.reason, "{separator}{MODEL_ONLY}");
+            view.add_note(MODEL_ONLY);
         }
 
         view.errors += host.unit_errors.get();

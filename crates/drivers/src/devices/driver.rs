@@ -1,5 +1,6 @@
 //! The interface between the device table, its drivers, and their users.
 
+use super::entry::PortView;
 use crate::controller::ControllerKind;
 use crate::limits::{DISPLAYS_MAX, ENTROPY_SOURCES_MAX, VIRTIO_CONSOLES_MAX};
 use crate::pci::function::PciFunction;
@@ -66,6 +67,10 @@ pub trait Driver: Send {
     fn visit_queues(&self, visit: &mut dyn FnMut(&QueueView));
 
     fn network_port(&mut self) -> Option<&mut dyn NetworkPort> {
+        None
+    }
+
+    fn port_view(&self) -> Option<PortView> {
         None
     }
 

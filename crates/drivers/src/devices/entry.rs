@@ -1,6 +1,7 @@
 //! An entry of the device table, and its snapshot for reports.
 
 use super::health::DiskHealth;
+use super::interrupt_watchdog::InterruptWatchdog;
 use super::platform::{InterruptSignal, Platform};
 use crate::limits::{DEVICE_ERRORS_MAX, DEVICE_QUEUES_SHOWN_MAX, DEVICE_REASON_BYTES};
 use crate::pci::bars::Bars;
@@ -15,8 +16,9 @@ use crate::virtio::queue::QueueView;
 use crate::virtio::transport::{InterruptTransport, ProtocolError, StartError};
 use alloc::boxed::Box;
 use alloc::string::String;
-use core::fmt;
+use core::fmt::{self, Write};
 use rayos_base::fixed::{Text, Vec};
+use rayos_base::network_port::{NetworkPort, NicCounters, NicInfo};
 use rayos_base::time::{Duration, Instant};
 
 /// Protocol errors stop counting towards `DEVICE_ERRORS_MAX` after this long without another.
@@ -115,6 +117,7 @@ pub(crate) struct Entry {
     /// The index of the device's driver.
     pub driver: Option<usize>,
     pub link: Option<DeviceLink>,
+    pub watchdog: InterruptWatchdog,
     /// The device's BARs. They are empty until the device is started.
     pub bars: Bars,
     pub resets: u64,
@@ -134,6 +137,7 @@ impl Entry {
             since: now,
             driver: None,
             link: None,
+            watchdog: InterruptWatchdog::default(),
             bars: Bars::new(),
             resets: 0,
             errors: 0,
@@ -210,6 +214,7 @@ impl Entry {
             self.function
                 .update_command(config, COMMAND_INTX_DISABLE, off);
         }
+        self.watchdog = InterruptWatchdog::default();
         let Some(link) = self.link.take() else {
             return;
         };
@@ -278,6 +283,8 @@ impl Interrupts {
 pub struct DevicesView {
     pub devices: alloc::vec::Vec<DeviceView>,
     pub units: alloc::vec::Vec<UnitView>,
+    /// The network ports, in the order of their names.
+    pub ports: alloc::vec::Vec<PortView>,
     /// How configuration space is accessed, or why it is not available.
     pub access: &'static str,
 }
@@ -296,6 +303,46 @@ impl DevicesView {
                 .units
                 .iter()
                 .any(|it| (it.description, it.state) == ("USB keyboard", DeviceStatus::Driven))
+    }
+
+    /// Visits what works, but more slowly than it should, with a description and the command that shows it.
+    pub fn visit_degraded(&self, visit: &mut dyn FnMut(fmt::Arguments<'_>, &'static str)) {
+        for device in self.devices.iter().filter(|it| it.has_fallen_back) {
+            let DeviceView {
+                description,
+                address,
+                ..
+            } = device;
+            let text = format_args!(
+                "{description} {address} is polled, because its interrupt does not arrive"
+            );
+            visit(text, "device list");
+        }
+        for PortView { info, .. } in &self.ports {
+            if let Some(mode) = info.link_mode.filter(|it| it.is_degraded()) {
+                let text = format_args!(
+                    "{} runs at {mode}; check the cable and the switch",
+                    info.name
+                );
+                visit(text, "net interfaces");
+            }
+        }
+    }
+}
+
+/// A network port, whether its card is a PCI function or a unit.
+#[derive(Clone, Copy, Debug)]
+pub struct PortView {
+    pub info: NicInfo,
+    pub counters: NicCounters,
+}
+
+impl PortView {
+    pub fn of(port: &dyn NetworkPort) -> Self {
+        Self {
+            info: port.info(),
+            counters: port.counters(),
+        }
     }
 }
 
@@ -325,6 +372,8 @@ pub struct DeviceView {
     pub interrupts: &'static str,
     /// The number of interrupts; unknown for INTx lines, which are shared.
     pub interrupts_count: Option<u64>,
+    /// Whether the device has an interrupt, but is polled because that does not arrive.
+    pub has_fallen_back: bool,
     pub resets: u64,
     pub errors: u64,
     /// The name of the field that caused the last protocol error; empty if there was none.
@@ -333,6 +382,12 @@ pub struct DeviceView {
 }
 
 impl DeviceView {
+    /// Appends to `reason`. A text that is too long is truncated.
+    pub(super) fn add_note(&mut self, note: &str) {
+        let separator = if self.reason.is_empty() { "" } else { "; " };
+        let _ = write!(self.reason, "{separator}{note}");
+    }
+
     pub fn is_display(&self) -> bool {
         self.class[0] == class::DISPLAY || self.is_virtual_display()
     }

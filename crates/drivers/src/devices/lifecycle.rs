@@ -486,8 +486,7 @@ impl Devices {
         } else if let Some(controller) = self.controller_of(index) {
             self.controllers[controller].interrupt = Interrupt::Polled;
         }
-        let text = format_args!("is polled, because its interrupt does not arrive");
-        self.log(index, Level::Warn, now, text);
+        self.fall_back_to_polling(index, now);
     }
 
     pub(super) fn poll_driven(
@@ -504,6 +503,7 @@ impl Devices {
 
         let is_in = |bits: u64| bits & signal_bit(index) != 0;
         let cause = match &link.interrupts {
+            _ if entry.watchdog.has_fallen_back => link.transport.take_interrupt_cause(),
             Interrupts::Msix { .. } => u8::from(is_in(signals.configs)) << 1,
             Interrupts::Line(line) if signals.lines & 1 << line == 0 => 0,
             Interrupts::Edge(..) if !is_in(signals.queues) && !is_check_due => 0,

@@ -8,6 +8,7 @@ mod controllers;
 pub mod driver;
 pub mod entry;
 pub mod health;
+mod interrupt_watchdog;
 mod lifecycle;
 pub mod platform;
 mod undriven;
@@ -28,7 +29,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use controllers::Controller;
 use driver::{Driver, VirtioKind};
-use entry::{DeviceState, DeviceView, DevicesView, Entry, Interrupts, StateReason};
+use entry::{DeviceState, DeviceView, DevicesView, Entry, Interrupts, PortView, StateReason};
 use lifecycle::SlotEntry;
 use platform::Platform;
 use rayos_base::console::Console;
@@ -220,6 +221,9 @@ impl Devices {
         } else {
             self.setup.platform.take_signals()
         };
+        if is_check_due {
+            self.check_messages(now);
+        }
 
         for index in 0..self.entries.len() {
             match self.entries[index].state {
@@ -274,8 +278,9 @@ impl Devices {
         let mut next = (!self.entries.is_empty()).then_some(self.next_check);
         let mut earliest = |at: Instant| next = Some(next.map_or(at, |next| next.min(at)));
         for entry in &self.entries {
-            let polled =
-                matches!(&entry.link, Some(link) if matches!(link.interrupts, Interrupts::Polled));
+            let polled = entry.link.as_ref().is_some_and(|link| {
+                entry.watchdog.has_fallen_back || matches!(link.interrupts, Interrupts::Polled)
+            });
             if polled && entry.function.is_storage_or_network() {
                 earliest(now + FAST_POLL_INTERVAL);
             } else if polled || matches!(entry.state, DeviceState::Resetting { .. }) {
@@ -289,6 +294,9 @@ impl Devices {
         }
         for controller in &self.controllers {
             earliest(controller.next_deadline(now));
+            if self.is_polled(controller) {
+                earliest(now + FAST_POLL_INTERVAL);
+            }
         }
         for slot in &self.slots {
             if slot.slot.next_deadline().is_some() {
@@ -357,9 +365,25 @@ impl Devices {
                 device.needs_driver = true;
                 device.reason = StateReason::format(format_args!("{}", undriven::RAID_REMEDY));
             }
+            if device.has_fallen_back {
+                device.interrupts = "polled";
+                device.add_note("its interrupt does not arrive");
+            }
             view.devices.push(device);
         }
         view.devices.sort_unstable_by_key(|device| device.address);
+        view.ports = (0..NETWORK_PORTS_MAX)
+            .filter_map(|it| self.port_view(it))
+            .collect();
+    }
+
+    fn port_view(&self, index: usize) -> Option<PortView> {
+        if let Some(card) = &self.cards[index] {
+            return Some(PortView::of(card.as_ref()));
+        }
+        let mut slots = self.drivers.iter();
+        let slot = slots.find(|it| it.kind == network::KIND && it.instance == index)?;
+        slot.driver.port_view()
     }
 
     fn view_of(&self, entry: &Entry) -> DeviceView {
@@ -398,6 +422,7 @@ impl Devices {
                 (_, Some(port)) => port.message.as_ref().map(counts),
                 _ => None,
             },
+            has_fallen_back: entry.watchdog.has_fallen_back,
             resets: entry.resets,
             errors: entry.errors,
             last_error: entry.last_error.map_or("", |error| error.field_name()),

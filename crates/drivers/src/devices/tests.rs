@@ -3,7 +3,9 @@
 mod bus;
 mod controllers;
 mod ethernet_model;
+mod intel_model;
 mod models;
+mod realtek_model;
 mod usb_model;
 
 use super::driver::VIRTIO_KINDS;
@@ -119,6 +121,8 @@ impl Registers for FakeBar {
 struct PlatformState {
     vectors: Mutex<BTreeSet<u8>>,
     queues: AtomicU64,
+    /// The number of interrupts that have arrived.
+    count: AtomicU64,
     slots: AtomicU64,
     log: Mutex<Vec<String>>,
 }
@@ -157,7 +161,7 @@ impl Platform for FakePlatform {
     }
 
     fn count(&self, _: &MsiMessage) -> u64 {
-        0
+        self.shared.count.load(Relaxed)
     }
 
     fn connect_line(&mut self, _: u8) -> Option<u8> {
@@ -396,6 +400,31 @@ fn a_card_that_vanishes_or_asks_for_a_reset_is_seen_within_a_second() {
     rig.devices.poll(later(2));
     assert_eq!(rig.row(1, 0, 0).state, DeviceStatus::Gone);
     assert_eq!(rig.devices.next_deadline(later(2)), Some(later(3)));
+}
+
+#[test]
+fn a_virtio_card_is_polled_only_while_interrupts_that_it_owes_do_not_arrive() {
+    let mut rig = rig();
+    let mut now = NOW;
+    let mut receive_for_five_seconds = |rig: &mut Rig, interrupts: u64| {
+        for _ in 0..5 {
+            rig.devices.prepare_sleep(now);
+            rig.card.serve(0, &[0; 72]).unwrap();
+            rig.shared.count.fetch_add(interrupts, Relaxed);
+            now = now + Duration::from_secs(1);
+            rig.devices.poll(now);
+            let port = rig.devices.network_port(0).unwrap();
+            let frame = port.receive().unwrap();
+            port.recycle(frame);
+        }
+        let sleep = rig.devices.next_deadline(now).unwrap().since(now);
+        (rig.row(1, 0, 0).interrupts, sleep.as_millis())
+    };
+
+    assert_eq!(receive_for_five_seconds(&mut rig, 0), ("polled", 1));
+    assert_eq!(receive_for_five_seconds(&mut rig, 1), ("msi-x", 1000));
+    rig.devices.network_port(0).unwrap().set_polled(true);
+    assert_eq!(receive_for_five_seconds(&mut rig, 0), ("msi-x", 1000));
 }
 
 #[test]

@@ -127,6 +127,10 @@ impl PciFunction {
         (pin != 0 && (1..16).contains(&line)).then_some(line)
     }
 
+    pub(crate) fn revision(&self, config: &dyn ConfigSpace) -> u8 {
+        config.read_u8(self.address, CLASS)
+    }
+
     pub(crate) fn is_asserting_intx(&self, config: &dyn ConfigSpace) -> bool {
         let status = config.read_u16(self.address, STATUS);
         status != u16::MAX && status & INTX_ASSERTED != 0

@@ -257,6 +257,10 @@ impl NicRings for Rings {
         false
     }
 
+    fn receive_buffers_max(&self) -> usize {
+        NETWORK_RECEIVE_FRAMES_MAX
+    }
+
     fn is_link_up(&self, _: &Host) -> bool {
         self.queues.is_link_up.get()
     }

@@ -335,6 +335,7 @@ impl<'a> Xhci<'a> {
                 break;
             }
             self.event_count.set(count + 1);
+            host.expects_interrupt.set(true);
             self.on_event(control >> 10, at, ports)?;
         }
 

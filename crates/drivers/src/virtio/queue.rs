@@ -70,6 +70,8 @@ pub struct QueueView {
     pub notifications: u64,
     /// The number of requests that were refused because too few descriptors were free.
     pub refused: u64,
+    /// The number of completions for which the driver had requested an interrupt.
+    pub expected_interrupts: u64,
 }
 
 pub struct Virtqueue {
@@ -93,6 +95,8 @@ pub struct Virtqueue {
     /// The index of the used ring when the driver last read it.
     seen_used: u16,
     wants_interrupts: bool,
+    /// Whether the next completion must raise an interrupt.
+    is_armed: bool,
     /// Whether it is an error for the device to report more bytes than the writable regions hold.
     checks_lengths: bool,
     counts: QueueView,
@@ -133,6 +137,7 @@ impl Virtqueue {
             next_used: 0,
             seen_used: 0,
             wants_interrupts: true,
+            is_armed: false,
             checks_lengths: true,
             counts: QueueView {
                 index,
@@ -367,6 +372,10 @@ impl Virtqueue {
             });
         }
         self.seen_used = index;
+        if ahead > 0 && self.is_armed {
+            self.is_armed = false;
+            self.counts.expected_interrupts += 1;
+        }
         Ok(ahead > 0)
     }
 
@@ -380,6 +389,7 @@ impl Virtqueue {
     pub(crate) fn disable_interrupts(&mut self) {
         if self.wants_interrupts {
             self.wants_interrupts = false;
+            self.is_armed = false;
             // Set the event index to a past value, which recurs only after 65,536 completions.
             self.set_suppression(self.next_used.wrapping_sub(1), NO_INTERRUPT);
         }
@@ -408,7 +418,8 @@ impl Virtqueue {
         // The flag must be visible before the ring is checked; otherwise a completion could be
         // missed.
         fence(SeqCst);
-        self.refresh_used()?;
+        let has_completions = self.refresh_used()?;
+        self.is_armed = count == 1 && !has_completions;
         Ok(self.seen_used.wrapping_sub(self.next_used) >= count)
     }
 

@@ -225,6 +225,7 @@ impl Adapter<'_> {
         let Some(used) = self.queue.pop_or_arm()? else {
             return Ok(None);
         };
+        self.host.expects_interrupt.set(true);
         let token = used.token as usize;
         let at = token * SLOT_BYTES + RESPONSE_AT;
         let status = match self.memory.read_u16(at + 10).to_le_bytes() {

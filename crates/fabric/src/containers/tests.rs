@@ -37,6 +37,7 @@ impl NetworkPort for Wire {
             mtu: 1500,
             has_checksum_offload: true,
             tso_bytes_max: 65_535,
+            ..NicInfo::default()
         }
     }
     fn receive(&mut self) -> Option<Frame> {

@@ -145,6 +145,7 @@ impl TestPort {
                 mtu: 1500,
                 has_checksum_offload: false,
                 tso_bytes_max: 0,
+                ..NicInfo::default()
             },
             free: (0..FRAMES).map(|_| fresh()).collect(),
             incoming: VecDeque::new(),

@@ -536,6 +536,9 @@ impl Problems {
         visit_device_faults(cx, &mut |what, reason| {
             self.add(Warning, format!("{what}: {reason}"), "device list");
         });
+        cx.devices().visit_degraded(&mut |text, next| {
+            self.add(Warning, format!("{text}"), next);
+        });
 
         for it in cx.get::<Observer>().rejections.iter() {
             if !it.usage.is_ring && cx.now().since(it.last_at) < REJECTION_AGE_MAX {

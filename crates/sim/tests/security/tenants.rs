@@ -95,6 +95,7 @@ impl NetworkPort for Port {
             mtu: 1_500,
             has_checksum_offload: true,
             tso_bytes_max: 0,
+            ..NicInfo::default()
         }
     }
 

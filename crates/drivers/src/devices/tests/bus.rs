@@ -36,6 +36,9 @@ pub(crate) struct Bus {
     /// Number of accesses outside the permitted memory.
     pub stray_accesses: u64,
     pub is_interrupting: bool,
+    /// Whether the device's interrupts are lost on their way to the processor.
+    pub drops_interrupts: bool,
+    interrupts: u64,
     pub is_unplugged: bool,
     pub disk: Vec<u8>,
     pub bad_sector: Option<u64>,
@@ -151,6 +154,8 @@ impl Board {
             writable: Vec::new(),
             stray_accesses: 0,
             is_interrupting: false,
+            drops_interrupts: false,
+            interrupts: 0,
             is_unplugged: false,
             disk: vec![0; SECTORS as usize * 512],
             bad_sector: None,
@@ -215,15 +220,18 @@ impl Platform for Board {
     }
     fn release_message(&mut self, _: MsiMessage) {}
     fn count(&self, _: &MsiMessage) -> u64 {
-        0
+        self.lock().0.interrupts
     }
     fn connect_line(&mut self, _: u8) -> Option<u8> {
         None
     }
     fn unmask_line(&mut self, _: u8) {}
     fn take_signals(&mut self) -> PendingInterrupts {
+        let bus = &mut self.lock().0;
+        let has_arrived = std::mem::take(&mut bus.is_interrupting) && !bus.drops_interrupts;
+        bus.interrupts += u64::from(has_arrived);
         PendingInterrupts {
-            queues: std::mem::take(&mut self.lock().0.is_interrupting).into(),
+            queues: has_arrived.into(),
             ..PendingInterrupts::default()
         }
     }

@@ -1,11 +1,14 @@
 //! Controller drivers against working, faulty and disappearing devices.
 
+mod cards;
 mod disk_models;
 mod disks;
 
 use super::bus::{BASE, Board, Model};
 use super::ethernet_model::{ECM, JAMMED, NCM, NO_CABLE};
-use super::models::{Ahci, E1000, Nvme, Realtek, VirtioScsi, Vmxnet3};
+use super::intel_model::{IntelCard, LeftIn};
+use super::models::{Ahci, E1000, Nvme, VirtioScsi, Vmxnet3};
+use super::realtek_model::Realtek;
 use super::usb_model::{DISK, HUB, KEYBOARD, TYPED, Usb};
 use super::*;
 use crate::controller::MODEL_ONLY;
@@ -57,21 +60,34 @@ fn usb_disk_and_keyboard() -> Pc {
     usb(vec![DISK.into(), KEYBOARD.into()])
 }
 
-fn intel(device: u16, model: E1000) -> Pc {
-    let function = function(0x8086, device, 0x02_0000, 0);
+fn intel(device: u16, mac: E1000) -> Pc {
+    let left_in = match mac {
+        E1000::I225 => LeftIn::PowerDown,
+        _ => LeftIn::Order,
+    };
+    intel_card(device, IntelCard::new(mac, left_in))
+}
+
+fn intel_card(device: u16, model: IntelCard) -> Pc {
+    let mut function = function(0x8086, device, 0x02_0000, 0);
+    function.set(8, 0x0200_0003);
     Pc::new(function.bar(0, BASE, 0x2_0000, false), model)
 }
 
-fn realteks() -> [Pc; 3] {
-    let chips = [
-        (0x8168, Realtek::RTL8168E),
-        (0x8168, Realtek::RTL8168H),
-        (0x8125, Realtek::RTL8125B),
-    ];
-    chips.map(|(device, revision)| {
-        let function = function(0x10ec, device, 0x02_0000, 0).bar(2, BASE, 0x1_0000, false);
-        Pc::new(function, Realtek::new(revision))
-    })
+const REALTEKS: [(u16, u32); 4] = [
+    (0x8168, Realtek::RTL8168E),
+    (0x8168, Realtek::RTL8168H),
+    (0x8125, Realtek::RTL8125B),
+    (0x8125, Realtek::RTL8125D),
+];
+
+fn realtek(device: u16, model: Realtek) -> Pc {
+    let function = function(0x10ec, device, 0x02_0000, 0);
+    Pc::new(function.bar(2, BASE, 0x1_0000, false), model)
+}
+
+fn realteks() -> [Pc; 4] {
+    REALTEKS.map(|(device, revision)| realtek(device, Realtek::new(revision)))
 }
 
 fn scsi() -> Pc {

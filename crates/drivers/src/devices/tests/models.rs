@@ -1,7 +1,6 @@
 //! Register models of disk controllers and loopback NICs.
 
 use super::bus::{Bus, Model, SECTORS};
-use std::collections::BTreeMap;
 
 /// An NVMe model with two namespaces on the same sectors, short queues, and commands of at most four pages.
 #[derive(Default)]
@@ -220,7 +219,7 @@ impl Model for VirtioScsi {
     }
 }
 
-/// A model of an Intel NIC.
+/// A model of the MAC of an Intel NIC. `IntelCard` adds the PHY.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum E1000 {
     /// As in Bochs, its address is only in the EEPROM.
@@ -229,7 +228,7 @@ pub(crate) enum E1000 {
     I82576,
     /// It hangs if it is reset with a ring but without the workaround.
     I219,
-    /// Another system has powered its PHY down and changed its packet buffers.
+    /// Another system has changed its packet buffers.
     I225,
 }
 
@@ -238,10 +237,11 @@ const HUNG: usize = 0x1_fffc;
 
 impl Model for E1000 {
     fn reset(&mut self, bus: &mut Bus) {
-        bus.registers = [(8, 2), (0x5400, 2)].into();
+        bus.registers = [(0x5400, 2)].into();
         match self {
             Self::I82540 => bus.set(0x5400, 0),
-            Self::I225 => bus.set(8, 0),
+            // The NVM turns Energy Efficient Ethernet on.
+            Self::I225 => bus.registers.extend([(0xe30, 7 << 16), (0xe38, 7 << 2)]),
             _ => {}
         }
     }
@@ -259,11 +259,6 @@ impl Model for E1000 {
                 self.reset(bus);
                 bus.set(HUNG, is_hung.into());
                 0
-            }
-            // A write to register 0 of PHY 0, with autonegotiation and without power-down.
-            0x20 if value & 0x0fff_1800 == 0x0400_1000 => {
-                bus.set(8, 2);
-                value
             }
             0x14 if *self == Self::I82540 => {
                 [0x0302, 0x0504, 0x0706][value as usize >> 8] << 16 | 1 << 4
@@ -302,99 +297,6 @@ impl Model for E1000 {
     }
 }
 
-/// A model of a Realtek NIC in the worst state that another system can leave it in. A reset repairs none of that.
-#[derive(Default)]
-pub(crate) struct Realtek {
-    revision: u32,
-    /// The positions in the transmit and receive rings.
-    at: [u64; 2],
-    ocp: BTreeMap<u32, u32>,
-    is_rung: bool,
-}
-
-impl Realtek {
-    pub(crate) const RTL8168E: u32 = 0x2c8;
-    pub(crate) const RTL8168H: u32 = 0x541;
-    pub(crate) const RTL8125B: u32 = 0x641;
-
-    pub(crate) fn new(revision: u32) -> Self {
-        Self {
-            revision,
-            ..Self::default()
-        }
-    }
-
-    fn passes_frames(&self, bus: &Bus) -> bool {
-        let is_gated = bus.get(0xf0) & 0x8_0000 != 0;
-        let is_out_of_band = bus.get(0xd3) & 0x80 != 0 || self.ocp[&0xe8de] & 0x4000 != 0;
-        let is_ready = !is_gated && !is_out_of_band && bus.get(0x56) & 1 == 0;
-        match self.revision {
-            Self::RTL8168E => true,
-            Self::RTL8168H => is_ready && bus.get(0x44) & 0x800 != 0,
-            _ => is_ready && self.ocp[&0xeb58] & 1 == 0 && bus.get(0x34) | bus.get(0x4500) == 0,
-        }
-    }
-}
-
-impl Model for Realtek {
-    fn reset(&mut self, bus: &mut Bus) {
-        self.ocp = [(0xe8de, 0x4000), (0xeb58, 1)].into();
-        bus.registers = [(0, 2), (0x40, self.revision << 20), (0xd3, 0xb2)].into();
-        bus.registers
-            .extend([(0x34, 1), (0x56, 1), (0xf0, 0x8_0000), (0x4500, 1)]);
-    }
-
-    fn on_write(&mut self, bus: &mut Bus, offset: usize, value: u32) -> u32 {
-        match (offset, value, self.revision) {
-            (0x37, 0x10, _) => {
-                self.at = [0; 2];
-                self.is_rung = false;
-                return 0;
-            }
-            (0x38, 0x40, ..Self::RTL8125B) | (0x90, 1, Self::RTL8125B) => self.is_rung = true,
-            (0x40, ..) => return value | self.revision << 20,
-            (0x51..=0x56, ..) if bus.get(0x50) != 0xc0 => return bus.get(offset),
-            // The PHY is powered up.
-            (0x60, 0x8000_1200, Self::RTL8168E) | (0xb8, 0xd200_1200, Self::RTL8168H..) => {
-                bus.set(0x6c, 2)
-            }
-            (0xb0, ..) => {
-                let register = self.ocp.entry((value >> 16 & 0x7fff) * 2).or_default();
-                if value >> 31 == 1 {
-                    *register = value & 0xffff;
-                }
-                return *register;
-            }
-            _ => {}
-        }
-        value
-    }
-
-    /// Sends one frame, and misses all doorbells that were rung in the meantime.
-    fn step(&mut self, bus: &mut Bus) {
-        if !std::mem::take(&mut self.is_rung) || !self.passes_frames(bus) {
-            return;
-        }
-        let mut next = |bus: &mut Bus, ring: usize| {
-            let at = bus.address([0x20, 0xe4][ring]) + 16 * self.at[ring];
-            let first = (bus.get(0x37) != 0).then(|| bus.number(at, 4) as u32);
-            let first = first.filter(|it| it >> 31 == 1)?;
-            self.at[ring] = if first >> 30 & 1 == 1 {
-                0
-            } else {
-                self.at[ring] + 1
-            };
-            Some((at, first & 0x3fff))
-        };
-        if let Some((sent, bytes)) = next(bus, 0) {
-            bus.write_words(sent, &[0]);
-            if let Some((received, _)) = next(bus, 1) {
-                bus.write_words(received, &[3 << 28 | (bytes + 4)]);
-            }
-        }
-    }
-}
-
 /// A model of a vmxnet3 NIC. Its second BAR is at 0x4000.
 #[derive(Default)]
 pub(crate) struct Vmxnet3(u32);
@@ -424,7 +326,7 @@ impl Model for Vmxnet3 {
             let bytes = bus.number(send + 16 * u64::from(count % 1024) + 8, 2) as u32 & 0x3fff;
             for (ring, entries, first) in [
                 (sent, 1024, count % 1024),
-                (received, 544, (count % 512) | 3 << 14),
+                (received, 2080, (count % 2048) | 3 << 14),
             ] {
                 bus.write_words(
                     ring + 16 * u64::from(count % entries),

@@ -14,6 +14,7 @@ mod settings;
 
 use super::transport::{ProtocolError, set_driver_ok};
 use crate::devices::driver::{DeviceEvent, Driver};
+use crate::devices::entry::PortView;
 use crate::limits::{
     FORWARDING_CORES_MAX, NETWORK_PORTS_MAX, NETWORK_SEND_FRAMES_MAX, NETWORK_SEND_SEGMENTS_MAX,
 };
@@ -382,6 +383,10 @@ impl Driver for NetworkCard {
 
     fn network_port(&mut self) -> Option<&mut dyn NetworkPort> {
         Some(self)
+    }
+
+    fn port_view(&self) -> Option<PortView> {
+        Some(PortView::of(self))
     }
 }
 

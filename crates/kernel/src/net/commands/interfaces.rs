@@ -4,7 +4,10 @@ use super::display_or;
 use crate::net::Lookup;
 use crate::net::network::Network;
 use crate::subsystem::*;
+use alloc::format;
+use rayos_base::network_port::LinkMode;
 use rayos_base::report::{Report, Value};
+use rayos_drivers::devices::entry::PortView;
 use rayos_ip::counters::DropReason;
 use rayos_ip::interface::Interface;
 use rayos_ip::stack::Stack;
@@ -16,7 +19,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "TARGET is a host name or an address.",
     actions! {
         "status" [] "show frames, packets by protocol, and drops by reason", READ_ONLY, read_only(status);
-        "interfaces" [] "show interfaces with their addresses and counters", READ_ONLY, read_only(interfaces);
+        "interfaces" [] "show interfaces with their addresses, counters and speeds", READ_ONLY, read_only(interfaces);
         "routes" [] "show the routing table", READ_ONLY, read_only(routes);
         "neighbours" [] "show the hosts on the local links with their hardware addresses",
             READ_ONLY, read_only(neighbours);
@@ -73,7 +76,21 @@ fn interfaces(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         });
     }
     addresses(network, report);
+    cards(&cx.devices().ports, report);
     Ok(())
+}
+
+fn cards(ports: &[PortView], report: &mut Report) {
+    let columns = columns![card link megabits duplex revision missed_frames];
+    let mut table = report.table("cards", columns);
+    for PortView { info, counters } in ports {
+        let revision = info.revision.map(|it| format!("{it:#04x}"));
+        table.row(cells! {
+            info.name, if info.is_link_up { "up" } else { "down" },
+            info.link_mode.map(|it| u32::from(it.megabits)), info.link_mode.map(LinkMode::duplex),
+            revision.as_deref(), counters.missed_frames
+        });
+    }
 }
 
 fn addresses(network: &Stack, report: &mut Report) {

@@ -43,6 +43,7 @@ impl NetworkPort for LoopbackNic {
             mtu: 1500,
             has_checksum_offload: false,
             tso_bytes_max: 0,
+            ..NicInfo::default()
         }
     }
 
