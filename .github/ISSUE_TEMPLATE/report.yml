@@ -21,13 +21,14 @@ body:
   - type: textarea
     id: report
     attributes:
-      label: Output of "device report"
+      label: The file report.txt
       description: |
-        Type `device report` at the console, or run `ssh NODE device report`. It has no secrets, serial numbers or network addresses.
+        Boot the stick and type `selftest hardware`. Then plug the stick into another computer, and drag `report.txt` from its
+        drive `RAYOS` into this field. The file has no secrets, serial numbers or network addresses.
 
-        **Without a network:** boot the stick, wait a minute, and plug it into another computer. The report is in `boot.log` on its
-        partition `RAYOS` (on Linux: `sudo mount /dev/sdX1 /mnt`). The rest of that file shows names and network addresses.
-      render: text
+        **If the boot fails or the keyboard does not work,** wait two minutes: the report is saved without a command.
+
+        **On an installed node,** plug in the stick first, or paste what `ssh NODE selftest hardware` and `ssh NODE device report` print.
   - type: textarea
     id: screen
     attributes:

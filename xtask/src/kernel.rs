@@ -228,8 +228,11 @@ pub(crate) fn commit() -> Option<String> {
     Some(commit + if is_changed { "+" } else { "" })
 }
 
+/// The time of that commit. Returns `None` if this host's clock is earlier, because QEMU gives that clock to the kernel.
 pub(crate) fn commit_time() -> Option<String> {
-    git(&["log", "-1", "--no-show-signature", "--format=%ct"])
+    let time = git(&["log", "-1", "--no-show-signature", "--format=%ct"])?;
+    let now = std::time::UNIX_EPOCH.elapsed().ok()?;
+    (time.parse::<u64>().ok()? <= now.as_secs()).then_some(time)
 }
 
 fn git(arguments: &[&str]) -> Option<String> {

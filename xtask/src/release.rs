@@ -109,7 +109,7 @@ pub fn command(options: &Options) -> Result<ExitCode> {
 /// This command again, in a mount namespace. It has its own target directory, because cargo rebuilds what has moved.
 fn with_fixed_paths(options: &Options, output: &Path) -> Result<Command> {
     let commit = kernel::commit().context("a release needs a git checkout")?;
-    let time = kernel::commit_time().context("git does not tell the commit's time")?;
+    let time = kernel::commit_time().context("the commit is later than this host's clock")?;
     let mut command = Command::new("unshare");
     if !rustix::process::geteuid().is_root() {
         command.arg("--map-root-user");

@@ -29,6 +29,12 @@ pub use state::{BootState, KernelSlot, TrialState};
 
 pub const KERNEL_FILE: &str = "rayos.elf";
 pub const CONFIG_FILE: &str = "rayos.cfg";
+/// The file on the stick that gets the self-test's report, or a panic.
+pub const REPORT_FILE: &str = "report.txt";
+/// The UEFI variable in which the kernel keeps its last panic.
+pub const PANIC_VARIABLE_NAME: &str = "RayOSPanic";
+/// The GUID 6f1c0b7e-52d4-4a39-9b1e-c47a83d5e260, as a little-endian number.
+pub const PANIC_VARIABLE_VENDOR: u128 = 0x60e2_d583_7ac4_1e9b_4a39_52d4_6f1c_0b7e;
 /// Some editors of Windows begin a file with this character.
 pub const BYTE_ORDER_MARK: char = '\u{feff}';
 

@@ -42,6 +42,12 @@ impl Lease {
         Some(bytes)
     }
 
+    /// Returns the hardware address of the card that obtained a saved lease.
+    pub fn owner_of_saved(saved: &[u8]) -> Option<[u8; 6]> {
+        let message = DhcpMessage::parse(saved, &mut DhcpErrorCounts::default());
+        Some(message.ok()?.hardware_address)
+    }
+
     /// Returns what is left of a saved lease. Returns `None` if it has expired, or belongs to another network card.
     #[inline(never)]
     fn from_saved(

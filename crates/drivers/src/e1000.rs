@@ -298,6 +298,7 @@ async fn run(host: &Host) -> Result {
 /// The mode of the link; `None` if it is down.
 fn read_link(host: &Host, chip: Chip) -> Option<LinkMode> {
     let status = host.read(STATUS);
+    host.link_status.set(Some(status));
     let megabits = match status >> 6 & 3 {
         0 => 10,
         1 => 100,

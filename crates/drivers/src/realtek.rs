@@ -99,6 +99,9 @@ const UNLOCKED: u8 = 0xc0;
 const PHY: usize = 0x60;
 /// The flag for a write through `PHY`, `PHY_OCP` or `MAC_OCP`.
 const WRITE: u32 = 1 << 31;
+/// Registers of the PHY before the 8168G. Linux and FreeBSD clear both to wake it.
+const PHY_PAGE: u16 = 0x1f;
+const PHY_POWER_SAVING: u16 = 0x0e;
 const PHY_STATUS: usize = 0x6c;
 const FULL_DUPLEX: u16 = 1;
 const LINK_UP: u16 = 1 << 1;
@@ -191,6 +194,8 @@ fn halt(host: &Host) {
         _ => host.bars[0].write_u16(MASK, 0),
     }
     host.bars[0].write_u8(COMMAND, 0);
+    // A dump that is still pending must not write to memory that has been freed.
+    host.write(TALLY, 0);
 }
 
 async fn run(host: &Host) -> Result {
@@ -365,6 +370,14 @@ async fn start_link(host: &Host, chip: Chip) -> Result {
 impl RealtekPhy<'_> {
     /// Returns whether something has changed that takes effect with the next negotiation.
     async fn configure(&self) -> Result<bool> {
+        if self.chip == Chip::Rtl8169 {
+            self.write(PHY_PAGE, 0).await?;
+            // The first chips, which are for PCI, have no such register.
+            if matches!(self.host.device, 0x8136 | 0x8161 | 0x8168) {
+                self.write(PHY_POWER_SAVING, 0).await?;
+            }
+        }
+
         let mut has_changed = self
             .modify(mii::CONTROL, mii::POWER_DOWN, mii::AUTONEGOTIATE)
             .await?;
@@ -453,6 +466,7 @@ fn update_link(host: &Host, chip: Chip) {
         Chip::Rtl8125 => registers.read_u16(PHY_STATUS),
         _ => registers.read_u8(PHY_STATUS).into(),
     };
+    host.link_status.set(Some(status.into()));
     let speed = SPEEDS.into_iter().find(|(bit, _)| status & bit != 0);
     host.is_link_up.set(status & LINK_UP != 0);
     host.link_mode.set(speed.map(|(_, megabits)| LinkMode {
@@ -467,6 +481,8 @@ async fn count_missed_frames(host: &Host, tally: &SharedMemory) {
     let mut previous = None;
     while !host.is_powering_off.get() {
         host.write(TALLY + 4, (address >> 32) as u32);
+        // The read flushes the high half before the low half is written.
+        host.bars[0].read_u8(COMMAND);
         host.write(TALLY, address as u32);
         host.write(TALLY, address as u32 | DUMP_TALLY);
         host.sleep_deferrable(STATISTICS_MILLIS).await;

@@ -4,6 +4,9 @@
 //! *candidate* for the role runs a DHCP client, whose lease is not used yet. A candidate replaces the uplink once it
 //! has had the best `Rank` for `TAKEOVER_DELAY`.
 //!
+//! The *home* NIC is the first that had the node's address. No other NIC replaces an uplink that works, because a
+//! spare router or a virtual machine on another port would then draw the node away from its cluster.
+//!
 //! Invariant: only the uplink has the configured address or a lease of the kernel in use.
 
 use super::interface::{AddressSource, CLUSTER_NIC, Interface, NicLinks};
@@ -20,6 +23,8 @@ use rayos_socket::address::Prefix;
 
 /// Two ports on one switch get their links and leases within this time of each other.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(5);
+/// The delay for a NIC in another subnet than the uplink's lease. The uplink's switch may still be booting.
+const OTHER_SUBNET_DELAY: Duration = Duration::from_secs(300);
 
 /// The NICs that may be the uplink.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,6 +38,8 @@ pub enum UplinkChoice {
 #[derive(Default)]
 pub(crate) struct Uplink {
     interface: Option<usize>,
+    /// The MAC address of the home NIC.
+    home: Option<[u8; 6]>,
     /// The candidate that outranks the uplink, and when it takes over.
     successor: Option<(usize, Instant)>,
     /// When the ranks must next be compared.
@@ -46,7 +53,8 @@ struct Rank {
     /// Whether the NIC has a lease, or needs none.
     has_address: bool,
     is_up: bool,
-    /// A lower port is preferred, but only with an address, because it may be a dead card otherwise.
+    /// This and the lower port count only with an address, because the NIC may be dead otherwise.
+    is_home: bool,
     port: Option<Reverse<usize>>,
 }
 
@@ -65,6 +73,32 @@ impl Stack {
     pub fn is_on_uplink(&self, interface: usize) -> bool {
         let port = self.interfaces[interface].port();
         port.is_some() && port == self.uplink_port()
+    }
+
+    /// Makes the NIC that had the node's lease before this boot its home.
+    pub const fn set_home_nic(&mut self, mac: [u8; 6]) {
+        self.uplink.home = Some(mac);
+        self.uplink.check_at = Some(Instant::ZERO);
+    }
+
+    fn is_home(&self, interface: usize) -> bool {
+        self.uplink.home == Some(self.interfaces[interface].mac.0)
+    }
+
+    fn leased_subnet(&self, interface: usize) -> Option<Prefix> {
+        let lease = self.dhcp.view(interface)?.lease?;
+        Some(Prefix::new(lease.address.into(), lease.prefix).network())
+    }
+
+    /// How long a candidate must outrank the uplink.
+    fn takeover_delay(&self, uplink: usize, candidate: usize) -> Duration {
+        let subnet = self.leased_subnet(uplink);
+        let is_elsewhere = subnet.is_some() && subnet != self.leased_subnet(candidate);
+        if is_elsewhere && !self.is_home(candidate) {
+            OTHER_SUBNET_DELAY
+        } else {
+            TAKEOVER_DELAY
+        }
     }
 
     /// Returns the uplink's name once after each change.
@@ -103,6 +137,12 @@ impl NicLinks {
             return false;
         };
 
+        let rank = self.rank(rx.tx.stack, uplink);
+        if rank.has_address && rank.is_up {
+            let mac = rx.tx.stack.interfaces[uplink].mac.0;
+            rx.tx.stack.uplink.home.get_or_insert(mac);
+        }
+
         let mut best = uplink;
         for index in 0..rx.tx.stack.interfaces.len() {
             if index == uplink || self.is_candidate(rx.tx.stack, index, uplink) {
@@ -123,10 +163,10 @@ impl NicLinks {
             Some((successor, due)) if successor == best => due,
             _ => {
                 // A server may just have started, and the uplink's next request may be a minute away.
-                if !self.rank(rx.tx.stack, uplink).has_address {
+                if !rank.has_address {
                     rx.step_dhcp(uplink, DhcpInput::Renew);
                 }
-                now + TAKEOVER_DELAY
+                now + rx.tx.stack.takeover_delay(uplink, best)
             }
         };
         if now < due {
@@ -146,6 +186,7 @@ impl NicLinks {
         Rank {
             has_address,
             is_up: iface.is_up,
+            is_home: has_address && stack.is_home(index),
             port: iface.port().filter(|_| has_address).map(Reverse),
         }
     }
@@ -156,7 +197,7 @@ impl NicLinks {
         if !iface.is_up || !self.may_be_uplink(iface) {
             return false;
         }
-        if iface.port() < current.port() || !self.rank(stack, uplink).has_address {
+        if stack.is_home(index) || !self.rank(stack, uplink).has_address {
             return true;
         }
 
@@ -211,6 +252,7 @@ impl NicLinks {
         let stack = &mut *rx.tx.stack;
         stack.uplink = Uplink {
             interface: Some(index),
+            home: stack.uplink.home,
             check_at: Some(Instant::ZERO),
             ..Uplink::default()
         };

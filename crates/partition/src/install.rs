@@ -7,6 +7,7 @@ use crate::boot_entry::{self, UefiVariables};
 use crate::content::{DiskContents, DiskState, PARTITION_AT};
 use crate::gpt::{GptGeometry, GptHeader, GptPartition, Guid, PRIMARY_SECTORS, PartitionTable};
 use crate::layouts::{LayoutError, Shared};
+use crate::plan::BASIC_DATA;
 use crate::plan::{DiskLayout, DiskTooSmall};
 use alloc::boxed::Box;
 use alloc::format;
@@ -62,8 +63,10 @@ impl BootImage {
                 let geometry = GptGeometry::new(facts.sectors, 1);
                 let header = GptHeader::parse(sector(1)?.first_chunk()?, geometry, true).ok()?;
                 let table = PartitionTable::parse(&header, sector(2)?).ok()?;
+                // An owner may change the type for firmware that insists on an EFI system partition.
                 let boot = table
-                    .find_by_kind(EFI_SYSTEM)
+                    .find_by_kind(BASIC_DATA)
+                    .or(table.find_by_kind(EFI_SYSTEM))
                     .filter(|it| it.first == PRIMARY_SECTORS)?;
                 let volume = sector(boot.first)?;
                 LABELS_AT

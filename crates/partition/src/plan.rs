@@ -16,7 +16,8 @@ use rayos_wal::LogArea;
 use rayos_wal::{LogId, LogImage, LogSetup};
 
 /// The basic data partition type, which every operating system mounts.
-const EXCHANGE: Guid = Guid::new(0xebd0_a0a2, 0xb9e5, 0x4433, 0x87c0, 0x68b6_b726_99c7);
+pub(crate) const BASIC_DATA: Guid =
+    Guid::new(0xebd0_a0a2, 0xb9e5, 0x4433, 0x87c0, 0x68b6_b726_99c7);
 const LOG: Guid = Guid::new(0x1d6e_7a0c, 0x52e4, 0x4b7f, 0x9a31, 0x5261_794f_534c);
 const POOL: Guid = Guid::new(0x8f02_c5b1, 0x3d9a, 0x4e16, 0xb7d8, 0x5261_794f_5350);
 /// Encrypted partitions have types of their own, so that a kernel without encryption sees a foreign disk.
@@ -130,7 +131,7 @@ impl DiskLayout {
             sectors: partition.sectors,
         };
         let is_exchange =
-            |each: &&GptPartition| each.kind == EXCHANGE && each.name.as_str() == EXCHANGE_NAME;
+            |each: &&GptPartition| each.kind == BASIC_DATA && each.name.as_str() == EXCHANGE_NAME;
         let keys = table
             .find_by_kind(KEYS)
             .filter(|it| it.sectors >= KEYS_SECTORS);
@@ -161,7 +162,7 @@ impl DiskLayout {
         let [log, pool] = data_kinds(self.keys.is_some());
         let log_name = format!("{LOG_NAME_PREFIX}{VERSION}");
         let parts = [
-            (EXCHANGE, EXCHANGE_NAME, self.exchange),
+            (BASIC_DATA, EXCHANGE_NAME, self.exchange),
             (log, log_name.as_str(), self.log),
             (pool, "RayOS pool", self.pool),
         ];

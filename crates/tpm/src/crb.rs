@@ -100,6 +100,15 @@ fn open_reduced(address: u64, map: MapRegisters<'_>) -> Result<TpmDevice, &'stat
     Ok(TpmDevice::new(registers, transport, (0, 0)))
 }
 
+async fn wipe(buffer: &dyn Registers, bytes: usize) {
+    for index in 0..bytes {
+        if index % CHUNK_BYTES == 0 {
+            next_step().await;
+        }
+        buffer.write_u8(index, 0);
+    }
+}
+
 fn read_address(registers: &dyn Registers, low: usize, high: usize) -> u64 {
     u64::from(registers.read_u32(high)) << 32 | u64::from(registers.read_u32(low))
 }
@@ -142,10 +151,17 @@ impl Crb<'_> {
             return Err(not_ready("readiness"));
         }
 
+        let command_bytes = self.exchange.length();
         self.write_command(command, 0..TPM_MESSAGE_BYTES_MAX)
             .await?;
         self.execute().await?;
-        self.read_response(response, 0..TPM_MESSAGE_BYTES_MAX).await
+        self.read_response(response, 0..TPM_MESSAGE_BYTES_MAX)
+            .await?;
+
+        // The buffers are in RAM, where the next system to boot could read a disk's key.
+        wipe(command, command_bytes).await;
+        wipe(response, self.exchange.length()).await;
+        Ok(())
     }
 
     async fn transfer(&self, base: u64) -> Result<(), TpmFault> {

@@ -312,6 +312,28 @@ fn the_interactive_shell_shows_the_panic_report() {
 
 mod interop {
     use super::*;
+    use xtask::qemu::BootSource;
+    use xtask::qemu::devices::{Device, HardwareModel};
+    use xtask::session::SerialLine;
+
+    /// Boots a stick whose kernel hangs before it has any driver, and returns the stick's contents.
+    fn boot_hanging_stick(config: &QemuConfig, scratch: &TempDir) -> anyhow::Result<String> {
+        let config = config.clone().setting("debug-boot=hang");
+        let kernel = xtask::kernel::ensure_built(config.build)?;
+        let BootSource::Image(image) = BootSource::prepare(&config, &kernel)? else {
+            anyhow::bail!("the machine boots no image");
+        };
+        let path = scratch.path().join("stick");
+        std::fs::copy(image, &path)?;
+
+        let stick = Device::disk(&path).with_model(HardwareModel::USB);
+        let config = config.with_device(stick.with_property("bootindex=0"));
+        let deadline = Deadline::after(REPORT_WITHIN);
+        let machine = Machine::start(&config, &BootSource::Installed, deadline)?;
+        let mut terminal = Terminal::from_line(SerialLine::from_machine(machine)?);
+        terminal.expect("see report.txt on the stick", REPORT_WITHIN)?;
+        Ok(String::from_utf8_lossy(&std::fs::read(path)?).into())
+    }
 
     #[test]
     fn a_panic_stays_on_the_screen_and_can_be_read_after_a_cold_start() -> anyhow::Result<()> {
@@ -324,6 +346,9 @@ mod interop {
         let (report, session) = crash_with(&config, "debug panic")?;
         assert_eq!(report.last_line(), Some("rebooting after a pause"));
         drop(session);
+
+        let stick = boot_hanging_stick(&config, &scratch)?;
+        ensure!(stick.contains("in a panic\n\npanic: debug panic requested"));
 
         let mut session = Session::boot(&config)?;
         for command in ["status", "log previous", "log"] {

@@ -5,6 +5,7 @@ mod caching;
 mod clock;
 mod early;
 pub mod failure;
+mod first_screen;
 mod flash;
 mod fleets;
 mod interop;

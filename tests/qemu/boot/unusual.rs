@@ -62,8 +62,8 @@ machines! {
         "-device pxb-pcie,id=root,bus_nr=128 -device pcie-root-port,id=link,bus=root,addr=5 {NVME},bus=link"
     )) => Sector;
     a_second_pci_root: machine(format!("-machine pc -device pxb,id=root,bus_nr=64 {CARD},bus=root,addr=1")) => Network;
-    over_64_functions: machine(format!("{} {NVME},addr=1d {CARD},addr=1e", idle_functions(72)))
-        => Sector, Network, LoseMessages(&[0x1d, 0x1e]), Sector, Network;
+    over_64_functions: machine(format!("{} {NVME},addr=1d,id=ssd {CARD},addr=1e,id=card", idle_functions(72)))
+        => Sector, Network, LoseMessages(&["ssd", "card"]), Sector, Network;
     wrong_interrupt_lines: machine(format!("{DISK},vectors=0 -device e1000,netdev=net,romfile="))
         => Network, Says("disk0, intx"), Says("eth0, intx"), DisconnectLines,
            Sector, Says("disk0, polled"), Network, Says("eth0, polled");
@@ -128,8 +128,8 @@ enum Step {
     PoolOfTib(u64),
     /// Disconnects PCI interrupts from the legacy lines that the functions' registers name.
     DisconnectLines,
-    /// Masks MSI-X in these devices of bus 0, and uses the disk and the card until `status` warns of them.
-    LoseMessages(&'static [u32]),
+    /// Stops the interrupts of the devices with these IDs, and uses the disk and the card until `status` warns of them.
+    LoseMessages(&'static [&'static str]),
     /// An uncorrected error ends in a panic report.
     MachineCheck,
 }
@@ -149,29 +149,6 @@ fn idle_functions(count: u8) -> String {
         format!(" -device i6300esb,multifunction=on,addr={device:x}.{function}")
     };
     (0..count).map(function).collect()
-}
-
-/// Sets the function mask of a device's MSI-X capability, behind the kernel's back.
-fn mask_msix(guest: &mut Guest, device: u32) -> Result<()> {
-    const MSIX: u32 = 0x11;
-    let qmp = guest.qmp();
-    let mut read = |offset: u32| -> Result<u32> {
-        let address = 1 << 31 | device << 11 | offset;
-        qmp.run_monitor_command(&format!("o /w 0xcf8 {address:#x}"))?;
-        let output = qmp.run_monitor_command("i /w 0xcfc")?;
-        let (_, value) = output.trim().rsplit_once("0x").context("no value")?;
-        Ok(u32::from_str_radix(value, 16)?)
-    };
-
-    let first = read(0x34)? & 0xfc;
-    let mut head = read(first)?;
-    while head & 0xff != MSIX {
-        let next = head >> 8 & 0xfc;
-        ensure!(next != 0, "the device has no MSI-X");
-        head = read(next)?;
-    }
-    qmp.run_monitor_command(&format!("o /w 0xcfc {:#x}", head | 1 << 30))?;
-    Ok(())
 }
 
 /// An option ROM of one sector, whose real-mode code the BIOS runs before the kernel.
@@ -268,14 +245,14 @@ impl UnusualMachine {
             }
             LoseMessages(devices) => {
                 for device in devices {
-                    mask_msix(guest, *device)?;
+                    rayos_tests::interrupts::lose_messages(guest.qmp(), device)?;
                 }
                 poll::until("the devices to be polled", WITHIN, || {
                     self.run(Sector, guest)?;
                     self.run(Network, guest)?;
                     let status = guest.try_run("status")?.1;
-                    let is_polled = |it| status.contains(&format!("00:{it:02x}.0 is polled"));
-                    Ok(devices.iter().all(is_polled).then_some(()))
+                    let polled = status.matches("is polled").count();
+                    Ok((polled >= devices.len()).then_some(()))
                 })?;
             }
             MachineCheck => {

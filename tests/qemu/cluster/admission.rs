@@ -8,7 +8,7 @@ use rayos_tests::{interrupts, poll, screen};
 use xtask::cluster::{NetworkFaults, Switch};
 use xtask::deadline::Deadline;
 use xtask::qemu::devices::{Device, HardwareModel, NetBackend};
-use xtask::qemu::{Boot, BootMedium, BootSource, Machine, QemuConfig};
+use xtask::qemu::{Boot, BootMedium, BootSource, Display, Machine, QemuConfig};
 use xtask::workspace::TempDir;
 
 const WITHIN: Duration = Duration::from_secs(300);
@@ -25,6 +25,17 @@ enum Flaw {
     DeadCardBesideUsbAdapter,
     OldClockAndLostInterrupts,
 }
+
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    OnStick,
+    /// Installed, and still at the monitor.
+    OnDesk,
+    InCloset,
+}
+
+/// The PC that has no display once it is in the closet.
+const WITHOUT_MONITOR: usize = 1;
 
 /// Returns a PC's network cards. The last leads to `switch`, and one before it to `dead_end`.
 fn cards(switch: &Switch, dead_end: &Switch, index: usize) -> Vec<Device> {
@@ -48,8 +59,10 @@ fn start(
     switch: &Switch,
     dead_end: &Switch,
     index: usize,
-    has_stick: bool,
+    stage: Stage,
 ) -> Result<Machine> {
+    let has_stick = stage == Stage::OnStick;
+    let has_monitor = stage != Stage::InCloset || index != WITHOUT_MONITOR;
     let flaw = FLAWS[index];
     let path = scratch.path().join(format!("disk{index}"));
     let mut disk = Device::disk(&path).with_model(HardwareModel::NVME);
@@ -61,6 +74,7 @@ fn start(
 
     let mut pc = QemuConfig::new(Boot::Uefi)
         .medium(BootMedium::UsbStorage)
+        .memory_mib(2048)
         .with_device(disk)
         .qemu_args(&["-machine", "i8042=off"])
         .qemu_args(&[
@@ -71,6 +85,9 @@ fn start(
         ]);
     for card in cards(switch, dead_end, index) {
         pc = pc.with_device(card);
+    }
+    if !has_monitor {
+        pc = pc.display(Display::Absent);
     }
     if flaw == Flaw::OldClockAndLostInterrupts {
         pc = pc.qemu_args(&["-rtc", "base=2019-01-01"]);
@@ -105,9 +122,13 @@ fn start(
     // The firmware stalls if nobody reads the serial line.
     let mut serial = machine.take_serial().context("no serial line")?;
     std::thread::spawn(move || std::io::copy(&mut serial, &mut std::io::sink()));
-    see(&mut machine, "has the address 10.0.2.", "boot")?;
+    if has_monitor {
+        see(&mut machine, "ok    10.0.2.", "boot")?;
+    }
     if flaw == Flaw::OldClockAndLostInterrupts {
-        interrupts::lose_messages(machine.qmp(), "net0")?;
+        for device in ["net0", "disk0", "keys"] {
+            interrupts::lose_messages(machine.qmp(), device)?;
+        }
     }
     Ok(machine)
 }
@@ -139,12 +160,12 @@ fn three_awkward_pcs_become_a_cluster_from_the_default_stick() -> Result<()> {
     let switch = Switch::new(scratch.path(), PCS + 1, NetworkFaults::default(), 1)?;
     let other_scratch = TempDir::new()?;
     let dead_end = Switch::new(other_scratch.path(), PCS, NetworkFaults::default(), 1)?;
-    let start_all = |has_stick: bool| -> Result<Vec<Machine>> {
+    let start_all = |stage: Stage| -> Result<Vec<Machine>> {
         (0..PCS)
-            .map(|index| start(&scratch, &switch, &dead_end, index, has_stick))
+            .map(|index| start(&scratch, &switch, &dead_end, index, stage))
             .collect()
     };
-    for pc in &mut start_all(true)? {
+    for pc in &mut start_all(Stage::OnStick)? {
         for (label, picture) in [("RayOS, type:", "stick"), ("continue, run:", "plan")] {
             let command = read_command(pc, label, picture)?;
             screen::type_command(pc, &command, WITHIN)?;
@@ -152,26 +173,38 @@ fn three_awkward_pcs_become_a_cluster_from_the_default_stick() -> Result<()> {
         see(pc, "installed RayOS", "installed")?;
     }
 
-    let mut pcs = start_all(false)?;
-    for node in 2..=PCS {
-        let command = read_command(&mut pcs[node - 1], "first node:", "blank")?;
-        screen::type_command(&mut pcs[0], &command, WITHIN)?;
-        see(&mut pcs[0], &format!("admitted node {node}"), "admitted")?;
+    let mut commands = Vec::new();
+    for pc in &mut start_all(Stage::OnDesk)?[1..] {
+        commands.push(read_command(pc, "first node:", "blank")?);
     }
+
+    let mut pcs = start_all(Stage::InCloset)?;
+    for (node, command) in (2..).zip(&commands) {
+        // Nothing shows when the PC without a monitor is ready.
+        let admitted = format!("admitted node {node}");
+        type_until(&mut pcs[0], command, &admitted, "admitted")?;
+    }
+    type_until(&mut pcs[2], "status", "is polled", "polled")?;
+    see(&mut pcs[2], "from the cluster", "date")?;
     screen::type_command(&mut pcs[0], "kv set greeting hello", WITHIN)?;
     expect_greeting(&mut pcs[2])?;
     drop(pcs);
 
-    let mut pcs = start_all(false)?;
-    see(&mut pcs[2], "It is node 3", "member")?;
+    let mut pcs = start_all(Stage::InCloset)?;
+    see(&mut pcs[2], "is node 3", "member")?;
     expect_greeting(&mut pcs[2])
 }
 
 fn expect_greeting(machine: &mut Machine) -> Result<()> {
-    poll::until("the greeting", WITHIN, || {
-        screen::type_command(machine, "kv get greeting", WITHIN)?;
-        let within = Duration::from_secs(20);
-        let seen = screen::wait_for_text(machine, &["hello"], "first-cluster-data", within);
+    type_until(machine, "kv get greeting", "hello", "data")
+}
+
+/// Repeats a command until the screen shows `text`.
+fn type_until(machine: &mut Machine, command: &str, text: &str, picture: &str) -> Result<()> {
+    poll::until(text, WITHIN, || {
+        screen::type_command(machine, command, WITHIN)?;
+        let picture = format!("first-cluster-{picture}");
+        let seen = screen::wait_for_text(machine, &[text], &picture, Duration::from_secs(20));
         Ok(seen.ok().map(drop))
     })
 }

@@ -177,7 +177,8 @@ fn press_power_button(mut guest: Guest) -> Result<()> {
 fn disks_report_their_health_and_are_told_of_a_reboot() -> Result<()> {
     let scratch = TempDir::new()?;
     let (_, nvme) = disk(&scratch, HardwareModel::NVME)?;
-    let (_, sata) = disk(&scratch, HardwareModel::SATA)?;
+    let (_, mut sata) = disk(&scratch, HardwareModel::SATA)?;
+    sata.name = "disk1".into();
     let trace = scratch.path().join("trace");
     let config = QemuConfig::new(Boot::Pvh)
         .with_device(nvme.with_property("smart_critical_warning=2"))
@@ -504,7 +505,7 @@ mod interop {
         let stick = BootSource::prepare(&pc, &xtask::kernel::ensure_built(pc.build)?)?;
         for _ in 0..2 {
             let terminal = &mut start(&with_stick, &stick)?;
-            terminal.expect("This machine has", WITHIN)?;
+            terminal.expect("virtualization", WITHIN)?;
             run(terminal, "install disk0 --encrypt", "run: ")?;
             let command = terminal.expect("\r", WITHIN)?;
             run(terminal, &command, "installed RayOS")?;

@@ -15,19 +15,32 @@ mod interop {
     const VOLUME_AT: usize = 34 * 512;
     const LOG_BYTES: usize = 64 << 10;
 
-    /// Creates a stick with the layout of the UEFI image, and one file of newlines.
-    fn stick(scratch: &TempDir, file: &str) -> Result<PathBuf> {
+    /// Creates a stick with the layout of the UEFI image. Its files hold newlines.
+    fn stick(scratch: &TempDir, names: &[&str]) -> Result<PathBuf> {
         let path = scratch.path().join("stick");
-        let file = scratch.path().join(file);
         File::create(&path)?.set_len(18 << 20)?;
-        fs::write(&file, [b'\n'; LOG_BYTES])?;
         let image = &*path.to_string_lossy();
-        run("sgdisk", ["-a1", "-n1:34:+17M", "-t1:ef00", image])?;
+        run("sgdisk", ["-a1", "-n1:34:+17M", "-t1:0700", image])?;
         let options = "-F 16 -s 8 -n RAYOS --offset 34".split(' ');
         run("mkfs.fat", options.chain([image, "17408"]))?;
         let volume = format!("{image}@@{VOLUME_AT}");
-        run("mcopy", ["-i", &volume, &file.to_string_lossy(), "::"])?;
+        for name in names {
+            let file = scratch.path().join(name);
+            fs::write(&file, [b'\n'; LOG_BYTES])?;
+            run("mcopy", ["-i", &volume, &file.to_string_lossy(), "::"])?;
+        }
         Ok(path)
+    }
+
+    fn read_report(stick: &Path) -> Result<String> {
+        let volume = format!("{}@@{VOLUME_AT}", stick.display());
+        let copy = stick.with_file_name("copy");
+        run(
+            "mcopy",
+            ["-n", "-i", &volume, "::report.txt", &copy.to_string_lossy()],
+        )?;
+        let text = fs::read_to_string(copy)?;
+        Ok(Vec::from_iter(text.split_whitespace()).join(" "))
     }
 
     fn pc(stick: &Path) -> QemuConfig {
@@ -40,7 +53,7 @@ mod interop {
     #[test]
     fn the_first_boot_file_is_applied_once_and_only_if_the_settings_name_it() -> Result<()> {
         let scratch = TempDir::new()?;
-        let stick = stick(&scratch, "boot.log")?;
+        let stick = stick(&scratch, &["boot.log"])?;
         let file = scratch.path().join("rayos.toml");
         fs::write(&file, "version = 1\n[user.bob]\nrole = 'reader'\n")?;
         let volume = format!("{}@@{VOLUME_AT}", stick.display());
@@ -68,7 +81,7 @@ mod interop {
     #[test]
     fn the_boot_log_changes_only_its_file_and_has_no_secrets() -> Result<()> {
         let scratch = TempDir::new()?;
-        let stick = stick(&scratch, "boot.log")?;
+        let stick = stick(&scratch, &["boot.log"])?;
         let before = fs::read(&stick)?;
         let pc = pc(&stick).setting("token=correct-horse");
         Guest::boot_plain(&pc)?.wait_for_output("log", "boot.log on disk0 saved")?;
@@ -91,12 +104,43 @@ mod interop {
     }
 
     #[test]
+    fn the_report_is_saved_by_a_failed_boot_and_by_the_self_test() -> Result<()> {
+        let scratch = TempDir::new()?;
+        let stick = stick(&scratch, &["boot.log", "report.txt"])?;
+        let mut guest = Guest::boot_plain(&pc(&stick).cores(2))?;
+        guest.wait_for_output("log", "report.txt on disk0 saved")?;
+        let report = read_report(&stick)?;
+        ensure!(report.contains("disk FAIL none found"), "{report}");
+
+        drop(guest);
+        let image = blank_image(&scratch, 64)?;
+        let disk = Device::disk(&image).with_model(HardwareModel::NVME);
+        let mut guest = Guest::boot_plain(&pc(&stick).cores(2).with_device(disk))?;
+        guest.wait_for_output("log", "boot.log on")?;
+        guest.expect_output("selftest hardware", "saved report.txt")?;
+        let report = read_report(&stick)?;
+        for wanted in [
+            "hardware report",
+            "disk1 reads ok",
+            "eth0 frames ok",
+            "core 1 guest ok",
+            "core 1 clock ok",
+            "irq ok",
+        ] {
+            ensure!(report.contains(wanted), "no {wanted} in {report}");
+        }
+        ensure!(!report.contains("10.0.2."), "{report}");
+        ensure!(fs::read(image)?.iter().all(|it| *it == 0));
+        Ok(())
+    }
+
+    #[test]
     fn a_stick_without_the_file_or_with_a_damaged_boot_sector_is_not_written() -> Result<()> {
         for (file, more_root_entries, reason) in
             [("other.log", 0, "missing"), ("boot.log", 16, "it holds")]
         {
             let scratch = TempDir::new()?;
-            let stick = stick(&scratch, file)?;
+            let stick = stick(&scratch, &[file])?;
             let mut before = fs::read(&stick)?;
             before[VOLUME_AT + 17] += more_root_entries;
             fs::write(&stick, &before)?;
@@ -114,7 +158,7 @@ mod interop {
         let disk = Device::disk(&image)
             .with_model(HardwareModel::NVME)
             .with_sector_bytes(4096);
-        let mut guest = Guest::boot_plain(&pc(&stick(&scratch, "boot.log")?).with_device(disk))?;
+        let mut guest = Guest::boot_plain(&pc(&stick(&scratch, &["boot.log"])?).with_device(disk))?;
 
         guest.wait_for_output("storage format disk0", "run: ")?;
         let plan = guest.wait_for_output("install disk0", "run: ")?;

@@ -132,7 +132,7 @@ fn every_page_is_in_the_summary() {
 
 /// Files that the documentation names but that are not in the tree: they are on USB sticks, or relative to a folder
 /// named in the text.
-const NOT_IN_TREE: [&str; 2] = ["rayos.cfg", "Cargo.lock"];
+const NOT_IN_TREE: [&str; 3] = ["rayos.cfg", "report.txt", "Cargo.lock"];
 
 #[test]
 fn files_that_the_book_names_are_there() {

@@ -7,6 +7,8 @@ pub const DEFAULT: &str = "\
 #
 # shell=interactive     the shell on the serial port: interactive, framed, framed-json
 # keymap=us             keyboard layout: us, de, fr
+# ip=dhcp               or a fixed address: ip=192.168.1.21/24, with gateway= and dns=
+# uplink=auto           the network port to use: auto, eth0, eth1
 # log=info              least level that is logged; for one source: log=info,net=debug
 # panic=reboot          what follows a panic: reboot, halt
 # boot=verbose          shows each stage of the boot, to find where it stops

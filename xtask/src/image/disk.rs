@@ -184,7 +184,10 @@ pub fn with_mbr(loader: &[u8], volume: &[u8]) -> Vec<u8> {
     disk
 }
 
-/// A disk for UEFI, with the volume as its EFI system partition.
+/// A disk for UEFI, with the volume as its only partition.
+///
+/// Its type is basic data, because Windows and macOS hide an EFI system partition from the owner, who needs `rayos.cfg`
+/// and `report.txt`. Firmware looks for a loader on every FAT volume (UEFI 2.10, 3.5.1.1); Rufus's sticks rely on that too.
 pub fn with_gpt(volume: &[u8]) -> Result<Vec<u8>> {
     let volume_sectors = volume.len() / SECTOR_BYTES;
     let sectors = (volume_sectors + 2 * GPT_SECTORS).next_multiple_of(CLUSTER_BYTES / SECTOR_BYTES);
@@ -201,7 +204,7 @@ pub fn with_gpt(volume: &[u8]) -> Result<Vec<u8>> {
         1,
         GPT_SECTORS as u64,
         volume_sectors as u64,
-        partition_types::EFI,
+        partition_types::BASIC,
         0,
     )?;
     let mut partitions = table.partitions().clone();

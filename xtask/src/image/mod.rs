@@ -14,7 +14,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use rayos_boot::{BundledFile, CONFIG_FILE, KERNEL_FILE};
+use rayos_boot::{BundledFile, CONFIG_FILE, KERNEL_FILE, REPORT_FILE};
 
 pub use self::build::{build_loaders, stripped_kernel};
 pub use self::bundle::Bundle;
@@ -203,7 +203,8 @@ impl BootFiles {
         let mut root = vec![
             Node::Directory("efi", &efi),
             Node::File(CONFIG_FILE, self.config.as_bytes()),
-            // The kernel overwrites this file in place, so it cannot grow.
+            // The kernel overwrites these files in place, so they cannot grow.
+            Node::File(REPORT_FILE, &[b'\n'; 32 << 10]),
             Node::File("boot.log", &[b'\n'; 64 << 10]),
             Node::File(KERNEL_FILE, &self.kernel),
         ];

@@ -32,10 +32,11 @@ const ENDURANCE_USED_AT: usize = 0x08;
 /// The flags in the last byte of a statistic.
 const SUPPORTED_AND_VALID: u8 = 0xc0;
 
-/// Reads a disk's health periodically. A source that has failed is not asked again.
+/// Reads a disk's health periodically. A source that has never answered is not asked again.
 pub(super) struct HealthReader {
     has_status: bool,
     has_logs: bool,
+    is_first_reading: bool,
     due: Instant,
 }
 
@@ -44,10 +45,11 @@ impl HealthReader {
     pub(super) fn new(port: &Port<'_>) -> Self {
         let word = |index: usize| port.page.read_u16(DATA_AT + 2 * index);
         Self {
-            // SMART is supported and enabled.
-            has_status: word(82) & word(85) & 1 != 0,
+            // The words are valid, and SMART is supported and enabled.
+            has_status: word(83) >> 14 == 1 && word(82) & word(85) & 1 != 0,
             // The word is valid, and general purpose logging is supported.
             has_logs: word(84) & 0xc020 == 0x4020,
+            is_first_reading: true,
             due: Instant::ZERO,
         }
     }
@@ -63,19 +65,21 @@ impl HealthReader {
         tables: &SharedMemory,
         unit: &Unit,
     ) -> Result {
-        let mut health = DiskHealth::default();
+        // A failing disk may also fail these commands, and must not look healthy then.
+        let mut health = unit.info.borrow().health.unwrap_or_default();
         if self.has_status {
             let result = port.read_smart_status(tables, &mut health).await;
-            self.has_status = result.is_ok();
+            self.has_status = result.is_ok() || !self.is_first_reading;
             port.recover_from(result).await?;
         }
         if self.has_logs {
             let result = port.read_statistics(tables, &mut health).await;
-            self.has_logs = result.is_ok();
+            self.has_logs = result.is_ok() || !self.is_first_reading;
             port.recover_from(result).await?;
         }
 
         unit.info.borrow_mut().health = (self.has_status || self.has_logs).then_some(health);
+        self.is_first_reading = false;
         self.due = port.host.now.get() + INTERVAL;
         Ok(())
     }

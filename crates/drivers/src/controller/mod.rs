@@ -97,6 +97,8 @@ pub struct Host {
     pub is_link_up: Cell<bool>,
     /// The mode of the link while it is up.
     pub link_mode: Cell<Option<LinkMode>>,
+    /// The register from which the link was read, for the report of a card that has none.
+    pub link_status: Cell<Option<u32>>,
     pub missed_frames: Cell<Option<u64>>,
     pub keys: RefCell<Queue<InputEvent, USB_KEY_EVENTS_MAX>>,
     /// Log lines that the device table collects after each poll.

@@ -440,6 +440,9 @@ impl Devices {
         if !host.is_probed() {
             view.state = DeviceStatus::Starting;
         }
+        if let Some(status) = host.link_status.get().filter(|_| !host.is_link_up.get()) {
+            view.add_note(&alloc::format!("no link, status {status:#x}"));
+        }
         if host.is_model_only.get() {
             view.add_note(MODEL_ONLY);
         }

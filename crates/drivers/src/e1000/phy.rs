@@ -244,6 +244,7 @@ impl<'a> PchPhy<'a> {
         host.modify(CONTROL, POWER_ON, POWER_OVERRIDE);
         host.sleep(1).await;
         host.modify(CONTROL, POWER_OVERRIDE, 0);
+        host.sleep(5).await;
 
         // Whether the PHY answers afterwards shows if the cycle has worked.
         let is_done = || host.read(EXTENDED_CONTROL) & POWER_CYCLE_DONE != 0;

@@ -94,6 +94,12 @@ impl Tco {
         const TCO_CONTROL: u8 = 0x54;
         const BASE_ENABLED: u32 = 1 << 8;
         const SMBUS_GENERAL_CONTROL: u64 = 0xc6_000c;
+        /// Atom C3000 keeps NO_REBOOT in yet another place.
+        const DENVERTON: u16 = 0x19df;
+        if pci.read_u16(SMBUS, DEVICE_ID) == DENVERTON {
+            return None;
+        }
+
         let base = pci.read_u32(SMBUS, TCO_BASE) & 0xffe0;
         if base == 0 || pci.read_u32(SMBUS, TCO_CONTROL) & BASE_ENABLED == 0 {
             return None;

@@ -34,6 +34,8 @@ enum Cable {
     Silent,
     /// A link with a DHCP server.
     Served,
+    /// A link to another subnet, with its own DHCP server.
+    Elsewhere,
 }
 use Cable::*;
 
@@ -65,7 +67,7 @@ const fn mac(port: usize) -> [u8; 6] {
 }
 
 /// Returns the server's answer to a frame, if that is a request.
-fn answer(frame: &[u8]) -> Option<Vec<u8>> {
+fn answer(frame: &[u8], cable: Cable) -> Option<Vec<u8>> {
     let errors = &mut DhcpErrorCounts::default();
     let request = DhcpMessage::parse(frame.get(HEADERS_BYTES..)?, errors).ok()?;
     let kind = match request.kind {
@@ -76,7 +78,8 @@ fn answer(frame: &[u8]) -> Option<Vec<u8>> {
 
     let client = request.hardware_address;
     let mut reply = DhcpMessage::new(kind, request.transaction, client);
-    reply.your_address = Ipv4Addr::new(10, 0, 0, 100 + client[5]);
+    reply.your_address = Ipv4Addr::new(10, 0, u8::from(cable == Elsewhere), 100 + client[5]);
+    reply.parameters.subnet_mask = Some(Ipv4Addr::new(255, 255, 255, 0));
     reply.server = Some(PEER_IP.into());
     reply.lease_seconds = Some(LEASE_SECONDS);
     reply.parameters.routers.push(PEER_IP.into()).unwrap();
@@ -150,9 +153,12 @@ impl Pc {
         self.changes += usize::from(self.stack.take_unlogged_uplink().is_some());
 
         for (card, cable) in self.ports.cards.iter_mut().zip(self.ports.cables) {
-            let sent = card.sent.drain(..).filter(|_| cable == Served);
+            let sent = card
+                .sent
+                .drain(..)
+                .filter(|_| matches!(cable, Served | Elsewhere));
             card.incoming
-                .extend(sent.filter_map(|(frame, _)| answer(&frame)));
+                .extend(sent.filter_map(|(frame, _)| answer(&frame, cable)));
         }
     }
 
@@ -254,12 +260,32 @@ fn a_node_with_a_lease_keeps_its_uplink_through_outages() {
 }
 
 #[test]
-fn the_first_port_takes_the_uplink_back_when_it_gets_a_lease() {
+fn a_server_on_another_port_does_not_take_an_uplink_that_works() {
     let mut pc = Pc::boot([Unplugged, Served]);
-    pc.run([Served, Served], 3);
+    pc.run([Elsewhere, Served], 2 * LEASE_SECONDS);
     pc.assert_uplink(1, 101);
-    pc.run([Served, Served], 4);
+    assert_eq!(pc.changes, 1);
+}
+
+#[test]
+fn a_node_waits_for_its_switch_and_comes_home_from_another_subnet() {
+    let mut pc = Pc::boot([Served, Unplugged]);
+    pc.run([Unplugged, Unplugged], 3);
+    pc.run([Unplugged, Elsewhere], 290);
     pc.assert_uplink(0, 100);
+
+    pc.run([Unplugged, Elsewhere], 20);
+    assert_eq!(pc.stack.uplink_port(), Some(1));
+    pc.run([Served, Elsewhere], 7);
+    pc.assert_uplink(0, 100);
+}
+
+#[test]
+fn the_card_of_the_saved_lease_wins_against_a_lower_port() {
+    let mut pc = Pc::boot([Elsewhere, Served]);
+    pc.stack.set_home_nic(mac(1));
+    pc.run([Elsewhere, Served], 7);
+    pc.assert_uplink(1, 101);
 }
 
 #[test]
@@ -275,9 +301,9 @@ fn a_fixed_address_is_on_the_first_port_with_a_link_and_stays_through_an_outage(
     let mut pc = Pc::boot_with([Unplugged, Silent], |it| it.address = FIXED);
     pc.assert_uplink(1, 1);
     pc.run([Silent, Silent], 7);
-    pc.assert_uplink(0, 1);
-    pc.run([Unplugged, Silent], 100);
-    pc.assert_uplink(0, 1);
+    pc.assert_uplink(1, 1);
+    pc.run([Silent, Unplugged], 100);
+    pc.assert_uplink(1, 1);
 }
 
 #[test]

@@ -191,11 +191,23 @@ extern "C" fn on_own_stack(_: usize) -> ! {
     stage("interrupts");
     start_interrupts(&acpi, &mut state.missing);
 
-    stage("cores");
+    stage("threads");
     cores::enable_features(0);
     if let Err(error) = sched::become_idle_thread(state.stack) {
         panic!("cannot create the first idle thread: {error}");
     }
+
+    // This precedes the other cores and all devices, so that a panic in those is kept too.
+    let uefi = state.description.runtime_services.map(UefiRuntime::new);
+    if let Some(runtime) = uefi.filter(|_| !state.config.is_safe) {
+        stage("UEFI variables");
+        if let Some(last) = uefi::open_panic_variable(runtime, state.last_panic.is_some()) {
+            log_last_panic(&last);
+            state.last_panic = Some(last);
+        }
+    }
+
+    stage("cores");
     if state.config.is_safe {
         interrupts::withhold_device_vectors();
         let reason = "safe=1 uses one core and polls all devices";
@@ -231,15 +243,6 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         stage("watchdog");
         let pci = devices.as_ref().map(|setup| &*setup.config);
         was_reset_by_watchdog = watchdog::start_hardware(&acpi, pci);
-    }
-
-    let uefi = state.description.runtime_services.map(UefiRuntime::new);
-    if let Some(runtime) = uefi.filter(|_| !state.config.is_safe) {
-        stage("UEFI variables");
-        if let Some(last) = uefi::open_panic_variable(runtime, state.last_panic.is_some()) {
-            log_last_panic(&last);
-            state.last_panic = Some(last);
-        }
     }
 
     stage("control loop");

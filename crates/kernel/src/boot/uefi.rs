@@ -9,12 +9,14 @@ use alloc::vec::Vec;
 use rayos_base::last_panic::LastPanic;
 use rayos_base::log::Level;
 use rayos_base::panic_variable::{PanicVariable, VariableStore};
+use rayos_boot::{PANIC_VARIABLE_NAME, PANIC_VARIABLE_VENDOR};
 use rayos_partition::UefiVariables;
 use rayos_platform::arch::uefi::{GLOBAL_VARIABLE, UefiRuntime, VendorGuid};
 
-const PANIC_NAME: &str = "RayOSPanic";
-/// The GUID 6f1c0b7e-52d4-4a39-9b1e-c47a83d5e260.
-const RAYOS_VENDOR: VendorGuid = [0x4a39_52d4_6f1c_0b7e, 0x60e2_d583_7ac4_1e9b];
+const PANIC_VENDOR: VendorGuid = [
+    PANIC_VARIABLE_VENDOR as u64,
+    (PANIC_VARIABLE_VENDOR >> 64) as u64,
+];
 
 pub(super) struct FirmwareVariables(pub UefiRuntime);
 
@@ -34,7 +36,7 @@ struct PanicStore(UefiRuntime);
 
 impl VariableStore for PanicStore {
     fn read(&mut self) -> Option<Vec<u8>> {
-        let result = self.0.get_variable(&RAYOS_VENDOR, PANIC_NAME);
+        let result = self.0.get_variable(&PANIC_VENDOR, PANIC_VARIABLE_NAME);
         if let Err(error) = result {
             log(
                 Level::Warn,
@@ -45,7 +47,9 @@ impl VariableStore for PanicStore {
     }
 
     fn write(&mut self, value: &[u8]) -> Option<()> {
-        self.0.set_variable(&RAYOS_VENDOR, PANIC_NAME, value).ok()
+        self.0
+            .set_variable(&PANIC_VENDOR, PANIC_VARIABLE_NAME, value)
+            .ok()
     }
 
     fn free_bytes(&mut self) -> Option<u64> {

@@ -48,12 +48,11 @@ impl Standby {
         })
     }
 
-    pub(super) fn set_blank(&mut self, cx: &mut KernelContext, is_blank: bool) {
-        if !is_blank {
-            self.code = None;
+    /// Sets the code of a blank node, or `None` for a node that is not blank.
+    pub(super) fn set_code(&mut self, code: Option<AdmissionCode>) {
+        self.code = code;
+        if code.is_none() {
             self.join = None;
-        } else if self.code.is_none() {
-            self.code = Some(AdmissionCode::new(cx.random_bytes()));
         }
     }
 

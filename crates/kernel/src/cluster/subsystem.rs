@@ -49,6 +49,7 @@ pub(super) const CONTROLLER: Controller = Controller {
 };
 
 const NODE_KEY_LIST: &str = "node key";
+const ADMISSION_SEED_LIST: &str = "admission seed";
 const RESCUE_LIST: &str = "rescue";
 const FENCED_KEY_LIST: &str = "fenced key";
 
@@ -65,6 +66,9 @@ pub struct Cluster {
     /// Set while this machine requests the cluster key.
     join_client: Option<JoinClient>,
     standby: Option<Standby>,
+    /// The random bytes of a blank node's code. They are saved, so that a PC can be moved away from its monitor and
+    /// admitted later.
+    admission_seed: Option<[u8; 16]>,
     /// The enrollment with which `member` was started. There is only one in each boot.
     started_as: Option<Enrollment>,
     blank_nodes: BlankNodes,
@@ -113,6 +117,7 @@ impl Cluster {
             member: member.and_then(|(node, key)| Member::new(cx, node, key, None)),
             join_client: None,
             standby: None,
+            admission_seed: None,
             started_as: None,
             blank_nodes: BlankNodes::default(),
             keyring: ClusterKeyring::default(),
@@ -187,8 +192,13 @@ impl Cluster {
         if self.standby.is_none() {
             self.standby = Standby::open(cx);
         }
+        if is_blank && self.admission_seed.is_none() {
+            self.admission_seed = Some(cx.random_bytes());
+            cx.is_unsaved = true;
+        }
         if let Some(standby) = &mut self.standby {
-            standby.set_blank(cx, is_blank);
+            let seed = self.admission_seed.filter(|_| is_blank);
+            standby.set_code(seed.map(AdmissionCode::new));
             if let Some(enrollment) = standby.take_enrollment() {
                 self.enroll(cx, enrollment);
             }
@@ -214,6 +224,15 @@ impl Cluster {
         self.standby.as_ref()?.code
     }
 
+    /// Replaces the code, if this node is blank.
+    pub(super) fn renew_admission_code(&mut self, cx: &mut KernelContext) {
+        if let Some(standby) = self.standby.as_mut().filter(|it| it.code.is_some()) {
+            self.admission_seed = Some(cx.random_bytes());
+            standby.set_code(self.admission_seed.map(AdmissionCode::new));
+            cx.is_unsaved = true;
+        }
+    }
+
     /// The addresses of other machines that claim to be blank nodes.
     pub(crate) fn blank_nodes(&self, cx: &KernelContext) -> Vec<IpAddr> {
         let stack = cx.get::<Network>().stack();
@@ -229,6 +248,7 @@ impl Cluster {
     /// Gives this node its number and keys.
     pub(super) fn enroll(&mut self, cx: &mut KernelContext, enrollment: Enrollment) {
         self.close_standby(cx);
+        self.admission_seed = None;
         cx.config.set_enrollment(Some(enrollment));
         self.node_key = Some((cx.random_bytes(), cx.config.generation));
         let node = enrollment.node;
@@ -656,6 +676,7 @@ impl Subsystem for Cluster {
 
     fn save(&self, saved: &mut SavedSettings) {
         saved.put_list(FENCED_KEY_LIST, self.fenced_key.iter());
+        saved.put_list(ADMISSION_SEED_LIST, self.admission_seed.iter());
         saved.put_list(RESCUE_LIST, self.is_rescuing.then_some(true).into_iter());
         if let Some((key, _)) = self.node_key {
             saved.put_list(NODE_KEY_LIST, [key].iter());
@@ -664,6 +685,7 @@ impl Subsystem for Cluster {
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
         self.fenced_key = saved.list::<Key>(FENCED_KEY_LIST).pop();
+        self.admission_seed = saved.list::<[u8; 16]>(ADMISSION_SEED_LIST).pop();
         self.is_rescuing = saved.list::<bool>(RESCUE_LIST).contains(&true);
         if self.started_as.is_some() && self.started_as != cx.config.enrollment {
             // The membership has gone with the old disk.

@@ -3,7 +3,7 @@
 use super::network::{Network, SavedLease};
 use crate::subsystem::{KernelContext, SavedSettings};
 use rayos_base::time::{Duration, Instant};
-use rayos_dhcp::DhcpInput;
+use rayos_dhcp::{DhcpInput, Lease};
 use rayos_ip::interface::AddressSource;
 
 const LEASE_LIST: &str = "dhcp lease";
@@ -15,6 +15,12 @@ impl Network {
             self.saved_lease = saved.list::<SavedLease>(LEASE_LIST).pop();
             self.is_lease_restorable = self.saved_lease.is_some();
         }
+
+        let saved = self.saved_lease.as_ref();
+        if let Some(mac) = saved.and_then(|it| Lease::owner_of_saved(&it.bytes)) {
+            self.stack.set_home_nic(mac);
+        }
+
         // A lease may have come before the disk.
         self.stack.is_lease_unsaved = true;
     }

@@ -19,7 +19,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use rayos_base::sort::IndirectSort;
-use rayos_base::time::Duration;
+use rayos_base::time::{Duration, Instant};
 use rayos_drivers::devices::entry::DeviceStatus;
 use rayos_monitoring::alert::rule::Severity::{self, Critical, Info, Warning};
 use rayos_objects::node::StorageHealth;
@@ -169,6 +169,9 @@ pub(super) fn visit_device_faults(cx: &KernelContext, visit: &mut Visitor<'_>) {
         visit(&what, format_args!("{}", unit.reason));
     }
 }
+
+/// How long `status` warns of the crash that ended the previous boot. Only a reboot would end the warning otherwise.
+const CRASH_WARNING_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 
 struct Problems(Vec<Problem>);
 
@@ -510,14 +513,15 @@ impl Problems {
     fn check_machine(&mut self, cx: &KernelContext) {
         let boot = cx.boot_view();
         let next = "status all";
-        if let Some(panic) = &boot.last_panic {
+        let is_recent = cx.now().since(Instant::ZERO) < CRASH_WARNING_LIFETIME;
+        if is_recent && let Some(panic) = &boot.last_panic {
             self.add(
                 Warning,
                 format!("the previous boot panicked: {}", panic.reason),
                 next,
             );
         }
-        if boot.was_reset_by_watchdog {
+        if is_recent && boot.was_reset_by_watchdog {
             let text = "the previous boot hung, and the watchdog reset the machine";
             self.add(Warning, text, "log previous");
         }

@@ -52,7 +52,7 @@ impl RawDiskRunner {
         }
     }
 
-    pub(super) fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         !self.slots.is_empty() && self.slots.iter().all(|it| it.running.is_some())
     }
 

@@ -236,6 +236,11 @@ impl Storage {
         (0..DISKS_MAX).any(|disk| self.layouts.state(disk).partitions().is_some())
     }
 
+    /// Whether the machine has had no system disk since it booted, and is not preparing one.
+    pub(crate) fn awaits_install(&self) -> bool {
+        !self.had_system_disk && !self.has_system_disk() && !self.is_preparing()
+    }
+
     /// The disk to suggest for `install`, if there is a boot stick and no system disk. Blank disks come first.
     pub(crate) fn install_target(&self) -> Option<usize> {
         let stick = self.layouts.find_boot_volume(|_| true)?.disk;
@@ -246,7 +251,11 @@ impl Storage {
         for disk in (0..DISKS_MAX).filter(|disk| *disk != stick) {
             match self.layouts.state(disk) {
                 DiskState::Known(DiskContents::Blank) => return Some(disk),
-                DiskState::Known(DiskContents::Foreign { .. }) => used = used.or(Some(disk)),
+                DiskState::Known(
+                    DiskContents::Foreign { .. }
+                    | DiskContents::Unpartitioned { .. }
+                    | DiskContents::Damaged(_),
+                ) => used = used.or(Some(disk)),
                 _ => {}
             }
         }
@@ -335,7 +344,7 @@ pub(crate) async fn run_raw_request(
     bytes: &[u8],
 ) -> Result<RawDiskResult, Failure> {
     // Otherwise a few sessions that repeat `update status` could fail an update.
-    if request.tag.owner == IoOwner::Update {
+    if matches!(request.tag.owner, IoOwner::Update | IoOwner::BootLog) {
         cx.wait_until(|kernel| !kernel.get::<Storage>().raw_runner.is_busy())
             .await;
     }

@@ -7,12 +7,12 @@ use crate::config::VERSION;
 use crate::security::Security;
 use crate::storage::commands::files::write_file;
 use crate::subsystem::*;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::report::Report;
-use rayos_drivers::devices::entry::DeviceStatus;
+use rayos_drivers::devices::entry::{DeviceStatus, DevicesView, PortView};
 use rayos_fat::files;
 
 const MIB: u64 = 1 << 20;
@@ -104,7 +104,8 @@ pub(super) fn lines(cx: &KernelContext) -> Vec<String> {
         ("not working", missing),
         ("working", working),
         ("not used", unused),
-        ("disks", disks(cx)),
+        ("disks", disks(cx, &view)),
+        ("network ports", view.ports.iter().map(port).collect()),
     ] {
         lines.push(format!("{title}: {}", rows.len()));
         lines.extend(rows);
@@ -148,17 +149,34 @@ fn tpm(cx: &KernelContext) -> String {
     )
 }
 
-fn disks(cx: &KernelContext) -> Vec<String> {
+fn disks(cx: &KernelContext, view: &DevicesView) -> Vec<String> {
     let mut rows = Vec::new();
     for disk in &cx.snapshot.disks {
         let size_mib = disk.info.sectors.saturating_mul(SECTOR_BYTES as u64) / MIB;
         let block_bytes = disk.info.block_sectors * SECTOR_BYTES as u64;
-        rows.push(format!(
-            "  {}: {size_mib} MiB, sectors of {block_bytes} bytes",
-            disk.info.name
-        ));
+        let mut details = vec![format!("{size_mib} MiB, sectors of {block_bytes} bytes")];
+        if let Some((_, health)) = view.disk_health().find(|it| it.0 == disk.info.name) {
+            details.extend(health.wear_percent.map(|it| format!("wear {it} %")));
+            details.extend(health.temperature_celsius.map(|it| format!("{it} C")));
+            details.extend(health.failure.map(|it| it.reason().into()));
+        }
+        rows.push(format!("  {}: {}", disk.info.name, details.join(", ")));
     }
     rows
+}
+
+fn port(PortView { info, counters }: &PortView) -> String {
+    let link = match info.link_mode {
+        Some(mode) => mode.to_string(),
+        None if info.is_link_up => "link up".into(),
+        None => "no link".into(),
+    };
+    let mut details = vec![link];
+    details.extend(info.revision.map(|it| format!("revision {it:#x}")));
+    details.push(format!("frames sent {}", counters.sent_frames));
+    details.push(format!("received {}", counters.received_frames));
+    details.extend(counters.missed_frames.map(|it| format!("missed {it}")));
+    format!("  {}: {}", info.name, details.join(", "))
 }
 
 fn row(name: &str, details: &[&str], errors: u64) -> String {

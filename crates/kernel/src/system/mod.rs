@@ -1,6 +1,7 @@
 //! The machine's general commands: processor, memory, devices, time and power.
 
 mod boot_log;
+mod checks;
 pub(crate) mod cpu;
 pub(crate) mod date;
 pub(crate) mod debug;
@@ -9,12 +10,14 @@ pub(crate) mod device_quota;
 pub(crate) mod device_report;
 pub(crate) mod display;
 mod first_boot;
+mod first_screen;
+mod hardware_test;
 pub(crate) mod input;
 pub(crate) mod irq;
 pub(crate) mod mem;
-mod next_step;
 pub(crate) mod power;
 pub(crate) mod selftest;
+mod stick;
 pub(crate) mod threads;
 pub(crate) mod uptime;
 pub(crate) mod version;
@@ -31,10 +34,10 @@ use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
-use alloc::string::ToString;
-use next_step::NextStep;
+use first_screen::FirstScreen;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::Receiver;
+use rayos_base::time::Instant;
 
 uses!(System: Security, Storage, Network, NetClients, Cluster, Containers, Database, MetricHistory, Observer);
 
@@ -72,7 +75,9 @@ pub(crate) struct System {
     /// The task that applies `rayos.toml`, and why it has failed.
     first_boot: Option<Receiver<Result<(), Failure>>>,
     first_boot_error: Option<Failure>,
-    next_step: Option<NextStep>,
+    first_screen: FirstScreen,
+    /// Whether somebody has typed `selftest hardware`, whose report the boot must not replace.
+    has_run_self_test: bool,
 }
 
 impl Subsystem for System {
@@ -86,12 +91,12 @@ impl Subsystem for System {
             Some(_) => {}
         }
         if kernel.has_started() {
-            let next_step = NextStep::find(kernel);
-            if next_step != self.next_step {
-                self.next_step = next_step;
-                kernel.console_hint = next_step.map(|it| it.to_string());
-            }
+            self.first_screen.step(kernel);
         }
+    }
+
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
+        self.first_screen.next_deadline()
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {

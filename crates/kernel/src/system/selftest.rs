@@ -1,5 +1,6 @@
 //! `selftest`: tests of the running machine.
 
+use super::hardware_test;
 use crate::subsystem::*;
 use alloc::collections::VecDeque;
 use rayos_base::digest::{Digest, sha256};
@@ -39,9 +40,10 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Machine,
     "selftest",
     "test the running machine",
-    "Tests run in the background, one at a time, except jobs. COUNT defaults to 1000, SECONDS to 10.",
+    "selftest hardware tries the disks, network ports, cores and interrupts of a PC. It only reads disks, and saves report.txt on the RayOS stick. The other tests, except jobs, run in the background, one at a time. COUNT defaults to 1000, SECONDS to 10.",
     actions! {
         "status" [] "show the progress of the last test", READ_ONLY, read_only(status);
+        "hardware" [] "test this PC, and save a report on the stick", ADMINISTER, mutating(hardware_test::command);
         "exceptions" [] "raise every exception and recover from it", ADMINISTER, mutating(exceptions);
         "wakeups" [WAKE_UP_COUNT]
             "send wake-ups between cores and count lost ones", ADMINISTER, mutating(wake_ups);
@@ -51,7 +53,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "jobs" [JOB_SECONDS]
             "keep all other cores busy with jobs and check their results", ADMINISTER, mutating(jobs);
     },
-).with_examples(&["selftest status"])];
+).with_examples(&["selftest hardware", "selftest status"])];
 
 pub(crate) const WAKE_UPS_MAX: u64 = 1_000_000;
 const WAKE_UPS_DEFAULT: u64 = 1_000;

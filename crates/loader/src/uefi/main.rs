@@ -2,13 +2,14 @@
 #![no_std]
 #![no_main]
 
+mod last_panic;
 mod source;
 mod tpm;
 
 use bootloader_api::info::{FrameBuffer, FrameBufferInfo, MemoryRegion, MemoryRegionKind};
 use core::fmt::{self, Write};
 use core::time::Duration;
-use rayos_boot::{LoadError, Manifest};
+use rayos_boot::{LoadError, Manifest, REPORT_FILE};
 use rayos_loader::{Kernel, NO_SCREEN, PREFIX, allocate_array, serial};
 use source::Source;
 use uefi::boot::{self, OpenProtocolAttributes, OpenProtocolParams, ScopedProtocol, SearchType};
@@ -63,6 +64,12 @@ fn start_kernel() -> Result<core::convert::Infallible, LoadError> {
     let _ = boot::set_watchdog_timer(0, 0x1_0000, None);
 
     let source = &mut Source::find().ok_or(LoadError::NotFound("the boot device"))?;
+    if last_panic::copy_to_stick(source.device).is_some() {
+        print(format_args!(
+            "the previous boot ended in a panic; see {REPORT_FILE} on the stick"
+        ));
+    }
+
     let manifest = Manifest::parse(&MANIFEST);
     let payload = rayos_boot::load(source, manifest)?;
     if manifest.is_some() {

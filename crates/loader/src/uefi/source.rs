@@ -23,7 +23,7 @@ const CONFIG_BYTES_MAX: usize = 64 << 10;
 const KERNEL_BYTES_MAX: usize = 48 << 20;
 
 pub struct Source {
-    device: Handle,
+    pub device: Handle,
     /// The whole disk, if the device is a partition.
     disk: Option<Handle>,
 }

@@ -74,13 +74,13 @@ fn expect_once_on_screen(world: &mut World, text: &str) {
 #[test]
 fn the_screen_shows_the_next_step_and_no_report_shows_the_code() {
     let mut world = with_sticks(1);
-    expect_once_on_screen(&mut world, "address 10.77.0.1");
+    expect_once_on_screen(&mut world, "ok    10.77.0.1");
     expect_once_on_screen(&mut world, "install disk0");
     expect(&mut world, 0, "status", "install disk0");
     install(&mut world, 0);
     world.run_for(SETTLE);
     expect_once_on_screen(&mut world, "Remove the stick");
-    expect_once_on_screen(&mut world, "has the address");
+    expect_once_on_screen(&mut world, "ok    10.77.0.1");
     world.power_cycle(0);
     world.run_for(SETTLE);
     let line = admit_line(&mut world, 0);
@@ -99,7 +99,7 @@ fn the_screen_shows_the_next_step_and_no_report_shows_the_code() {
     );
     world.exec_ok(0, "cluster create");
     world.run_for(SETTLE);
-    expect_once_on_screen(&mut world, "It is node 1");
+    expect_once_on_screen(&mut world, "is node 1");
     expect(&mut world, 0, "cluster status", "cluster admit");
 }
 
@@ -333,6 +333,15 @@ fn a_member_that_loses_its_settings_does_not_run_as_node_1() {
 }
 
 #[test]
+fn a_code_that_was_written_down_works_after_the_pc_has_been_moved() {
+    let mut world = installed(2);
+    let line = admit_line(&mut world, 1);
+    world.power_cycle(1);
+    world.run_for(SETTLE);
+    expect(&mut world, 0, &line, "admitted node 2");
+}
+
+#[test]
 fn a_mistyped_or_outdated_code_leaves_a_node_blank() {
     let mut world = installed(2);
     let line = admit_line(&mut world, 1);
@@ -344,6 +353,8 @@ fn a_mistyped_or_outdated_code_leaves_a_node_blank() {
     };
     mistyped.push(wrong);
     expect(&mut world, 0, &mistyped, "invalid CODE");
+    world.exec_ok(1, "cluster code --new");
+    world.run_for(SETTLE);
     world.power_cycle(1);
     world.run_for(SETTLE);
     expect(&mut world, 0, &line, "has that code");

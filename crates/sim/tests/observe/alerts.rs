@@ -352,7 +352,7 @@ fn status_tells_a_hot_disk_from_a_failing_one() {
         hardware.labels = vec!["disk0"];
         hardware.disk_health = Some(health);
         lab.world.run_for(Duration::from_secs(60));
-        lab.world.exec(0, "status").text
+        lab.world.exec(0, "status problems").text
     };
 
     let hot = status_with(DiskHealth {

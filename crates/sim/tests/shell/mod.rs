@@ -1,6 +1,7 @@
 //! The shell and its consoles.
 
 mod examples;
+mod first_screen;
 mod framed;
 mod grammar;
 mod interactive;

@@ -12,13 +12,17 @@ const BUFFER_BYTES: usize = 0x4000;
 #[derive(Default)]
 struct ReducedCrb {
     command: Vec<u8>,
+    /// The end of the last write to `command`.
+    written: usize,
     response: Vec<u8>,
     runs_until: Option<Instant>,
 }
 
 impl Device for ReducedCrb {
+    /// Whether the buffers are wiped, unless a command hangs.
     fn is_released(&self) -> bool {
-        true
+        let mut bytes = self.command.iter().chain(&self.response);
+        self.runs_until.is_some() || bytes.all(|it| *it == 0)
     }
 
     fn read(&mut self, address: usize, _: u32, defect: Defect, now: Instant) -> u32 {
@@ -28,7 +32,7 @@ impl Device for ReducedCrb {
         };
         let is_done = |at: &mut Instant| now >= *at && defect != Defect::NeverResponds;
         if self.runs_until.take_if(is_done).is_some() {
-            self.response = respond(&std::mem::take(&mut self.command), defect);
+            self.response = respond(&self.command[..self.written], defect);
         }
 
         match address.wrapping_sub(CONTROL) {
@@ -45,12 +49,14 @@ impl Device for ReducedCrb {
         match address.wrapping_sub(CONTROL) {
             0x08 => {}
             0x0c => self.runs_until = Some(now + LATENCY),
+            _ if (RESPONSE..RESPONSE + BUFFER_BYTES).contains(&address) => {
+                self.response[address - RESPONSE] = value as u8;
+            }
             _ => {
-                assert_eq!(
-                    (address, self.runs_until),
-                    (COMMAND + self.command.len(), None)
-                );
-                self.command.push(value as u8);
+                assert_eq!(self.runs_until, None);
+                self.command.resize(BUFFER_BYTES, 0);
+                self.command[address - COMMAND] = value as u8;
+                self.written = address - COMMAND + 1;
             }
         }
     }
@@ -101,6 +107,7 @@ fn commands_and_responses_pass_through_the_two_buffers() {
     for bytes in [10, 40, 3000] {
         let response = run(&mut *port, &model, START, &command(bytes)).result;
         assert_eq!(response, Ok(echo_response(&command(bytes))));
+        assert!(model.state().device.is_released());
     }
 }
 

@@ -29,6 +29,15 @@ fn run_self_tests(session: &mut Session, vendor: &str) -> Result<()> {
     Ok(())
 }
 
+/// Runs `selftest hardware`, and checks its rows for both cores.
+fn test_cores(guest: &mut Guest) -> Result<()> {
+    let (_, output) = guest.try_run("selftest hardware")?;
+    for (text, count) in [("a guest ran", 2), ("in step", 2)] {
+        ensure!(output.matches(text).count() == count, "{output}");
+    }
+    Ok(())
+}
+
 /// Fetches a file over the network onto the USB disk, where the host must find it.
 fn use_devices(guest: &mut Guest, bochs: &Bochs) -> Result<()> {
     guest.wait_for_output("dhcp status", "10.0.2.15")?;
@@ -60,7 +69,8 @@ fn works_on(model: &str, vendor: &str, has_skewed_tsc: bool) -> Result<()> {
             let is_corrected = missing.contains(&"synchronized TSC".into());
             ensure!(is_corrected || !has_skewed_tsc, "{missing:?}");
             run_self_tests(&mut guest.session, vendor)?;
-            use_devices(&mut guest, bochs)
+            use_devices(&mut guest, bochs)?;
+            test_cores(&mut guest)
         },
     )
 }

@@ -197,7 +197,7 @@ fn one_pc_of_three_is_rescued_and_two_blank_ones_make_it_whole() -> Result<()> {
 
     survivor.run("reboot")?;
     let mut new = site.install(4..=5)?;
-    survivor.wait_for_screen("It is node 3")?;
+    survivor.wait_for_screen("is node 3")?;
     survivor.retry("kv get word")?;
     for blank in &mut new {
         survivor.admit(blank)?;

@@ -99,7 +99,10 @@ fn scsi() -> Pc {
 
 impl Pc {
     fn new(function: FakeFunction, model: impl Model + 'static) -> Self {
-        let board = Board::new(Box::new(model));
+        Self::on_board(function, Board::new(Box::new(model)))
+    }
+
+    fn on_board(function: FakeFunction, board: Board) -> Self {
         let config = FakeConfig::with([(at(0, 0, 0), function)]);
         let buffers: Vec<_> = (0..BUFFERS)
             .map(|_| allocate_buffer(BUFFER_BYTES).unwrap())

@@ -26,14 +26,15 @@ const ADMIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a number stays reserved for a node that has the key, but went off before the leader added it.
 const RESERVATION_TTL_MS: u64 = 7 * 24 * 3_600_000;
 const RESERVED: &str = "reserved";
-const UNKNOWN_CODE: &str = "no blank node on this network has that code; it changes with each boot";
+const NEW: Argument = flag("--new");
+const UNKNOWN_CODE: &str = "no blank node on this network has that code; check that the node is on, and type cluster code there";
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "cluster",
     actions! {
         "admit" [required("CODE", ArgumentKind::Text)] "add the blank node whose screen shows this code",
             ADMINISTER, mutating(admit);
-        "code" [] "print the command that admits this blank node", ADMINISTER, mutating(show_code);
+        "code" [NEW] "print the command that admits this blank node; --new replaces its code", ADMINISTER, mutating(show_code);
     },
 )];
 
@@ -77,7 +78,11 @@ pub(super) fn ensure_cluster_key(cx: &mut KernelContext) -> Result<(), Failure> 
     Ok(())
 }
 
-fn show_code(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+fn show_code(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
+    if call.has(NEW) {
+        cx.with(|cluster: &mut Cluster, cx| cluster.renew_admission_code(cx));
+    }
+
     let code = cx.get::<Cluster>().admission_code();
     let code =
         code.ok_or("only a newly installed node without node= has a code; see help cluster")?;

@@ -10,7 +10,7 @@ use super::streams::{self, NodeStream, NodeStreams, StreamService};
 use crate::config::VERSION;
 use crate::storage::chunks::Chunks;
 use crate::subsystem::{
-    ConfigDisk, Failure, KernelContext, Subsystem, SubsystemEntry, TaskContext, uses,
+    ConfigDisk, Failure, KernelContext, SavedSettings, Subsystem, SubsystemEntry, TaskContext, uses,
 };
 use alloc::boxed::Box;
 use alloc::format;
@@ -25,6 +25,8 @@ use rayos_timeline::{
 pub use rayos_timeline::{EventKind, TimelineEvent, TimelineQuery};
 
 uses!(Timeline: Chunks, Cluster, NodeStreams);
+
+const RECORDED_PANIC_LIST: &str = "recorded panic";
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
@@ -55,6 +57,9 @@ pub struct Timeline {
     new_events: RefCell<Vec<TimelineEvent>>,
     booted_at: Instant,
     phase: BootPhase,
+    /// The uptime of the last recorded panic, in nanoseconds. After a power cut, the firmware may report it again.
+    recorded_panic: Option<u64>,
+    has_new_panic: bool,
     is_shutting_down: bool,
     writer: TimelineWriter,
     peers: SortedMap<u8, PushProgress>,
@@ -158,7 +163,7 @@ impl Timeline {
         if self.phase == BootPhase::AwaitingMount && cx.get::<Chunks>().store.is_mounted() {
             self.phase = BootPhase::MarkedRunning;
             let was_running = TimelineWriter::mark_running(&mut cx.get_mut::<Chunks>().store);
-            if was_running && cx.boot_view().last_panic.is_none() {
+            if was_running && !self.has_new_panic {
                 let text = "came back without a shutdown; it had lost power or was reset";
                 self.add(cx, self.booted_at, own_event(cx, EventKind::Failed, text));
             }
@@ -169,7 +174,7 @@ impl Timeline {
         }
     }
 
-    fn record_boot(&mut self, cx: &KernelContext) {
+    fn record_boot(&mut self, cx: &mut KernelContext) {
         let at = self.booted_at;
         let store = &cx.get::<Chunks>().store;
         let knows_number = cx.has_started() && cx.config.disk != ConfigDisk::Loading;
@@ -178,14 +183,21 @@ impl Timeline {
             return;
         }
         self.phase = BootPhase::AwaitingMount;
-        if let Some(panic) = &cx.boot_view().last_panic {
+        let is_mounted = store.is_mounted();
+        if let Some(panic) = &cx.boot_view().last_panic
+            && self.recorded_panic != Some(panic.at.as_nanos())
+        {
+            self.recorded_panic = Some(panic.at.as_nanos());
+            self.has_new_panic = true;
             let text = format!("panicked: {}", panic.reason);
             self.add(cx, at, own_event(cx, EventKind::Failed, &text));
+            cx.is_unsaved = true;
         }
+
         let text = format!("booted RayOS {VERSION}");
         self.add(cx, at, own_event(cx, EventKind::NodeBooted, &text));
         // Only a first boot finds no history.
-        if store.is_mounted() {
+        if is_mounted {
             self.writer.push_all();
         }
     }
@@ -233,6 +245,15 @@ impl Timeline {
 }
 
 impl Subsystem for Timeline {
+    fn save(&self, saved: &mut SavedSettings) {
+        saved.put_list(RECORDED_PANIC_LIST, self.recorded_panic.iter());
+    }
+
+    fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
+        let recorded = saved.list::<u64>(RECORDED_PANIC_LIST).pop();
+        self.recorded_panic = self.recorded_panic.or(recorded);
+    }
+
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         self.advance_boot(cx);

@@ -105,6 +105,26 @@ fn a_controller_is_polled_while_its_interrupts_do_not_arrive() {
 }
 
 #[test]
+fn a_controller_starts_and_works_though_no_interrupt_ever_arrives() {
+    let models: [(u32, usize, Box<dyn Model>); 3] = [
+        (0x01_0802, 0, Box::new(Nvme::default())),
+        (0x01_0601, 5, Box::new(Ahci)),
+        (0x0c_0330, 0, Box::new(Usb::with(vec![DISK.into()]))),
+    ];
+    for (class, bar, model) in models {
+        let board = Board::new(model);
+        board.lock().0.drops_interrupts = true;
+        let mut pc = Pc::on_board(function(1, 1, class, bar), board);
+        pc.pass_seconds(10);
+        pc.work_for_seconds(6);
+
+        let device = &pc.view().devices[0];
+        assert!(device.has_fallen_back && device.errors == 0, "{device:?}");
+        pc.assert_works();
+    }
+}
+
+#[test]
 fn one_lost_interrupt_does_not_make_an_idle_controller_polled() {
     let mut pc = nvme();
     pc.pass_seconds(2);
@@ -156,6 +176,7 @@ fn an_i219_without_a_cable_negotiates_once_and_is_not_reset() {
         [1, 0]
     );
     assert_eq!(pc.log_count("cannot negotiate"), 0);
+    assert!(pc.view().devices[0].reason.contains("no link, status 0x0"));
 }
 
 #[test]

@@ -8,6 +8,8 @@ use crate::devices::tests::usb_model::Usb;
 pub(super) const WARNINGS: usize = 0x3000;
 /// A test-only register that holds the temperature in degrees Celsius.
 pub(super) const CELSIUS: usize = 0x3004;
+/// A test-only register. The SATA disk aborts the commands with this code.
+pub(super) const REFUSED: usize = 0x3008;
 pub(super) const WEAR_PERCENT: u8 = 7;
 
 /// An NVMe model with a health log. It logs its writes, flushes and shutdowns.
@@ -56,8 +58,6 @@ impl Model for WatchedNvme {
 /// An AHCI model whose disk has SMART and device statistics.
 #[derive(Default)]
 pub(super) struct SmartAhci {
-    /// The disk aborts the commands with this code, although it claims to support them.
-    pub refused: Option<u64>,
     /// The firmware leaves these values in the controller's registers.
     pub registers: Vec<(usize, u32)>,
 }
@@ -87,10 +87,15 @@ impl Model for SmartAhci {
     }
 
     fn on_write(&mut self, bus: &mut Bus, offset: usize, value: u32) -> u32 {
-        match offset {
-            0x108 | 0x10c => value,
-            _ => Ahci.on_write(bus, offset, value),
+        if matches!(offset, 0x108 | 0x10c) {
+            return value;
         }
+
+        // A reset of the controller does not change the disk.
+        let refused = bus.get(REFUSED);
+        let held = Ahci.on_write(bus, offset, value);
+        bus.set(REFUSED, refused);
+        held
     }
 
     fn step(&mut self, bus: &mut Bus) {
@@ -103,7 +108,7 @@ impl Model for SmartAhci {
         let data = bus.number(table + 128, 8);
 
         match code {
-            _ if self.refused == Some(code) => {
+            _ if u64::from(bus.get(REFUSED)) == code => {
                 bus.registers
                     .extend([(0x120, 0x51), (0x110, 1 << 30), (8, 1)]);
                 bus.is_interrupting = true;
@@ -120,7 +125,10 @@ impl Model for SmartAhci {
             }
             0xec => {
                 Ahci.step(bus);
-                return bus.write_words(data + 2 * 82, &[1 << 26 | 1 << 5 | 1, 1 << 16 | 0x4020]);
+                return bus.write_words(
+                    data + 2 * 82,
+                    &[1 << 30 | 1 << 26 | 1 << 5 | 1, 1 << 16 | 0x4020],
+                );
             }
             _ => return Ahci.step(bus),
         }

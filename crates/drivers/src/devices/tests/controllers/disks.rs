@@ -1,6 +1,8 @@
 //! The health and the shutdown of disks, and the disks that are hard to find.
 
-use super::disk_models::{CELSIUS, SmartAhci, StuckUsb, WARNINGS, WEAR_PERCENT, WatchedNvme};
+use super::disk_models::{
+    CELSIUS, REFUSED, SmartAhci, StuckUsb, WARNINGS, WEAR_PERCENT, WatchedNvme,
+};
 use super::*;
 use crate::devices::health::{DiskFailure, DiskHealth};
 use crate::devices::tests::usb_model::SKIPS_DATA;
@@ -76,6 +78,12 @@ fn a_busy_sata_disk_reports_its_health() {
     let failure = Some(DiskFailure::SmartThreshold);
     let failing = DiskHealth { failure, ..GOOD };
     assert_eq!(health_after(&mut pc, 1, 40), Some(failing));
+
+    // A reading that fails neither clears the failure nor ends the readings.
+    pc.board.lock().0.set(REFUSED, 0xb0);
+    assert_eq!(health_after(&mut pc, 1, 40), Some(failing));
+    pc.board.lock().0.set(REFUSED, 0);
+    assert_eq!(health_after(&mut pc, 0, 40), Some(GOOD));
 }
 
 #[test]
@@ -86,8 +94,7 @@ fn a_sata_disk_that_refuses_one_health_command_fails_no_request_and_answers_the_
     };
     for (code, expected) in [(0xb0, GOOD), (0x2f, status_only)] {
         let model = SmartAhci {
-            refused: Some(code),
-            ..SmartAhci::default()
+            registers: vec![(REFUSED, code)],
         };
         let mut pc = Pc::new(function(1, 1, 0x01_0601, 5), model);
         assert_eq!(health_after(&mut pc, 1, 40), Some(expected));
@@ -105,10 +112,7 @@ fn a_sata_controller_in_raid_mode_is_driven_and_says_when_it_may_hide_a_disk() {
         (remapped, true, true),
         (vec![(0x128, 0)], false, true),
     ] {
-        let model = SmartAhci {
-            registers,
-            ..SmartAhci::default()
-        };
+        let model = SmartAhci { registers };
         let mut pc = Pc::new(function(0x8086, 0x2822, 0x01_0400, 5), model);
         assert_eq!(pc.devices.disk(0).is_some(), has_disk);
         let device = &pc.view().devices[0];
@@ -122,7 +126,6 @@ fn a_missing_disk_has_a_remedy() {
     let view = |vendor, device, class| {
         let model = SmartAhci {
             registers: vec![(0x128, 0)],
-            ..SmartAhci::default()
         };
         Pc::new(function(vendor, device, class, 5), model).view()
     };
