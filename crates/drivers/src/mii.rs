@@ -1,4 +1,4 @@
-//! Autonegotiation through the registers that every Ethernet PHY has (IEEE 802.3, 22.2.4).
+//! Autonegotiation through the standard PHY registers (IEEE 802.3, 22.2.4).
 
 use crate::controller::Result;
 

@@ -1,4 +1,6 @@
-//! The first screen of the default stick on PCs that lack something. Pictures are saved in `target/xtask/screens`.
+//! The first screen of the default stick on PCs that lack something.
+//!
+//! Pictures are saved in `target/xtask/screens`.
 
 use std::fs::File;
 use std::time::Duration;

@@ -114,6 +114,15 @@ impl PciAddress {
         })
     }
 
+    /// The address of a function that a chipset has at a fixed place on bus 0.
+    pub(crate) const fn of_chipset(device: u8, function: u8) -> Self {
+        Self {
+            bus: 0,
+            number: device << 3 | function,
+            is_mmio: false,
+        }
+    }
+
     pub(crate) const fn mmio(number: u8) -> Self {
         Self {
             bus: u8::MAX,

@@ -4,7 +4,7 @@ use super::{MapRegisters, TIMEOUT_MS, Watchdog};
 use crate::acpi::Register;
 use crate::pci::config::{ConfigSpace, PciAddress, SharedRegisters};
 
-const SMBUS: PciAddress = PciAddress::new(0, 0x14, 0).unwrap();
+const SMBUS: PciAddress = PciAddress::of_chipset(0x14, 0);
 /// The device and the vendor.
 const SMBUS_ID: u32 = 0x790b_1022;
 const REVISION: u8 = 0x08;

@@ -8,9 +8,9 @@ use crate::acpi::Register;
 use crate::pci::config::{ConfigSpace, PciAddress, SharedRegisters};
 
 const INTEL: u16 = 0x8086;
-const LPC: PciAddress = PciAddress::new(0, 0x1f, 0).unwrap();
-const P2SB: PciAddress = PciAddress::new(0, 0x1f, 1).unwrap();
-const SMBUS: PciAddress = PciAddress::new(0, 0x1f, 4).unwrap();
+const LPC: PciAddress = PciAddress::of_chipset(0x1f, 0);
+const P2SB: PciAddress = PciAddress::of_chipset(0x1f, 1);
+const SMBUS: PciAddress = PciAddress::of_chipset(0x1f, 4);
 /// The SMBus controllers of the 100 and 200 series, and of the later chipsets that are derived from them.
 const SUNRISE_POINT: [u16; 6] = [0x9d23, 0xa123, 0xa1a3, 0xa223, 0xa2a3, 0xa3a3];
 

@@ -1,4 +1,4 @@
-//! Saves the boot log to the boot stick, and the self-test's report if the boot has failed.
+//! Saves the boot log, and after a failed boot the report, to the stick.
 
 use super::checks::{Check, CheckResult, MachineState};
 use super::{Lookup, System, device_report, hardware_test, stick};

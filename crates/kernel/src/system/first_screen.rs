@@ -1,4 +1,4 @@
-//! The first screen: the checks of the machine, and the next step of its setup.
+//! The first screen: the machine's checks, and the next step of its setup.
 
 use super::Lookup;
 use super::checks::MachineState;

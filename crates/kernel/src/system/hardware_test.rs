@@ -1,6 +1,7 @@
-//! `selftest hardware`: tries what an emulator cannot vouch for, and saves a report on the stick.
+//! `selftest hardware`: tries what an emulator cannot vouch for.
 //!
-//! The test only reads disks. The report is meant to be published, so it has no network addresses.
+//! The test only reads disks, and saves its report on the stick. The report is meant to be published, so it has no
+//! network addresses.
 
 use super::checks::{Check, CheckResult, MachineState};
 use super::{Lookup, System, device_report, stick};

@@ -1,4 +1,6 @@
-//! A model of the PHYs of Intel's cards, and of the Management Engine (ME) that shares that of an I219.
+//! A model of the PHYs of Intel's cards.
+//!
+//! An I219 shares its PHY with the Management Engine (ME), which is modelled too.
 
 use super::bus::{Bus, Model};
 use super::models::E1000;

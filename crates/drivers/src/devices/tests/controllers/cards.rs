@@ -1,4 +1,4 @@
-//! Links, counters and rings of network cards, and interrupts that do not arrive.
+//! Links, counters and rings of network cards, and lost interrupts.
 
 use super::*;
 use crate::devices::entry::PortView;

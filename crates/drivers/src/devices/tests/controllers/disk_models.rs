@@ -1,4 +1,4 @@
-//! Additions to the models of disk controllers: health, shutdown, RAID mode and stuck links.
+//! Health, shutdown, RAID mode and stuck links of the disk models.
 
 use crate::devices::tests::bus::{Bus, Model};
 use crate::devices::tests::models::{Ahci, Nvme};
