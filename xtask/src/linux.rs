@@ -58,7 +58,9 @@ pub const GUEST_MODULES: &[&str] = &[
 pub const CONTAINER_MODULES: &[&str] = &[
     "virtio_ring",
     "virtio",
-    "virtio_mmio",
+    "virtio_pci_legacy_dev",
+    "virtio_pci_modern_dev",
+    "virtio_pci",
     "virtio_blk",
     "virtio-rng",
     "virtio_balloon",

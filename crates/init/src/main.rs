@@ -125,10 +125,17 @@ fn boot() -> Result<()> {
         fs::create_dir_all(path)?;
         mount(kind, path, kind, MountFlags::empty(), None)?;
     }
+    hotplug::disable_autoprobe()?;
     for name in fs::read_to_string("/modules/order")?.lines() {
-        finit_module(File::open(format!("/modules/{name}.ko"))?, c"", 0)
+        let parameters = match name {
+            // The node copies a frame as soon as it sees it, so an interrupt for each sent frame would tell nothing.
+            "virtio_net" => c"napi_tx=0",
+            _ => c"",
+        };
+        finit_module(File::open(format!("/modules/{name}.ko"))?, parameters, 0)
             .with_context(|| format!("cannot load {name}"))?;
     }
+    hotplug::bind_fixed_devices()?;
     fs::remove_dir_all("/modules").context("cannot remove /modules")?;
     // Linux derives its defaults from the size of memory, and images expect those of a large host.
     set_limit(Resource::Nofile, OPEN_FILES_MAX)?;

@@ -55,7 +55,7 @@ use serde::{Deserialize, Serialize};
 
 /// The protocol version. It must change whenever an existing message changes. Prefer adding a new message to changing
 /// one: during a rolling update, old and new nodes have to work with the same runtime, and so with the same init.
-pub const VERSION: u32 = 9;
+pub const VERSION: u32 = 10;
 pub const PORT: u32 = 1;
 /// The size limit for a message from the guest, including its length prefix.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 10;

@@ -1,17 +1,18 @@
 //! ACPI tables that describe the guest's devices.
 
-use super::devices::{self, VmDeviceKind};
+use super::devices::{self, VmDevices, pci};
 use super::{io_apic, serial};
 use acpi_tables::Aml;
 use acpi_tables::aml::{
-    Device, EISAName, IO, Interrupt, Memory32Fixed, Method, Name, Notify, Package, Path,
-    ResourceTemplate, Scope,
+    AddressSpace as Window, AddressSpaceCacheable, Device, EISAName, IO, Interrupt, Memory32Fixed,
+    Method, Name, Notify, Package, Path, ResourceTemplate, Scope,
 };
 use acpi_tables::fadt::{FADTBuilder, Flags};
 use acpi_tables::gas::{AccessSize, AddressSpace, GAS};
 use acpi_tables::madt::{
     EnabledStatus, IoApic, LocalInterruptController, MADT, ProcessorLocalApic,
 };
+use acpi_tables::mcfg::MCFG;
 use acpi_tables::rsdp::Rsdp;
 use acpi_tables::sdt::Sdt;
 use acpi_tables::xsdt::XSDT;
@@ -43,7 +44,7 @@ fn bytes(table: &dyn Aml) -> Vec<u8> {
 }
 
 /// Builds all tables for loading at `address`, with the RSDP first.
-pub(super) fn tables(address: u64, processors: usize, devices: &[VmDeviceKind]) -> Vec<u8> {
+pub(super) fn tables(address: u64, processors: usize, devices: &VmDevices) -> Vec<u8> {
     let rsdp_bytes = Rsdp::len().next_multiple_of(TABLE_ALIGNMENT);
     let mut all = alloc::vec![0; rsdp_bytes];
     let mut add = |table: Vec<u8>| {
@@ -52,12 +53,17 @@ pub(super) fn tables(address: u64, processors: usize, devices: &[VmDeviceKind]) 
         all.resize(all.len().next_multiple_of(TABLE_ALIGNMENT), 0);
         table_address
     };
-    let devices = add(dsdt(devices));
-    let fadt = add(bytes(&fadt(devices)));
+    let dsdt = add(dsdt(devices));
+    let fadt = add(bytes(&fadt(dsdt)));
     let madt = add(bytes(&madt(processors)));
     let mut xsdt = XSDT::new(OEM_ID, OEM_TABLE_ID, 1);
     xsdt.add_entry(fadt);
     xsdt.add_entry(madt);
+    if devices.has_pci() {
+        let mut mcfg = MCFG::new(OEM_ID, OEM_TABLE_ID, 1);
+        mcfg.add_ecam(pci::ECAM.start, 0, 0, 0);
+        xsdt.add_entry(add(bytes(&mcfg)));
+    }
     let xsdt = add(bytes(&xsdt));
     let rsdp = bytes(&Rsdp::new(OEM_ID, xsdt));
     all[..rsdp.len()].copy_from_slice(&rsdp);
@@ -106,7 +112,7 @@ fn madt(processors: usize) -> MADT {
     table
 }
 
-fn dsdt(devices: &[VmDeviceKind]) -> Vec<u8> {
+fn dsdt(devices: &VmDevices) -> Vec<u8> {
     let hardware_id = EISAName::new("PNP0501");
     let ports = IO::new(
         serial::FIRST_PORT,
@@ -117,22 +123,38 @@ fn dsdt(devices: &[VmDeviceKind]) -> Vec<u8> {
 
     let off = Package::new(alloc::vec![&SLEEP_TYPE_S5, &0u8, &0u8, &0u8]);
     let mut code = device("COM1", &hardware_id, 0, &ports, serial::INTERRUPT_PIN);
-    // The slots come first, so that Linux gives each platform device the number of its slot.
-    for slot in 0..devices::slot_count(devices) {
-        let pin = devices::FIRST_PIN + devices.len() + slot % devices::SLOT_PINS;
-        code.extend(virtio_device(devices::DEVICE_COUNT + slot, pin));
+    if devices.has_pci() {
+        code.extend(pci_bus());
     }
-    code.extend(
-        devices
-            .iter()
-            .zip(devices::FIRST_PIN..)
-            .flat_map(|(kind, pin)| virtio_device(*kind as usize, pin)),
-    );
+    for (kind, pin) in devices.mmio_devices().zip(devices::FIRST_PIN..) {
+        code.extend(virtio_device(kind as usize, pin));
+    }
     code.extend(power_button());
     code.extend(bytes(&Name::new(Path::new("_S5_"), &off)));
     let mut table = Sdt::new(*b"DSDT", 36, 2, OEM_ID, OEM_TABLE_ID, 1);
     table.append_slice(&code);
     table.as_slice().to_vec()
+}
+
+/// Describes the PCI host bridge, and reserves its configuration spaces. Linux does not use them without that
+/// reservation (PCI Firmware Specification 3.2, 4.1.2).
+fn pci_bus() -> Vec<u8> {
+    let describe = |name: &str, hardware_id: &str, resources: Vec<&dyn Aml>| {
+        let hardware_id = Name::new(Path::new("_HID"), &EISAName::new(hardware_id));
+        let resources = Name::new(Path::new("_CRS"), &ResourceTemplate::new(resources));
+        let device = Device::new(Path::new(name), alloc::vec![&hardware_id, &resources]);
+        bytes(&Scope::new(Path::new("_SB_"), alloc::vec![&device]))
+    };
+
+    let buses = Window::new_bus_number(0u16, 0);
+    let (first, last) = (pci::BARS.start as u32, pci::BARS.end as u32 - 1);
+    let bars = Window::new_memory(AddressSpaceCacheable::NotCacheable, true, first, last, None);
+    let ecam_bytes = pci::ECAM.end - pci::ECAM.start;
+    let ecam = Memory32Fixed::new(true, pci::ECAM.start as u32, ecam_bytes as u32);
+
+    let mut code = describe("PCI0", "PNP0A03", alloc::vec![&buses, &bars]);
+    code.extend(describe("ECAM", "PNP0C02", alloc::vec![&ecam]));
+    code
 }
 
 /// Describes the power button, and the generic event device that reports button presses (ACPI 6.1, 5.6.9).
@@ -181,12 +203,13 @@ fn device(name: &str, hardware_id: &dyn Aml, uid: u8, registers: &dyn Aml, pin: 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::devices::VmDeviceKind;
     use crate::mmio::read_little_endian;
 
     #[test]
     fn tables_are_linked_and_have_valid_checksums() {
         let address = 0xe_0000;
-        let tables = tables(0xe_0000, 2, &VmDeviceKind::ALL);
+        let tables = tables(0xe_0000, 2, &VmDevices::new(&VmDeviceKind::ALL, None));
         let number = |at: usize, bytes: usize| read_little_endian(&tables[at..][..bytes]) as usize;
         let checked = |at: usize, name: &[u8]| {
             let table = &tables[at..at + number(at + 4, 4)];
@@ -202,6 +225,7 @@ mod tests {
         let fadt = number(xsdt + 36, 8) - address;
         checked(fadt, b"FACP");
         checked(number(xsdt + 44, 8) - address, b"APIC");
+        checked(number(xsdt + 52, 8) - address, b"MCFG");
         checked(number(fadt + 40, 4) - address, b"DSDT");
     }
 }

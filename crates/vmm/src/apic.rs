@@ -24,6 +24,13 @@ const MASKED: u64 = 1 << 16;
 pub struct ApicMessage(pub u64);
 
 impl ApicMessage {
+    /// Decodes a message signalled interrupt (Intel SDM 3A, 11.11). As with the I/O APIC, its delivery mode is ignored.
+    pub(crate) const fn from_msi(address: u32, data: u32) -> Self {
+        let destination = (address >> 12 & 0xff) as u64;
+        let is_logical = (address >> 2 & 1) as u64;
+        Self(destination << 32 | is_logical << 11 | data as u64 & 0xff)
+    }
+
     pub const fn is_addressed_to(self, from: usize, to: usize) -> bool {
         const LOGICAL: u64 = 1 << 11;
         let target = (self.0 >> 32) as u32;

@@ -3,7 +3,6 @@
 //! That build takes no interrupts, keeps time by kvmclock, and finds the disks in the DSDT. It therefore needs no PIC,
 //! RTC or PCI, only the fw_cfg device (QEMU's docs/specs/fw_cfg.rst).
 
-use super::devices::VmDeviceKind;
 use super::machine::VmParts;
 use super::{acpi, linux, serial};
 use alloc::vec::Vec;
@@ -26,13 +25,10 @@ const RSDP_FILE: &str = "etc/acpi/rsdp";
 const RSDP_BYTES: usize = 36;
 
 /// Loads the BIOS and the ACPI tables, and points the first vCPU at the reset vector.
-pub fn load_bios(
-    parts: &mut VmParts,
-    devices: &[VmDeviceKind],
-    bios: &[u8],
-) -> Result<(), &'static str> {
+pub fn load_bios(parts: &mut VmParts, bios: &[u8]) -> Result<(), &'static str> {
     let memory = &mut parts.board.memory;
     let address = tables_address(memory);
+    let devices = &parts.board.chipset.devices;
     let tables = acpi::tables(address, parts.processors.len(), devices);
     memory.write(address, &tables).ok_or(NO_MEMORY)?;
     memory.write(BIOS_ADDRESS, bios).ok_or(NO_MEMORY)?;

@@ -1,13 +1,13 @@
 //! The guest's I/O APIC, which routes device interrupts to vectors.
 
 use super::apic::ApicMessage;
-use super::devices::{DEVICE_COUNT, FIRST_PIN, SLOT_PINS};
+use super::devices::{DEVICE_COUNT, FIRST_PIN};
 use serde::{Deserialize, Serialize};
 
 /// The standard base address.
 pub(crate) const MMIO_ADDRESS: u64 = 0xfec0_0000;
 pub(crate) const MMIO_BYTES: u64 = 0x1000;
-const PINS_MAX: usize = FIRST_PIN + DEVICE_COUNT + SLOT_PINS;
+const PINS_MAX: usize = FIRST_PIN + DEVICE_COUNT;
 
 const SELECT: u64 = 0;
 const WINDOW: u64 = 0x10;

@@ -32,6 +32,7 @@ mod linux;
 mod machine;
 pub mod mmio;
 mod pit;
+mod polling;
 mod serial;
 mod vcpu;
 

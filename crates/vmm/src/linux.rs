@@ -3,7 +3,6 @@
 //! Files are copied to their final addresses in chunks. See Linux's Documentation/arch/x86/boot.rst.
 
 use super::acpi::{self, RESET, RESET_PORT};
-use super::devices::VmDeviceKind;
 use super::machine::VmParts;
 use super::mmio::read_little_endian;
 use alloc::vec::Vec;
@@ -102,9 +101,9 @@ impl LinuxLoader {
     pub fn prepare_boot(
         &self,
         parts: &mut VmParts,
-        devices: &[VmDeviceKind],
         command_line: &str,
     ) -> Result<(), &'static str> {
+        let devices = &parts.board.chipset.devices;
         let tables = acpi::tables(ACPI_TABLES_ADDRESS as u64, parts.processors.len(), devices);
         let state = parts.processors[0].inner.state();
         self.finish(&mut parts.board.memory, state, &tables, command_line)

@@ -118,7 +118,7 @@ impl VmBoard {
             memory,
             chipset: VmChipset {
                 apics,
-                io_apic: IoApic::new(devices.pin_count()),
+                io_apic: IoApic::new(devices.mmio_devices().count()),
                 serial: GuestUart::default(),
                 pit: GuestPit::default(),
                 fw_cfg: GuestFwCfg::default(),
@@ -192,7 +192,7 @@ impl VmBoard {
         needs_core
     }
 
-    /// Delivers device interrupts on unmasked pins. Returns whether another vCPU may now need a core.
+    /// Delivers the device interrupts that are not masked. Returns whether another vCPU may now need a core.
     pub fn deliver_interrupts(&mut self, from: Option<usize>) -> bool {
         let mut needs_core = false;
         if let Some(signal) = self.chipset.io_apic.message_for(serial::INTERRUPT_PIN) {
@@ -202,36 +202,25 @@ impl VmBoard {
                 needs_core |= wakes_vcpu;
             }
         }
-        let mut pin = devices::FIRST_PIN;
-        for index in 0..devices::DEVICE_COUNT {
-            let transport = &mut self.chipset.devices.transports[index];
-            if transport.device_id == 0 {
-                continue;
-            }
+        for (kind, pin) in self
+            .chipset
+            .devices
+            .mmio_devices()
+            .zip(devices::FIRST_PIN..)
+        {
             if let Some(signal) = self.chipset.io_apic.message_for(pin) {
-                let is_raised = transport.take_interrupt();
+                let is_raised = self.chipset.devices.transport(kind).take_interrupt();
                 if is_raised {
                     let wakes_vcpu = self.send_interrupt(from, signal);
                     needs_core |= wakes_vcpu;
                 }
             }
-            pin += 1;
         }
-        while let Some(signal) = self.take_slot_interrupt(pin) {
+        while let Some(signal) = self.chipset.devices.take_msi() {
             let wakes_vcpu = self.send_interrupt(from, signal);
             needs_core |= wakes_vcpu;
         }
         needs_core
-    }
-
-    fn take_slot_interrupt(&mut self, first_pin: usize) -> Option<ApicMessage> {
-        let VmChipset {
-            devices, io_apic, ..
-        } = &mut self.chipset;
-        devices.slots.iter_mut().find_map(|(slot, disk)| {
-            let signal = io_apic.message_for(first_pin + slot % devices::SLOT_PINS)?;
-            disk.transport.take_interrupt().then_some(signal)
-        })
     }
 
     /// Serialises the state for `VmParts::restore`. All vCPUs must be stopped.

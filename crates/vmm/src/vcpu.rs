@@ -5,6 +5,7 @@
 use super::apic::{self, ApicMessage, VcpuActivity};
 use super::machine::{VirtualMachine, VmBoard};
 use super::mmio::{self, MmioAccess};
+use super::polling::CardPoller;
 use super::{acpi, clock, cpuid, devices, firmware, io_apic, pit, serial};
 use alloc::boxed::Box;
 use core::sync::atomic::Ordering::SeqCst;
@@ -78,6 +79,8 @@ pub struct Vcpu {
     pub shares_core: bool,
     index: usize,
     spinning: Option<SpinWait>,
+    /// On the heap, because a vCPU is moved into and out of every job.
+    poller: Box<CardPoller>,
     must_wake_node: bool,
     has_output: bool,
 }
@@ -89,6 +92,7 @@ impl Vcpu {
             exits: ExitCounts::default(),
             index,
             spinning: None,
+            poller: Box::default(),
             shares_core: false,
             must_wake_node: false,
             has_output: false,
@@ -148,7 +152,13 @@ impl Vcpu {
                 Some(exit) => self.handle_exit(&mut board, exit),
                 None => Ok(()),
             };
-            let next = served.and_then(|()| self.prepare(&mut board, end));
+            let mut next = served.and_then(|()| self.prepare(&mut board, end, exit));
+            if next.is_ok() && machine.should_yield.load(SeqCst) {
+                next = Err(SliceOutcome::Expired);
+            }
+            if next.is_err() {
+                self.poller.stop(&mut board);
+            }
 
             let needs_service = core::mem::take(&mut board.chipset.devices.needs_service);
             self.has_output = !board.chipset.serial.output.is_empty();
@@ -168,7 +178,6 @@ impl Vcpu {
             }
 
             match next {
-                Ok(_) if machine.should_yield.load(SeqCst) => return SliceOutcome::Expired,
                 Ok(until) => exit = Some(self.inner.run(until)),
                 Err(outcome) => return outcome,
             }
@@ -177,13 +186,22 @@ impl Vcpu {
 
     /// Delivers pending work and interrupts. Returns the time until which the guest may run, or the reason why the
     /// slice must end.
-    fn prepare(&mut self, board: &mut VmBoard, end: Instant) -> Result<Instant, SliceOutcome> {
+    fn prepare(
+        &mut self,
+        board: &mut VmBoard,
+        end: Instant,
+        exit: Option<VmExit>,
+    ) -> Result<Instant, SliceOutcome> {
         board.doorbells[self.index].acknowledge();
-        board.chipset.devices.process(&mut board.memory);
+        let time = self.time();
+        self.poller.on_exit(time.now, exit);
+        let is_busy = board.chipset.apics[self.index].activity == VcpuActivity::Runs;
+        let poll_at = self
+            .poller
+            .process(board, time.now, is_busy && time.now < end);
         let needs_core = board.deliver_interrupts(Some(self.index));
         self.must_wake_node |= needs_core;
 
-        let time = self.time();
         if let Some(reason) = board.memory.failure() {
             return Err(SliceOutcome::Failed(reason));
         }
@@ -227,7 +245,7 @@ impl Vcpu {
                 time.now + backoff.min(SPIN_BACKOFF_MAX),
             )));
         }
-        Ok(until(end))
+        Ok(until(poll_at.map_or(end, |at| at.min(end))))
     }
 
     fn wait_for_memory(&mut self) -> SliceOutcome {
@@ -449,14 +467,18 @@ impl Vcpu {
         state.ip = state.ip.wrapping_add(instruction.length);
         let offset = address.wrapping_sub(io_apic::MMIO_ADDRESS);
         let is_io_apic = offset < io_apic::MMIO_BYTES;
+        let is_pci = chips.devices.is_pci_address(address);
         match instruction.access {
             MmioAccess::Write(value) if is_io_apic => chips.io_apic.write(offset, value as u32),
+            MmioAccess::Write(value) if is_pci => chips.devices.write_pci(address, value as u32),
             MmioAccess::Write(value) => chips
                 .devices
                 .write(address.wrapping_sub(devices::BASE_ADDRESS), value as u32),
             MmioAccess::Read(target) => {
                 let value = if is_io_apic {
                     chips.io_apic.read(offset).into()
+                } else if is_pci {
+                    chips.devices.read_pci(address)
                 } else {
                     chips
                         .devices
@@ -477,4 +499,4 @@ fn tsc_to_instant(time: TscReading, count: u64) -> Instant {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

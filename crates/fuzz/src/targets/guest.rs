@@ -9,7 +9,7 @@ use rayos_vmm::devices::disk_request::RequestPart;
 use rayos_vmm::devices::gpu::GuestGpu;
 use rayos_vmm::devices::virtio::GuestTransport;
 use rayos_vmm::devices::vsock::Vsock;
-use rayos_vmm::devices::{DISK_SLOTS, DiskAddress, VmDeviceKind, VmDevices};
+use rayos_vmm::devices::{DISK_SLOTS, DiskAddress, VmDeviceKind, VmDevices, pci};
 use rayos_vmm::image::ImageMap;
 use rayos_vmm::{Apic, GuestFwCfg, GuestPit, GuestUart, IoApic};
 use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
@@ -238,7 +238,8 @@ fn saved_vsock(input: &[u8]) -> Option<()> {
     Some(())
 }
 
-/// The first message is the saved devices of a machine with disk slots; each later one is a register write.
+/// The first message is the saved devices of a machine with a PCI bus. Each later one is a write to a page of that bus,
+/// with the offset in the upper half of the value.
 fn saved_devices(input: &[u8]) -> Option<()> {
     let mut messages = messages(input);
     let mut devices: VmDevices = postcard::from_bytes(messages.next()?).ok()?;
@@ -247,10 +248,11 @@ fn saved_devices(input: &[u8]) -> Option<()> {
     }
 
     let mut memory = GuestMemory::new(2 << 20).ok()?;
-    for (register, value) in writes(messages) {
-        devices.write(register.into(), value as u32);
+    for (page, value) in writes(messages) {
+        let address = pci::ECAM.start + u64::from(page % 512) * 4096 + (value >> 32) % 4096;
+        devices.write_pci(address, value as u32);
         devices.process(&mut memory);
-        black_box(devices.read(register.into()));
+        black_box((devices.read_pci(address), devices.take_msi()));
     }
     for slot in 0..DISK_SLOTS {
         let (transport, _) = devices.disk(DiskAddress::Slot(slot));

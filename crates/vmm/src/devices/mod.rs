@@ -9,6 +9,7 @@ pub mod gpu;
 pub mod keyboard;
 pub mod network_card;
 mod packet;
+pub mod pci;
 pub mod virtio;
 pub mod vsock;
 
@@ -18,26 +19,22 @@ use self::balloon::Balloon;
 use self::gpu::GuestGpu;
 use self::network_card::NetworkCard;
 use self::virtio::GuestTransport;
+use self::virtio::register::{CONFIGURATION, QUEUE_NOTIFY, STATUS};
 use super::mmio::read_little_endian;
 use alloc::boxed::Box;
 use rayos_base::sorted::SortedMap;
 use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
-/// Base address of the devices' consecutive register blocks.
+/// Base address of the consecutive register blocks of virtio-mmio.
 pub(crate) const BASE_ADDRESS: u64 = 0xfeb0_0000;
 pub(crate) const REGISTER_BLOCK_BYTES: u64 = 0x200;
 pub const DEVICE_COUNT: usize = VmDeviceKind::ALL.len();
 /// The devices that a machine has take consecutive pins, from this one.
 pub(crate) const FIRST_PIN: usize = 5;
 pub const DISKS: [VmDeviceKind; 2] = [VmDeviceKind::Disk, VmDeviceKind::Disk1];
-/// The slots for disks that come and go. Their registers and pins follow those of the other devices.
+/// The slots for disks that come and go. Only a machine with a PCI bus has slots.
 pub const DISK_SLOTS: usize = 64;
-/// Slots share this many pins. Each interrupt costs two exits for every disk on its pin.
-pub(crate) const SLOT_PINS: usize = 16;
-const NOTIFY: u64 = 0x50;
-const STATUS: u64 = 0x70;
-const CONFIGURATION: u64 = 0x100;
 
 /// The maximum number of descriptor chains that the control loop serves from one queue in one tick.
 pub const BATCH_CHAINS: usize = 16;
@@ -84,19 +81,16 @@ pub enum DiskAddress {
     Slot(usize),
 }
 
+#[derive(Clone, Copy)]
+enum DeviceIndex {
+    Fixed(VmDeviceKind),
+    Slot(usize),
+}
+
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SlotDisk {
     pub transport: GuestTransport,
     config: [u32; 15],
-}
-
-/// Only a machine with vsock has slots, because nothing else tells a guest that one has changed.
-pub(crate) fn slot_count(devices: &[VmDeviceKind]) -> usize {
-    if devices.contains(&VmDeviceKind::Vsock) {
-        DISK_SLOTS
-    } else {
-        0
-    }
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -108,6 +102,8 @@ pub struct VmDevices {
     disk_configs: [[u32; 15]; DISKS.len()],
     /// The slots that are not empty.
     pub(crate) slots: SortedMap<usize, SlotDisk>,
+    /// The PCI function whose BAR reads as its size instead of its address.
+    sized_function: Option<u8>,
     pub balloon: Balloon,
     pub gpu: GuestGpu,
     keyboard_select: [u8; 2],
@@ -140,9 +136,11 @@ impl VmDevices {
     /// within their limits.
     pub fn can_replace(&self, own: &Self) -> bool {
         let mut pairs = self.transports.iter().zip(own.transports.iter());
-        let has_slots = own.transports[VmDeviceKind::Vsock as usize].device_id != 0;
         pairs.all(|(one, other)| one.device_id == other.device_id)
-            && self.slots.keys().all(|it| has_slots && *it < DISK_SLOTS)
+            && self
+                .slots
+                .keys()
+                .all(|it| own.has_pci() && *it < DISK_SLOTS)
             && self.gpu.can_replace(&own.gpu)
     }
 
@@ -151,10 +149,17 @@ impl VmDevices {
         &mut self.transports[kind as usize]
     }
 
-    pub(crate) fn pin_count(&self) -> usize {
-        let mut present = VmDeviceKind::ALL.to_vec();
-        present.retain(|kind| self.transports[*kind as usize].device_id != 0);
-        present.len() + slot_count(&present).min(SLOT_PINS)
+    /// Whether the devices are on a PCI bus, and not on virtio-mmio. That is so in a sandbox, the only machine with vsock.
+    pub(crate) const fn has_pci(&self) -> bool {
+        self.transports[VmDeviceKind::Vsock as usize].device_id != 0
+    }
+
+    /// The devices on virtio-mmio, in the order of their pins.
+    pub(crate) fn mmio_devices(&self) -> impl Iterator<Item = VmDeviceKind> + use<> {
+        let is_present = self.transports.each_ref().map(|it| it.device_id != 0);
+        let has_mmio = !self.has_pci();
+        let all = VmDeviceKind::ALL.into_iter();
+        all.filter(move |kind| has_mmio && is_present[*kind as usize])
     }
 
     /// Returns a disk's transport and configuration space. An empty slot gets a new disk.
@@ -181,29 +186,47 @@ impl VmDevices {
         self.slots.remove(&slot);
     }
 
-    fn read_slot(&self, offset: u64) -> u64 {
-        let slot = (offset / REGISTER_BLOCK_BYTES) as usize - DEVICE_COUNT;
-        let register = offset % REGISTER_BLOCK_BYTES;
-        match (self.slots.get(&slot), register.checked_sub(CONFIGURATION)) {
-            (Some(disk), None) => disk.transport.read(register).into(),
-            (Some(disk), Some(at)) => {
-                let config = bytes_of(&disk.config);
-                read_little_endian(config.get(at as usize..).unwrap_or_default())
-            }
-            (None, _) if slot < DISK_SLOTS => GuestTransport::default().read(register).into(),
-            (None, _) => u64::MAX,
+    /// Returns `None` for an empty slot, and for a device that the machine does not have.
+    fn transport_at(&mut self, device: DeviceIndex) -> Option<&mut GuestTransport> {
+        match device {
+            DeviceIndex::Fixed(kind) => Some(self.transport(kind)).filter(|it| it.device_id != 0),
+            DeviceIndex::Slot(slot) => Some(&mut self.slots.get_mut(&slot)?.transport),
         }
     }
 
+    /// Reads from the register blocks of virtio-mmio.
     pub fn read(&self, offset: u64) -> u64 {
-        let Some(kind) = VmDeviceKind::ALL.get((offset / REGISTER_BLOCK_BYTES) as usize) else {
-            return self.read_slot(offset);
-        };
-        let Some(at) = (offset % REGISTER_BLOCK_BYTES).checked_sub(CONFIGURATION) else {
-            return self.transports[*kind as usize]
-                .read(offset % REGISTER_BLOCK_BYTES)
-                .into();
-        };
+        let kind = VmDeviceKind::ALL.get((offset / REGISTER_BLOCK_BYTES) as usize);
+        kind.map_or(u64::MAX, |kind| {
+            self.read_register(DeviceIndex::Fixed(*kind), offset % REGISTER_BLOCK_BYTES)
+        })
+    }
+
+    pub fn write(&mut self, offset: u64, value: u32) {
+        if let Some(kind) = VmDeviceKind::ALL.get((offset / REGISTER_BLOCK_BYTES) as usize) {
+            let register = offset % REGISTER_BLOCK_BYTES;
+            self.write_register(DeviceIndex::Fixed(*kind), register, value);
+        }
+    }
+
+    fn read_register(&self, device: DeviceIndex, register: u64) -> u64 {
+        match (device, register.checked_sub(CONFIGURATION)) {
+            (DeviceIndex::Fixed(kind), None) => {
+                self.transports[kind as usize].read(register).into()
+            }
+            (DeviceIndex::Fixed(kind), Some(at)) => self.read_configuration(kind, at),
+            (DeviceIndex::Slot(slot), at) => match (self.slots.get(&slot), at) {
+                (Some(disk), None) => disk.transport.read(register).into(),
+                (Some(disk), Some(at)) => {
+                    let config = bytes_of(&disk.config);
+                    read_little_endian(config.get(at as usize..).unwrap_or_default())
+                }
+                (None, _) => 0,
+            },
+        }
+    }
+
+    fn read_configuration(&self, kind: VmDeviceKind, at: u64) -> u64 {
         let of = |bytes: &[u8]| read_little_endian(bytes.get(at as usize..).unwrap_or_default());
         match kind {
             VmDeviceKind::Network => of(&self.card.mac),
@@ -219,35 +242,41 @@ impl VmDevices {
         }
     }
 
-    pub fn write(&mut self, offset: u64, value: u32) {
-        let block = (offset / REGISTER_BLOCK_BYTES) as usize;
-        if let Some(slot) = block.checked_sub(DEVICE_COUNT)
-            && let Some(disk) = self.slots.get_mut(&slot)
-        {
-            disk.transport.write(offset % REGISTER_BLOCK_BYTES, value);
-            if offset % REGISTER_BLOCK_BYTES == NOTIFY {
-                self.needs_service = true;
-            }
-            return;
-        }
-        let kind = VmDeviceKind::ALL.get(block);
-        let Some(&kind) = kind.filter(|kind| self.transport(**kind).device_id != 0) else {
+    fn write_register(&mut self, device: DeviceIndex, register: u64, value: u32) {
+        use DeviceIndex::Fixed;
+        let Some(transport) = self.transport_at(device) else {
             return;
         };
-        self.transport(kind)
-            .write(offset % REGISTER_BLOCK_BYTES, value);
-        match (kind, offset % REGISTER_BLOCK_BYTES) {
-            (VmDeviceKind::Network | VmDeviceKind::Balloon, NOTIFY) => self.has_work = true,
-            (_, NOTIFY) => self.needs_service = true,
-            (VmDeviceKind::Gpu, STATUS) if value == 0 => {
+        transport.write(register, value);
+        match (device, register) {
+            (Fixed(VmDeviceKind::Network | VmDeviceKind::Balloon), QUEUE_NOTIFY) => {
+                self.has_work = true
+            }
+            (_, QUEUE_NOTIFY) => self.needs_service = true,
+            (Fixed(VmDeviceKind::Gpu), STATUS) if value == 0 => {
                 self.gpu = GuestGpu::new(self.gpu.size);
                 self.needs_service = true;
             }
-            (VmDeviceKind::Keyboard, at @ (0x100 | 0x101)) => {
+            (Fixed(VmDeviceKind::Keyboard), at @ (0x100 | 0x101)) => {
                 self.keyboard_select[at as usize % 2] = value as u8
             }
             _ => {}
         }
+    }
+
+    /// Turns the notifications of the card's transmit queue off, and has every call of `process` look at the card.
+    pub(crate) fn start_polling(&mut self, memory: &mut GuestMemory) {
+        self.card.is_polled = true;
+        let transport = self.transport(VmDeviceKind::Network);
+        transport.set_notification(network_card::SEND, memory, false);
+    }
+
+    pub(crate) fn stop_polling(&mut self, memory: &mut GuestMemory) {
+        self.card.is_polled = false;
+        let transport = self.transport(VmDeviceKind::Network);
+        transport.set_notification(network_card::SEND, memory, true);
+        // The guest may have queued a frame before it saw that change.
+        self.has_work = true;
     }
 
     /// Does a bounded amount of the work that does not need the control loop.
@@ -261,7 +290,7 @@ impl VmDevices {
                 disk.transport.set_notification(0, memory, false);
             }
         }
-        if self.has_work {
+        if self.has_work || self.card.is_polled {
             let before = (self.card.sent.len(), self.card.can_receive());
             let transport = &mut self.transports[VmDeviceKind::Network as usize];
             let card_has_work = self.card.process(transport, memory);

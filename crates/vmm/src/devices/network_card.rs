@@ -29,7 +29,7 @@ const MERGEABLE_BUFFERS: u64 = 1 << 15;
 pub(crate) const FEATURES: u64 = HOST_TSO | GUEST_TSO | HAS_MAC | MERGEABLE_BUFFERS;
 
 const RECEIVE: usize = 0;
-const SEND: usize = 1;
+pub(super) const SEND: usize = 1;
 const HEADER_BYTES: usize = 12;
 const NEEDS_CHECKSUM: u8 = 1;
 const SEGMENT_BYTES_MAX: usize = 65_550;
@@ -59,6 +59,12 @@ pub struct NetworkCard {
     /// Frames from the guest.
     #[serde(skip)]
     pub sent: VecDeque<VmFrame>,
+    /// Whether a vCPU polls the card. That vCPU soon finds the frames in `received` without being interrupted.
+    #[serde(skip)]
+    pub is_polled: bool,
+    /// The number of frames that the guest has sent.
+    #[serde(skip)]
+    pub(crate) sent_count: u64,
 }
 
 #[inline]
@@ -94,6 +100,7 @@ impl NetworkCard {
             let Some(chain) = transport.pop_available(SEND, memory) else {
                 return false;
             };
+            self.sent_count += 1;
             if self.send(memory, &chain).is_none() {
                 transport.counts.protocol_errors += 1;
             }

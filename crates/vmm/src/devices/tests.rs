@@ -231,34 +231,126 @@ fn random_rings_frames_and_gpu_commands_never_panic() {
     }
 }
 
+/// Drives one function of the PCI bus as Linux does: it finds every register through the configuration space.
+struct PciDriver {
+    msix_control: u64,
+    msix_table: u64,
+    common: u64,
+    notify: u64,
+    device_config: u64,
+}
+
+impl PciDriver {
+    const QUEUE_VECTOR: u8 = 0x41;
+    const CONFIG_VECTOR: u8 = 0x42;
+
+    fn probe(devices: &mut VmDevices, function: u64) -> Self {
+        let config = pci::ECAM.start + function * 4096;
+        let bar = devices.read_pci(config + 0x10) & 0xffff_ffff;
+        devices.write_pci(config + 0x10, u32::MAX);
+        assert_eq!(devices.read_pci(config + 0x10) as u32, 0xffff_f000);
+        devices.write_pci(config + 0x10, bar as u32);
+
+        let mut structures = [0; 5];
+        let mut msix = (0, 0);
+        let mut at = config + (devices.read_pci(config + 0x34) & 0xff);
+        while at != config {
+            let [id, next, _, kind, ..] = devices.read_pci(at).to_le_bytes();
+            let mut address = |offset| bar + (devices.read_pci(at + offset) & 0xffff_ffff);
+            match id {
+                0x11 => msix = (at + 2, address(4)),
+                _ => structures[usize::from(kind)] = address(8),
+            }
+            at = config + u64::from(next);
+        }
+        Self {
+            msix_control: msix.0,
+            msix_table: msix.1,
+            common: structures[1],
+            notify: structures[2],
+            device_config: structures[4],
+        }
+    }
+
+    /// Starts the queue of `queue_with`. Both vectors go to the second vCPU.
+    fn start(&self, devices: &mut VmDevices) {
+        devices.write_pci(self.msix_control, 0x8000);
+        for (entry, vector) in [(0, Self::CONFIG_VECTOR), (16, Self::QUEUE_VECTOR)] {
+            for (offset, value) in [(0, 0xfee0_1000), (8, vector.into()), (12, 0)] {
+                devices.write_pci(self.msix_table + entry + offset, value);
+            }
+        }
+        let setup = [(0x14, 0), (0x10, 0), (0x18, 8), (0x1a, 1), (0x28, 0x100)];
+        for (offset, value) in setup
+            .into_iter()
+            .chain([(0x30, 0x200), (0x1c, 1), (0x14, 15)])
+        {
+            devices.write_pci(self.common + offset, value);
+        }
+        devices.write_pci(self.notify, 0);
+    }
+}
+
+#[test]
+fn an_interrupt_over_pci_needs_no_acknowledgement_and_waits_while_it_is_masked() {
+    let mut devices = VmDevices::new(&[VmDeviceKind::Vsock], None);
+    let address = DiskAddress::Slot(9);
+    let (_, mut memory) = queue_with(0, &[(16, 0); 3]);
+    devices.disk(address);
+    let driver = PciDriver::probe(&mut devices, 9);
+    driver.start(&mut devices);
+    let mut complete = |devices: &mut VmDevices| {
+        let (transport, _) = devices.disk(address);
+        let chain = transport.pop_available(0, &memory).unwrap();
+        transport.complete(0, &mut memory, chain, &[]);
+    };
+    let messages = |devices: &mut VmDevices| {
+        Vec::from_iter(core::iter::from_fn(|| devices.take_msi()).map(|it| it.0))
+    };
+    let of_queue = 1 << 32 | u64::from(PciDriver::QUEUE_VECTOR);
+
+    for _ in 0..2 {
+        complete(&mut devices);
+        assert_eq!(messages(&mut devices), [of_queue]);
+    }
+
+    devices.write_pci(driver.msix_table + 16 + 12, 1);
+    complete(&mut devices);
+    devices.disk(address).0.on_configuration_changed();
+    let of_config = 1 << 32 | u64::from(PciDriver::CONFIG_VECTOR);
+    assert_eq!(messages(&mut devices), [of_config]);
+    devices.write_pci(driver.msix_table + 16 + 12, 0);
+    assert_eq!(messages(&mut devices), [of_queue]);
+
+    devices.write_pci(driver.common + 0x1a, 4);
+    assert_eq!(devices.read_pci(driver.common + 0x1a), 0xffff);
+}
+
+#[test]
+fn the_pci_bus_has_every_slot_and_the_devices_that_are_present() {
+    let mut devices = VmDevices::new(&[VmDeviceKind::Network, VmDeviceKind::Vsock], None);
+    let ids = (0..256).map(|function| devices.read_pci(pci::ECAM.start + function * 4096) as u32);
+    let ids = Vec::from_iter(ids.filter(|it| *it != u32::MAX));
+    assert_eq!(ids[..DISK_SLOTS], [0x1042_1af4; DISK_SLOTS]);
+    assert_eq!(ids[DISK_SLOTS..], [0x1041_1af4, 0x1053_1af4]);
+}
+
 #[test]
 fn requests_for_a_removed_disk_do_not_reach_the_next_disk_of_its_slot() {
     let mut devices = VmDevices::new(&[VmDeviceKind::Vsock], None);
     let slot = DISK_SLOTS - 1;
     let address = DiskAddress::Slot(slot);
-    let base = (DEVICE_COUNT + slot) as u64 * REGISTER_BLOCK_BYTES;
     let (_, memory) = queue_with(0, &[(16, 0), (16, 0)]);
-    let start_driver = |devices: &mut VmDevices| {
-        for (offset, value) in [
-            (0x38, 8),
-            (0x90, 0x100),
-            (0xa0, 0x200),
-            (0x44, 1),
-            (NOTIFY, 0),
-        ] {
-            devices.write(base + offset, value);
-        }
-    };
+    let driver = PciDriver::probe(&mut devices, slot as u64);
     *devices.disk(address).1 = disk_request::config_space(3, 512);
-    assert_eq!(devices.read(base + 8), 2);
-    assert_eq!(devices.read(base + CONFIGURATION), 24);
-    start_driver(&mut devices);
+    assert_eq!(devices.read_pci(driver.device_config), 24);
+    driver.start(&mut devices);
     assert!(devices.needs_service);
     assert!(devices.disk(address).0.pop_available(0, &memory).is_some());
 
     devices.empty_slot(slot);
-    start_driver(&mut devices);
-    assert_eq!((devices.read(base) as u32).to_le_bytes(), *b"virt");
-    assert_eq!(devices.read(base + 8), 0);
+    driver.start(&mut devices);
+    // A driver waits for this status when it resets the device.
+    assert_eq!(devices.read_pci(driver.common + 0x14), 0);
     assert!(devices.disk(address).0.pop_available(0, &memory).is_none());
 }

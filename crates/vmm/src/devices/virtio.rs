@@ -5,6 +5,7 @@
 //! The queues are split virtqueues (virtio 1.2, 2.7). Invariant: whatever a guest writes into the rings, only its own
 //! memory is accessed, each descriptor is read once, and every walk of a queue terminates.
 
+use super::pci::{CONFIG_SOURCE, Msix};
 use super::{VmDeviceKind, disk_request};
 use alloc::vec::Vec;
 use rayos_platform::memory::guest::GuestMemory;
@@ -17,6 +18,28 @@ const NEEDS_RESET: u32 = 64;
 const BUFFERS_USED: u32 = 1;
 const CONFIGURATION_CHANGED: u32 = 2;
 
+/// The offsets of the registers.
+pub(super) mod register {
+    pub(crate) const DEVICE_FEATURES: u64 = 0x10;
+    pub(crate) const DEVICE_FEATURES_SEL: u64 = 0x14;
+    pub(crate) const DRIVER_FEATURES: u64 = 0x20;
+    pub(crate) const DRIVER_FEATURES_SEL: u64 = 0x24;
+    pub(crate) const QUEUE_SEL: u64 = 0x30;
+    pub(crate) const QUEUE_NUM_MAX: u64 = 0x34;
+    pub(crate) const QUEUE_NUM: u64 = 0x38;
+    pub(crate) const QUEUE_READY: u64 = 0x44;
+    pub(crate) const QUEUE_NOTIFY: u64 = 0x50;
+    pub(crate) const INTERRUPT_STATUS: u64 = 0x60;
+    pub(crate) const INTERRUPT_ACK: u64 = 0x64;
+    pub(crate) const STATUS: u64 = 0x70;
+    /// The addresses of a queue's three parts. The upper half of each follows the lower one.
+    pub(crate) const QUEUE_DESC: u64 = 0x80;
+    pub(crate) const QUEUE_DRIVER: u64 = 0x90;
+    pub(crate) const QUEUE_DEVICE: u64 = 0xa0;
+    pub(crate) const CONFIGURATION: u64 = 0x100;
+}
+
+pub(super) const QUEUE_COUNT: usize = 3;
 /// The maximum number of descriptors in a queue.
 const QUEUE_SIZE: u16 = 512;
 /// Maximum number of descriptors per chain, except for disks.
@@ -44,7 +67,8 @@ pub struct GuestTransport {
     status: u32,
     interrupt: u32,
     is_asserted: bool,
-    queues: [GuestVirtqueue; 3],
+    pub(super) msix: Msix,
+    queues: [GuestVirtqueue; QUEUE_COUNT],
     /// The number of times that the device has been reset. Requests made before a reset are never completed.
     #[serde(skip)]
     pub resets: u64,
@@ -67,13 +91,13 @@ impl GuestTransport {
             0x00 => MAGIC,
             0x04 => VERSION,
             0x08 => self.device_id,
-            0x10 if self.device_features_sel < 2 => {
+            register::DEVICE_FEATURES if self.device_features_sel < 2 => {
                 (self.device_features >> (32 * self.device_features_sel)) as u32
             }
-            0x34 if queue.is_some() => QUEUE_SIZE.into(),
-            0x44 => queue.is_some_and(|queue| queue.is_ready).into(),
-            0x60 => self.interrupt,
-            0x70 => self.status,
+            register::QUEUE_NUM_MAX if queue.is_some() => QUEUE_SIZE.into(),
+            register::QUEUE_READY => queue.is_some_and(|queue| queue.is_ready).into(),
+            register::INTERRUPT_STATUS => self.interrupt,
+            register::STATUS => self.status,
             // The shared memory registers read as all ones, which means that the device has no such region.
             0xb0..=0xbc => u32::MAX,
             _ => 0,
@@ -82,25 +106,26 @@ impl GuestTransport {
 
     pub fn write(&mut self, offset: u64, value: u32) {
         match offset {
-            0x14 => self.device_features_sel = value,
-            0x20 if self.driver_features_sel < 2 => {
+            register::DEVICE_FEATURES_SEL => self.device_features_sel = value,
+            register::DRIVER_FEATURES if self.driver_features_sel < 2 => {
                 self.driver_features |=
                     u64::from(value) << (32 * self.driver_features_sel) & self.device_features
             }
-            0x24 => self.driver_features_sel = value,
-            0x30 => self.selected = value as usize,
-            0x64 => {
+            register::DRIVER_FEATURES_SEL => self.driver_features_sel = value,
+            register::QUEUE_SEL => self.selected = value as usize,
+            register::INTERRUPT_ACK => {
                 self.interrupt &= !value;
                 self.is_asserted = false;
             }
-            0x70 if value == 0 => {
+            register::STATUS if value == 0 => {
                 *self = Self {
                     resets: self.resets + 1,
                     counts: self.counts,
+                    msix: self.msix.after_reset(),
                     ..Self::new(self.device_id, self.device_features)
                 }
             }
-            0x70 => self.status = value,
+            register::STATUS => self.status = value,
             _ => {
                 if let Some(queue) = self.queues.get_mut(self.selected) {
                     queue.write_register(offset, value);
@@ -109,8 +134,12 @@ impl GuestTransport {
         }
     }
 
-    /// Returns whether to raise an interrupt. After returning `true`, it returns `false` until the guest acknowledges
-    /// the interrupt.
+    pub(super) fn selected_queue(&self) -> Option<usize> {
+        (self.selected < QUEUE_COUNT).then_some(self.selected)
+    }
+
+    /// Returns whether to raise the interrupt pin of virtio-mmio. After returning `true`, it returns `false` until the
+    /// guest acknowledges the interrupt.
     pub const fn take_interrupt(&mut self) -> bool {
         let was_asserted = self.is_asserted;
         self.is_asserted = self.interrupt != 0;
@@ -120,6 +149,7 @@ impl GuestTransport {
     pub const fn on_configuration_changed(&mut self) {
         if self.status != 0 {
             self.interrupt |= CONFIGURATION_CHANGED;
+            self.msix.raise(CONFIG_SOURCE);
         }
     }
 
@@ -165,7 +195,10 @@ impl GuestTransport {
     ) {
         self.counts.requests += 1;
         match self.queues[queue].add_used(memory, used) {
-            Some(true) => self.interrupt |= BUFFERS_USED,
+            Some(true) => {
+                self.interrupt |= BUFFERS_USED;
+                self.msix.raise(queue);
+            }
             Some(false) => {}
             None => self.on_error(queue),
         }
@@ -217,8 +250,8 @@ struct ChainBuffer {
 impl GuestVirtqueue {
     fn write_register(&mut self, offset: u64, value: u32) {
         match offset {
-            0x38 => self.size = value.min(QUEUE_SIZE.into()) as u16,
-            0x44 => {
+            register::QUEUE_NUM => self.size = value.min(QUEUE_SIZE.into()) as u16,
+            register::QUEUE_READY => {
                 self.is_ready = value != 0;
                 self.next_available = 0;
                 self.next_used = 0;

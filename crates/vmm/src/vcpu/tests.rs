@@ -77,7 +77,7 @@ impl VirtualProcessor for Script {
 }
 
 /// A VM with two vCPUs; the first follows the script.
-fn parts(exits: &[Step]) -> VmParts {
+pub(crate) fn parts(exits: &[Step]) -> VmParts {
     let script = |exits: &[Step]| {
         Box::new(Script {
             exits: exits.iter().copied().collect(),

@@ -1,6 +1,5 @@
 //! Reads the BIOS for a VM that boots from its disk.
 
-use super::settings::VmSettings;
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::support_files;
 use alloc::vec::Vec;
@@ -29,11 +28,7 @@ impl BiosLoader {
 
     /// Returns `None` while the BIOS file is still being read. After that, copies the BIOS into the VM's memory, points
     /// the first vCPU at the reset vector, and returns the digest of the BIOS.
-    pub(super) fn step(
-        &self,
-        parts: &mut VmParts,
-        settings: &VmSettings,
-    ) -> Result<Option<Digest>, Failure> {
+    pub(super) fn step(&self, parts: &mut VmParts) -> Result<Option<Digest>, Failure> {
         if let Some(ended) = self.task.try_recv() {
             ended??;
         }
@@ -43,7 +38,7 @@ impl BiosLoader {
         if bios.len() != BIOS_BYTES {
             return Err(format_args!("{BIOS_FILE} is not SeaBIOS's bios-microvm.bin").into());
         }
-        load_bios(parts, &settings.devices(), &bios)?;
+        load_bios(parts, &bios)?;
         Ok(Some(HashedBytes::new(&bios).digest()))
     }
 }

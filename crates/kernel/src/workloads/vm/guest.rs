@@ -360,7 +360,7 @@ impl VmLaunch {
 
         if settings.kernel.is_empty() && is_storage_ready(cx) {
             let bios = self.bios.get_or_insert_with(|| BiosLoader::start(cx));
-            let Some(digest) = bios.step(&mut parts, settings)? else {
+            let Some(digest) = bios.step(&mut parts)? else {
                 self.parts = Some(parts);
                 return Ok(None);
             };
@@ -378,7 +378,7 @@ impl VmLaunch {
         }
 
         self.loader
-            .prepare_boot(&mut parts, &settings.devices(), &settings.command_line)?;
+            .prepare_boot(&mut parts, &settings.command_line)?;
         self.hasher.update(settings.command_line.as_bytes());
         let digest = core::mem::take(&mut self.hasher).finish();
         Ok(Some((parts, digest)))

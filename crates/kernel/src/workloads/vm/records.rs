@@ -13,7 +13,7 @@ use rayos_vmm::STATE_DAMAGED;
 use serde::{Deserialize, Serialize};
 
 /// The format version. Change it whenever a saved structure changes.
-pub const FORMAT: u64 = u64::from_le_bytes(*b"RayOSVM6");
+pub const FORMAT: u64 = u64::from_le_bytes(*b"RayOSVM7");
 pub const EMPTY_PAGE: &[u8; PAGE_BYTES] = &[0; PAGE_BYTES];
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of memory pages that a snapshot or a migration encodes in one pass of the control loop.

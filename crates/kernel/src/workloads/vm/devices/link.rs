@@ -168,7 +168,10 @@ impl GuestLink {
             }
         }
 
-        if is_full(&card.sent) != was_full || card.received.len() != received_before {
+        // A vCPU that polls the card finds the new frames soon. It is interrupted only if a full queue holds up traffic.
+        let may_wait = card.is_polled && card.can_receive();
+        let has_received = card.received.len() != received_before;
+        if is_full(&card.sent) != was_full || has_received && !may_wait {
             board.chipset.devices.has_work = true;
         }
     }

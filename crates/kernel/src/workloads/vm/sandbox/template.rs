@@ -40,7 +40,7 @@ use rayos_vmm::{LinuxLoader, SliceOutcome, VmParts};
 /// memory zone first, so that Linux writes to only a small part of its array of `struct page`.
 ///
 /// The clock source is the paravirtual one, because it keeps its speed on a node whose TSC has another rate.
-const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=off cryptomgr.notests tsc=reliable \
+const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=noearly cryptomgr.notests tsc=reliable \
     transparent_hugepage=never init_on_alloc=0 lsm=landlock audit=0 8250.nr_uarts=1 rcupdate.rcu_expedited=1 \
     movablecore=12% swiotlb=noforce dhash_entries=65536 ihash_entries=32768 thash_entries=8192 \
     clocksource=kvm-clock";
@@ -185,7 +185,7 @@ async fn load(
     })
     .await?;
 
-    loader.prepare_boot(&mut parts, &settings.devices(), COMMAND_LINE)?;
+    loader.prepare_boot(&mut parts, COMMAND_LINE)?;
     Ok(parts)
 }
 
