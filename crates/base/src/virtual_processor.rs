@@ -36,7 +36,13 @@ pub trait VirtualProcessor: Send {
     fn restore(&mut self, saved: &[u8]) -> Result<(), &'static str>;
 
     /// Runs the guest until a VM exit occurs or the deadline `until` passes.
+    ///
+    /// The core keeps some of the guest's registers until the calling job ends or is pre-empted. So only the job's
+    /// result may pass the vCPU to another thread.
     fn run(&mut self, until: Instant) -> VmExit;
+
+    /// Returns how often a core has had to load those registers since the last call.
+    fn take_load_count(&mut self) -> u64;
 
     /// The host's CPUID, with the bits that depend on this vCPU's registers or on the back end adjusted.
     fn cpuid(&self, leaf: u32, subleaf: u32) -> [u32; 4];

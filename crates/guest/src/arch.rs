@@ -250,10 +250,17 @@ pub fn swap_registers(value: u64) -> Vec<u64> {
     swap!(0, "mov rax, cr2; mov cr2, rsi");
     // QEMU 7.2 aborts if a guest writes CR8 while a virtual interrupt is pending, so take that interrupt first.
     swap!(0, "sti; mov rax, cr8; mov cr8, rsi; cli");
+    swap!(0, "mov rax, dr0; mov dr0, rsi");
     swap!(0, "mov rax, dr3; mov dr3, rsi");
     swap!(0, "mov rax, dr6; and eax, 15; mov dr6, rsi");
     swap!(0, "movq rax, mm7; movq mm7, rsi");
+    swap!(0, "movq rax, xmm1; movq xmm1, rsi");
     swap!(0, "movq rax, xmm14; movq xmm14, rsi");
+    // The exception flags of MXCSR.
+    swap!(
+        0,
+        "lea edx, [rsi + 0x1f80]; push rdx; push rdx; stmxcsr [rsp]; pop rax; and eax, 15; ldmxcsr [rsp]; pop rdx"
+    );
     swap!(
         0,
         "vextractf128 xmm0, ymm15, 1; movq rax, xmm0; movq xmm0, rsi; vinsertf128 ymm15, ymm15, xmm0, 1"

@@ -87,6 +87,7 @@ fn execute(devices: &mut Devices, command: &str, number: u64) -> virtio_drivers:
         }
         "step" => alloc::format!("{} traps", arch::single_step()),
         "swap" => alloc::format!("{:?}", arch::swap_registers(number)),
+        "churn" => alloc::format!("{} wrong", churn_registers(number)),
         "nmi" => alloc::format!("{} handled", arch::send_nmis()),
         "work" => {
             let sums = repeat(number, || (0..1000).map(black_box).sum::<u64>() > 0);
@@ -115,6 +116,21 @@ fn execute(devices: &mut Devices, command: &str, number: u64) -> virtio_drivers:
         "exit" => arch::power_off(),
         _ => "unknown command".into(),
     })
+}
+
+/// Passes the seven numbers from `first` through the registers until a key is typed, with exits in between. Returns how
+/// often a register did not hold the previous number.
+fn churn_registers(first: u64) -> usize {
+    let mut wrong = 0;
+    let mut old = first;
+    arch::swap_registers(old);
+    while arch::typed().is_none() {
+        let new = first + (old - first + 1) % 7;
+        let found = arch::swap_registers(new);
+        wrong += found.iter().filter(|it| **it != old).count();
+        old = new;
+    }
+    wrong
 }
 
 /// Runs `work` repeatedly for `ms` milliseconds and returns the number of successes.

@@ -11,17 +11,35 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use rayos_base::aes::Direction;
 use rayos_base::limits::CORES_MAX;
 use rayos_base::machine::{CORE_TEST_TIMEOUT, CoreTestResult, SelfTestError, TestOutcome};
 use rayos_base::sync::IrqLock;
 use rayos_base::time::{Duration, Instant};
-use rayos_base::virtual_processor::{RAX, RDX, VirtualProcessor, VmExit};
-use rayos_platform::arch::{apic, clock, core_local, vcpu};
+use rayos_base::virtual_processor::{RAX, RDI, RDX, RSI, VirtualProcessor, VmExit};
+use rayos_platform::arch::{apic, clock, core_local, crypto, vcpu};
 use rayos_platform::limits::STACK_BYTES;
 use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY, PAGE_BYTES};
 
-/// The guest's code, at address 0: CPUID, RDTSC, `OUT 80h, AL` and HLT.
-const GUEST_CODE: [u8; 7] = [0x0f, 0xa2, 0x0f, 0x31, 0xe6, 0x80, 0xf4];
+/// The guest's code, at address 0.
+const GUEST_CODE: [&[u8]; 7] = [
+    // Set CR4.OSFXSR.
+    &[0x0f, 0x20, 0xe0, 0x80, 0xcc, 0x02, 0x0f, 0x22, 0xe0],
+    // MOVQ XMM0, RSI
+    &[0x66, 0x48, 0x0f, 0x6e, 0xc6],
+    // CPUID
+    &[0x0f, 0xa2],
+    // RDTSC
+    &[0x0f, 0x31],
+    // OUT 80h, AL
+    &[0xe6, 0x80],
+    // MOVQ RDI, XMM0
+    &[0x66, 0x48, 0x0f, 0x7e, 0xc7],
+    // HLT
+    &[0xf4],
+];
+/// What the guest keeps in a vector register across its exits.
+const GUEST_VECTOR: u64 = 0x0123_4567_89ab_cdef;
 const GUEST_PORT: u16 = 0x80;
 /// The addresses and values of the entries that map the guest's first 2 MiB, from the top level down.
 const GUEST_PAGE_TABLES: [(u64, u64); 3] = [(0x1000, 0x2003), (0x2000, 0x3003), (0x3000, 0x83)];
@@ -137,7 +155,7 @@ fn run(core: usize) {
 fn create_guest() -> Result<(GuestMemory, Box<dyn VirtualProcessor>), &'static str> {
     vcpu::check_support()?;
     let mut memory = GuestMemory::new((1 + GUEST_PAGE_TABLES.len()) * PAGE_BYTES)?;
-    memory.write(0, &GUEST_CODE).ok_or(NO_MEMORY)?;
+    memory.write(0, &GUEST_CODE.concat()).ok_or(NO_MEMORY)?;
     for (address, entry) in GUEST_PAGE_TABLES {
         let written = memory.write(address, &entry.to_le_bytes());
         written.ok_or(NO_MEMORY)?;
@@ -146,11 +164,17 @@ fn create_guest() -> Result<(GuestMemory, Box<dyn VirtualProcessor>), &'static s
     let mut processor = guests::create_vcpu(&mut memory)?;
     processor.state().cr3 = GUEST_PAGE_TABLES[0].0;
     processor.state().tsc_offset = GUEST_TSC_OFFSET;
+    processor.state().general[RSI] = GUEST_VECTOR;
     Ok((memory, processor))
 }
 
 fn check_guest(processor: &mut dyn VirtualProcessor) -> Result<(), String> {
     expect_exit(processor, "CPUID", |exit| exit == VmExit::Cpuid)?;
+
+    // This borrows vector registers while they hold the guest's values.
+    if let Some(aes) = crypto::offered().aes {
+        aes(&[[1; 16]; 11], Direction::Encrypt, &mut [[2; 16]]);
+    }
 
     let before = processor.time().count;
     let is_out = |exit| matches!(exit, VmExit::Port(access) if access.port == GUEST_PORT);
@@ -163,7 +187,13 @@ fn check_guest(processor: &mut dyn VirtualProcessor) -> Result<(), String> {
         return Err(format!("the guest's TSC is off by {error} cycles"));
     }
 
-    expect_exit(processor, "HLT", |exit| exit == VmExit::Halted)
+    // A thread switch makes the core save the guest's registers, and load them again.
+    sleep_until(clock::now() + Duration::from_millis(1));
+    expect_exit(processor, "HLT", |exit| exit == VmExit::Halted)?;
+    if processor.state().general[RDI] != GUEST_VECTOR {
+        return Err("the guest has lost a vector register".into());
+    }
+    Ok(())
 }
 
 /// Runs the guest until it exits by itself, which it should do at `instruction`.

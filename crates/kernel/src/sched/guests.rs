@@ -98,6 +98,10 @@ impl VirtualProcessor for Guest {
         })
     }
 
+    fn take_load_count(&mut self) -> u64 {
+        self.processor.take_load_count()
+    }
+
     fn is_core_wanted(&self) -> bool {
         jobs::has_queued()
     }

@@ -13,7 +13,7 @@ use rayos_base::limits::{JOBS_MAX, TENANTS_MAX, THREADS_MAX};
 use rayos_base::sync::IrqLock;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
-use rayos_platform::arch::{clock, core_local, critical_section};
+use rayos_platform::arch::{clock, core_local, critical_section, vcpu};
 use rayos_platform::limits::LARGE_STACK_BYTES;
 use rayos_realtime::TaskId;
 use spin::Once;
@@ -186,6 +186,8 @@ pub(super) fn run(_: usize) {
 }
 
 fn on_ended(thread: ThreadId, ended: FinishedJob) {
+    // The result may contain a vCPU, which another core uses next.
+    vcpu::unload();
     JOBS.with(|jobs| {
         let worker = jobs
             .workers

@@ -3,8 +3,8 @@
 //! Invariants: a context is resumed by one core at a time, and only after the core that
 //! left it has switched to another stack. Every switch checks both.
 
-use super::core_local;
 use super::vector_registers::SavedVectorRegisters;
+use super::{core_local, vcpu};
 use core::arch::naked_asm;
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::*};
 
@@ -88,6 +88,9 @@ impl Default for ThreadContext {
 /// Switches from the running context `from` to the context `to`. Returns when another switch resumes `from`. Interrupts
 /// must be off.
 pub fn switch(from: &'static ThreadContext, to: &'static ThreadContext) {
+    // This comes first, so that a guest's vector registers are not saved as the thread's.
+    vcpu::unload();
+
     // Save and clear the thread-local word, so that a new thread starts with zero.
     let word = core_local::swap_thread_word(0);
     let runs_programs = from.runs_programs.load(Relaxed);

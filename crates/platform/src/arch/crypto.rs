@@ -1,6 +1,7 @@
 //! Block functions with the instructions for AES, GHASH, SHA-256 and CRC-32C.
 //!
-//! They are assembly, because the kernel's target has no vector types. The 128-bit SSE forms need no XSAVE.
+//! They are assembly, because the kernel's target has no vector types. The 128-bit SSE forms need no XSAVE. They
+//! also ignore XCR0 and keep the upper halves of the registers, which may be a guest's.
 //!
 //! Invariant: vector registers are borrowed with interrupts off, and restored before interrupts are enabled again. So
 //! a context switch need not save them, and programs and guests neither lose their values nor see a key.

@@ -10,7 +10,7 @@
 use super::context::{self, ThreadContext};
 use super::traps::TrapFrame;
 use super::vector_registers::SavedVectorRegisters;
-use super::{apic, backtrace, core_local, wasmtime_hooks};
+use super::{apic, backtrace, core_local, vcpu, wasmtime_hooks};
 use crate::memory::programs;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -102,6 +102,8 @@ impl Fiber {
         if control.has_ended.load(Relaxed) {
             return;
         }
+        // A program uses the vector registers and DR0.
+        vcpu::unload();
         control.deadline.store(TICKS.load(Relaxed) + ticks, Relaxed);
         without_interrupts(|| {
             let word = core_local::swap_thread_word(Arc::as_ptr(&self.control) as usize);

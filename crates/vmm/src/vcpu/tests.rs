@@ -45,6 +45,10 @@ impl VirtualProcessor for Script {
         Ok(())
     }
 
+    fn take_load_count(&mut self) -> u64 {
+        0
+    }
+
     fn is_core_wanted(&self) -> bool {
         true
     }

@@ -125,6 +125,7 @@ fn statistics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<()
         )
         .value("sha256", digest.as_deref())
         .value("busy_ns", statistics.busy)
+        .value("register_loads", statistics.register_loads)
         .value("reserved_bytes", statistics.reserved_bytes)
         .value("used_bytes", statistics.used_bytes);
 

@@ -67,6 +67,8 @@ const LOST: SliceOutcome = SliceOutcome::Failed("the virtual CPU failed; this is
 pub(super) struct VmStatistics {
     pub busy: Duration,
     pub exits: ExitCounts,
+    /// How often a core has loaded the registers of a vCPU.
+    pub register_loads: u64,
     pub used_bytes: usize,
     pub reserved_bytes: usize,
     /// The size of the caches that a sandbox could drop. The guest reports this number, so it may be wrong.
@@ -340,6 +342,7 @@ impl RunningVm {
                 }
                 Some(Ok((mut processor, outcome, elapsed))) => {
                     statistics.busy = statistics.busy.saturating_add(elapsed);
+                    statistics.register_loads += processor.inner.take_load_count();
                     let exits = core::mem::take(&mut processor.exits);
                     for (sum, count) in statistics.exits.iter_mut().zip(exits) {
                         *sum += count;

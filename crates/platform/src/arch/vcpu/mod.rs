@@ -1,9 +1,10 @@
 //! Runs a vCPU until its next VM exit, with AMD-V or VT-x.
 //!
 //! Invariants: A guest can access only the memory that it was given. Every register that it can read is switched,
-//! either here or by the back end. Between two runs, no core holds the only copy of any state, so a vCPU can be run,
-//! saved or dropped on any core.
+//! either by `registers` or by the back end. After `unload`, no core holds the only copy of any state, so a vCPU can be
+//! run, saved or dropped on any core.
 
+mod registers;
 mod speculation;
 mod svm;
 mod switch;
@@ -11,6 +12,7 @@ mod vmcs;
 mod vmx;
 mod xsave;
 
+pub use registers::unload;
 pub use vmcs::leave_vmx_operation;
 
 use super::vectors::MACHINE_CHECK;
@@ -20,18 +22,15 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::arch::asm;
 use core::arch::x86_64::__cpuid_count;
-use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use rayos_base::limits::CORES_MAX;
 use rayos_base::virtual_processor::{
     Doorbell, ExitCause, InjectedEvent, RAX, RCX, RDX, TscReading, UnexpectedExit, VcpuMode,
     VcpuState, VmExit,
 };
+use registers::VcpuRegisters;
 use speculation::{ARCH_CAPABILITIES, barriers};
 use spin::Once;
 use x86_64::instructions::interrupts::without_interrupts;
 use x86_64::registers::control::{Cr0Flags, Cr4Flags, EferFlags};
-use x86_64::registers::debug::{DebugAddressRegister, Dr0, Dr1, Dr2, Dr3};
-use xsave::ExtendedState;
 
 const PAGE: usize = 4096;
 const DAMAGED: &str = "the saved state of the machine is damaged";
@@ -65,10 +64,6 @@ const GUEST_MSRS: [u32; 6] = [
     0xc000_0084,
 ];
 
-/// The ID of the vCPU that last ran on each core, and so has filled its TLB, branch predictor and `GUEST_MSRS`.
-static LAST_VCPU: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
-static NEXT_ID: AtomicU64 = AtomicU64::new(1);
-
 /// What differs between AMD-V and VT-x.
 trait VcpuBackend: Send {
     /// Resets the registers that are not in `GuestContext`.
@@ -86,7 +81,13 @@ trait VcpuBackend: Send {
         false
     }
 
-    /// Interrupts must be off. `needs_flush` must be set unless the last run on this core was this vCPU's last run.
+    /// Prepares the running core for `run`. `is_switch` is set unless this vCPU's last run was also this core's.
+    fn load(&mut self, is_switch: bool);
+
+    /// Saves what the running core has held since `load`.
+    fn unload(&mut self) {}
+
+    /// Called only between `load` and `unload`, on the same core, with interrupts off.
     fn run(&mut self, guest: &mut GuestContext, needs_flush: bool) -> VmExit;
 }
 
@@ -198,16 +199,8 @@ impl GuestContext {
 }
 
 pub struct HardwareVcpu {
-    /// Unlike an address, an ID is never reused.
-    id: u64,
-    /// The core that the vCPU last ran on, unless its registers were replaced since.
-    core: Option<usize>,
-    backend: Box<dyn VcpuBackend>,
     guest: GuestContext,
-    extended: Box<ExtendedState>,
-    /// DR0 to DR3.
-    breakpoints: [u64; 4],
-    msrs: [u64; GUEST_MSRS.len()],
+    registers: VcpuRegisters,
     _tables: SharedMemory,
 }
 
@@ -228,6 +221,8 @@ pub fn check_support() -> Result<(), &'static str> {
 impl HardwareVcpu {
     /// Creates a vCPU in 64-bit mode with flat segments. `tables` starts with the root of the nested page tables.
     pub fn new(tables: SharedMemory) -> Result<Self, &'static str> {
+        // Setting up a VMCS would displace the current one.
+        unload();
         let mut backend: Box<dyn VcpuBackend> = if has_vmx() {
             Box::new(vmx::VmxVcpu::new(tables.device_address())?)
         } else {
@@ -246,18 +241,13 @@ impl HardwareVcpu {
             ..VcpuState::default()
         };
         Ok(Self {
-            id: NEXT_ID.fetch_add(1, Relaxed),
-            core: None,
-            backend,
             guest: GuestContext {
                 state,
                 undelivered: 0,
                 spec_ctrl: 0,
                 new_xcr0: None,
             },
-            extended: Box::new(ExtendedState::new()),
-            breakpoints: [0; 4],
-            msrs: [0; GUEST_MSRS.len()],
+            registers: VcpuRegisters::new(backend),
             _tables: tables,
         })
     }
@@ -269,19 +259,24 @@ impl HardwareVcpu {
     pub fn start_at(&mut self, page: u8) {
         let code = GuestSegment::real(u64::from(page) << 8, 0x9b);
         let data = GuestSegment::real(0, 0x93);
-        self.backend
-            .reset(code, data, Cr0Flags::EXTENSION_TYPE.bits(), 0);
+        let cr0 = Cr0Flags::EXTENSION_TYPE.bits();
+        self.registers
+            .change(|saved| saved.backend.reset(code, data, cr0, 0));
         self.guest.state = VcpuState {
             pat: self.guest.state.pat,
             tsc_offset: self.guest.state.tsc_offset,
             ..VcpuState::default()
         };
         self.guest.undelivered = 0;
-        self.core = None;
+    }
+
+    fn mode_registers(&self) -> ModeRegisters {
+        self.registers
+            .with_backend(|backend| backend.mode_registers())
     }
 
     pub fn mode(&self) -> VcpuMode {
-        let mut registers = self.backend.mode_registers();
+        let mut registers = self.mode_registers();
         let mut address_bytes = if registers.code_size & 2 != 0 { 4 } else { 2 };
         if self.guest.state.efer & EFER_LMA != 0 && registers.code_size & 1 != 0 {
             address_bytes = 8;
@@ -302,11 +297,10 @@ impl HardwareVcpu {
         const ERMS: u32 = 1 << 9;
         const FSRM: u32 = 1 << 4;
         let [a, b, c, d] = host_cpuid(leaf, subleaf);
-        let mirror =
-            |bit: u32, flag: Cr4Flags| match self.backend.mode_registers().cr4 & flag.bits() {
-                0 => c & !bit,
-                _ => c | bit,
-            };
+        let mirror = |bit: u32, flag: Cr4Flags| match self.mode_registers().cr4 & flag.bits() {
+            0 => c & !bit,
+            _ => c | bit,
+        };
         match (leaf, subleaf) {
             (1, _) => [a, b, mirror(OSXSAVE, Cr4Flags::OSXSAVE), d],
             (7, 0) => {
@@ -319,29 +313,31 @@ impl HardwareVcpu {
                 // a fast `rep movsb`, but copies byte by byte.
                 [a, b & !ERMS, c & !VAES, d & !FSRM]
             }
-            (xsave::LEAF, _) => self.extended.cpuid(subleaf),
+            (xsave::LEAF, _) => xsave::cpuid(subleaf, self.registers.xcr0()),
             _ => [a, b, c, d],
         }
     }
 
     pub fn save(&self) -> Vec<u8> {
-        let parts: [&[u64]; 5] = [
-            &[
-                has_vmx().into(),
-                self.guest.undelivered,
-                self.guest.spec_ctrl,
-                self.extended.xcr0,
-            ],
-            &self.breakpoints,
-            &self.msrs,
-            &self.extended.area,
-            &self.backend.save(),
-        ];
-        parts
-            .into_iter()
-            .flatten()
-            .flat_map(|it| it.to_le_bytes())
-            .collect()
+        self.registers.read(|saved| {
+            let parts: [&[u64]; 5] = [
+                &[
+                    has_vmx().into(),
+                    self.guest.undelivered,
+                    self.guest.spec_ctrl,
+                    saved.extended.xcr0,
+                ],
+                &saved.breakpoints,
+                &saved.msrs,
+                &saved.extended.area,
+                &saved.backend.save(),
+            ];
+            parts
+                .into_iter()
+                .flatten()
+                .flat_map(|it| it.to_le_bytes())
+                .collect()
+        })
     }
 
     pub fn restore(&mut self, saved: &[u8]) -> Result<(), &'static str> {
@@ -357,27 +353,38 @@ impl HardwareVcpu {
         let (area, rest) = rest.split_first_chunk().ok_or(DAMAGED)?;
         self.guest.undelivered = undelivered;
         self.guest.spec_ctrl = spec_ctrl;
-        self.breakpoints = *breakpoints;
-        self.msrs = *msrs;
-        self.core = None;
-        self.extended.restore(xcr0, area)?;
-        self.backend.restore(rest).ok_or(DAMAGED)
+        self.registers.change(|registers| {
+            registers.breakpoints = *breakpoints;
+            registers.msrs = *msrs;
+            registers.extended.restore(xcr0, area)?;
+            registers.backend.restore(rest).ok_or(DAMAGED)
+        })
     }
 
     /// Whether an interrupt is waiting, but the next run will not end when the guest can accept it.
     pub fn misses_interrupt_window(&self) -> bool {
         self.guest.state.wants_interrupt_window
-            && self.backend.ignores_interrupt_window(&self.guest)
+            && self
+                .registers
+                .with_backend(|backend| backend.ignores_interrupt_window(&self.guest))
     }
 
-    /// Runs until the guest, the doorbell or an interrupt on this core causes an exit.
+    /// Returns how often a core has loaded the registers since the last call.
+    pub fn take_load_count(&mut self) -> u64 {
+        core::mem::take(&mut self.registers.load_count)
+    }
+
+    /// Runs until the guest, the doorbell or an interrupt on this core causes an exit. The core then holds some of
+    /// the guest's registers until `unload`.
     pub fn run(&mut self, doorbell: &Doorbell) -> VmExit {
         const MISC_ENABLE: u32 = 0x1a0;
         /// String instructions are fast; branch tracing and event sampling are unavailable.
         const MISC_FEATURES: u64 = 1 | 0b11 << 11;
         let mut exit = VmExit::Paused;
         without_interrupts(|| {
-            doorbell.try_enter_guest(core_local::index(), |is_stale| exit = self.enter(is_stale))
+            doorbell.try_enter_guest(core_local::index(), |is_stale| {
+                exit = self.registers.run(&mut self.guest, is_stale);
+            })
         });
         let general = &mut self.guest.state.general;
         (general[RAX], general[RDX]) = match (exit, general[RCX] as u32) {
@@ -386,44 +393,6 @@ impl HardwareVcpu {
             _ => return exit,
         };
         VmExit::Paused
-    }
-
-    /// Interrupts must be off.
-    fn enter(&mut self, is_stale: bool) -> VmExit {
-        let core = core_local::index();
-        let has_moved = self.core.replace(core) != Some(core);
-        let is_switch = LAST_VCPU[core].swap(self.id, Relaxed) != self.id || has_moved;
-
-        // AMD-V switches all but the first itself.
-        let registers = &GUEST_MSRS[..if has_vmx() { GUEST_MSRS.len() } else { 1 }];
-        if is_switch {
-            xsave::enable();
-            barriers().on_vcpu_switch();
-            for (register, value) in registers.iter().zip(self.msrs) {
-                // SAFETY: the kernel does not use these MSRs. A restored value may be refused, which must not leave the
-                // previous guest's in place.
-                let _ = unsafe { msr::write(*register, value) || msr::write(*register, 0) };
-            }
-        }
-
-        let [a, b, c, d] = self.breakpoints;
-        Dr0::write(a);
-        Dr1::write(b);
-        Dr2::write(c);
-        Dr3::write(d);
-
-        let exit = self
-            .extended
-            .while_loaded(|| self.backend.run(&mut self.guest, is_switch || is_stale));
-        if let Some(value) = self.guest.new_xcr0.take() {
-            self.extended.xcr0 = value;
-        }
-
-        self.breakpoints = [Dr0::read(), Dr1::read(), Dr2::read(), Dr3::read()];
-        for (register, value) in registers.iter().zip(&mut self.msrs) {
-            *value = msr::read(*register).unwrap_or(0);
-        }
-        exit
     }
 }
 

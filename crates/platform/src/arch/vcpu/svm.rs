@@ -142,6 +142,18 @@ impl VcpuBackend for SvmVcpu {
         self.is_shadowed() || has_interrupt
     }
 
+    fn load(&mut self, is_switch: bool) {
+        if is_switch {
+            // SAFETY: `new` has confirmed AMD-V, and the pages belong to `self`. What VMSAVE stores never changes on a
+            // running core.
+            unsafe {
+                Efer::write_raw(Efer::read_raw() | EFER_SVME);
+                Msr::new(VM_HSAVE_PA).write(self.page_address(HOST_SAVED));
+                asm!("vmsave rax", in("rax") self.page_address(HOST), options(nostack));
+            }
+        }
+    }
+
     fn run(&mut self, guest: &mut GuestContext, needs_flush: bool) -> VmExit {
         let wants_window =
             guest.state.wants_interrupt_window && !self.ignores_interrupt_window(guest);
@@ -162,13 +174,9 @@ impl VcpuBackend for SvmVcpu {
 
         let vmcb = self.page_address(VMCB);
         let host = self.page_address(HOST);
-        // SAFETY: `new` has confirmed AMD-V. The VMCB confines the guest to its own memory, and the pages belong to
-        // `self`. Without `needs_flush`, the core is still set up from this vCPU's last run.
+        // SAFETY: `load` has set up this core. The VMCB confines the guest to its own memory, and the pages belong to
+        // `self`.
         unsafe {
-            if needs_flush {
-                Efer::write_raw(Efer::read_raw() | EFER_SVME);
-                Msr::new(VM_HSAVE_PA).write(self.page_address(HOST_SAVED));
-            }
             barriers().around_guest(&mut guest.spec_ctrl, || {
                 switch::vmrun(&mut state.general, vmcb, host)
             });

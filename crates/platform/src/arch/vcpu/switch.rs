@@ -37,12 +37,13 @@ macro_rules! world_switch {
 ///
 /// # Safety
 ///
-/// `vmcb` and `host` are physical pages owned by the caller: a valid VMCB, and a save area for this core's state.
+/// `vmcb` and `host` are physical pages owned by the caller: a valid VMCB, and what VMSAVE has stored on this core.
 /// Interrupts are off, and AMD-V is on.
 #[unsafe(naked)]
 pub unsafe extern "C" fn vmrun(general: *mut [u64; 16], vmcb: u64, host: u64) {
     world_switch! {
-        prepare: ["mov rax, rdx", "vmsave rax"],
+        prepare: [],
+        // The kernel needs its GS base and TSS for any interrupt, so these cannot stay loaded.
         enter: [
             "mov rax, [rsp + 16]", "clgi", "sti", "vmload rax", "vmrun rax", "vmsave rax",
             "mov rax, [rsp + 8]", "vmload rax", "cli", "stgi"
@@ -50,15 +51,25 @@ pub unsafe extern "C" fn vmrun(general: *mut [u64; 16], vmcb: u64, host: u64) {
     }
 }
 
-/// Runs a guest with VT-x, which keeps RSP in the VMCS. Returns `false` if VMLAUNCH failed; an exit clears all flags.
-///
-/// # Safety
-///
-/// The current VMCS confines the guest, and has this core's state, except for RSP and RIP. Interrupts are off.
-#[unsafe(naked)]
-pub unsafe extern "C" fn vmlaunch(general: *mut [u64; 16]) -> bool {
-    world_switch! {
-        prepare: ["mov eax, 0x6c14", "vmwrite rax, rsp", "mov eax, 0x6c16", "lea rcx, [rip + 2f]", "vmwrite rax, rcx"],
-        enter: ["vmlaunch", "2:"]
-    }
+/// Defines a function that runs a guest with VT-x, which keeps RSP in the VMCS.
+macro_rules! vmx_entry {
+    ($name:ident, $instruction:literal) => {
+        /// Returns `false` if the instruction failed; an exit clears all flags.
+        ///
+        /// # Safety
+        ///
+        /// The current VMCS confines the guest, and has this core's state, except for RSP and RIP. Interrupts are off.
+        #[unsafe(naked)]
+        pub unsafe extern "C" fn $name(general: *mut [u64; 16]) -> bool {
+            world_switch! {
+                prepare: [
+                    "mov eax, 0x6c14", "vmwrite rax, rsp", "mov eax, 0x6c16", "lea rcx, [rip + 2f]", "vmwrite rax, rcx"
+                ],
+                enter: [$instruction, "2:"]
+            }
+        }
+    };
 }
+
+vmx_entry!(vmlaunch, "vmlaunch");
+vmx_entry!(vmresume, "vmresume");

@@ -1,9 +1,11 @@
 //! VMX operation, and the virtual machine control structure (VMCS).
 //!
-//! Invariant: a VMCS is active only within `Vmcs::with_current`. Only the core that caches it can write it back, so
-//! moving or dropping a vCPU would otherwise have to interrupt that core.
+//! Invariant: a VMCS is active only while its `CurrentVmcs` exists. Only the core that caches it can write it back, so
+//! moving or dropping a vCPU would otherwise have to interrupt that core. `registers` ensures that a core has at most
+//! one `CurrentVmcs`, and that no other core reaches it.
 
-use super::PAGE;
+use super::speculation::barriers;
+use super::{GuestContext, PAGE, switch};
 use crate::arch::{core_local, gdt, msr};
 use crate::memory::SharedMemory;
 use crate::memory::guest::NO_MEMORY;
@@ -131,10 +133,18 @@ fn allocate_regions(count: usize) -> Result<SharedMemory, &'static str> {
     Ok(pages)
 }
 
-pub struct Vmcs(SharedMemory);
+pub struct Vmcs {
+    /// Declared first, so that it is dropped before the page.
+    current: Option<CurrentVmcs>,
+    page: SharedMemory,
+}
 
-/// Proof that this core has a current VMCS.
-pub struct CurrentVmcs(());
+/// Proof that this core has a current VMCS. Dropping it writes the VMCS back to memory.
+pub struct CurrentVmcs {
+    address: u64,
+    /// Whether an entry has succeeded since the last VMCLEAR. VMLAUNCH fails if so, and VMRESUME if not.
+    is_launched: bool,
+}
 
 impl Vmcs {
     pub fn new() -> Result<Self, &'static str> {
@@ -144,22 +154,50 @@ impl Vmcs {
             enter_vmx_operation().ok_or(DISABLED)?;
             // SAFETY: this initialises a page that nothing else uses.
             unsafe { asm!("vmclear [{}]", in(reg) &page.device_address()) };
-            Ok(Self(page))
+            Ok(Self {
+                current: None,
+                page,
+            })
         })
+    }
+
+    /// Makes the VMCS current until `unload`, unless VT-x is disabled on this core. Interrupts must be off.
+    pub fn load(&mut self) {
+        self.current = self.make_current();
+    }
+
+    pub fn loaded(&mut self) -> Option<&mut CurrentVmcs> {
+        self.current.as_mut()
+    }
+
+    pub fn unload(&mut self) {
+        self.current = None;
     }
 
     /// Returns `None` if VT-x is disabled on this core.
     pub fn with_current<T>(&self, work: impl FnOnce(&CurrentVmcs) -> T) -> Option<T> {
-        let address = self.0.device_address();
-        without_interrupts(|| {
-            enter_vmx_operation()?;
-            // SAFETY: the page is an initialised VMCS. It is active on no other core, because a vCPU is not `Sync`.
-            unsafe { asm!("vmptrld [{}]", in(reg) &address) };
-            let result = work(&CurrentVmcs(()));
-            // SAFETY: this writes only to the page.
-            unsafe { asm!("vmclear [{}]", in(reg) &address) };
-            Some(result)
+        match &self.current {
+            Some(current) => Some(work(current)),
+            None => without_interrupts(|| Some(work(&self.make_current()?))),
+        }
+    }
+
+    fn make_current(&self) -> Option<CurrentVmcs> {
+        enter_vmx_operation()?;
+        let address = self.page.device_address();
+        // SAFETY: the page is an initialised VMCS. It has no `CurrentVmcs`, so it is active on no other core.
+        unsafe { asm!("vmptrld [{}]", in(reg) &address) };
+        Some(CurrentVmcs {
+            address,
+            is_launched: false,
         })
+    }
+}
+
+impl Drop for CurrentVmcs {
+    fn drop(&mut self) {
+        // SAFETY: this writes only to the page.
+        unsafe { asm!("vmclear [{}]", in(reg) &self.address) };
     }
 }
 
@@ -175,6 +213,29 @@ impl CurrentVmcs {
     pub fn set(&self, field: u64, value: u64) {
         // SAFETY: the core is in VMX operation, and fields have no effect before an entry.
         unsafe { asm!("vmwrite {}, {}", in(reg) field, in(reg) value, options(nostack)) };
+    }
+
+    /// Runs the guest until an exit. Returns `false` if VMLAUNCH or VMRESUME failed.
+    ///
+    /// # Safety
+    ///
+    /// The VMCS confines the guest, and has this core's state. Interrupts are off.
+    pub(super) unsafe fn try_enter(&mut self, guest: &mut GuestContext) -> bool {
+        const ENTRY_FAILED: u64 = 1 << 31;
+        let general = &raw mut guest.state.general;
+        // SAFETY: guaranteed by the caller.
+        let has_exited = barriers().around_guest(&mut guest.spec_ctrl, || unsafe {
+            if self.is_launched {
+                switch::vmresume(general)
+            } else {
+                switch::vmlaunch(general)
+            }
+        });
+        // Invalid guest state also ends in an exit, but leaves the launch state clear.
+        if has_exited && !self.is_launched {
+            self.is_launched = self.get(EXIT_REASON) & ENTRY_FAILED == 0;
+        }
+        has_exited
     }
 
     /// Makes exits return to the running core's state.

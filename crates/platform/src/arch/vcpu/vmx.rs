@@ -5,6 +5,9 @@ use super::*;
 use crate::memory::guest::NO_MEMORY;
 use rayos_base::virtual_processor::{PortAccess, RSP};
 use x86_64::instructions::tables::{lgdt, sgdt};
+use x86_64::registers::control::Cr2;
+use x86_64::registers::debug::Dr6;
+use x86_64::structures::DescriptorTablePointer;
 
 /// Offsets in the vCPU's pages: the MSR bitmap, then the virtual APIC page, which only holds the guest's CR8.
 const VIRTUAL_TPR: usize = PAGE + 0x80;
@@ -81,12 +84,15 @@ pub struct VmxVcpu {
     pages: SharedMemory,
     controls: VmxControls,
     extra: VmxExtraState,
+    /// The GDTR of the core that has loaded the vCPU. An exit sets its limit to FFFFh.
+    host_gdt: Option<DescriptorTablePointer>,
 }
 
 /// Guest state for which the VMCS has no field.
 #[derive(Default)]
 struct VmxExtraState {
     cr2: u64,
+    /// Out of date between `load` and `unload`.
     dr6: u64,
     has_pending_nmi: bool,
 }
@@ -149,6 +155,7 @@ impl VmxVcpu {
             pages,
             controls,
             extra: VmxExtraState::default(),
+            host_gdt: None,
         })
     }
 }
@@ -221,24 +228,46 @@ impl VcpuBackend for VmxVcpu {
         })
     }
 
-    fn run(&mut self, guest: &mut GuestContext, needs_flush: bool) -> VmExit {
-        let extra = &mut self.extra;
-        let exit = self.vmcs.with_current(|vmcs| {
-            if needs_flush {
-                vmcs.set_host_state();
-                vmcs.flush_tlb();
-            }
-            extra.inject_event(vmcs, guest);
-            extra.load_state(vmcs, &self.controls, &guest.state);
-            if extra.try_enter(guest) {
-                extra.on_exit(vmcs, guest)
-            } else {
-                let error = vmcs.get(INSTRUCTION_ERROR) as u32;
-                guest.unexpected(ExitCause::VmxInstruction(error), 0)
-            }
-        });
-        exit.unwrap_or_else(|| guest.unexpected(ExitCause::VmxDisabled, 0))
+    fn load(&mut self, is_switch: bool) {
+        self.host_gdt = Some(sgdt());
+        write_dr6(self.extra.dr6);
+        self.vmcs.load();
+        if is_switch && let Some(vmcs) = self.vmcs.loaded() {
+            vmcs.set_host_state();
+        }
     }
+
+    fn unload(&mut self) {
+        self.vmcs.unload();
+        self.extra.dr6 = Dr6::read_raw();
+        if let Some(gdt) = self.host_gdt.take() {
+            // SAFETY: `load` has read this on the same core.
+            unsafe { lgdt(&gdt) };
+        }
+    }
+
+    fn run(&mut self, guest: &mut GuestContext, needs_flush: bool) -> VmExit {
+        let Some(vmcs) = self.vmcs.loaded() else {
+            return guest.unexpected(ExitCause::VmxDisabled, 0);
+        };
+        if needs_flush {
+            vmcs.flush_tlb();
+        }
+
+        let extra = &mut self.extra;
+        extra.inject_event(vmcs, guest);
+        extra.load_state(vmcs, &self.controls, &guest.state);
+        if !extra.try_enter(vmcs, guest) {
+            let error = vmcs.get(INSTRUCTION_ERROR) as u32;
+            return guest.unexpected(ExitCause::VmxInstruction(error), 0);
+        }
+        extra.on_exit(vmcs, guest)
+    }
+}
+
+fn write_dr6(value: u64) {
+    // SAFETY: the kernel keeps nothing in DR6.
+    unsafe { asm!("mov dr6, {}", in(reg) value, options(nostack)) };
 }
 
 impl VmxExtraState {
@@ -296,19 +325,16 @@ impl VmxExtraState {
         vmcs.set(PAT, state.pat);
     }
 
-    fn try_enter(&mut self, guest: &mut GuestContext) -> bool {
-        let gdt = sgdt();
-        let general = &raw mut guest.state.general;
-        // SAFETY: `run` has made the VMCS current, with this core's state. The kernel keeps nothing in CR2 and DR6.
-        unsafe {
-            asm!("mov cr2, {}", "mov dr6, {}", in(reg) self.cr2, in(reg) self.dr6);
-            let has_entered =
-                barriers().around_guest(&mut guest.spec_ctrl, || switch::vmlaunch(general));
-            asm!("mov {}, cr2", "mov {}, dr6", out(reg) self.cr2, out(reg) self.dr6);
-            // An exit sets the limit to FFFFh.
-            lgdt(&gdt);
-            has_entered
+    /// CR2 cannot stay loaded, because a page fault of the kernel would overwrite it.
+    fn try_enter(&mut self, vmcs: &mut CurrentVmcs, guest: &mut GuestContext) -> bool {
+        if Cr2::read_raw() != self.cr2 {
+            // SAFETY: the kernel keeps nothing in CR2.
+            unsafe { asm!("mov cr2, {}", in(reg) self.cr2, options(nostack)) };
         }
+        // SAFETY: `new` has set the controls, and `load` this core's state. Interrupts are off during `run`.
+        let has_exited = unsafe { vmcs.try_enter(guest) };
+        self.cr2 = Cr2::read_raw();
+        has_exited
     }
 
     fn on_exit(&mut self, vmcs: &CurrentVmcs, guest: &mut GuestContext) -> VmExit {
@@ -404,7 +430,7 @@ impl VmxExtraState {
         match event & 0xff {
             DEBUG => {
                 // Neither the exit nor the injection updates these ("Architectural State Before a VM Exit").
-                self.dr6 = self.dr6 & !0xf | vmcs.get(QUALIFICATION) & 0x600f;
+                write_dr6(Dr6::read_raw() & !0xf | vmcs.get(QUALIFICATION) & 0x600f);
                 vmcs.set(DR7, vmcs.get(DR7) & !DR7_GD);
                 (guest.reflect(DEBUG), event >> 8 & 7 == TYPE_INT1)
             }

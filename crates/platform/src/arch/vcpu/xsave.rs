@@ -59,6 +59,33 @@ pub fn is_valid_xcr0(value: u64) -> bool {
     value & !(components() | X87) == 0 && levels.contains(&(value & !PKRU))
 }
 
+/// The XCR0 of the guest whose state is loaded. It is not cached, because QEMU 7.2 ignores the intercept of XSETBV.
+pub fn loaded_xcr0() -> u64 {
+    match components() {
+        0 => X87,
+        all => XCr0::read_raw() & all,
+    }
+}
+
+/// Sets the XCR0 of the guest whose state is loaded.
+pub fn load_xcr0(value: u64) {
+    if components() != 0 && is_valid_xcr0(value) && value != XCr0::read_raw() {
+        // SAFETY: XSETBV accepts the value. The kernel uses only legacy SSE instructions, which ignore XCR0.
+        unsafe { XCr0::write_raw(value) };
+    }
+}
+
+pub fn cpuid(subleaf: u32, xcr0: u64) -> [u32; 4] {
+    const XSAVEOPT: u32 = 1;
+    let all = components();
+    match subleaf {
+        0 => [all as u32, area_bytes(xcr0), area_bytes(all), 0],
+        1 => [host_cpuid(LEAF, 1)[0] & XSAVEOPT, 0, 0, 0],
+        2..64 if all >> subleaf & 1 != 0 => host_cpuid(LEAF, subleaf),
+        _ => [0; 4],
+    }
+}
+
 fn area_bytes(components: u64) -> u32 {
     let extended = (2..64).filter(|index| components >> index & 1 != 0);
     let ends = extended
@@ -92,44 +119,33 @@ impl ExtendedState {
         Ok(())
     }
 
-    pub fn cpuid(&self, subleaf: u32) -> [u32; 4] {
-        const XSAVEOPT: u32 = 1;
+    /// Puts the guest's values into the registers. `enable` must have been called.
+    pub fn load(&self) {
         let all = components();
-        match subleaf {
-            0 => [all as u32, area_bytes(self.xcr0), area_bytes(all), 0],
-            1 => [host_cpuid(LEAF, 1)[0] & XSAVEOPT, 0, 0, 0],
-            2..64 if all >> subleaf & 1 != 0 => host_cpuid(LEAF, subleaf),
-            _ => [0; 4],
-        }
-    }
-
-    /// Calls `run` with the guest's values in the registers. Interrupts must be off, and `enable` must have been called.
-    pub fn while_loaded<T>(&mut self, run: impl FnOnce() -> T) -> T {
-        let all = components();
-        let area = self.area.as_mut_ptr();
+        let area = self.area.as_ptr();
         // SAFETY: the area is aligned, large enough and valid, and the kernel keeps nothing in these registers.
         unsafe {
             if all == 0 {
                 asm!("fxrstor64 [{}]", in(reg) area, options(nostack));
             } else {
                 asm!("xrstor64 [{}]", in(reg) area, in("rax") all, in("rdx") 0_u64, options(nostack));
-                if self.xcr0 != all {
-                    XCr0::write_raw(self.xcr0);
-                }
             }
         }
+        load_xcr0(self.xcr0);
+    }
 
-        let result = run();
+    /// Saves the guest's values, and restores the host's XCR0 and control settings.
+    pub fn unload(&mut self) {
+        self.xcr0 = loaded_xcr0();
 
-        // SAFETY: as above.
+        let all = components();
+        let area = self.area.as_mut_ptr();
+        // SAFETY: the area is aligned and large enough, and CPUID reports these components.
         unsafe {
             if all == 0 {
                 asm!("fxsave64 [{}]", in(reg) area, options(nostack));
             } else {
-                // QEMU 7.2 ignores the intercept of XSETBV.
-                let xcr0 = XCr0::read_raw();
-                self.xcr0 = xcr0 & all;
-                if xcr0 != all {
+                if XCr0::read_raw() != all {
                     XCr0::write_raw(all);
                 }
                 asm!("xsave64 [{}]", in(reg) area, in("rax") all, in("rdx") 0_u64, options(nostack));
@@ -142,6 +158,5 @@ impl ExtendedState {
 
         // This also clears the x87 pointers, which older AMD processors would pass on to the next guest.
         vector_registers::reset_control();
-        result
     }
 }

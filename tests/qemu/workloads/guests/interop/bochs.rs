@@ -47,9 +47,17 @@ fn a_guest_runs_and_takes_interrupts_on_vt_x() -> Result<()> {
     in_bochs(&processor, GuestOs::Small, |node| {
         node.start("one", "kernel=vmlinuz mem=8")?;
         node.expect_log("one", "guest program runs")?;
+        registers::swap(node, "one", 0, 5)?;
         assert_eq!(node.run_in_guest("one", "nmi")?, "2 handled");
-        Ok(())
+        registers::swap(node, "one", 5, 6)
     })
+}
+
+#[test]
+#[ignore = "it takes minutes in Bochs"]
+fn guests_share_no_registers_on_one_core_with_vt_x() -> Result<()> {
+    let processor = format!("model={INTEL}, count=1, ips=20000000");
+    in_bochs(&processor, GuestOs::Small, registers::share_one_core)
 }
 
 #[test]
