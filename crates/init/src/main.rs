@@ -3,6 +3,7 @@
 //! Each request has a thread, which may change its own root directory and namespaces. Linux never picks process 1 when
 //! memory runs out, so the init outlives the container.
 
+mod activity;
 mod archive;
 mod cgroup;
 mod container;

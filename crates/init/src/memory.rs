@@ -14,6 +14,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Advice, OFlags, fadvise};
 use rustix::io::retry_on_intr;
 
+use crate::activity::Activity;
 use crate::cgroup::{self, CONTAINERS, INIT};
 use crate::stream::NodeStream;
 use crate::{container, sysctl};
@@ -31,11 +32,6 @@ const RECLAIMABLE: &[&str] = &["active_file", "inactive_file", "slab_reclaimable
 const PAUSE: Duration = Duration::from_millis(50);
 /// Other machines need seconds to report what they have reclaimed, so growth must be slow until then.
 const PAUSE_UNDER_PRESSURE: Duration = Duration::from_millis(500);
-/// No event tells that a group has shrunk.
-const IDLE_INTERVAL: Timespec = Timespec {
-    tv_sec: 5,
-    tv_nsec: 0,
-};
 
 /// The last step of the boot.
 pub fn set_up() -> Result<()> {
@@ -59,6 +55,7 @@ pub fn limit_caches(stream: &NodeStream) -> Result<()> {
     let open = |group| cgroup::open(group, "memory.events.local", OFlags::RDONLY);
     let events = [open(INIT)?, open(CONTAINERS)?];
     let mut allowance: CacheAllowance = stream.receive()?;
+    let mut activity = Activity::new()?;
 
     loop {
         for file in &events {
@@ -79,8 +76,18 @@ pub fn limit_caches(stream: &NodeStream) -> Result<()> {
             PollFd::new(&events[0], PollFlags::PRI),
             PollFd::new(&events[1], PollFlags::PRI),
         ];
-        retry_on_intr(|| poll(&mut fds, Some(&IDLE_INTERVAL)))
-            .context("cannot poll the cgroups")?;
+        // No event tells that a group has shrunk.
+        loop {
+            let timeout = activity.until_next_check().try_into()?;
+            let ready_count = retry_on_intr(|| poll(&mut fds, Some(&timeout)))
+                .context("cannot poll the cgroups")?;
+            if ready_count > 0 {
+                activity.on_change();
+            }
+            if !activity.check_asleep() {
+                break;
+            }
+        }
 
         while poll(&mut fds[..1], Some(&Timespec::default())) == Ok(1) {
             let was_oom_victim = allowance.is_oom_victim;

@@ -31,6 +31,12 @@ impl NodeStream {
         Ok((&self.0).write_all(&rayos_oci::encode(message))?)
     }
 
+    /// Sends the events in one packet.
+    pub fn send_all(&self, events: &[Event]) -> Result<()> {
+        let bytes = Vec::from_iter(events.iter().flat_map(rayos_oci::encode));
+        Ok((&self.0).write_all(&bytes)?)
+    }
+
     /// Reads one message, and nothing of what follows it.
     pub fn receive<T: DeserializeOwned>(&self) -> Result<T> {
         let mut length = [0; 4];

@@ -7,48 +7,56 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use rayos_oci::{Event, NetworkFaults, REPORT_INTERVAL_SECONDS_MAX, listening_address};
+use rayos_oci::{Event, NetworkFaults, listening_address};
 use rustix::process::Pid;
 
+use crate::activity::Activity;
 use crate::network_mount::ShareProbe;
 use crate::stream::NodeStream;
 use crate::{container, network};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
-const INTERVAL_MAX: Duration = Duration::from_secs(REPORT_INTERVAL_SECONDS_MAX);
-/// The interval is this part of the container's age, so that it adds little to a start and an idle machine sleeps.
+const YOUNG_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// The interval is this part of a young container's age, so that it adds little to a start.
 const AGE_DIVISOR: u32 = 16;
 /// This many fit in one message.
 const PORTS_MAX: usize = 2048;
 
 pub fn report(stream: &NodeStream, id: u32) -> Result<()> {
     let start = Instant::now();
+    let mut activity = Activity::new()?;
     let mut probe = ShareProbe::default();
+    let mut ports = None;
     loop {
         let container = container::find(id)?;
-        // Reading can fail while memory is short.
-        if let Ok(ports) = listening_ports(container.pid) {
-            stream.send(&Event::Listening(ports))?;
+        let cgroup = &container.setup.cgroup;
+        let mut events = Vec::new();
+        if !activity.check_asleep() || ports.is_none() {
+            // Reading can fail while memory is short.
+            ports = listening_ports(container.pid).ok();
+            events.extend(cgroup.usage().map(Event::Usage));
+            events.extend(cgroup.unreclaimable_bytes().map(Event::Unreclaimable));
+            events.extend(cgroup.has_oom_kill().then_some(Event::OutOfMemory));
         }
-        if let Ok(usage) = container.setup.cgroup.usage() {
-            stream.send(&Event::Usage(usage))?;
-        }
-        if let Ok(bytes) = container.setup.cgroup.unreclaimable_bytes() {
-            stream.send(&Event::Unreclaimable(bytes))?;
-        }
-        if container.setup.cgroup.has_oom_kill() {
-            stream.send(&Event::OutOfMemory)?;
-        }
+        // This also tells the node that the machine does not hang.
+        events.extend(ports.clone().map(Event::Listening));
 
         let spec = &container.setup.spec;
         if spec.network.lan.is_some() || !spec.options.network_mounts.is_empty() {
-            stream.send(&Event::Faults(NetworkFaults {
+            events.push(Event::Faults(NetworkFaults {
                 has_lost_lease: network::has_lost_lease(&spec.network),
                 has_silent_share: probe.step(container.pid, &spec.options.network_mounts),
-            }))?;
+            }));
         }
         drop(container);
-        thread::sleep((start.elapsed() / AGE_DIVISOR).clamp(INTERVAL_MIN, INTERVAL_MAX));
+        stream.send_all(&events)?;
+
+        let interval = (start.elapsed() / AGE_DIVISOR).max(INTERVAL_MIN);
+        thread::sleep(if interval < YOUNG_INTERVAL_MAX {
+            interval
+        } else {
+            activity.until_next_check()
+        });
     }
 }
 

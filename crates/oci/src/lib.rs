@@ -60,7 +60,7 @@ pub const PORT: u32 = 1;
 /// The size limit for a message from the guest, including its length prefix.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 10;
 /// The longest time between two reports that the init sends in answer to `HostRequest::Watch`.
-pub const REPORT_INTERVAL_SECONDS_MAX: u64 = 5;
+pub const REPORT_INTERVAL_SECONDS_MAX: u64 = 10;
 /// The prefix of the console line that the init prints when it fails fatally.
 pub const INIT_FAILED: &str = "the init failed: ";
 /// The first bytes of a runtime file. They are followed by the Linux kernel's length as a little-endian `u32`, the
@@ -93,7 +93,8 @@ pub enum HostRequest {
     /// Grows each volume's file system to the volume's size, and limits the file system's free space to what the node
     /// can still store. Answered by `Exited(0)`.
     FitVolumes(Vec<VolumeSpace>),
-    /// Monitors a container. The init keeps sending `Listening` and `Usage`, and sends `OutOfMemory` when that occurs.
+    /// Monitors a container. The init keeps sending `Listening`, also `Usage` unless the container sleeps, and
+    /// `OutOfMemory` when that occurs.
     Watch { container: u32 },
     /// Opens the stream on which the node sends a `CacheAllowance` whenever the allowance changes. The init keeps
     /// answering with `Event::Reclaimable`.

@@ -11,6 +11,7 @@ mod fetch;
 mod history;
 mod home;
 mod hostile;
+mod idle;
 mod leaks;
 mod migration;
 mod moving;

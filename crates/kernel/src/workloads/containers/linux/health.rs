@@ -8,7 +8,7 @@ use rayos_oci::REPORT_INTERVAL_SECONDS_MAX;
 use rayos_service::health::{PROBE_SPANS, Probe, ProbeAction};
 use serde::{Deserialize, Serialize};
 
-const SILENCE_MAX: Duration = Duration::from_secs(6 * REPORT_INTERVAL_SECONDS_MAX);
+const SILENCE_MAX: Duration = Duration::from_secs(3 * REPORT_INTERVAL_SECONDS_MAX);
 
 /// The `Healthcheck` object that Docker adds to an image's configuration. Times are in nanoseconds, and zero selects
 /// the default.

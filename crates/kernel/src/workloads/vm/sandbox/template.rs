@@ -39,11 +39,12 @@ use rayos_vmm::{LinuxLoader, SliceOutcome, VmParts};
 /// `*hash_entries` options give Linux's hash tables fixed sizes. `movablecore` makes processes take pages from a small
 /// memory zone first, so that Linux writes to only a small part of its array of `struct page`.
 ///
-/// The clock source is the paravirtual one, because it keeps its speed on a node whose TSC has another rate.
+/// The clock source is the paravirtual one, because it keeps its speed on a node whose TSC has another rate. The
+/// lockup detector and the pressure statistics would wake a sleeping sandbox; the node itself notices one that hangs.
 const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=noearly cryptomgr.notests tsc=reliable \
     transparent_hugepage=never init_on_alloc=0 lsm=landlock audit=0 8250.nr_uarts=1 rcupdate.rcu_expedited=1 \
     movablecore=12% swiotlb=noforce dhash_entries=65536 ihash_entries=32768 thash_entries=8192 \
-    clocksource=kvm-clock";
+    clocksource=kvm-clock nowatchdog psi=0";
 /// How many bytes of the runtime are copied into the VM's memory in one pass of the control loop. This applies to the
 /// runtime that came with the node's kernel.
 const COPY_BYTES: usize = 256 << 10;

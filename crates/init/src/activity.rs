@@ -1,0 +1,72 @@
+//! Tells whether the containers sleep, so that the init can sleep too.
+//!
+//! A machine pays several exits for each timer. Closing a file starts a grace period of RCU, which keeps Linux's tick
+//! running for a while. So this check opens no file, and all threads make it at the same times.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use rayos_oci::REPORT_INTERVAL_SECONDS_MAX;
+use rustix::fs::OFlags;
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::cgroup::{self, CONTAINERS};
+
+const AWAKE_INTERVAL: Duration = Duration::from_secs(5);
+const ASLEEP_INTERVAL: Duration = Duration::from_secs(REPORT_INTERVAL_SECONDS_MAX);
+/// Linux brings `memory.stat` up to date every two seconds.
+const SETTLING_TIME: Duration = Duration::from_secs(4);
+
+/// Watches all containers together, because those of a pod share their ports.
+pub struct Activity {
+    cpu_stat: File,
+    /// The start of `cpu_stat`, which has the processor time.
+    seen: [u8; 32],
+    changed_at: Instant,
+    checked_at: Instant,
+    is_asleep: bool,
+}
+
+impl Activity {
+    pub fn new() -> Result<Self> {
+        Ok(Self {
+            cpu_stat: cgroup::open(CONTAINERS, "cpu.stat", OFlags::RDONLY)?,
+            seen: [0; _],
+            changed_at: Instant::now(),
+            checked_at: Instant::now(),
+            is_asleep: false,
+        })
+    }
+
+    /// Notes a change that took none of the containers' processor time.
+    pub fn on_change(&mut self) {
+        self.changed_at = Instant::now();
+    }
+
+    /// Returns whether what the caller has read about the containers after its previous check is still true.
+    pub fn check_asleep(&mut self) -> bool {
+        let now = Instant::now();
+        let mut text = [0; _];
+        // Reading can fail while memory is short.
+        if self.cpu_stat.read_at(&mut text, 0).is_err() || text != self.seen {
+            self.seen = text;
+            self.changed_at = now;
+        }
+        self.is_asleep = self.checked_at >= self.changed_at + SETTLING_TIME;
+        self.checked_at = now;
+        self.is_asleep
+    }
+
+    pub fn until_next_check(&self) -> Duration {
+        let interval = if self.is_asleep {
+            ASLEEP_INTERVAL
+        } else {
+            AWAKE_INTERVAL
+        };
+        let uptime = clock_gettime(ClockId::Monotonic);
+        let seconds = uptime.tv_sec as u64 % interval.as_secs();
+        interval - Duration::new(seconds, uptime.tv_nsec as u32)
+    }
+}
