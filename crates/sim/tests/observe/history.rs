@@ -235,8 +235,12 @@ fn node_with_ten_projects() -> World {
     world
 }
 
+fn tick_count(world: &mut World) -> u64 {
+    world.kernel(0).cx().tick.ticks
+}
+
 #[test]
-fn a_single_node_keeps_its_lease_without_writing_reports() {
+fn a_single_node_rests_and_keeps_its_lease_without_writing_reports() {
     let world = &mut node_with_sleeper();
     world.exec_ok(
         0,
@@ -244,7 +248,11 @@ fn a_single_node_keeps_its_lease_without_writing_reports() {
     );
     world.run_for(Duration::from_secs(10));
     let reports = world.exec_ok(0, "observe metrics schedule_reports");
+    let start_ticks = tick_count(world);
     world.run_for(Duration::from_secs(10));
+    let ticks = tick_count(world) - start_ticks;
+    // A scheduler that did not rest would cause 200 by itself.
+    assert!(ticks < 150, "{ticks} ticks");
     assert_eq!(
         world.exec_ok(0, "observe metrics schedule_reports"),
         reports

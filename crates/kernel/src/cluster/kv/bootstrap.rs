@@ -101,7 +101,7 @@ impl ClusterBootstrap {
         } else if raft.is_log_empty() {
             now + self.join_period()
         } else {
-            now + MEMBER_PERIOD
+            now.next_multiple(MEMBER_PERIOD)
         };
         self.known
             .retain(|known| now.since(known.last_seen) < PEER_TIMEOUT);

@@ -43,6 +43,12 @@ impl Database {
         Some(table.map_or((0, None), |(version, hash)| (version, Some(hash))))
     }
 
+    /// The index of the last log entry that this node has applied. No table changes while it stays the same.
+    pub fn applied_index(&self) -> u64 {
+        self.running()
+            .map_or(0, |it| it.replica.raft.applied_index())
+    }
+
     /// Returns what has changed in this node's copy of a table since the last call, or `None` if that is not known.
     pub fn take_table_changes(&mut self, name: &str) -> Option<TableChanges> {
         let state = &mut self.running_mut().ok()?.replica.state;

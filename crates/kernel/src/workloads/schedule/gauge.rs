@@ -21,6 +21,9 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const CPU_STEP_PERCENT: u64 = 5;
 const MEMORY_STEP_BYTES: u64 = 4 << 20;
 const NETWORK_STEP_BYTES: u64 = 64 << 10;
+/// A change of the used memory by less than this part is not reported. Even a sleeping Linux touches a page now and
+/// then, and each new report is a write to the disk.
+const MEMORY_NOISE_DIVISOR: u64 = 64;
 /// Memory is offered to VMs in units of this size. One unit is kept back for the node.
 const MACHINE_STEP_BYTES: u64 = 16 << 20;
 
@@ -71,13 +74,15 @@ impl ResourceGauge {
         let per_second = |amount: u64| amount / span.as_millis().max(1) * 1000;
         let cpu_percent = per_second(busy_ns) / 10_000_000;
         let bytes_per_s = per_second(bytes);
+        let listed = containers.table.listed();
+        let mut memory_bytes: u64 = listed.map(|it| it.memory_bytes as u64).sum();
+        let reported_bytes = self.load.memory_bytes;
+        if memory_bytes.abs_diff(reported_bytes) < reported_bytes / MEMORY_NOISE_DIVISOR {
+            memory_bytes = reported_bytes;
+        }
         self.load = Resources {
             cpu_percent: cpu_percent - cpu_percent % CPU_STEP_PERCENT,
-            memory_bytes: containers
-                .table
-                .listed()
-                .map(|it| it.memory_bytes as u64)
-                .sum(),
+            memory_bytes,
             network_bytes_per_s: bytes_per_s - bytes_per_s % NETWORK_STEP_BYTES,
             ..Resources::NONE
         };

@@ -42,7 +42,7 @@ use crate::net::network::Network;
 use crate::subsystem::{
     CommandRequest, ConfigDisk, Failure, KernelContext, Subsystem, SubsystemEntry,
 };
-use crate::workloads::containers::Containers;
+use crate::workloads::containers::{ContainerState, Containers};
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -101,6 +101,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 pub(super) const ROUND: Duration = Duration::from_millis(50);
 /// Interval at which a node without services checks for new ones.
 const IDLE_ROUND: Duration = Duration::from_millis(500);
+/// After this long without a change, a node with services runs a round only to renew its lease.
+const REST_AFTER: Duration = Duration::from_secs(2);
 /// How long the leader may take to remove ended containers with their volumes.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The options of the background job that computes a plan. The job has priority over the programs of containers.
@@ -160,6 +162,10 @@ pub struct Scheduler {
     pub(super) watchers: Vec<Sender<()>>,
     due: Option<Instant>,
     is_active: bool,
+    last_round: Instant,
+    inputs: RoundInputs,
+    /// When `inputs` last changed.
+    changed_at: Instant,
     reported: Option<(Instant, NodeReport)>,
     /// Whether this node has been the only node of the cluster since it sent its last report.
     has_been_alone: bool,
@@ -172,6 +178,25 @@ pub struct Scheduler {
     counters: Counters,
     leftovers: LeftoverCollector,
     pub(super) fsck_cleanup: super::fsck::FsckCleanup,
+}
+
+/// The changes that need a prompt round, in a form that is cheap to compare in every tick. Any other change is noticed
+/// by the round that renews the lease.
+#[derive(Default, PartialEq, Eq)]
+struct RoundInputs {
+    applied_index: u64,
+    ready_count: usize,
+}
+
+impl RoundInputs {
+    fn read(cx: &KernelContext) -> Self {
+        let containers = cx.get::<Containers>().table.listed();
+        let running = containers.filter(|it| it.state == ContainerState::Running);
+        Self {
+            applied_index: cx.get::<Database>().applied_index(),
+            ready_count: running.filter(|it| it.probes.is_ready()).count(),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -253,12 +278,39 @@ impl Scheduler {
         self.fsck_cleanup.step(cx);
         self.finish_removal(cx);
 
-        let interval = if self.is_active { ROUND } else { IDLE_ROUND };
-        let mut due = now + interval;
+        let mut due = if self.is_active {
+            now + ROUND
+        } else {
+            // Timers that end at multiples of their periods share a tick.
+            now.next_multiple(IDLE_ROUND)
+        };
         if is_held && let Some(expiry) = self.leases.expiry() {
+            if self.may_rest(now)
+                && let Some((reported_at, _)) = self.reported
+            {
+                due = due.max(reported_at + HEARTBEAT_INTERVAL);
+            }
             due = due.min(expiry);
         }
         self.due = Some(due);
+        self.last_round = now;
+    }
+
+    /// Only a node that is alone comes to rest, because the heartbeats of others change the store.
+    fn may_rest(&self, now: Instant) -> bool {
+        now >= self.changed_at + REST_AFTER
+            && self.images.is_idle()
+            && self.state.desired.power_offs.is_empty()
+    }
+
+    /// Ends the rest if a round has something to react to.
+    fn watch_inputs(&mut self, cx: &KernelContext) {
+        let inputs = RoundInputs::read(cx);
+        if inputs != self.inputs {
+            self.inputs = inputs;
+            self.changed_at = cx.now();
+            self.due = self.due.min(Some(self.last_round + ROUND));
+        }
     }
 
     fn clean_up(&mut self, cx: &mut KernelContext) {
@@ -736,6 +788,9 @@ impl Subsystem for Scheduler {
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
+        if self.is_active {
+            self.watch_inputs(cx);
+        }
         self.cron.execs.step(cx);
         if cx.get::<Cluster>().node_id().is_some() {
             self.images.step(cx);
