@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use xtask::table::Table;
 
@@ -86,71 +86,103 @@ pub struct Bench {
 }
 
 impl Bench {
-    /// Runs each contender `runs` times, interleaved so that host load affects all equally.
-    pub fn run(mut self, runs: u32) -> anyhow::Result<Results> {
-        let mut collected: Vec<[Collected; 2]> = self
-            .comparisons
-            .iter()
-            .map(|_| Default::default())
-            .collect();
+    /// Keeps the comparisons whose conditions contain one of `texts`, or all if there is no text.
+    pub fn select(&mut self, texts: &[String]) -> anyhow::Result<()> {
+        for text in texts {
+            let mut loads = self.comparisons.iter().map(|it| &it.conditions);
+            ensure!(
+                loads.any(|it| it.contains(text)),
+                "no load contains {text:?}"
+            );
+        }
+        if !texts.is_empty() {
+            let is_wanted = |load: &str| texts.iter().any(|text| load.contains(text));
+            self.comparisons.retain(|it| is_wanted(&it.conditions));
+        }
+        Ok(())
+    }
+
+    /// Runs each contender `runs` times, interleaved so that host load affects all equally. With `system`, only the
+    /// contenders of that name run.
+    pub fn run(self, runs: u32, system: Option<&str>) -> anyhow::Result<Results> {
+        let mut rows = Vec::new();
+        for comparison in self.comparisons {
+            let contenders = [comparison.ours, comparison.peer].into_iter();
+            let wanted = contenders.filter(|it| system.is_none_or(|name| it.name == name));
+            let collected = Vec::from_iter(wanted.map(Collected::new));
+            let outcome = Outcome {
+                conditions: comparison.conditions,
+                contenders: Vec::new(),
+                unit: comparison.unit,
+                promise: comparison.promise,
+            };
+            if !collected.is_empty() {
+                rows.push((outcome, collected));
+            }
+        }
+        ensure!(!rows.is_empty(), "no row has a system of that name");
 
         for run in 1..=runs {
-            for (comparison, results) in self.comparisons.iter_mut().zip(&mut collected) {
-                for (contender, result) in [&mut comparison.ours, &mut comparison.peer]
-                    .into_iter()
-                    .zip(results)
-                {
-                    eprintln!(
-                        "run {run} of {runs}: {}, {}",
-                        comparison.conditions, contender.name
-                    );
-                    match (contender.measure)() {
-                        Ok(sample) => {
-                            result.values.push(sample.value);
-                            result.command_line = sample.command_line;
-                        }
-                        // Tolerate a few failed runs, so that an occasional hang does not abort the whole benchmark.
-                        Err(error) if result.failures < FAILURES_MAX => {
-                            eprintln!("{}: {error:#}; ignoring this run", contender.name);
-                            result.failures += 1;
-                        }
-                        Err(error) => return Err(error.context(contender.name.clone())),
-                    }
+            for (outcome, collected) in &mut rows {
+                for collected in collected {
+                    let name = &collected.contender.name;
+                    eprintln!("run {run} of {runs}: {}, {name}", outcome.conditions);
+                    collected.measure()?;
                 }
             }
         }
 
-        let outcomes =
-            self.comparisons
-                .into_iter()
-                .zip(collected)
-                .map(|(comparison, [ours, peer])| {
-                    Ok(Outcome {
-                        ours: ours.finish(comparison.ours.name)?,
-                        peer: peer.finish(comparison.peer.name)?,
-                        conditions: comparison.conditions,
-                        unit: comparison.unit,
-                        promise: comparison.promise,
-                    })
-                });
+        let mut outcomes = Vec::new();
+        for (mut outcome, collected) in rows {
+            for collected in collected {
+                outcome.contenders.push(collected.finish()?);
+            }
+            outcomes.push(outcome);
+        }
         Ok(Results {
             name: self.name,
             notes: self.notes,
             host: Host::inspect(),
-            outcomes: outcomes.collect::<anyhow::Result<_>>()?,
+            outcomes,
         })
     }
 }
 
-#[derive(Default)]
 struct Collected {
+    contender: Contender,
     values: Vec<f64>,
     failures: u32,
     command_line: String,
 }
 
 impl Collected {
-    fn finish(self, name: String) -> anyhow::Result<Measured> {
+    fn new(contender: Contender) -> Self {
+        Collected {
+            contender,
+            values: Vec::new(),
+            failures: 0,
+            command_line: String::new(),
+        }
+    }
+
+    fn measure(&mut self) -> anyhow::Result<()> {
+        match (self.contender.measure)() {
+            Ok(sample) => {
+                self.values.push(sample.value);
+                self.command_line = sample.command_line;
+            }
+            // Tolerate a few failed runs, so that an occasional hang does not abort the whole benchmark.
+            Err(error) if self.failures < FAILURES_MAX => {
+                eprintln!("{}: {error:#}; ignoring this run", self.contender.name);
+                self.failures += 1;
+            }
+            Err(error) => return Err(error.context(self.contender.name.clone())),
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> anyhow::Result<Measured> {
+        let name = self.contender.name;
         let samples =
             Samples::new(self.values).with_context(|| format!("no measurement of {name}"))?;
         Ok(Measured {
@@ -171,15 +203,16 @@ struct Measured {
 
 struct Outcome {
     conditions: String,
-    ours: Measured,
-    peer: Measured,
+    /// Ours and the peer, unless only one system has run.
+    contenders: Vec<Measured>,
     unit: Unit,
     promise: RatioTarget,
 }
 
 impl Outcome {
-    fn ratio(&self) -> f64 {
-        self.ours.samples.median() / self.peer.samples.median()
+    fn ratio(&self) -> Option<f64> {
+        let [ours, peer] = self.contenders.first_chunk()?;
+        Some(ours.samples.median() / peer.samples.median())
     }
 
     fn as_json(&self) -> Value {
@@ -207,7 +240,7 @@ impl Outcome {
         let mut document = json!({
             "conditions": self.conditions,
             "ratio": self.ratio(),
-            "contenders": [contender(&self.ours), contender(&self.peer)],
+            "contenders": Vec::from_iter(self.contenders.iter().map(contender)),
         });
         if let Some((key, bound)) = self.promise.as_json() {
             document[key] = bound.into();
@@ -225,16 +258,18 @@ pub struct Results {
 
 impl Results {
     pub fn record(&self) -> anyhow::Result<()> {
-        let rows = self.outcomes.iter().map(|it| {
-            [
+        let rows = self.outcomes.iter().filter_map(|it| {
+            let [ours, peer] = it.contenders.first_chunk()?;
+            let ratio = it.ratio()?;
+            Some([
                 it.conditions.clone(),
-                it.ours.name.clone(),
-                it.unit.format(it.ours.samples.median()),
-                it.peer.name.clone(),
-                it.unit.format(it.peer.samples.median()),
-                format!("{:.3}", it.ratio()),
-                it.promise.verdict(it.ratio()),
-            ]
+                ours.name.clone(),
+                it.unit.format(ours.samples.median()),
+                peer.name.clone(),
+                it.unit.format(peer.samples.median()),
+                format!("{ratio:.3}"),
+                it.promise.verdict(ratio),
+            ])
         });
         summary::record(self.name, &Vec::from_iter(rows))
     }
@@ -253,12 +288,14 @@ impl Results {
             "promised",
         ]);
         for outcome in &self.outcomes {
-            let ratio = outcome.ratio();
-            let verdict = outcome.promise.verdict(ratio);
-            for (measured, ratio, verdict) in [
-                (&outcome.ours, format!("{ratio:.3}"), verdict),
-                (&outcome.peer, "1".into(), String::new()),
-            ] {
+            let verdicts = match outcome.ratio() {
+                Some(ratio) => [
+                    (format!("{ratio:.3}"), outcome.promise.verdict(ratio)),
+                    ("1".into(), String::new()),
+                ],
+                None => Default::default(),
+            };
+            for (measured, (ratio, verdict)) in outcome.contenders.iter().zip(verdicts) {
                 let samples = &measured.samples;
                 table.add_row([
                     outcome.conditions.clone(),
@@ -287,7 +324,7 @@ impl Results {
         text.push_str("\ncommand lines:\n");
         let mut seen: Vec<&str> = Vec::new();
         for outcome in &self.outcomes {
-            for measured in [&outcome.ours, &outcome.peer] {
+            for measured in &outcome.contenders {
                 // Several comparisons may share one guest; print its command line once.
                 if !seen.contains(&measured.command_line.as_str()) {
                     seen.push(&measured.command_line);
@@ -344,11 +381,21 @@ mod tests {
     #[test]
     fn contenders_take_turns() {
         let turns = Rc::default();
-        bench(&turns).run(3).unwrap();
+        bench(&turns).run(3, None).unwrap();
         assert_eq!(
             *turns.borrow(),
             ["ours", "peer", "ours", "peer", "ours", "peer"]
         );
+    }
+
+    #[test]
+    fn one_system_can_run_alone_and_has_no_ratio() {
+        let turns = Rc::default();
+        let results = bench(&turns).run(2, Some("peer")).unwrap();
+        assert_eq!(*turns.borrow(), ["peer", "peer"]);
+        assert!(results.as_json()["comparisons"][0]["ratio"].is_null());
+        assert!(!results.as_text().contains("at most"));
+        assert!(bench(&turns).run(2, Some("other")).is_err());
     }
 
     #[test]
@@ -362,7 +409,7 @@ mod tests {
                 "run peer".to_string(),
             )),
         });
-        let document = bench.run(3).unwrap().as_json();
+        let document = bench.run(3, None).unwrap().as_json();
         let peer = &document["comparisons"][0]["contenders"][1];
         assert_eq!(peer["failed_runs"], 1);
         assert_eq!(peer["samples_us"].as_array().map(Vec::len), Some(2));
@@ -373,14 +420,14 @@ mod tests {
         let mut bench = bench(&Rc::default());
         bench.comparisons[0].peer.measure = Box::new(|| Err(anyhow::anyhow!("it hangs")));
         assert_eq!(
-            format!("{:#}", bench.run(9).err().unwrap()),
+            format!("{:#}", bench.run(9, None).err().unwrap()),
             "peer: it hangs"
         );
     }
 
     #[test]
     fn the_ratio_is_that_of_the_medians() {
-        let results = bench(&Rc::default()).run(3).unwrap();
+        let results = bench(&Rc::default()).run(3, None).unwrap();
         let document = results.as_json();
         let ratio = document["comparisons"][0]["ratio"].as_f64().unwrap();
         assert!((ratio - 0.2).abs() < 1e-9, "{ratio}");

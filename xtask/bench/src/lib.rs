@@ -61,9 +61,13 @@ pub struct Options {
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=5))]
     shift: u8,
 
-    /// Measure only the rows whose load contains this text
+    /// Measure only the rows whose load contains this text; repeat it for more rows
     #[arg(long, value_name = "TEXT", conflicts_with = "record")]
-    only: Option<String>,
+    only: Vec<String>,
+
+    /// Measure only the system with this name, and compare nothing
+    #[arg(long, value_name = "NAME", conflicts_with = "record")]
+    system: Option<String>,
 
     /// Print one JSON document
     #[arg(long)]
@@ -142,12 +146,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Work => work::bench(options.against.as_deref().unwrap_or_default())?,
     };
 
-    if let Some(text) = &options.only {
-        bench.comparisons.retain(|it| it.conditions.contains(text));
-        anyhow::ensure!(!bench.comparisons.is_empty(), "no load contains {text:?}");
-    }
-
-    let results = bench.run(options.runs)?;
+    bench.select(&options.only)?;
+    let results = bench.run(options.runs, options.system.as_deref())?;
     if options.json {
         println!("{}", results.as_json());
     } else {
