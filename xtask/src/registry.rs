@@ -97,6 +97,11 @@ impl StockRegistry {
         self.push(&pgbench_image()?, "pgbench")
     }
 
+    /// Adds `redis:1`, which also has BusyBox.
+    pub fn push_redis_image(&self) -> Result<()> {
+        self.push(&redis_image()?, "redis")
+    }
+
     /// Adds the images that the projects in `tests/applications` name.
     pub fn push_application_images(&self) -> Result<()> {
         let images = application_images()?;
@@ -225,4 +230,13 @@ fn pgbench_image() -> Result<PathBuf> {
 /// Returns the unpacked files of `pgbench:1`. PostgreSQL's programs are in `usr/pgbin`.
 pub fn pgbench_root() -> Result<PathBuf> {
     Ok(pgbench_image()?.join("bundle/rootfs"))
+}
+
+fn redis_image() -> Result<PathBuf> {
+    build_once("redis-image", "tests/images/redis.sh")
+}
+
+/// Returns the unpacked files of `redis:1`.
+pub fn redis_root() -> Result<PathBuf> {
+    Ok(redis_image()?.join("bundle/rootfs"))
 }

@@ -6,6 +6,7 @@ mod cluster;
 mod comparison;
 mod containers;
 mod disk;
+mod docker;
 mod forward;
 mod guest;
 mod host;
@@ -92,6 +93,8 @@ enum Name {
     Containers,
     /// Disk: sequential, random and synchronous reads and writes
     Disk,
+    /// Linux containers: starting, serving, writing and idling, beside Docker and a guest of KVM
+    Docker,
     /// Forwarding: frames from card to card, beside Linux's bridge, flowtable and XDP
     Forward,
     /// Virtual machines: start, disk, network and computing of a Linux guest beside KVM with QEMU
@@ -130,6 +133,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Compress => memory::bench()?,
         Name::Containers => containers::bench()?,
         Name::Disk => disk::bench()?,
+        Name::Docker => docker::bench(),
         Name::Forward => forward::bench()?,
         Name::Guest => machines::bench()?,
         Name::Keys => keys::bench()?,

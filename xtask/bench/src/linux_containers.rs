@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
@@ -10,8 +11,8 @@ use std::{fs, thread};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use xtask::container_runtime;
-use xtask::deadline::Deadline;
 use xtask::namespace::Namespace;
+use xtask::qemu::QemuConfig;
 use xtask::qemu::devices::Device;
 use xtask::registry::StockRegistry;
 use xtask::serve_once::serve_once_at;
@@ -21,21 +22,23 @@ use super::comparison::{Comparison, Contender, Sample};
 use super::guest::{Guest, cell, table};
 use super::net::guest::{GUEST, HOST, PREFIX_LEN, create_network, machine_config};
 use super::quantity::{RatioTarget, Unit};
+use super::s3::retry;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const DISK_BYTES: u64 = 8 << 30;
 /// Linux reports its free pages a few at a time.
 const SETTLING_TIME: Duration = Duration::from_secs(30);
 const MEMORY_BUDGET_BYTES: u32 = 400 << 20;
-const DOWNLOAD_PORT: u16 = 8081;
+pub const DOWNLOAD_PORT: u16 = 8081;
 const UPLOAD_PORT: u16 = 8082;
 
-/// A node on a tap, with the runtime and a registry.
-struct ContainerHost {
-    guest: Guest,
-    registry: StockRegistry,
-    namespace: Namespace,
-    _scratch: TempDir,
+/// A PC on a tap, with a blank disk and a registry.
+pub struct ContainerHost {
+    pub guest: Guest,
+    pub registry: StockRegistry,
+    pub namespace: Namespace,
+    /// Has the disk's image.
+    pub scratch: TempDir,
 }
 
 impl AsMut<Guest> for ContainerHost {
@@ -118,53 +121,51 @@ pub fn busy_threads() -> Result<Comparison> {
     })
 }
 
-/// Repeats a request until a container that has just started answers it.
-fn retry<T>(request: impl Fn() -> Result<T>) -> Result<T> {
-    let deadline = Deadline::after(TIMEOUT);
-    loop {
-        let result = request();
-        if result.is_ok() || deadline.is_expired() {
-            return result;
-        }
-        thread::sleep(RETRY_INTERVAL);
-    }
-}
-
 impl ContainerHost {
-    fn boot(cores: u32) -> Result<Self> {
-        let runtime = fs::read(container_runtime::build()?)?;
+    /// Calls `boot` with the PC's configuration and the path of its disk.
+    pub fn boot_with(
+        cores: u32,
+        boot: impl FnOnce(QemuConfig, &Path) -> Result<Guest>,
+    ) -> Result<Self> {
         let namespace = create_network()?;
         let registry = StockRegistry::start_in(&namespace)?;
         let scratch = TempDir::new()?;
         let image = scratch.path().join("disk.img");
-        fs::File::create(&image)?.set_len(4 << 30)?;
+        fs::File::create(&image)?.set_len(DISK_BYTES)?;
         let config = machine_config(&namespace)
             .cores(cores)
             .memory_mib(2048)
             .setting(&format!("ip={GUEST}/{PREFIX_LEN}"))
-            .with_device(Device::disk(image));
-        let mut guest = Guest::boot_rayos(config)?;
-        guest.format_disk()?;
-        let (port, _) = namespace.run_inside(|| serve_once_at(HOST, runtime))??;
-        for line in [
-            format!("containers pull http://{HOST}:{port}/linux-runtime"),
-            format!("containers registry set {HOST}:{}", registry.port),
-        ] {
-            guest.run_rayos(&line, TIMEOUT)?;
-        }
+            .with_device(Device::disk(&image));
         Ok(Self {
-            guest,
+            guest: boot(config, &image)?,
             registry,
             namespace,
-            _scratch: scratch,
+            scratch,
         })
     }
 
-    fn run(&mut self, line: &str) -> Result<Value> {
+    /// Boots a cluster of one with the runtime of Linux containers.
+    pub fn boot(cores: u32) -> Result<Self> {
+        let runtime = fs::read(container_runtime::build()?)?;
+        let mut host = Self::boot_with(cores, |config, _| Guest::boot_rayos(config))?;
+        host.guest.format_disk()?;
+        let serve = || serve_once_at(HOST, runtime);
+        let (port, _) = host.namespace.run_inside(serve)??;
+        for line in [
+            format!("containers pull http://{HOST}:{port}/linux-runtime"),
+            format!("containers registry set {HOST}:{}", host.registry.port),
+        ] {
+            host.run(&line)?;
+        }
+        Ok(host)
+    }
+
+    pub fn run(&mut self, line: &str) -> Result<Value> {
         self.guest.run_rayos(line, TIMEOUT)
     }
 
-    fn connect(&self, port: u16) -> Result<TcpStream> {
+    pub fn connect(&self, port: u16) -> Result<TcpStream> {
         let connect = || TcpStream::connect((GUEST, port));
         let stream = self.namespace.run_inside(connect)??;
         stream.set_read_timeout(Some(TIMEOUT))?;
@@ -172,7 +173,7 @@ impl ContainerHost {
         Ok(stream)
     }
 
-    fn download(&self, bytes: u64) -> Result<f64> {
+    pub fn download(&self, bytes: u64) -> Result<f64> {
         let begun = Instant::now();
         let received = io::copy(&mut self.connect(DOWNLOAD_PORT)?, &mut io::sink())?;
         ensure!(received == bytes, "received {received} of {bytes} bytes");
@@ -197,7 +198,7 @@ impl ContainerHost {
         Ok(())
     }
 
-    fn free_bytes(&mut self) -> Result<f64> {
+    pub fn free_bytes(&mut self) -> Result<f64> {
         let document = self.run("mem")?;
         let bytes = table(&document, "memory").and_then(|it| it["fields"]["free_bytes"].as_f64());
         bytes.with_context(|| format!("no free memory in {document}"))

@@ -13,6 +13,8 @@ pub enum Unit {
     PerSecond(&'static str),
     /// Instructions per unit of work. The string names the unit.
     InstructionsPer(&'static str),
+    /// A cost that may be a fraction. The strings name what is counted, and the unit of work.
+    CountPer(&'static str, &'static str),
 }
 
 impl Unit {
@@ -25,6 +27,7 @@ impl Unit {
             Unit::BytesPerSecond => format!("{:.1}MB/s", value / 1e6),
             Unit::PerSecond(what) => format!("{value:.0} {what}/s"),
             Unit::InstructionsPer(what) => format!("{value:.0} a {what}"),
+            Unit::CountPer(what, work) => format!("{value:.1} {what} per {work}"),
         }
     }
 
@@ -36,11 +39,13 @@ impl Unit {
             Unit::BytesPerSecond => "_bytes_per_s",
             Unit::PerSecond(_) => "_per_s",
             Unit::InstructionsPer(_) => "_instructions",
+            Unit::CountPer(..) => "_count",
         }
     }
 
     pub fn as_json(self, value: f64) -> Value {
         let whole = match self {
+            Unit::CountPer(..) => return value.into(),
             Unit::Time => value * 1e6,
             Unit::Bytes | Unit::BytesPerSecond | Unit::PerSecond(_) | Unit::InstructionsPer(_) => {
                 value

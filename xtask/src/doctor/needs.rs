@@ -192,14 +192,14 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     },
     RequiredTool {
         name: "docker",
-        purposes: &[Purpose::Interop],
+        purposes: &[Purpose::Interop, Purpose::Benchmarks],
         serves: "is a client of the Docker API",
         probe: || find_docker().map(|path| path.display().to_string()),
         remedy: |_| InstallMethod::Conda("docker-cli=29.5.2"),
     },
     RequiredTool {
         name: "docker compose",
-        purposes: &[Purpose::Interop],
+        purposes: &[Purpose::Interop, Purpose::Benchmarks],
         serves: "deploys projects through the Docker API",
         probe: || find_compose().map(|path| path.display().to_string()),
         remedy: |_| InstallMethod::Conda("docker-compose=5.5.1"),

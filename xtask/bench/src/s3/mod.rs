@@ -34,7 +34,7 @@ const RUN_FOR: Duration = Duration::from_secs(3);
 /// Emulated code is slow on its first run.
 const WARM_UP_FOR: Duration = Duration::from_secs(8);
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 const REQUESTS: &[Metric] = &[Metric::rate("requests", RatioTarget::AtLeast(1.0))];
 const THROUGHPUT: &[Metric] = &[Metric {
