@@ -241,8 +241,9 @@ impl ObjectNode {
             .ok_or(ObjectStoreError::NoCatalog)?
     }
 
-    /// Handles a message fragment from another node.
-    pub fn receive_fragment(&self, now: Instant, from: u8, fragment: &[u8]) {
+    /// Handles a message fragment from another node. Returns whether a message to that node is likely to follow soon:
+    /// the response to a volume's request, or the volume's next request.
+    pub fn receive_fragment(&self, now: Instant, from: u8, fragment: &[u8]) -> bool {
         let mut state = self.state();
         let has_memory = state.has_memory();
         let peer = state.peer(from);
@@ -254,9 +255,15 @@ impl ObjectNode {
             state.own.stale = ShardSet::ALL;
         }
         drop(state);
+
+        let is_volume_call = matches!(
+            message,
+            Some(ReplicaMessage::VolumeRequest(..) | ReplicaMessage::VolumeResponse(..))
+        );
         if let Some(message) = message {
             self.receive_message(from, message);
         }
+        is_volume_call
     }
 
     /// Handles the long messages that have arrived over TCP.

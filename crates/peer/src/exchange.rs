@@ -1,13 +1,16 @@
 //! Sends and receives messages over established sessions.
 
 use crate::datagram::{ClusterDatagram, DatagramBody};
-use crate::send_queue::FragmentId;
+use crate::send_queue::{FragmentId, WINDOW_MIN};
 use crate::session::{DatagramBytes, MessageFragment, SessionFrame, SessionPayload};
 use crate::{
     CLUSTER_MESSAGE_BYTES_MAX, ClusterChannel, ClusterSendError, ClusterTransport, RESUME_AFTER,
 };
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
+
+/// How long an acknowledgement may be delayed. It is half of what the sender's retransmission timeout allows for that.
+const DELAYED_ACK_TIME: Duration = Duration::from_millis(5);
 
 /// Sends a datagram; returns `false` if no more can be sent now.
 pub type DatagramSink<'a> = dyn FnMut(Endpoint, &[u8]) -> bool + 'a;
@@ -56,6 +59,15 @@ impl ClusterTransport {
     /// next call.
     pub fn next_message(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
         self.reassembler.take(channel)
+    }
+
+    /// Lets the acknowledgement of the message just taken from `node` wait, because a message to that node is likely to
+    /// follow. An acknowledgement of its own would cost the node an interrupt and a tick.
+    pub fn delay_ack(&mut self, node: u8) {
+        let peer = self.peers.iter_mut().find(|peer| peer.node == node);
+        if let Some(peer) = peer.filter(|it| it.unacked_count == 1) {
+            peer.ack_at.get_or_insert(self.now + DELAYED_ACK_TIME);
+        }
     }
 
     pub(crate) fn on_sealed(&mut self, at: Endpoint, datagram: &[u8], repr: &ClusterDatagram<'_>) {
@@ -113,7 +125,7 @@ impl ClusterTransport {
         let peer = &mut self.peers[index];
         let acked = &payload.received;
         peer.send_queue.on_ack(now, acked, &mut self.outgoing);
-        peer.must_ack |= payload.frame != SessionFrame::AckOnly;
+        peer.unacked_count += usize::from(payload.frame != SessionFrame::AckOnly);
         self.counters.unknown += u64::from(payload.frame == SessionFrame::Unknown);
         let is_accepted = match payload.frame {
             SessionFrame::Fragment(fragment) => self.on_fragment(now, index, &fragment),
@@ -190,10 +202,12 @@ impl ClusterTransport {
                 message: it.message,
                 index: it.index,
             });
+            // A delay must not use up the sender's congestion window.
+            let may_wait = peer.ack_at.is_some() && peer.unacked_count < WINDOW_MIN;
             let frame = match fragment {
                 Some(fragment) => SessionFrame::Fragment(fragment),
                 None if peer.must_ping => SessionFrame::Ping,
-                None if peer.must_ack => SessionFrame::AckOnly,
+                None if peer.unacked_count > 0 && !may_wait => SessionFrame::AckOnly,
                 None => return true,
             };
             let (number, datagram) = session.seal(own, peer.node, frame);
@@ -204,7 +218,8 @@ impl ClusterTransport {
                 peer.send_queue.on_sent(now, number, id);
             }
             peer.must_ping = false;
-            peer.must_ack = false;
+            peer.unacked_count = 0;
+            peer.ack_at = None;
         }
     }
 }

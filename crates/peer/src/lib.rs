@@ -399,6 +399,7 @@ impl ClusterTransport {
                     .add(now, peer.node, peer.address, PeerEvent::Gone);
             }
             peer.maybe_ping(now, keepalive);
+            peer.ack_at.take_if(|at| *at <= now);
         }
         self.maybe_initiate(now);
         for index in 0..self.peers.len() {

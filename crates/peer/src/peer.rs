@@ -68,7 +68,10 @@ pub(crate) struct TransportPeer {
     pub has_joined: bool,
     pub pinged_at: Instant,
     pub must_ping: bool,
-    pub must_ack: bool,
+    /// The number of received datagrams that are owed an acknowledgement.
+    pub unacked_count: usize,
+    /// Until when their acknowledgement may wait for a message to carry it.
+    pub ack_at: Option<Instant>,
     pub counters: PeerCounters,
 }
 
@@ -124,7 +127,8 @@ impl TransportPeer {
             has_joined: false,
             pinged_at: now,
             must_ping: false,
-            must_ack: false,
+            unacked_count: 0,
+            ack_at: None,
             counters: PeerCounters::default(),
         }
     }
@@ -209,7 +213,12 @@ impl TransportPeer {
         let initiated = self.initiated.as_ref().map(|initiated| initiated.due);
         let renewal = (is_initiator && self.initiated.is_none()).then(|| self.renew_at());
         let silence = [self.gone_at(keepalive), self.ping_at(keepalive)];
-        let own = [initiated, renewal, self.send_queue.next_deadline()];
+        let own = [
+            initiated,
+            renewal,
+            self.ack_at,
+            self.send_queue.next_deadline(),
+        ];
         own.into_iter().chain(silence).flatten().min()
     }
 }

@@ -25,7 +25,7 @@ const ACK_DELAY: Duration = Duration::from_millis(10);
 /// 9002 6.1.1).
 const REORDERED_MAX: u64 = 3;
 const INITIAL_WINDOW: usize = 16;
-const WINDOW_MIN: usize = 4;
+pub(crate) const WINDOW_MIN: usize = 4;
 
 pub(crate) struct PeerSendQueue {
     queue: Queue<Outgoing, CLUSTER_PEER_MESSAGES_MAX>,

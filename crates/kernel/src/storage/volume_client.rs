@@ -273,6 +273,18 @@ impl VolumeClient {
         });
     }
 
+    /// Collects the transfers of `VolumeCaller::Kernel` that have completed since `step`, and returns their number. No
+    /// further tick is scheduled for those of distributed volumes.
+    pub(crate) fn collect_late(&mut self, cx: &mut KernelContext) -> usize {
+        let count = self.pending.len();
+        while !self.pending.is_empty()
+            && let Some(done) = cx.get_mut::<Storage>().volumes.next_completion()
+        {
+            self.on_done(done);
+        }
+        count - self.pending.len()
+    }
+
     fn on_done(&mut self, VolumeCompletion { request, result }: VolumeCompletion) {
         let chunk = VolumeChunk {
             request,

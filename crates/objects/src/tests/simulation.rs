@@ -482,9 +482,9 @@ impl Simulation {
             true
         });
         self.schedule(to, millis_max, move |sim| {
-            fragments
-                .iter()
-                .for_each(|it| sim.node(to).receive_fragment(sim.now, from as u8, it))
+            for fragment in &fragments {
+                sim.node(to).receive_fragment(sim.now, from as u8, fragment);
+            }
         });
     }
 

@@ -5,6 +5,7 @@ mod links;
 mod node_keys;
 mod simulation;
 
+use crate::send_queue::WINDOW_MIN;
 use crate::{
     CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PEER_MESSAGES_MAX, ClusterSendError, ClusterTransport,
     JoinHandshake, JoinOutcome, JoinToken, PeerRejection, PeerState,
@@ -210,6 +211,28 @@ fn a_sharp_rise_in_latency_is_measured() {
     }
     let round_trip = sim.nodes[0].round_trip_time(2).unwrap();
     assert!(round_trip > Duration::from_millis(200), "{round_trip:?}");
+}
+
+#[test]
+fn a_delayed_acknowledgement_causes_no_retransmission_and_no_stall() {
+    let mut sim = Simulation::new(9, 2);
+    sim.run_for(SECOND);
+    sim.delays_acks = true;
+    let round_trip = Duration::from_millis(3);
+
+    sim.send(0, 1, 100).unwrap();
+    sim.run_for(round_trip);
+    assert_eq!(sim.nodes[0].backlog(2), 1);
+    sim.run_for(Duration::from_millis(5));
+    assert_eq!(sim.nodes[0].backlog(2), 0);
+
+    for _ in 0..WINDOW_MIN {
+        sim.send(0, 1, 100).unwrap();
+        sim.run_for(Duration::from_micros(10));
+    }
+    sim.run_for(round_trip);
+    assert_eq!(sim.nodes[0].backlog(2), 0);
+    assert!(sim.nodes[0].peers().all(|it| it.resent == 0));
 }
 
 #[test]

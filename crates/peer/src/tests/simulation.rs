@@ -51,6 +51,8 @@ pub(crate) struct Simulation {
     pub log: StdVec<StdVec<PeerNotice>>,
     /// Whether broadcasts reach the other machines.
     pub is_lan: bool,
+    /// Whether the machines call `delay_ack` for each message.
+    pub delays_acks: bool,
     /// Blocked links, as `(from, to)`.
     pub cuts: BTreeSet<(usize, usize)>,
     /// The machines whose address is not that of `endpoint`.
@@ -75,6 +77,7 @@ impl Simulation {
             nodes: StdVec::new(),
             log: StdVec::new(),
             is_lan: true,
+            delays_acks: false,
             cuts: BTreeSet::new(),
             moved: BTreeMap::new(),
             in_flight: StdVec::new(),
@@ -263,6 +266,9 @@ impl Simulation {
                 "message {number} was changed"
             );
             assert!(self.received.insert(number), "message {number} came twice");
+            if self.delays_acks {
+                self.nodes[index].delay_ack(node);
+            }
         }
     }
 

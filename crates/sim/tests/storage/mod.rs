@@ -4,6 +4,7 @@ mod backup;
 mod backup_faults;
 mod bundles;
 mod chunks;
+mod commit_cost;
 mod encryption;
 mod files;
 pub mod log;

@@ -370,7 +370,10 @@ impl Running {
 
         let cluster = cx.get_mut::<Cluster>();
         while let Some((from, fragment)) = cluster.next_message(ClusterChannel::Diststore) {
-            node.receive_fragment(now, from, fragment);
+            let expects_message = node.receive_fragment(now, from, fragment);
+            if expects_message && let Some(transport) = cluster.transport_mut() {
+                transport.delay_ack(from);
+            }
         }
         Cluster::with_links(cx, |_, links, streams| node.receive_links(links, streams));
 
@@ -407,8 +410,8 @@ impl Running {
             }
             // A busy disk causes the next tick by itself.
             let needs_poll = has_progress && storage.queues.are_empty();
-            let has_completed = self.complete_requests(&mut storage.volumes);
-            needs_poll || has_completed
+            let needs_tick = self.complete_requests(&mut storage.volumes);
+            needs_poll || needs_tick
         });
         self.transmit(cx);
     }
@@ -517,9 +520,8 @@ impl Running {
         }
     }
 
-    /// Completes finished volume requests; returns whether there were any.
+    /// Completes finished volume requests; returns whether a caller needs another tick to see its result.
     fn complete_requests(&mut self, volumes: &mut Volumes) -> bool {
-        let before = self.requests.len();
         let current = self.engine.node.volumes().list();
         if !Rc::ptr_eq(&self.listed, &current) {
             self.listed = current;
@@ -534,6 +536,7 @@ impl Running {
             volumes.distributed.set_volumes(listed.collect());
         }
 
+        let mut needs_tick = false;
         for (mut request, receiver) in self
             .requests
             .extract_if(.., |(_, receiver)| receiver.is_ready())
@@ -553,10 +556,12 @@ impl Running {
                 ObjectStoreError::Full => VolumeError::NoSpace,
                 _ => VolumeError::Distributed(it.text()),
             });
+            // `Guests` collects its results at the end of this tick.
+            needs_tick |= request.caller != VolumeCaller::Kernel;
             volumes.on_distributed_done(VolumeCompletion { request, result });
         }
 
-        self.requests.len() < before
+        needs_tick
     }
 }
 

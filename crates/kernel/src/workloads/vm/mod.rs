@@ -411,6 +411,21 @@ impl Guests {
         }
     }
 
+    /// Distributed storage has its turn after `step`. This gives its results to the guests without another tick.
+    fn complete_late_transfers(&mut self, cx: &mut KernelContext) {
+        let count = self.volume_client.collect_late(cx);
+        if count == 0 {
+            return;
+        }
+        let mut handled_count = 0;
+        for running in self.all.iter_mut().flat_map(Guest::running_mut) {
+            handled_count += running.complete_transfers(cx, &mut self.volume_client);
+        }
+        // The others are those of commands and migrations, or of VMs that cannot be served now.
+        self.volume_client.has_submitted |= handled_count != count;
+        self.start_slices(cx, RunningVm::has_own_worker);
+    }
+
     fn start_slices(&mut self, cx: &mut KernelContext, is_skipped: fn(&RunningVm) -> bool) {
         while let Some(slice) = self.next_slice(cx, is_skipped)
             && slice.due <= cx.now()
@@ -528,6 +543,7 @@ impl Subsystem for Guests {
     }
 
     fn send(&mut self, cx: &mut KernelContext) {
+        self.complete_late_transfers(cx);
         // `step` has started at most one vCPU of each sandbox. Start the sandboxes' other vCPUs here, after all
         // subsystems have submitted their jobs, so that these vCPUs take only cores that would otherwise be idle.
         self.start_slices(cx, |it| !it.has_own_worker());

@@ -453,20 +453,59 @@ impl RunningVm {
         let has_completions = requests(devices) != before;
         drop(guard);
 
-        for (index, (slot, doorbell)) in self.processors.iter().enumerate() {
-            let is_spinning = matches!(slot, VcpuSlot::Idle(_, SliceOutcome::Spinning(_), _));
-            if (has_work && index == 0) || (has_completions && is_spinning) {
-                doorbell.ring();
-            }
+        if has_work && let Some((_, doorbell)) = self.processors.first() {
+            doorbell.ring();
+        }
+        if has_completions {
+            self.wake_spinning_vcpus();
         }
 
         if !self.is_fenced
             && let Some(link) = &mut self.link
         {
-            link.transmit(cx, account);
+            link.transmit(cx, &mut self.account);
             let received_bytes = core::mem::take(&mut link.received_bytes);
             if received_bytes >= STREAM_BYTES && self.shares_core {
                 cx.polls_at = Some(cx.now() + SLICE + SLICE);
+            }
+        }
+    }
+
+    /// Serves only the disks, if any of their transfers have ended. Returns the number of those that it has handled.
+    pub(super) fn complete_transfers(
+        &mut self,
+        cx: &mut KernelContext,
+        volume_client: &mut VolumeClient,
+    ) -> usize {
+        let count = self.disks.iter().map(GuestDisk::completed_count).sum();
+        // A command may be waiting for the last transfer of a suspended VM, and needs a tick to notice its end.
+        if count == 0 || self.is_suspended() {
+            return 0;
+        }
+        let Some(mut board) = self.machine.try_lock() else {
+            return 0;
+        };
+        let account = &mut self.account;
+        disk::serve(
+            &mut self.disks,
+            cx,
+            account,
+            &mut board,
+            volume_client,
+            false,
+        );
+        board.deliver_interrupts(None);
+        drop(board);
+
+        self.wake_spinning_vcpus();
+        count
+    }
+
+    /// A vCPU that spins may be polling for a completion.
+    fn wake_spinning_vcpus(&self) {
+        for (slot, doorbell) in &self.processors {
+            if matches!(slot, VcpuSlot::Idle(_, SliceOutcome::Spinning(_), _)) {
+                doorbell.ring();
             }
         }
     }

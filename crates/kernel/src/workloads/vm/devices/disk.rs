@@ -236,7 +236,13 @@ impl GuestDisk {
     }
 
     pub(crate) fn needs_service(&self) -> bool {
-        self.can_leave() || self.in_flight().any(|it| it.completion.is_ready())
+        self.can_leave() || self.completed_count() > 0
+    }
+
+    /// The number of transfers that have ended, and that the guest has yet to learn of.
+    pub(crate) fn completed_count(&self) -> usize {
+        let completed = self.in_flight().filter(|it| it.completion.is_ready());
+        completed.count()
     }
 
     fn accept_requests(
