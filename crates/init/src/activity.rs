@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -19,11 +20,18 @@ const ASLEEP_INTERVAL: Duration = Duration::from_secs(REPORT_INTERVAL_SECONDS_MA
 /// Linux brings `memory.stat` up to date every two seconds.
 const SETTLING_TIME: Duration = Duration::from_secs(4);
 
+static CHANGE_COUNT: AtomicU64 = AtomicU64::new(0);
+
+/// Tells every `Activity` of a change that takes none of the containers' processor time, such as reclaiming their caches.
+pub fn on_change() {
+    CHANGE_COUNT.fetch_add(1, Relaxed);
+}
+
 /// Watches all containers together, because those of a pod share their ports.
 pub struct Activity {
     cpu_stat: File,
-    /// The start of `cpu_stat`, which has the processor time.
-    seen: [u8; 32],
+    /// The start of `cpu_stat`, which has the processor time, and `CHANGE_COUNT`.
+    seen: ([u8; 32], u64),
     changed_at: Instant,
     checked_at: Instant,
     is_asleep: bool,
@@ -33,16 +41,11 @@ impl Activity {
     pub fn new() -> Result<Self> {
         Ok(Self {
             cpu_stat: cgroup::open(CONTAINERS, "cpu.stat", OFlags::RDONLY)?,
-            seen: [0; _],
+            seen: Default::default(),
             changed_at: Instant::now(),
             checked_at: Instant::now(),
             is_asleep: false,
         })
-    }
-
-    /// Notes a change that took none of the containers' processor time.
-    pub fn on_change(&mut self) {
-        self.changed_at = Instant::now();
     }
 
     /// Returns whether what the caller has read about the containers after its previous check is still true.
@@ -50,8 +53,10 @@ impl Activity {
         let now = Instant::now();
         let mut text = [0; _];
         // Reading can fail while memory is short.
-        if self.cpu_stat.read_at(&mut text, 0).is_err() || text != self.seen {
-            self.seen = text;
+        let has_failed = self.cpu_stat.read_at(&mut text, 0).is_err();
+        let seen = (text, CHANGE_COUNT.load(Relaxed));
+        if has_failed || seen != self.seen {
+            self.seen = seen;
             self.changed_at = now;
         }
         self.is_asleep = self.checked_at >= self.changed_at + SETTLING_TIME;

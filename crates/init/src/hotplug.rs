@@ -15,7 +15,8 @@ const FUNCTIONS_PER_DEVICE: usize = 8;
 
 /// The slots are the first functions of the bus.
 fn pci_function(slot: usize) -> String {
-    let (device, function) = (slot / FUNCTIONS_PER_DEVICE, slot % FUNCTIONS_PER_DEVICE);
+    let device = slot / FUNCTIONS_PER_DEVICE;
+    let function = slot % FUNCTIONS_PER_DEVICE;
     format!("0000:00:{device:02x}.{function}")
 }
 
@@ -43,9 +44,18 @@ pub fn plug(slot: usize) -> Result<PathBuf> {
     let device = pci_function(slot);
     fs::write(driver.join("bind"), &device)
         .with_context(|| format!("cannot bind the disk in slot {slot}"))?;
-    let transport = driver.join(device);
-    let virtio = find_entry(&transport, "virtio")?;
-    let disk = find_entry(&transport.join(virtio).join("block"), "vd")?;
+
+    // The driver also accepts the function of an empty slot, which would then refuse the next disk.
+    let disk = find_block_device(&driver.join(device));
+    if disk.is_err() {
+        unplug(slot)?;
+    }
+    disk
+}
+
+fn find_block_device(function: &Path) -> Result<PathBuf> {
+    let virtio = find_entry(function, "virtio")?;
+    let disk = find_entry(&function.join(virtio).join("block"), "vd")?;
     Ok(Path::new("/dev").join(disk))
 }
 

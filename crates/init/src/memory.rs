@@ -14,7 +14,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Advice, OFlags, fadvise};
 use rustix::io::retry_on_intr;
 
-use crate::activity::Activity;
+use crate::activity::{self, Activity};
 use crate::cgroup::{self, CONTAINERS, INIT};
 use crate::stream::NodeStream;
 use crate::{container, sysctl};
@@ -82,7 +82,7 @@ pub fn limit_caches(stream: &NodeStream) -> Result<()> {
             let ready_count = retry_on_intr(|| poll(&mut fds, Some(&timeout)))
                 .context("cannot poll the cgroups")?;
             if ready_count > 0 {
-                activity.on_change();
+                activity::on_change();
             }
             if !activity.check_asleep() {
                 break;

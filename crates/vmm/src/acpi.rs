@@ -147,7 +147,8 @@ fn pci_bus() -> Vec<u8> {
     };
 
     let buses = Window::new_bus_number(0u16, 0);
-    let (first, last) = (pci::BARS.start as u32, pci::BARS.end as u32 - 1);
+    let first = pci::BARS.start as u32;
+    let last = pci::BARS.end as u32 - 1;
     let bars = Window::new_memory(AddressSpaceCacheable::NotCacheable, true, first, last, None);
     let ecam_bytes = pci::ECAM.end - pci::ECAM.start;
     let ecam = Memory32Fixed::new(true, pci::ECAM.start as u32, ecam_bytes as u32);
