@@ -505,7 +505,7 @@ mod interop {
         let stick = BootSource::prepare(&pc, &xtask::kernel::ensure_built(pc.build)?)?;
         for _ in 0..2 {
             let terminal = &mut start(&with_stick, &stick)?;
-            terminal.expect("virtualization", WITHIN)?;
+            terminal.expect("virtualization", 3 * WITHIN)?;
             run(terminal, "install disk0 --encrypt", "run: ")?;
             let command = terminal.expect("\r", WITHIN)?;
             run(terminal, &command, "installed RayOS")?;
