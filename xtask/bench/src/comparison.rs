@@ -1,6 +1,7 @@
 //! Runs a benchmark: two systems take turns, and their medians are compared.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -106,8 +107,11 @@ impl Bench {
     /// contenders of that name run.
     pub fn run(self, runs: u32, system: Option<&str>) -> anyhow::Result<Results> {
         let mut rows = Vec::new();
+        let mut names = BTreeSet::new();
         for comparison in self.comparisons {
-            let contenders = [comparison.ours, comparison.peer].into_iter();
+            let contenders = [comparison.ours, comparison.peer];
+            names.extend(contenders.iter().map(|it| it.name.to_string()));
+            let contenders = contenders.into_iter();
             let wanted = contenders.filter(|it| system.is_none_or(|name| it.name == name));
             let collected = Vec::from_iter(wanted.map(Collected::new));
             let outcome = Outcome {
@@ -120,7 +124,10 @@ impl Bench {
                 rows.push((outcome, collected));
             }
         }
-        ensure!(!rows.is_empty(), "no row has a system of that name");
+        ensure!(
+            !rows.is_empty(),
+            "no row has that system; choose one of {names:?}"
+        );
 
         for run in 1..=runs {
             for (outcome, collected) in &mut rows {

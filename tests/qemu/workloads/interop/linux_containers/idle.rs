@@ -44,7 +44,8 @@ fn a_sleeping_container_causes_few_exits_and_is_noticed_when_it_wakes() -> Resul
         poll::prolong_fault(Duration::from_secs(WINDOW_SECONDS));
         let (end_s, after) = read_exits(&mut site, machine)?;
         println!("{} exits in {} s", after - before, end_s - start_s);
-        Ok((after - before <= EXITS_PER_SECOND_MAX * (end_s - start_s)).then_some(()))
+        let allowed = EXITS_PER_SECOND_MAX * (end_s - start_s);
+        Ok((after - before <= allowed).then_some(()))
     })?;
 
     site.expect(PORT_PROBE, true, "healthy")?;
