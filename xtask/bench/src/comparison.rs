@@ -264,7 +264,7 @@ pub struct Results {
 }
 
 impl Results {
-    pub fn record(&self) -> anyhow::Result<()> {
+    pub fn record(&self, is_complete: bool) -> anyhow::Result<()> {
         let rows = self.outcomes.iter().filter_map(|it| {
             let [ours, peer] = it.contenders.first_chunk()?;
             let ratio = it.ratio()?;
@@ -278,7 +278,7 @@ impl Results {
                 it.promise.verdict(ratio),
             ])
         });
-        summary::record(self.name, &Vec::from_iter(rows))
+        summary::record(self.name, &Vec::from_iter(rows), is_complete)
     }
 
     pub fn as_text(&self) -> String {

@@ -63,7 +63,7 @@ pub struct Options {
     shift: u8,
 
     /// Measure only the rows whose load contains this text; repeat it for more rows
-    #[arg(long, value_name = "TEXT", conflicts_with = "record")]
+    #[arg(long, value_name = "TEXT")]
     only: Vec<String>,
 
     /// Measure only the system with this name, and compare nothing
@@ -158,7 +158,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         print!("{}", results.as_text());
     }
     if options.record {
-        results.record()?;
+        results.record(options.only.is_empty())?;
     }
     Ok(Outcome::Success.into())
 }

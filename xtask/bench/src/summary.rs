@@ -18,10 +18,11 @@ const AXIS: [i32; 2] = [-3, 7];
 /// The cells after the benchmark's name.
 type Row = [String; 7];
 
-/// Replaces the rows of one benchmark.
-pub fn record(bench: &str, rows: &[Row]) -> anyhow::Result<()> {
+/// Replaces the rows of one benchmark. Unless `is_complete`, those that were not measured stay.
+pub fn record(bench: &str, rows: &[Row], is_complete: bool) -> anyhow::Result<()> {
     let root = workspace::root();
-    let page = with_rows(&fs::read_to_string(root.join(PAGE))?, bench, rows)?;
+    let page = fs::read_to_string(root.join(PAGE))?;
+    let page = with_rows(&page, bench, rows, is_complete)?;
     fs::write(root.join(CHART), chart(&page)?)?;
     Ok(fs::write(root.join(PAGE), page)?)
 }
@@ -43,12 +44,25 @@ fn bench_of(line: &str) -> &str {
     line.split(['[', ']']).nth(1).unwrap_or_default()
 }
 
-fn with_rows(page: &str, bench: &str, rows: &[Row]) -> anyhow::Result<String> {
+/// The cells that identify a row: its benchmark, its load and its two systems.
+fn key_of(line: &str) -> [Option<&str>; 4] {
+    [1, 2, 3, 5].map(|index| line.split('|').nth(index))
+}
+
+fn with_rows(page: &str, bench: &str, rows: &[Row], is_complete: bool) -> anyhow::Result<String> {
     let (before, mut lines, after) = split(page)?;
     let line = |row: &Row| format!("| [{bench}](#{bench}) | {} |\n", row.join(" | "));
     let new = Vec::from_iter(rows.iter().map(line));
-    lines.retain(|it| bench_of(it) != bench);
-    lines.extend(new.iter().map(String::as_str));
+
+    if is_complete {
+        lines.retain(|it| bench_of(it) != bench);
+    }
+    for line in &new {
+        match lines.iter_mut().find(|it| key_of(it) == key_of(line)) {
+            Some(old) => *old = line,
+            None => lines.push(line),
+        }
+    }
     lines.sort_by_key(|it| bench_of(it));
     Ok([before, TABLE_HEAD, &lines.concat(), after].concat())
 }
@@ -117,19 +131,21 @@ mod tests {
     #[test]
     fn new_results_replace_only_those_of_their_benchmark() {
         let mut page = format!("before\n{TABLE_HEAD}\n| after |\n");
-        for (bench, result, ratio) in [
-            ("net", "1MB/s", "2"),
-            ("boot", "1ms", "0.1"),
-            ("net", "1MB/s", "3"),
+        for (bench, load, result, ratio, is_complete) in [
+            ("net", "gone", "1MB/s", "2", true),
+            ("boot", "q35", "1ms", "0.1", true),
+            ("net", "TCP", "1MB/s", "3", true),
+            ("net", "UDP", "1MB/s", "4", false),
+            ("net", "TCP", "1MB/s", "5", false),
         ] {
-            let row = ["", "", result, "", "", ratio, ""].map(String::from);
-            page = with_rows(&page, bench, &[row]).unwrap();
+            let row = [load, "", result, "", "", ratio, ""].map(String::from);
+            page = with_rows(&page, bench, &[row], is_complete).unwrap();
         }
         let (before, lines, after) = split(&page).unwrap();
         assert_eq!((before, after), ("before\n", "\n| after |\n"));
         assert_eq!(
             Vec::from_iter(lines.into_iter().flat_map(advantage)),
-            [10.0, 3.0]
+            [10.0, 5.0, 4.0]
         );
     }
 
