@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn every_shipped_rule_is_valid_and_explained() {
         assert_eq!(rules().count(), RULES.len());
-        let page = include_str!("../../../../../docs/guide/alerts.md");
+        let page = include_str!("../../../../../docs/reference/alerts.md");
         for rule in rules() {
             let row = std::format!("| `{}` | `{}` |", rule.name, rule.text);
             assert!(page.contains(&row), "{row}");
