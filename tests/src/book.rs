@@ -2,8 +2,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use anyhow::{Context, Result};
 use xtask::workspace;
+
+use crate::poll;
 
 /// A fenced block: ```` ```language argument ````.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,6 +111,33 @@ impl CodeBlock {
         let mut content = self.lines.join("\n");
         content.push('\n');
         content
+    }
+
+    pub fn has_option(&self, option: &str) -> bool {
+        self.argument.split(' ').any(|it| it == option)
+    }
+
+    /// Calls `check` with each command of a session, and the output that is shown after it. In a block with the option
+    /// `wait`, a command with shown output is repeated until it passes.
+    pub fn follow(
+        &self,
+        is_command: impl Fn(&str) -> bool,
+        within: Duration,
+        mut check: impl FnMut(&str, &[String]) -> Result<()>,
+    ) -> Result<()> {
+        let mut steps = self.lines.chunk_by(|_, next| !is_command(next));
+        while let Some([line, shown @ ..]) = steps.next() {
+            let mut result = check(line, shown);
+            if result.is_err() && self.has_option("wait") && !shown.is_empty() {
+                // After a timeout, the last attempt has the more useful error.
+                let _ = poll::until(line, within, || {
+                    result = check(line, shown);
+                    Ok(result.is_ok().then_some(()))
+                });
+            }
+            result.with_context(|| format!("{}: {line}", self.location))?;
+        }
+        Ok(())
     }
 }
 

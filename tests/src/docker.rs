@@ -16,7 +16,7 @@ const WITHIN: Duration = Duration::from_secs(600);
 const MISSING: &str = "a client is missing; run `cargo xtask doctor --install --for interop`";
 
 pub struct DockerCli {
-    /// Is `DOCKER_CONFIG`, and has `docker` and `ssh` in `bin`.
+    /// Is `DOCKER_CONFIG`, and has `docker`, `ssh` and `scp` in `bin`.
     config: TempDir,
     /// `DOCKER_HOST`. Without it, the current context counts.
     pub host: Option<String>,
@@ -25,7 +25,7 @@ pub struct DockerCli {
 }
 
 impl DockerCli {
-    /// `ssh` logs in with the private key at the absolute path `key`, and accepts the first host key that it sees.
+    /// `ssh` and `scp` log in with the private key at the absolute path `key`, and accept the first host key that they see.
     pub fn new(key: &Path) -> Result<Self> {
         let config = TempDir::new()?;
         let programs = config.path().join("bin");
@@ -36,15 +36,17 @@ impl DockerCli {
         let compose = doctor::find_compose().context(MISSING)?;
         symlink(docker, programs.join("docker"))?;
         symlink(compose, plugins.join("docker-compose"))?;
-        let wrapper = format!(
-            "#!/bin/sh\nexec '{}' -F none -i '{}' -o BatchMode=yes -o LogLevel=error -o ServerAliveInterval=20 \
-            -o UserKnownHostsFile='{}' -o StrictHostKeyChecking=accept-new \"$@\"\n",
-            process::find_program("ssh").context(MISSING)?.display(),
-            key.display(),
-            config.path().join("known_hosts").display()
-        );
-        fs::write(programs.join("ssh"), wrapper)?;
-        fs::set_permissions(programs.join("ssh"), Permissions::from_mode(0o755))?;
+        for name in ["ssh", "scp"] {
+            let wrapper = format!(
+                "#!/bin/sh\nexec '{}' -F none -i '{}' -o BatchMode=yes -o LogLevel=error -o ServerAliveInterval=20 \
+                -o UserKnownHostsFile='{}' -o StrictHostKeyChecking=accept-new \"$@\"\n",
+                process::find_program(name).context(MISSING)?.display(),
+                key.display(),
+                config.path().join("known_hosts").display()
+            );
+            fs::write(programs.join(name), wrapper)?;
+            fs::set_permissions(programs.join(name), Permissions::from_mode(0o755))?;
+        }
         Ok(Self {
             config,
             host: None,

@@ -3,6 +3,26 @@
 //! Numbers, times and sizes in the documentation match any value of the same kind, and a `...` line matches any number
 //! of lines. Only the words, the rows and their order are compared.
 
+use rayos_sim::scenario::is_match;
+
+/// Whether a terminal's `output` is what a guide shows, where `...` stands for any text. Spaces and empty lines do not
+/// count, and neither do the values of numbers if `numbers_vary`.
+pub fn is_terminal_match(shown: &[String], output: &str, numbers_vary: bool) -> bool {
+    let squeeze = |text: &str| {
+        let lines = text.lines().map(|it| Vec::from_iter(it.split_whitespace()));
+        Vec::from_iter(lines.filter(|it| !it.is_empty()).map(|it| it.join(" ")))
+    };
+    let mut expected = squeeze(&shown.join("\n").replace("...", "<any>"));
+    if numbers_vary {
+        expected = patterns(&expected);
+    }
+    let actual = squeeze(output);
+    is_match(
+        &expected,
+        &Vec::from_iter(actual.iter().map(String::as_str)),
+    )
+}
+
 /// Replaces the values in documented output with scenario placeholders.
 pub fn patterns(lines: &[String]) -> Vec<String> {
     lines.iter().map(|line| pattern(line)).collect()

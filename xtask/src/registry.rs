@@ -116,6 +116,22 @@ impl StockRegistry {
         names.iter().try_for_each(|name| self.push(&images, name))
     }
 
+    /// Adds stand-ins for the public images that the Compose files in `examples` name.
+    pub fn push_example_images(&self) -> Result<()> {
+        let images = build_once("example-images", "tests/images/examples.sh")?;
+        for (name, reference) in [
+            ("python", "python:3.11-slim"),
+            ("redis-7.0", "redis:7.0"),
+            ("redis-7.2", "redis:7.2"),
+            ("caddy", "caddy:2"),
+            ("dnsmasq", "dockurr/dnsmasq:latest"),
+            ("rclone", "rclone/rclone:latest"),
+        ] {
+            self.push_as(&images, name, reference)?;
+        }
+        Ok(())
+    }
+
     /// Adds `large:1`, a web server with 1 GB in 50,000 files.
     pub fn push_large_image(&self) -> Result<()> {
         self.push(
@@ -166,9 +182,13 @@ impl StockRegistry {
     }
 
     fn push_tag(&self, images: &Path, name: &str, tag: &str) -> Result<()> {
+        self.push_as(images, name, &format!("{name}:{tag}"))
+    }
+
+    fn push_as(&self, images: &Path, name: &str, reference: &str) -> Result<()> {
         let port = self.port;
         let line = format!(
-            "copy --dest-tls-verify=false oci:oci:{name} docker://127.0.0.1:{port}/{name}:{tag}"
+            "copy --dest-tls-verify=false oci:oci:{name} docker://127.0.0.1:{port}/{reference}"
         );
         let mut skopeo = command_in("skopeo", self.namespace.as_deref());
         checked_output(skopeo.current_dir(images).args(line.split(' ')), TIMEOUT).map(drop)

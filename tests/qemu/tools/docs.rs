@@ -54,8 +54,8 @@ const INTEROP: [&str; 4] = [
     "cargo xtask image",
     "mtype ",
 ];
-const LANGUAGES: [&str; 7] = [
-    "sh", "console", "cluster", "scenario", "text", "rust", "diff",
+const LANGUAGES: [&str; 8] = [
+    "sh", "console", "cluster", "laptop", "scenario", "text", "rust", "diff",
 ];
 /// Time limit for a documented command. It is long because `cargo xtask image` may have to build first.
 const COMMAND_WITHIN: Duration = Duration::from_secs(10 * 60);
@@ -174,6 +174,25 @@ fn is_path(name: &str) -> bool {
     // Skip rates, such as `10/s` and `1MiB/s`.
     let is_rate = name.ends_with("/s");
     looks_like_one && name.chars().all(is_plain) && !is_elsewhere && !is_network && !is_rate
+}
+
+#[test]
+fn the_messages_that_the_book_explains_are_in_the_source() {
+    let root = workspace::root();
+    let mut files = workspace::files_below(&root.join("crates"));
+    files.retain(|it| it.extension().is_some_and(|ending| ending == "rs"));
+    files.retain(|it| !it.starts_with(root.join("crates/sim")));
+    files.push(root.join("xtask/release/rayos-move"));
+    let source = String::from_iter(files.iter().map(|it| std::fs::read_to_string(it).unwrap()));
+
+    let page = Document::read("docs/guide/troubleshooting.md").text;
+    let section = page.lines().skip_while(|it| *it != "## Messages");
+    let rows = section.filter(|it| it.starts_with("| `"));
+    let messages = Vec::from_iter(rows.filter_map(|it| book::code_spans(it).next()));
+    assert!(!messages.is_empty());
+
+    let missing = messages.iter().filter(|it| !source.contains(**it));
+    assert_no_problems(missing.map(|it| format!("no source has {it:?}")).collect());
 }
 
 #[test]

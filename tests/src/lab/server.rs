@@ -11,6 +11,10 @@ use xtask::{process, workspace};
 use super::{HOST, Lab};
 use crate::poll;
 
+const PEBBLE_CONFIG: &str = r#"{"pebble": {"listenAddress": ":14000", "managementListenAddress": ":15000",
+    "certificate": "roots.pem", "privateKey": "pebble.key", "httpPort": 80, "tlsPort": 443,
+    "certificateValidityPeriod": LIFETIME}}"#;
+
 #[derive(Debug)]
 pub struct Server {
     name: String,
@@ -41,6 +45,32 @@ impl Server {
             child,
             log,
         })
+    }
+
+    /// Starts a shell line in the lab's scratch directory. `$clients` is set to `tests/clients`.
+    pub fn shell(lab: &Lab, name: &str, line: &str) -> anyhow::Result<Server> {
+        let files = lab.scratch_dir().path().display();
+        let script = format!("clients=$PWD/clients; cd {files}; PATH=$PATH:/usr/sbin; exec {line}");
+        Server::start(lab, name, "sh", ["-c", &script])
+    }
+
+    /// Starts Pebble, the test server of Let's Encrypt, which asks the name server at port 8053. Its own certificate is
+    /// the file `roots.pem`.
+    pub fn pebble(lab: &Lab, lifetime_secs: u32) -> anyhow::Result<Server> {
+        let config = PEBBLE_CONFIG.replace("LIFETIME", &lifetime_secs.to_string());
+        std::fs::write(lab.scratch_dir().path().join("pebble.json"), config)?;
+        super::shell(
+            lab,
+            &format!(
+                "openssl req -x509 -noenc -subj /CN=pebble -newkey ed25519 -keyout pebble.key -out roots.pem \
+                 -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:{HOST}"
+            ),
+        )?;
+
+        let line = format!(
+            "env PEBBLE_VA_NOSLEEP=1 PEBBLE_AUTHZREUSE=0 pebble -config pebble.json -dnsserver {HOST}:8053"
+        );
+        Server::shell(lab, "pebble", &line)
     }
 
     /// Starts chrony, which serves the host's time without adjusting its clock.

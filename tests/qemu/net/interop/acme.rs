@@ -8,9 +8,6 @@ use rayos_tests::lab::{GUEST, HOST, Lab, shell};
 use rayos_tests::poll;
 
 const WITHIN: Duration = Duration::from_secs(120);
-const PEBBLE_CONFIG: &str = r#"{"pebble": {"listenAddress": ":14000", "managementListenAddress": ":15000",
-    "certificate": "roots.pem", "privateKey": "pebble.key", "httpPort": 80, "tlsPort": 443,
-    "certificateValidityPeriod": LIFETIME}}"#;
 
 const BIND_FILES: [(&str, &str); 3] = [
     (
@@ -31,29 +28,11 @@ const BIND_FILES: [(&str, &str); 3] = [
     ),
 ];
 
-fn start(lab: &Lab, name: &str, line: &str) -> anyhow::Result<Server> {
-    let files = lab.scratch_dir().path().display();
-    let script = format!("clients=$PWD/clients; cd {files}; PATH=$PATH:/usr/sbin; exec {line}");
-    Server::start(lab, name, "sh", ["-c", &script])
-}
-
 /// Starts Pebble, and a server for the files of the lab.
 fn start_pebble(lab: &Lab, lifetime_secs: u32) -> anyhow::Result<[Server; 2]> {
-    let config = PEBBLE_CONFIG.replace("LIFETIME", &lifetime_secs.to_string());
-    std::fs::write(lab.scratch_dir().path().join("pebble.json"), config)?;
-    shell(
-        lab,
-        &format!(
-            "openssl req -x509 -noenc -subj /CN=pebble -newkey ed25519 -keyout pebble.key -out roots.pem \
-             -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:{HOST}"
-        ),
-    )?;
-    let pebble = format!(
-        "env PEBBLE_VA_NOSLEEP=1 PEBBLE_AUTHZREUSE=0 pebble -config pebble.json -dnsserver {HOST}:8053"
-    );
     Ok([
-        start(lab, "files", "python3 -m http.server 9000")?,
-        start(lab, "pebble", &pebble)?,
+        Server::shell(lab, "files", "python3 -m http.server 9000")?,
+        Server::pebble(lab, lifetime_secs)?,
     ])
 }
 
@@ -89,7 +68,7 @@ fn wait_for_certificate(guest: &mut Guest) -> anyhow::Result<()> {
 fn curl_accepts_the_certificate_that_a_node_has_ordered() -> anyhow::Result<()> {
     let lab = Lab::new()?;
     let _pebble = start_pebble(&lab, 86_400)?;
-    let _dns = start(
+    let _dns = Server::shell(
         &lab,
         "dns",
         &format!("pebble-challtestsrv -defaultIPv4 {GUEST} -defaultIPv6 ''"),
@@ -143,8 +122,8 @@ fn a_wildcard_is_issued_and_renewed_through_bind() -> anyhow::Result<()> {
         "PATH=$PATH:/usr/sbin; tsig-keygen rayos >tsig.key; tsig-keygen rayos >wrong.key",
     )?;
     let _pebble = start_pebble(&lab, 180)?;
-    let _bind = start(&lab, "named", "named -g -n 1 -c named.conf")?;
-    let _acme_dns = start(&lab, "acme-dns", "python3 $clients/tls/acme_dns.py")?;
+    let _bind = Server::shell(&lab, "named", "named -g -n 1 -c named.conf")?;
+    let _acme_dns = Server::shell(&lab, "acme-dns", "python3 $clients/tls/acme_dns.py")?;
     let mut guest = start_node(&lab, &format!("dig -p 8053 @{HOST} SOA test"))?;
     for file in ["tsig.key", "wrong.key", "account.json"] {
         guest.run(&format!("net fetch http://{HOST}:9000/{file} -o {file}"))?;

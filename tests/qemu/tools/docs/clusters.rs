@@ -8,10 +8,10 @@ use std::process::{ChildStdout, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use rayos_sim::scenario::is_match;
-use rayos_tests::book::{CodeBlock, Document};
+use rayos_tests::book::Document;
 use rayos_tests::docker::DockerCli;
-use rayos_tests::{poll, xtask_binary};
+use rayos_tests::shown::is_terminal_match;
+use rayos_tests::xtask_binary;
 use xtask::deadline::Deadline;
 use xtask::namespace::Namespace;
 use xtask::process::{self, KillOnDrop};
@@ -39,7 +39,10 @@ pub fn follow(page: &str) -> anyhow::Result<()> {
     std::os::unix::fs::symlink(examples, directory.join("examples"))?;
     for block in Document::read(page).blocks() {
         if block.language == "cluster" {
-            reader.follow(&block).context(block.location)?;
+            let is_command = |it: &str| it.starts_with(HOST_PROMPT) || node_command(it).is_some();
+            block.follow(is_command, CONDITION_WITHIN, |line, shown| {
+                reader.check(line, shown)
+            })?;
         }
     }
     ensure!(reader.console.is_some(), "{page} starts no cluster");
@@ -60,31 +63,13 @@ struct Reader {
 }
 
 impl Reader {
-    fn follow(&mut self, block: &CodeBlock) -> anyhow::Result<()> {
-        let is_output = |line: &str| !line.starts_with(HOST_PROMPT) && node_command(line).is_none();
-        let mut steps = block.lines.chunk_by(|_, next| is_output(next));
-        while let Some([line, shown @ ..]) = steps.next() {
-            let mut result = self.check(line, shown);
-            if result.is_err() && block.argument == "wait" && !shown.is_empty() {
-                // After a timeout, the last attempt has the more useful error.
-                let _ = poll::until(line, CONDITION_WITHIN, || {
-                    result = self.check(line, shown);
-                    Ok(result.is_ok().then_some(()))
-                });
-            }
-            result.context(line.clone())?;
-        }
-        Ok(())
-    }
-
     fn check(&mut self, line: &str, shown: &[String]) -> anyhow::Result<()> {
         let output = match line.strip_prefix(HOST_PROMPT) {
             Some(command) => self.run_on_host(command)?,
             None => self.console.as_mut().context("no cluster")?.run(line)?,
         };
-        let patterns: Vec<String> = shown.iter().map(|it| it.replace("...", "<any>")).collect();
-        let lines: Vec<&str> = output.lines().collect();
-        ensure!(shown.is_empty() || is_match(&patterns, &lines), "{output}");
+        let is_expected = shown.is_empty() || is_terminal_match(shown, &output, false);
+        ensure!(is_expected, "{output}");
         Ok(())
     }
 

@@ -1,5 +1,7 @@
 //! The applications of a home: ports as written, addresses on the LAN, privileges, the Docker socket and shared paths.
 
+mod guides;
+
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
