@@ -109,6 +109,16 @@ impl StockRegistry {
         names.iter().try_for_each(|name| self.push(&images, name))
     }
 
+    /// Moves the tag `pgagent:1` to an image that has `REVISION=second` in its environment.
+    pub fn push_updated_pgagent_image(&self) -> Result<()> {
+        let images = workspace::cached_dir("updated-image", |directory| {
+            let mut script = Command::new(workspace::root().join("tests/images/updated.sh"));
+            script.arg(application_images()?.join("oci"));
+            checked_output(script.current_dir(directory), TIMEOUT).map(drop)
+        })?;
+        self.push(&images, "pgagent")
+    }
+
     /// Adds the images that the projects in `tests/applications/home` name, except Traefik's.
     pub fn push_home_images(&self) -> Result<()> {
         let images = home_images()?;

@@ -1,39 +1,13 @@
 #!/bin/bash
-# Usage, as root: move.sh ENGINE MEBIBYTES STEP...
+# Usage, as root: move.sh ENGINE RAYOS_MOVE MEBIBYTES STEP...
 #
 # Moves a project from a real Docker engine to the cluster at DOCKER_HOST and back, as docs/guide/moving.md does.
-# ENGINE has the unpacked packages of the engine. The project's largest file has MEBIBYTES.
-set -euxo pipefail
-exec < /dev/null
-
-# In these namespaces, the engine has its default socket, and ends with this script.
-if [ $$ != 1 ]; then
-    exec unshare --mount --pid --fork --kill-child --mount-proc "$0" "$@"
-fi
-
+# engine.sh explains the first two arguments. The project's largest file has MEBIBYTES.
 here=$(realpath "$(dirname "$0")")
-engine=$1
-large_bytes=$(($2 << 20))
-shift 2
-cluster=$DOCKER_HOST
-unset DOCKER_HOST
-scratch=$(mktemp -d)
-trap clean_up EXIT
+. "$here/engine.sh"
 
-clean_up() {
-    kill -KILL -1 || true
-    umount --lazy "$scratch/engine" || true
-    rm -rf "$scratch" || true
-}
-
-on_cluster() {
-    docker --host "$cluster" "$@"
-}
-
-# move ACTION [OPTION...] leaves its output in the file $scratch/log.
-move() {
-    env -u SUDO_USER "$here/../../../xtask/release/rayos-move" "$1" "$cluster" "${@:2}" 2>&1 | tee "$scratch/log"
-}
+large_bytes=$(($1 << 20))
+shift
 
 # refused TEXT ACTION [OPTION...]
 refused() {
@@ -52,20 +26,8 @@ manifest() {
     python3 "$here/manifest.py" "$(source_of /named)" "$(source_of /srv)" "$(source_of /srv2)" . ../media ../motd
 }
 
-start_engine() {
-    # The engine must not meet the socket or the settings of another one on this machine.
-    mkdir -p /etc/docker
-    mount -t tmpfs tmpfs /etc/docker
-    mount -t tmpfs tmpfs /run
-
-    PATH=$engine/usr/sbin:$engine/usr/bin:$PATH unshare --net dockerd --data-root "$scratch/engine" \
-        --storage-driver vfs --bridge none --iptables=false > "$scratch/engine.log" 2>&1 &
-    timeout 120 sh -c 'until docker version > /dev/null 2>&1; do sleep 0.2; done' || {
-        cat "$scratch/engine.log"
-        exit 1
-    }
-
-    # Like the cluster's image of that name, it declares two volumes, and has a file in the first.
+# Like the cluster's image of that name, it declares two volumes, and has a file in the first.
+import_image() {
     mkdir -p "$scratch"/image/{bin,srv}
     cp /bin/busybox "$scratch/image/bin"
     for name in sh sleep; do
@@ -193,7 +155,7 @@ move_out_to_a_blank_host() {
     test -z "$(on_cluster ps --all --quiet --filter name=rayos-move)"
 }
 
-start_engine
+import_image
 on_cluster pull busybox:1
 create_project
 for step in "$@"; do

@@ -5,6 +5,7 @@
 
 pub mod containers;
 pub mod dhcp_server;
+pub mod distribution;
 pub mod guest;
 pub mod host;
 pub mod pcs;

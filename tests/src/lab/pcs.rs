@@ -1,6 +1,4 @@
 //! PCs that are installed from one stick and form a cluster on the lab's network.
-//!
-//! The stick gets one setting, `shell=framed`, so that tests can tell a command's answer from other output.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -14,14 +12,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rayos_sim::framed::{Answer, Decoder};
-use xtask::container_runtime;
 use xtask::deadline::Deadline;
-use xtask::image::{BootFiles, Bundle, Firmware, update};
+use xtask::image::BootFiles;
 use xtask::qemu::devices::{Device, HardwareModel, NetBackend};
 use xtask::qemu::{Boot, BootMedium, BootSource, Machine, QemuConfig};
-use xtask::release::{self, UpdateKey};
 
 use super::dhcp_server::DhcpServer;
+use super::distribution::Distribution;
 use super::{BRIDGE, Lab, shell};
 use crate::docker::DockerCli;
 use crate::report::Report;
@@ -32,7 +29,6 @@ pub const FLOATING_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 
 /// Only detects hangs.
 pub const WITHIN: Duration = Duration::from_secs(300);
 
-const UPDATE_KEY: [u8; 32] = [7; 32];
 const LEASE_SECONDS: u32 = 3600;
 /// The client accepts the first host key that it sees, and no other.
 pub const SSH_OPTIONS: &str = "-F none -i key -o BatchMode=yes -o LogLevel=error \
@@ -49,7 +45,7 @@ pub struct Site {
     dhcp: Mutex<Option<DhcpServer>>,
     pub lab: Lab,
     stick: BootSource,
-    files: BootFiles,
+    pub distribution: Distribution,
     /// The memory of each PC.
     pub memory_mib: u32,
     pub disk_bytes: u64,
@@ -64,44 +60,44 @@ pub struct Pc {
 }
 
 impl Site {
-    pub fn new(mut files: BootFiles) -> Result<Site> {
+    pub fn new(files: BootFiles) -> Result<Site> {
+        Site::with_distribution(Distribution::Checkout(files))
+    }
+
+    fn with_distribution(distribution: Distribution) -> Result<Site> {
         let lab = Lab::new()?;
         // Otherwise the bridge takes the lowest address of its ports, which changes as they come and go.
         let pin = format!("link set {BRIDGE} address 52:54:00:00:01:00");
         lab.namespace().run_ip(&pin)?;
-        files.config.push_str("\nshell=framed\n");
-        let image = files.write_disk(Firmware::Uefi, lab.scratch_dir().path())?;
+        let image = distribution.write_stick(lab.scratch_dir().path())?;
         Ok(Site {
             dhcp: Mutex::new(Some(DhcpServer::dnsmasq(&lab, LEASE_SECONDS, &[])?)),
             lab,
             stick: BootSource::Image(image),
-            files,
+            distribution,
             memory_mib: 256,
             disk_bytes: 768 << 20,
         })
     }
 
-    /// The stick is a release's, without the compiler for WebAssembly.
     pub fn for_linux_containers() -> Result<Site> {
-        let kernel = xtask::kernel::ensure_built(QemuConfig::new(Boot::Uefi).build)?;
-        let bundle = Bundle {
-            compiler: None,
-            linux_runtime: Some(fs::read(container_runtime::build()?)?),
-        };
-        let stick = release::stick(&kernel, &bundle, &UpdateKey::Secret(UPDATE_KEY))?;
-        let mut site = Site::new(stick)?;
+        let mut site = Site::with_distribution(Distribution::for_linux_containers()?)?;
         site.memory_mib = 2048;
         site.disk_bytes = 8 << 30;
         Ok(site)
     }
 
-    /// Signs the stick's own files as an update for the PCs of `for_linux_containers`.
-    pub fn sign_update(&self, name: &str) -> Result<Vec<u8>> {
-        update::sign_package(&self.files.kernel, &self.files.bundle, name, &UPDATE_KEY)
-    }
-
     /// Installs the nodes 1 to 3, and gives them the floating addresses and the client's SSH key.
     pub fn cluster(&self) -> Result<Vec<Pc>> {
+        let mut pcs = self.cluster_without_addresses()?;
+        for address in [FLOATING, FLOATING_V6] {
+            pcs[0].retry(&format!("cluster address add {address}"))?;
+        }
+        Ok(pcs)
+    }
+
+    /// Like `cluster`, without the floating addresses.
+    pub fn cluster_without_addresses(&self) -> Result<Vec<Pc>> {
         let mut pcs = self.install(1..=3)?;
         let (first, others) = pcs.split_first_mut().context("no PC")?;
         for blank in others {
@@ -110,17 +106,14 @@ impl Site {
         first.wait_for_count("cluster keys", "registered", 3)?;
         first.wait_for_count("raft nodes", "voter", 3)?;
         self.add_ssh_key(first)?;
-        for address in [FLOATING, FLOATING_V6] {
-            first.retry(&format!("cluster address add {address}"))?;
-        }
         Ok(pcs)
     }
 
-    /// Creates the client's SSH key, and lets it log in.
+    /// Lets the client log in. Creates its SSH key if it has none.
     pub fn add_ssh_key(&self, pc: &mut Pc) -> Result<()> {
         let key = shell(
             &self.lab,
-            "ssh-keygen -qN '' -t ed25519 -f key; cat key.pub",
+            "test -e key || ssh-keygen -qN '' -t ed25519 -f key; cat key.pub",
         )?;
         pc.retry(&format!("ssh add {}", key.trim()))?;
         Ok(())
@@ -136,6 +129,13 @@ impl Site {
             self.boot(number)
         };
         start_together(numbers, install)
+    }
+
+    /// Removes the disk and the cable of a PC that is off, so that a new PC can have its number.
+    pub fn destroy(&self, number: u8) -> Result<()> {
+        fs::remove_file(self.disk(number))?;
+        let line = format!("link delete {}", tap(number));
+        self.lab.namespace().run_ip(&line).map(drop)
     }
 
     pub fn boot_all(&self, numbers: &[u8]) -> Result<Vec<Pc>> {

@@ -168,19 +168,24 @@ impl ApplicationSite {
     fn deploy(&self) -> Result<()> {
         let _registry = self.start_registry()?;
         for project in PROJECTS {
-            let directory = workspace::root().join("tests/applications").join(project);
-            let copy = format!(
-                "scp {SSH_OPTIONS} -r '{}' {FLOATING}:/projects/",
-                directory.display()
-            );
-            let apply = format!(
-                "ssh {SSH_OPTIONS} {FLOATING} schedule apply /projects/{project}/compose.yaml"
-            );
-            lab::shell(&self.site.lab, &copy)?;
-            lab::shell(&self.site.lab, &apply)?;
-            self.log(&format!("deployed {project}"));
+            self.apply(project)?;
         }
         self.create_table()
+    }
+
+    /// Copies a project to the cluster, and starts it without Docker's client.
+    fn apply(&self, project: &str) -> Result<()> {
+        let directory = workspace::root().join("tests/applications").join(project);
+        let copy = format!(
+            "scp {SSH_OPTIONS} -r '{}' {FLOATING}:/projects/",
+            directory.display()
+        );
+        let apply =
+            format!("ssh {SSH_OPTIONS} {FLOATING} schedule apply /projects/{project}/compose.yaml");
+        lab::shell(&self.site.lab, &copy)?;
+        lab::shell(&self.site.lab, &apply)?;
+        self.log(&format!("deployed {project}"));
+        Ok(())
     }
 
     fn create_table(&self) -> Result<()> {

@@ -11,13 +11,14 @@ use xtask::{process, workspace};
 use super::{RegistrySite, WITHIN};
 
 /// Only detects hangs.
-const MOVE_WITHIN: Duration = Duration::from_secs(3600);
+pub(super) const MOVE_WITHIN: Duration = Duration::from_secs(3600);
 
 /// The packages are not installed, because that would start an engine and change the host's firewall.
 const UNPACK_ENGINE: &str = "apt-get download -q docker.io containerd runc
     for package in *.deb; do dpkg-deb -x $package .; rm $package; done";
 
-fn docker_engine() -> Result<PathBuf> {
+/// Returns the first argument of the scripts that include `tests/clients/docker/engine.sh`.
+pub(super) fn docker_engine() -> Result<PathBuf> {
     workspace::cached_dir("docker-engine", |directory| {
         let mut shell = Command::new("sh");
         shell.args(["-ec", UNPACK_ENGINE]).current_dir(directory);
@@ -34,7 +35,7 @@ fn run_steps(node_count: u8, large_file_mib: u32, steps: &[&str]) -> Result<()> 
     docker.host = Some(format!("ssh://127.0.0.1:{port}"));
 
     let line = format!(
-        "exec tests/clients/docker/move.sh '{}' {large_file_mib} {}",
+        "exec tests/clients/docker/move.sh '{}' xtask/release/rayos-move {large_file_mib} {}",
         engine.display(),
         steps.join(" ")
     );

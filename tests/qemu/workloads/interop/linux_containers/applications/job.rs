@@ -1,4 +1,7 @@
-//! The applications under load and with scheduled backups, while PCs are killed, cut off, replaced and updated.
+//! The owner's whole way, from blank PCs to a restore on other blank PCs.
+//!
+//! One project moves in from a Docker host. The applications then run under load and with scheduled backups, while PCs
+//! are killed, cut off, replaced and updated. One application is updated and rolled back, and at last all PCs are lost.
 //!
 //! Nothing is typed to repair the cluster, except what the guides say about replacing and updating a node.
 
@@ -9,19 +12,25 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rayos_base::prng::Prng;
 use rayos_base::seeds::{chosen_seed, short_or_long};
+use rayos_tests::docker::DockerCli;
 use rayos_tests::lab::pcs::{FLOATING, Pc, SSH_OPTIONS, find};
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{self, HOST};
 use xtask::workspace;
 
+use super::super::docker::leased_address;
+use super::super::moving::{MOVE_WITHIN, docker_engine};
 use super::load::{APPLICATIONS, Load, Outages, with_load};
-use super::{ApplicationSite, NODES, PROJECTS, with_cluster};
+use super::switch::{containers, switch_off};
+use super::{ApplicationSite, NODES, with_cluster};
 
 const LONG_DURATION: Duration = Duration::from_secs(3600);
 const LONG_FAULTS_MIN: usize = 20;
 /// Some warnings outlast their cause by five minutes.
 const HEALED_WITHIN: Duration = Duration::from_secs(600);
 const UPDATED_WITHIN: Duration = Duration::from_secs(1200);
+const RESTORED_WITHIN: Duration = Duration::from_secs(1200);
+const SWITCH_OUTAGE: Duration = Duration::from_secs(90);
 const S3_SECRET: &str = "sesame";
 const S3_KEYS_PER_PAGE: usize = 1000;
 /// Parts of the warnings that a busy host causes.
@@ -33,17 +42,19 @@ enum Fault {
     KillLeader,
     KillHolder,
     CutOff,
+    SwitchOff,
     PowerCut,
     Replace,
     Update,
 }
 
 impl Fault {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::KillDatabase,
         Self::KillLeader,
         Self::KillHolder,
         Self::CutOff,
+        Self::SwitchOff,
         Self::PowerCut,
         Self::Replace,
         Self::Update,
@@ -55,6 +66,7 @@ impl Fault {
             Self::KillLeader => "the leader is killed",
             Self::KillHolder => "the holder of the address is killed",
             Self::CutOff => "the database's node is cut off",
+            Self::SwitchOff => "the switch is off",
             Self::PowerCut => "all nodes lose power",
             Self::Replace => "a node is replaced by a blank PC",
             Self::Update => "the cluster is updated",
@@ -108,6 +120,7 @@ impl Job<'_> {
             Fault::KillLeader => self.kill_and_boot(is_leader)?,
             Fault::KillHolder => self.kill_and_boot(Pc::holds_address)?,
             Fault::CutOff => self.cut_off()?,
+            Fault::SwitchOff => self.restart_switch()?,
             Fault::PowerCut => self.cut_power()?,
             Fault::Replace => self.replace()?,
             Fault::Update => {
@@ -152,6 +165,20 @@ impl Job<'_> {
         self.applications.site.connect(victim)
     }
 
+    /// No container may restart or move.
+    fn restart_switch(&mut self) -> Result<()> {
+        let before = containers(self.pcs)?;
+
+        switch_off(self.pcs, SWITCH_OUTAGE, Duration::ZERO)?;
+        self.applications.log("the switch is on again");
+        self.load.wait_until_served()?;
+        self.wait_until_healed()?;
+
+        let after = containers(self.pcs)?;
+        ensure!(after == before, "{before:?} have become {after:?}");
+        Ok(())
+    }
+
     fn cut_power(&mut self) -> Result<()> {
         let numbers = Vec::from_iter(self.pcs.iter().map(|it| it.number));
         self.pcs.clear();
@@ -165,7 +192,7 @@ impl Job<'_> {
         let victim = self.pcs[0].number;
         let successor = victim + NODES.len() as u8;
         self.kill(victim)?;
-        fs::remove_file(applications.site.disk(victim))?;
+        applications.site.destroy(victim)?;
         let member = &mut self.pcs[0];
         applications.retry("cluster remove", || {
             // The command can take effect although it times out.
@@ -191,7 +218,8 @@ impl Job<'_> {
     /// Goes through SSH, because the console of a rebooting PC loses its input.
     fn update(&self) -> Result<()> {
         let site = &self.applications.site;
-        let package = site.sign_update(&format!("v{}", self.update_count))?;
+        let name = format!("v{}", self.update_count);
+        let package = site.distribution.update_package(&name)?;
         let ssh = format!("ssh {SSH_OPTIONS} {FLOATING}");
         self.applications.retry("cluster update", || {
             site.upload("rayos.update", &package)?;
@@ -275,9 +303,107 @@ fn problems(pc: &mut Pc) -> Result<Vec<String>> {
     Ok(found)
 }
 
-fn set_backup_target(pc: &mut Pc, options: &str) -> Result<()> {
-    let line = format!("backup target add offsite http://{HOST}:9000/bucket/job {options}");
-    pc.retry(&line).map(drop)
+/// Moves `dns` in and deploys the other projects, from a registry that ends afterwards.
+fn deploy(applications: &ApplicationSite) -> Result<()> {
+    let registry = applications.start_registry()?;
+    move_dns_in(applications, registry.port)?;
+
+    applications.apply("proxy")?;
+    applications.apply("reports")?;
+    applications.create_table()?;
+
+    let docker = applications.site.docker(FLOATING)?;
+    let services = docker.run("docker compose -p reports ps --services | sort")?;
+    ensure!(services == "db\nworker\n", "Compose sees {services:?}");
+    Ok(())
+}
+
+/// The project brings two records from its Docker host, which count as acknowledged from then on.
+fn move_dns_in(applications: &ApplicationSite, registry_port: u16) -> Result<()> {
+    let site = &applications.site;
+    let first = applications.new_number();
+    let second = applications.new_number();
+
+    let line = format!(
+        "exec tests/applications/move-in.sh '{}' '{}' {HOST}:{registry_port} {first} {second}",
+        docker_engine()?.display(),
+        site.distribution.move_script().display()
+    );
+    site.docker(FLOATING)?.show(&line, MOVE_WITHIN)?;
+
+    applications.records.add(first);
+    applications.records.add(second);
+    applications.log("moved dns in");
+    Ok(())
+}
+
+/// Updates `reports` to another image, and undoes that as `docs/guide/diststore.md` says. No other client may write.
+fn update_and_roll_back(applications: &ApplicationSite) -> Result<()> {
+    let site = &applications.site;
+    let docker = site.docker(FLOATING)?;
+    applications.log(&site.ssh("storage snapshot project:reports upgrade")?);
+
+    let registry = applications.start_registry()?;
+    registry.push_updated_pgagent_image()?;
+    docker.run("cd tests/applications/reports; docker compose pull; docker compose up -d")?;
+    drop(registry);
+    expect_revision(applications, &docker, "second")?;
+
+    // This row does not join the acknowledged ones, because the rollback must remove it.
+    let late_row = applications.retry("add-row", || applications.write("add-row"))?;
+    let rows = applications.read("rows", late_row)?;
+    let lost = &applications.rows.all() - &rows;
+    ensure!(lost.is_empty(), "the update has lost the rows {lost:?}");
+
+    site.ssh("project stop reports")?;
+    applications.log(&site.ssh("storage restore project:reports upgrade")?);
+    site.ssh("project start reports")?;
+
+    expect_revision(applications, &docker, "first")?;
+    applications.verify()?;
+    let newest_row = applications.rows.all().pop_last().context("no row")?;
+    let rows = applications.read("rows", newest_row)?;
+    ensure!(
+        !rows.contains(&late_row),
+        "the row {late_row} is still there"
+    );
+    Ok(())
+}
+
+/// Checks which image the containers of `reports` run.
+fn expect_revision(
+    applications: &ApplicationSite,
+    docker: &DockerCli,
+    revision: &str,
+) -> Result<()> {
+    for container in ["reports-db-1", "reports-worker-1"] {
+        let line = format!("docker exec {container} sh -c 'echo ${{REVISION:-first}}'");
+        let found = applications.retry(&line, || docker.run(&line))?;
+        ensure!(
+            found.trim() == revision,
+            "{container} runs {found:?}, not {revision}"
+        );
+    }
+    Ok(())
+}
+
+fn backup_location() -> String {
+    format!("http://{HOST}:9000/bucket/job")
+}
+
+fn set_backup_target(pc: &mut Pc, options: &str) -> Result<String> {
+    let location = backup_location();
+    pc.retry(&format!("backup target add offsite {location} {options}"))
+}
+
+/// Returns what the owner keeps outside the cluster: the answer with the backup's key, and the credentials for S3.
+fn schedule_backups(pc: &mut Pc) -> Result<String> {
+    let credentials = format!("access_key=a secret_key={S3_SECRET}");
+    pc.run(&format!("put s3.key {credentials}"))?;
+
+    let answer = set_backup_target(pc, "--every 2m --keep 2 --credentials s3.key")?;
+    ensure!(answer.contains("backup_key"), "no key in {answer:?}");
+    Ok(format!("{answer}\n{credentials}"))
 }
 
 fn newest_backup(pc: &mut Pc) -> Result<u64> {
@@ -287,8 +413,8 @@ fn newest_backup(pc: &mut Pc) -> Result<u64> {
     ids.into_iter().max().context("no backup")
 }
 
-/// Deletes the projects with their data, and restores them from a scheduled backup that has all writes.
-fn restore(applications: &ApplicationSite, pcs: &mut [Pc]) -> Result<()> {
+/// Waits for a scheduled backup that has all writes, and ends the schedule.
+fn wait_for_last_backup(applications: &ApplicationSite, pcs: &mut [Pc]) -> Result<()> {
     let mut last = applications.retry("backup list", || newest_backup(&mut pcs[0]))?;
     // The next backup may have begun before the last write.
     for _ in 0..2 {
@@ -298,20 +424,37 @@ fn restore(applications: &ApplicationSite, pcs: &mut [Pc]) -> Result<()> {
             Ok(newest)
         })?;
     }
+
     set_backup_target(&mut pcs[0], "--every never")?;
     for pc in pcs.iter_mut() {
         pc.wait_for_count("backup status", "is running", 0)?;
     }
-    let pc = &mut pcs[0];
-    for project in PROJECTS {
-        let delete = format!("project delete {project} --volumes");
-        applications.retry(&delete, || pc.run(&delete))?;
+    Ok(())
+}
+
+/// Destroys all PCs, and restores the newest backup on a new cluster. No registry runs.
+fn restore_on_blank_pcs(
+    applications: &ApplicationSite,
+    pcs: &mut Vec<Pc>,
+    keys: &str,
+) -> Result<()> {
+    let site = &applications.site;
+    for pc in pcs.drain(..) {
+        let number = pc.number;
+        drop(pc);
+        site.destroy(number)?;
     }
-    for project in PROJECTS {
-        // Without --force, this fails if a volume is left.
-        applications.log(&pc.run(&format!("backup restore offsite --project {project}"))?);
-    }
-    applications.verify()
+
+    // The floating addresses must come from the backup.
+    *pcs = site.cluster_without_addresses()?;
+    applications.log("the new cluster is installed");
+
+    // Each `DockerCli` has its own `known_hosts`, so its `ssh` accepts the new host key.
+    let address = leased_address(&mut pcs[0])?;
+    let client = site.docker(address)?;
+    let location = backup_location();
+    let line = format!("ssh {address} backup restore {location} --key - <<'END'\n{keys}\nEND");
+    applications.retry("backup restore", || client.show(&line, RESTORED_WITHIN))
 }
 
 #[test]
@@ -319,13 +462,10 @@ fn restore(applications: &ApplicationSite, pcs: &mut [Pc]) -> Result<()> {
 fn a_real_job_loses_nothing_and_needs_no_person_under_every_fault() -> Result<()> {
     with_cluster(|applications, pcs| {
         let _s3 = Server::s3(&applications.site.lab, S3_SECRET, S3_KEYS_PER_PAGE)?;
-        applications.deploy()?;
+        deploy(applications)?;
         applications.verify()?;
-        let docker = applications.site.docker(FLOATING)?;
-        let services = docker.run("docker compose -p reports ps --services | sort")?;
-        ensure!(services == "db\nworker\n", "Compose sees {services:?}");
-        pcs[0].run(&format!("put s3.key access_key=a secret_key={S3_SECRET}"))?;
-        set_backup_target(&mut pcs[0], "--every 2m --keep 2 --credentials s3.key")?;
+        let keys = schedule_backups(&mut pcs[0])?;
+
         with_load(applications, |load| {
             let mut job = Job {
                 applications,
@@ -337,7 +477,13 @@ fn a_real_job_loses_nothing_and_needs_no_person_under_every_fault() -> Result<()
             job.run()
         })?;
         applications.verify()?;
-        restore(applications, pcs)?;
+
+        update_and_roll_back(applications)?;
+
+        wait_for_last_backup(applications, pcs)?;
+        restore_on_blank_pcs(applications, pcs, &keys)?;
+        applications.verify()?;
+
         let rows = applications.rows.all().len();
         let records = applications.records.all().len();
         applications.log(&format!("all {rows} rows and {records} records are there"));

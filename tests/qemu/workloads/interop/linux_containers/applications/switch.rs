@@ -22,7 +22,7 @@ const DHCP_DELAY: Duration = Duration::from_secs(120);
 const OLD_ADDRESS_LIFETIME: Duration = Duration::from_secs(30);
 
 /// Returns the PC, name and number of restarts of each container. A container that moves gets a new name.
-fn containers(pcs: &mut [Pc]) -> Result<Vec<String>> {
+pub(super) fn containers(pcs: &mut [Pc]) -> Result<Vec<String>> {
     let mut all = Vec::new();
     for pc in pcs {
         if pc.run("containers")?.trim() == "none" {
@@ -38,7 +38,7 @@ fn containers(pcs: &mut [Pc]) -> Result<Vec<String>> {
     Ok(all)
 }
 
-fn switch_off(pcs: &mut [Pc], span: Duration, stagger: Duration) -> Result<()> {
+pub(super) fn switch_off(pcs: &mut [Pc], span: Duration, stagger: Duration) -> Result<()> {
     for pc in pcs.iter_mut() {
         pc.machine.qmp().set_link("net0", false)?;
     }
