@@ -337,7 +337,7 @@ fn move_dns_in(applications: &ApplicationSite, registry_port: u16) -> Result<()>
     Ok(())
 }
 
-/// Updates `reports` to another image, and undoes that as `docs/guide/diststore.md` says. No other client may write.
+/// Updates `reports` to another image, and undoes that as `docs/guide/updates.md` says. No other client may write.
 fn update_and_roll_back(applications: &ApplicationSite) -> Result<()> {
     let site = &applications.site;
     let docker = site.docker(FLOATING)?;

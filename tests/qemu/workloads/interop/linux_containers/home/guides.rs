@@ -88,6 +88,10 @@ impl Laptop {
                 ("https://ntfy.sh", format!("{receiver_url}/ntfy")),
                 ("https://hc-ping.com", format!("{receiver_url}/ping")),
                 ("mesh serve", acme),
+                (
+                    "ssh-keygen",
+                    "ssh-keygen -f $DOCKER_CONFIG/known_hosts".into(),
+                ),
             ],
             prelude: format!(
                 "exec 2>&1; cd '{}'; unset DOCKER_HOST; export CURL_HOME=$PWD CURL_CA_BUNDLE=$PWD/issuer.pem\n",
