@@ -41,10 +41,6 @@ pub trait VirtualProcessor: Send {
     /// result may pass the vCPU to another thread.
     fn run(&mut self, until: Instant) -> VmExit;
 
-    /// Blocks the calling job until the doorbell rings, another job waits for a core, or `until` passes. Returns whether
-    /// the doorbell has been rung.
-    fn sleep(&mut self, until: Instant) -> bool;
-
     /// Returns how often a core has had to load those registers since the last call.
     fn take_load_count(&mut self) -> u64;
 
@@ -62,37 +58,30 @@ pub trait VirtualProcessor: Send {
     fn wake_node(&self);
 }
 
-/// Forces a vCPU out of guest mode or ends its sleep, from any core.
+/// Forces a vCPU out of guest mode, from any core.
 pub struct Doorbell {
     /// This is `n + 1` while core `n` runs the guest, and 0 while the guest is not running.
     core: AtomicUsize,
-    /// This is `n + 1` while the vCPU sleeps on thread `n`, and 0 otherwise.
-    sleeper: AtomicUsize,
     is_rung: AtomicBool,
     /// Whether the core may have cached address translations that are no longer valid.
     is_stale: AtomicBool,
     interrupt: fn(core: usize),
-    wake: fn(thread: usize),
 }
 
 impl Doorbell {
-    pub const fn new(interrupt: fn(core: usize), wake: fn(thread: usize)) -> Self {
+    pub const fn new(interrupt: fn(core: usize)) -> Self {
         Self {
             core: AtomicUsize::new(0),
-            sleeper: AtomicUsize::new(0),
             is_rung: AtomicBool::new(false),
             is_stale: AtomicBool::new(false),
             interrupt,
-            wake,
         }
     }
 
-    /// Keeps the vCPU out of guest mode, and awake, until `acknowledge` is called. Returns whether the vCPU was in guest
-    /// mode or asleep. Otherwise it may have no thread, which only the control loop can give it.
+    /// Forces the vCPU out of guest mode until `acknowledge` is called. Returns whether the vCPU was in guest mode.
     pub fn ring(&self) -> bool {
         self.is_rung.store(true, SeqCst);
-        let sleeper = self.sleeper.load(SeqCst).checked_sub(1);
-        sleeper.map(self.wake).is_some() || self.maybe_interrupt()
+        self.maybe_interrupt()
     }
 
     pub fn is_rung(&self) -> bool {
@@ -115,15 +104,6 @@ impl Doorbell {
     fn maybe_interrupt(&self) -> bool {
         let core = self.core.load(SeqCst).checked_sub(1);
         core.map(self.interrupt).is_some()
-    }
-
-    /// Calls `park` on `thread` unless the doorbell has been rung. A later ring wakes the thread.
-    pub fn try_sleep(&self, thread: usize, park: impl FnOnce()) {
-        self.sleeper.store(thread + 1, SeqCst);
-        if !self.is_rung() {
-            park();
-        }
-        self.sleeper.store(0, SeqCst);
     }
 
     /// Enters the guest unless the doorbell has been rung. Interrupts must be disabled. The argument passed to `enter`

@@ -20,8 +20,6 @@ use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY, PAGE_BYTES};
 pub const SLICE: Duration = Duration::from_millis(5);
 /// A slice ends up to this much earlier with the guest's timer, which saves an exit.
 const SLICE_SLACK: Duration = Duration::from_micros(1500);
-/// How long a halted vCPU waits on its worker. That outlasts a disk's flush, and a round trip to other nodes.
-const HALT_WAIT_MAX: Duration = Duration::from_millis(20);
 /// Number of pause exits after which a spinning vCPU yields its core. It yields for a quarter of the time it has spun,
 /// up to `SPIN_BACKOFF_MAX`.
 const SPINS_MAX: u32 = 4;
@@ -76,8 +74,6 @@ struct SpinWait {
 pub struct Vcpu {
     pub inner: Box<dyn VirtualProcessor>,
     pub exits: ExitCounts,
-    /// The part of `run` for which the vCPU has not used its core.
-    pub slept: Duration,
     /// Whether the control loop runs on the same core. If so, devices are served only once per slice, or when the guest
     /// idles.
     pub shares_core: bool,
@@ -87,8 +83,6 @@ pub struct Vcpu {
     poller: Box<CardPoller>,
     must_wake_node: bool,
     has_output: bool,
-    /// Whether the last slice ended because the guest waits for an interrupt.
-    is_halted: bool,
 }
 
 impl Vcpu {
@@ -96,14 +90,12 @@ impl Vcpu {
         Self {
             inner,
             exits: ExitCounts::default(),
-            slept: Duration::ZERO,
             index,
             spinning: None,
             poller: Box::default(),
             shares_core: false,
             must_wake_node: false,
             has_output: false,
-            is_halted: false,
         }
     }
 
@@ -134,50 +126,20 @@ impl Vcpu {
     pub fn run(&mut self, machine: &VirtualMachine, slices: u32) -> SliceOutcome {
         for _ in 1..slices {
             let outcome = self.run_slice(machine);
-            let goes_on = match outcome {
-                SliceOutcome::Expired => self.may_keep_core(machine),
-                SliceOutcome::Idle(timer) if self.is_halted && !self.shares_core => {
-                    self.may_keep_core(machine) && self.wait_for_interrupt(timer)
-                }
-                _ => false,
-            };
-            if !goes_on {
+            if outcome != SliceOutcome::Expired
+                || self.has_output
+                || self.shares_core && machine.needs_service.load(SeqCst)
+                || machine.should_yield.load(SeqCst)
+                || machine.has_waiting_vcpu.load(SeqCst)
+                || self.inner.is_core_wanted()
+            {
                 return outcome;
             }
         }
         self.run_slice(machine)
     }
 
-    fn may_keep_core(&self, machine: &VirtualMachine) -> bool {
-        !(self.has_output
-            || self.shares_core && machine.needs_service.load(SeqCst)
-            || machine.should_yield.load(SeqCst)
-            || machine.has_waiting_vcpu.load(SeqCst)
-            || self.inner.is_core_wanted())
-    }
-
-    /// Sleeps for a short time, and returns whether the guest may have an interrupt now.
-    ///
-    /// A guest halts during each disk request. To end the job then and start another one would cost the control loop a
-    /// tick for each halt and for each of the guest's timers. KVM polls for the same reason, but a sleep uses no power.
-    fn wait_for_interrupt(&mut self, timer: Option<Instant>) -> bool {
-        if core::mem::take(&mut self.must_wake_node) {
-            self.inner.wake_node();
-        }
-
-        let started_at = self.inner.time().now;
-        let latest = started_at + HALT_WAIT_MAX;
-        let is_rung = self.inner.sleep(timer.map_or(latest, |it| it.min(latest)));
-        let now = self.inner.time().now;
-        self.slept = self.slept.saturating_add(now.since(started_at));
-
-        let is_due = is_rung || timer.is_some_and(|it| it <= now);
-        is_due && !self.inner.is_core_wanted()
-    }
-
     fn run_slice(&mut self, machine: &VirtualMachine) -> SliceOutcome {
-        self.is_halted = false;
-        self.must_wake_node = false;
         let end = self.inner.time().now + SLICE;
         let mut exit = None;
         loop {
@@ -202,14 +164,16 @@ impl Vcpu {
             self.has_output = !board.chipset.serial.output.is_empty();
             drop(board);
 
-            self.must_wake_node |= machine.is_contended.swap(false, SeqCst);
+            let was_contended = machine.is_contended.swap(false, SeqCst);
+            let mut must_wake_node = self.must_wake_node || was_contended;
+            self.must_wake_node = false;
             if needs_service {
                 let was_requested = machine.needs_service.swap(true, SeqCst);
-                self.must_wake_node |= !was_requested && !self.shares_core;
+                if !was_requested && !self.shares_core {
+                    must_wake_node = true;
+                }
             }
-            // After any other outcome, the end of the job or `wait_for_interrupt` wakes the node.
-            if self.must_wake_node && matches!(next, Ok(_) | Err(SliceOutcome::Expired)) {
-                self.must_wake_node = false;
+            if must_wake_node && matches!(next, Ok(_) | Err(SliceOutcome::Expired)) {
                 self.inner.wake_node();
             }
 
@@ -256,7 +220,6 @@ impl Vcpu {
             if board.chipset.devices.has_work {
                 return Err(SliceOutcome::Expired);
             }
-            self.is_halted = board.chipset.apics[self.index].activity == VcpuActivity::Halted;
             return Err(SliceOutcome::Idle(timer));
         }
 

@@ -53,7 +53,7 @@ fn a_sample_arrives_whole_or_is_counted_as_lost() {
     });
 }
 
-static DOORBELL: Doorbell = Doorbell::new(|_| {}, |_| {});
+static DOORBELL: Doorbell = Doorbell::new(|_| {});
 
 #[test]
 fn a_vcpu_is_either_interrupted_or_stays_out_of_its_guest() {
@@ -61,15 +61,6 @@ fn a_vcpu_is_either_interrupted_or_stays_out_of_its_guest() {
     model(|| {
         spawn(|| DOORBELL.try_enter_guest(0, |_| assert!(!WAS_OUTSIDE.load(Relaxed))));
         WAS_OUTSIDE.store(!DOORBELL.ring(), Relaxed);
-    });
-}
-
-#[test]
-fn a_vcpu_is_either_woken_or_does_not_sleep() {
-    static WAS_AWAKE: AtomicBool = AtomicBool::new(false);
-    model(|| {
-        spawn(|| DOORBELL.try_sleep(0, || assert!(!WAS_AWAKE.load(Relaxed))));
-        WAS_AWAKE.store(!DOORBELL.ring(), Relaxed);
     });
 }
 

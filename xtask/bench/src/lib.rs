@@ -19,6 +19,7 @@ mod machines;
 mod memory;
 mod mesh;
 mod net;
+mod processor_time;
 mod quantity;
 mod raft;
 mod real_time;

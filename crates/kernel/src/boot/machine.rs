@@ -355,10 +355,6 @@ impl Machine for Metal {
         sched::jobs::take_finished()
     }
 
-    fn sleeping_job_count(&self) -> usize {
-        sched::jobs::sleeping_count()
-    }
-
     fn start_poller(&mut self, rank: usize, poll: PollFn) -> Result<(), &'static str> {
         sched::pollers::start(rank, poll)
     }

@@ -4,7 +4,7 @@
 //! core's timer to interrupt the guest at that time.
 
 use super::jobs;
-use super::table::{CURRENT, THREADS, current};
+use super::table::{CURRENT, THREADS};
 use super::threads::reschedule;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -29,7 +29,7 @@ struct Guest {
 
 /// Creates a vCPU attached to `memory`.
 pub fn create_vcpu(memory: &mut GuestMemory) -> Result<Box<dyn VirtualProcessor>, &'static str> {
-    let doorbell = Arc::new(Doorbell::new(interrupt, jobs::wake_worker));
+    let doorbell = Arc::new(Doorbell::new(interrupt));
     let processor = vcpu::HardwareVcpu::new(memory.attach_vcpu(doorbell.clone()))?;
     Ok(Box::new(Guest {
         processor,
@@ -96,14 +96,6 @@ impl VirtualProcessor for Guest {
                 VmExit::Paused
             }
         })
-    }
-
-    fn sleep(&mut self, until: Instant) -> bool {
-        let slot = current().slot();
-        while !self.doorbell.is_rung() && !jobs::has_queued() && clock::now() < until {
-            self.doorbell.try_sleep(slot, || jobs::sleep(until));
-        }
-        self.doorbell.is_rung()
     }
 
     fn take_load_count(&mut self) -> u64 {

@@ -4,16 +4,15 @@
 //! worker runs the long jobs; it shares a core with another worker when no core is idle.
 //! A panicking job terminates its worker, which is then replaced.
 //! A tenant with real-time tasks uses only their threads as workers.
-//! A job may sleep on its worker, but is woken as soon as another job is queued.
 
 use super::table::{SpawnError, SpawnOptions, ThreadId, current, end, prepare};
-use super::threads::{PRIORITY_LOW, park, park_until, preserve_program_state, sleep_until, unpark};
+use super::threads::{PRIORITY_LOW, park, preserve_program_state, sleep_until, unpark};
 use rayos_base::fixed::{Full, Vec};
 use rayos_base::job::{FinishedJob, Job, JobOptions, JobQueue};
 use rayos_base::limits::{JOBS_MAX, TENANTS_MAX, THREADS_MAX};
 use rayos_base::sync::IrqLock;
 use rayos_base::tenant::Tenant;
-use rayos_base::time::{Duration, Instant};
+use rayos_base::time::Duration;
 use rayos_platform::arch::{clock, core_local, critical_section, vcpu};
 use rayos_platform::limits::LARGE_STACK_BYTES;
 use rayos_realtime::TaskId;
@@ -47,8 +46,6 @@ struct Worker {
     role: Role,
     /// Number and tenant of the running job.
     job: Option<(u64, Tenant)>,
-    /// Whether that job is in `sleep`.
-    is_sleeping: bool,
 }
 
 struct Jobs {
@@ -104,13 +101,8 @@ fn start_worker(role: Role) -> Result<(), SpawnError> {
 }
 
 fn add(thread: ThreadId, role: Role) {
-    let worker = Worker {
-        thread,
-        role,
-        job: None,
-        is_sleeping: false,
-    };
-    let pushed = JOBS.with(|jobs| jobs.workers.push(worker));
+    let job = None;
+    let pushed = JOBS.with(|jobs| jobs.workers.push(Worker { thread, role, job }));
     invariant!(pushed.is_ok(), "more workers than threads");
 }
 
@@ -151,10 +143,8 @@ pub fn start(job: Job) -> Result<(), Full> {
     JOBS.with(|jobs| {
         let order = job.options;
         jobs.queue.push(job)?;
-        let accepts = |worker: &&Worker| {
-            let is_idle = worker.job.is_none() || worker.is_sleeping;
-            is_idle && worker.role.accepts(&order, &jobs.has_task)
-        };
+        let accepts =
+            |worker: &&Worker| worker.job.is_none() && worker.role.accepts(&order, &jobs.has_task);
         jobs.workers
             .iter()
             .filter(accepts)
@@ -214,41 +204,6 @@ fn on_ended(thread: ThreadId, ended: FinishedJob) {
 
 pub(super) fn has_queued() -> bool {
     JOBS.with(|jobs| !jobs.queue.is_empty())
-}
-
-/// Parks the running job until `deadline`, `wake_worker`, or the start of another job. It may also return earlier.
-pub(super) fn sleep(deadline: Instant) {
-    let thread = current();
-    let set_sleeping = |jobs: &mut Jobs, is_sleeping| {
-        if let Some(worker) = jobs.workers.iter_mut().find(|it| it.thread == thread) {
-            worker.is_sleeping = is_sleeping;
-        }
-    };
-
-    // `start` takes the same lock, so either its job is seen here, or it sees the flag.
-    let may_park = JOBS.with(|jobs| {
-        set_sleeping(jobs, true);
-        jobs.queue.is_empty()
-    });
-    if may_park {
-        park_until(deadline);
-    }
-    JOBS.with(|jobs| set_sleeping(jobs, false));
-}
-
-/// Wakes the worker whose thread has this slot.
-pub(super) fn wake_worker(slot: usize) {
-    let find = |jobs: &mut Jobs| {
-        let mut threads = jobs.workers.iter().map(|it| it.thread);
-        threads.find(|it| it.slot() == slot)
-    };
-    if let Some(thread) = JOBS.with(find) {
-        unpark(thread);
-    }
-}
-
-pub fn sleeping_count() -> usize {
-    JOBS.with(|jobs| jobs.workers.iter().filter(|it| it.is_sleeping).count())
 }
 
 pub(super) fn wake_loop() {

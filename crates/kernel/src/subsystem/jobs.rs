@@ -117,14 +117,6 @@ impl KernelContext {
         Ok(receiver)
     }
 
-    /// The number of jobs that use a core or wait for one.
-    pub(crate) fn busy_job_count(&self) -> usize {
-        match self.jobs.pending_count() {
-            0 => 0,
-            count => count.saturating_sub(self.machine.sleeping_job_count()),
-        }
-    }
-
     /// Batches use only cores that nothing else wants, so they do not queue behind compilers, containers or guests.
     pub(crate) fn start_batch_jobs(&mut self, now: Instant) {
         if self.jobs.worker_cores == 0 {
@@ -132,7 +124,7 @@ impl KernelContext {
         }
         let offload = self.jobs.offload.clone();
         let batch_jobs = offload.running_count();
-        let other_jobs = self.busy_job_count().saturating_sub(batch_jobs);
+        let other_jobs = self.jobs.pending.len().saturating_sub(batch_jobs);
         self.jobs.idle_cores = self.jobs.worker_cores.saturating_sub(other_jobs);
         offload.start_jobs(now, |options, job| {
             if self.jobs.idle_cores == 0 {

@@ -130,10 +130,6 @@ pub trait Machine: Any {
     fn start_job(&mut self, job: Job) -> Result<(), Full>;
     /// Takes the next finished job.
     fn take_finished_job(&mut self) -> Option<FinishedJob>;
-    /// The number of running jobs that sleep, and would give their core to a new job at once.
-    fn sleeping_job_count(&self) -> usize {
-        0
-    }
     /// Starts a thread that calls `poll` until `poll` reports that it has finished. `rank` selects the core, counting
     /// down from the last one.
     fn start_poller(&mut self, _rank: usize, _poll: PollFn) -> Result<(), &'static str> {

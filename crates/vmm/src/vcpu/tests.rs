@@ -30,7 +30,7 @@ impl VirtualProcessor for Script {
     }
 
     fn doorbell(&self) -> Arc<Doorbell> {
-        Arc::new(Doorbell::new(|_| {}, |_| {}))
+        Arc::new(Doorbell::new(|_| {}))
     }
 
     fn start_at(&mut self, page: u8) {
@@ -50,12 +50,7 @@ impl VirtualProcessor for Script {
     }
 
     fn is_core_wanted(&self) -> bool {
-        false
-    }
-
-    fn sleep(&mut self, until: Instant) -> bool {
-        self.count = self.count.max(until.as_nanos());
-        false
+        true
     }
 
     fn wake_node(&self) {}
@@ -150,45 +145,6 @@ fn a_guest_prints_sleeps_until_its_timer_and_switches_itself_off() {
     machine.board.lock().send_interrupt(None, ApicMessage(0x30));
     assert_eq!(processors[0].run(&machine, 1), SliceOutcome::PoweredOff);
     assert_eq!(processors[0].run(&machine, 1), SliceOutcome::Expired);
-}
-
-#[test]
-fn a_halted_vcpu_keeps_its_worker_only_briefly_and_only_if_nobody_waits() {
-    const POWER_OFF: Step = (port(acpi::SLEEP_PORT, false), |it| it.general[RAX] = 0x34);
-    const ENABLE_TIMER: Step = (VmExit::WriteMsr, |it| {
-        it.general[RCX] = 0x832;
-        it.general[RAX] = 2 << 17 | 0x30;
-    });
-    const fn timer_in<const MILLIS: u64>() -> Step {
-        (VmExit::WriteMsr, |it| {
-            it.general[RCX] = apic::TSC_DEADLINE.into();
-            it.general[RAX] = MILLIS * 1_000_000;
-        })
-    }
-    let run = |timer, prepare: fn(&VirtualMachine, &mut Vcpu)| {
-        let (machine, mut processors) =
-            machine(&[ENABLE_TIMER, timer, (VmExit::Halted, |_| {}), POWER_OFF]);
-        prepare(&machine, &mut processors[0]);
-        let outcome = processors[0].run(&machine, 2);
-        (outcome, processors[0].slept.as_millis())
-    };
-    let idle_for = |millis| SliceOutcome::Idle(Some(Instant::ZERO + Duration::from_millis(millis)));
-
-    assert_eq!(
-        run(timer_in::<9>(), |_, _| {}),
-        (SliceOutcome::PoweredOff, 8)
-    );
-    assert_eq!(run(timer_in::<900>(), |_, _| {}), (idle_for(900), 20));
-    assert_eq!(
-        run(timer_in::<9>(), |_, vcpu| vcpu.shares_core = true),
-        (idle_for(9), 0)
-    );
-    assert_eq!(
-        run(timer_in::<9>(), |it, _| it
-            .has_waiting_vcpu
-            .store(true, SeqCst)),
-        (idle_for(9), 0)
-    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! What QEMU and RayOS count while a load runs.
 
 use std::collections::BTreeMap;
-use std::{fmt, fs};
+use std::fmt;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -9,12 +9,10 @@ use serde_json::{Value, json};
 use super::pc::Pc;
 use crate::guest::table;
 use crate::linux_containers::ContainerHost;
+use crate::processor_time;
 
 pub const DISK_WRITES: &str = "disk writes";
 pub const PROCESSOR_MS: &str = "ms of the emulator";
-
-/// The unit of the times in `/proc/PID/stat`.
-const CLOCK_TICK_MS: f64 = 10.0;
 
 #[derive(Debug, Default, PartialEq)]
 pub struct Counts(BTreeMap<String, f64>);
@@ -129,18 +127,8 @@ fn read_emulator(host: &mut ContainerHost) -> Result<Counts> {
     ] {
         counts.add(name, number(&disks[0]["stats"][key])?);
     }
-    let stat = fs::read_to_string(format!("/proc/{}/stat", machine.pid()))?;
-    counts.add(PROCESSOR_MS, processor_ms(&stat).context(stat)?);
+    counts.add(PROCESSOR_MS, processor_time::read_ms(machine.pid())?);
     Ok(counts)
-}
-
-/// Adds `utime` and `stime`, the fields 14 and 15 in proc_pid_stat(5). Field 2, the name, can contain anything.
-fn processor_ms(stat: &str) -> Option<f64> {
-    let (_, from_third) = stat.rsplit_once(") ")?;
-    let mut times = from_third.split(' ').skip(11).map(str::parse::<f64>);
-    let user = times.next()?.ok()?;
-    let system = times.next()?.ok()?;
-    Some((user + system) * CLOCK_TICK_MS)
 }
 
 fn rows<'a>(document: &'a Value, title: &str) -> Result<&'a Vec<Value>> {
@@ -167,11 +155,5 @@ mod tests {
         let before = [("ended".into(), halts(900.0)), ("old".into(), halts(10.0))];
         let after = [("new".into(), halts(2.0)), ("old".into(), halts(15.0))];
         assert_eq!(increase_of_all(&before.into(), &after.into()), halts(7.0));
-    }
-
-    #[test]
-    fn processor_time_is_that_of_user_and_system() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 100 0 0 0 30 12 5 6 20 0";
-        assert_eq!(processor_ms(stat), Some(420.0));
     }
 }

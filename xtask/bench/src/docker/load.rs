@@ -15,6 +15,8 @@ use crate::s3::retry;
 
 /// After a container has started, its Linux reports free pages a few at a time.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
+/// On RayOS, a container reports its ports and its usage often during its first half minute.
+const YOUTH: Duration = Duration::from_secs(35);
 const IDLE_TIME: Duration = Duration::from_secs(10);
 const TRANSFER_MIB: u64 = 50;
 const TRANSFER_BYTES: u64 = TRANSFER_MIB << 20;
@@ -305,6 +307,10 @@ fn run_sleepers(pc: &mut Pc, count: u16) -> Result<()> {
 
 fn idle(pc: &mut Pc, container_count: u16) -> Result<LoadReport> {
     run_sleepers(pc, container_count)?;
+    if container_count > 0 {
+        thread::sleep(YOUTH);
+    }
+
     let ((), activity) = counters::count(pc, |_| {
         thread::sleep(IDLE_TIME);
         Ok(())

@@ -15,8 +15,8 @@ use xtask::{guest, linux};
 
 use super::load::Load;
 use crate::cluster::{GuestCluster, GuestShape};
-use crate::machines;
 use crate::s3::retry;
+use crate::{machines, processor_time};
 
 const SHAPE: GuestShape = GuestShape {
     cores: 2,
@@ -77,7 +77,8 @@ pub struct VolumeReport {
     pub read_bytes: u64,
 }
 
-struct BlockStats {
+struct HostStats {
+    processor_ms: f64,
     written_bytes: u64,
     read_bytes: u64,
 }
@@ -121,11 +122,11 @@ impl Testbed {
     }
 
     pub fn measure(&mut self, load: Load) -> anyhow::Result<VolumeReport> {
-        let before = self.block_stats()?;
+        let before = self.host_stats()?;
         self.cluster.resume()?;
         let output = self.run(&load.run_script())?;
         self.cluster.pause()?;
-        let after = self.block_stats()?;
+        let after = self.host_stats()?;
         let rate = output.lines().last().and_then(|it| it.parse::<f64>().ok());
         let mut report = VolumeReport {
             per_second: rate.with_context(|| format!("no rate in {output:?}"))?,
@@ -136,20 +137,24 @@ impl Testbed {
         for (host, (before, after)) in (1..).zip(before.iter().zip(&after)) {
             let written_bytes = after.written_bytes - before.written_bytes;
             let read_bytes = after.read_bytes - before.read_bytes;
-            eprintln!("  host {host} wrote {written_bytes} bytes and read {read_bytes}");
+            let ms = after.processor_ms - before.processor_ms;
+            eprintln!(
+                "  host {host} wrote {written_bytes} bytes, read {read_bytes}, and ran for {ms} ms"
+            );
             report.written_bytes = report.written_bytes.max(written_bytes);
             report.read_bytes = report.read_bytes.max(read_bytes);
         }
         Ok(report)
     }
 
-    /// Returns the counters of each host's only disk.
-    fn block_stats(&mut self) -> anyhow::Result<Vec<BlockStats>> {
+    /// Returns the counters of each host's emulator and of its only disk.
+    fn host_stats(&mut self) -> anyhow::Result<Vec<HostStats>> {
         let mut all = Vec::new();
         self.cluster.each(|machine| {
             let disks = machine.qmp().execute("query-blockstats", json!({}))?;
             let counter = |name: &str| disks[0]["stats"][name].as_u64().context("no disk");
-            all.push(BlockStats {
+            all.push(HostStats {
+                processor_ms: processor_time::read_ms(machine.pid())?,
                 written_bytes: counter("wr_bytes")?,
                 read_bytes: counter("rd_bytes")?,
             });

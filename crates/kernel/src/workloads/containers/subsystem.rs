@@ -372,7 +372,7 @@ impl SliceScheduler {
             let is_limited = percent.is_some_and(|percent| percent < 100);
             it.lacks_volume || (is_limited && matches!(it.instance, InstanceSlot::OnWorker(_)))
         };
-        if is_throttled || cx.busy_job_count() > 1 || all.iter().any(needs_short) {
+        if is_throttled || cx.jobs.pending_count() > 1 || all.iter().any(needs_short) {
             self.contended_until = cx.now() + CONTENTION_HOLD;
         }
         set_alone(cx.now() >= self.contended_until);

@@ -560,8 +560,8 @@ impl RunningVm {
     /// Whether this VM is a sandbox that must not start another vCPU job, because it already has one and all workers
     /// are busy. With another job, the sandbox would get more CPU time than a sandbox that has only one busy vCPU.
     fn has_fair_share(&self, cx: &KernelContext) -> bool {
-        let are_all_busy = |workers: usize| cx.busy_job_count() >= workers;
-        self.job_count() > 0 && self.shared_workers.is_some_and(are_all_busy)
+        let are_all_busy = |workers: usize| cx.jobs.pending_count() >= workers;
+        self.shared_workers.is_some_and(are_all_busy) && self.job_count() > 0
     }
 
     /// Whether this VM is a sandbox whose vCPUs are taking turns on the workers. The running vCPUs have already been
@@ -576,12 +576,6 @@ impl RunningVm {
         let must_wait = self.has_fair_share(cx);
         self.machine.has_waiting_vcpu.store(must_wait, SeqCst);
         if must_wait {
-            // A vCPU that is just falling asleep has missed the flag.
-            for (slot, doorbell) in &self.processors {
-                if matches!(slot, VcpuSlot::OnWorker(_)) {
-                    doorbell.ring();
-                }
-            }
             return;
         }
         let (slot, _) = &mut self.processors[index];
@@ -598,8 +592,7 @@ impl RunningVm {
         let job = cx.start_job(order, move || {
             let started_at = processor.time().now;
             let outcome = processor.run(&machine, slices);
-            let slept = core::mem::take(&mut processor.slept);
-            let elapsed = processor.time().now.since(started_at + slept);
+            let elapsed = processor.time().now.since(started_at);
             (processor, outcome, elapsed)
         });
         match job {
