@@ -177,7 +177,7 @@ impl Site {
             serial,
             answers,
         };
-        pc.wait_for_screen("has the address 10.77.0.")?;
+        pc.wait_for_screen("ok    10.77.0.")?;
         Ok(pc)
     }
 
