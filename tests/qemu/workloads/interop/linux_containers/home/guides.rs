@@ -94,7 +94,7 @@ impl Laptop {
                 ),
             ],
             prelude: format!(
-                "exec 2>&1; cd '{}'; unset DOCKER_HOST; export CURL_HOME=$PWD CURL_CA_BUNDLE=$PWD/issuer.pem\n",
+                "exec 2>&1; cd '{}'; unset DOCKER_HOST; export HOME=$PWD CURL_CA_BUNDLE=$PWD/issuer.pem\n",
                 directory.display()
             ),
             _servers: servers,
