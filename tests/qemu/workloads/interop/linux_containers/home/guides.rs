@@ -10,9 +10,9 @@ use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use rayos_tests::book::{CodeBlock, Document};
+use rayos_tests::lab::HOST;
 use rayos_tests::lab::pcs::{FLOATING, SSH_OPTIONS, WITHIN};
 use rayos_tests::lab::server::Server;
-use rayos_tests::lab::{self, HOST};
 use rayos_tests::shown;
 use xtask::deadline::Deadline;
 use xtask::serve_once::read_message;
@@ -179,69 +179,3 @@ fn the_guides_of_the_main_way_can_be_followed() -> Result<()> {
     laptop.lose_a_pc()?;
     laptop.follow(RECOVERY_PAGE)
 }
-
-// TEMPORARY BEGIN
-#[test]
-#[ignore = "temporary"]
-fn keep_laptop() -> Result<()> {
-    let mut laptop = Laptop::new()?;
-    let _ = lab::shell(&laptop.home.site.lab, "true");
-    let _ = fs::remove_file("/tmp/lab.sock");
-    let listener = std::os::unix::net::UnixListener::bind("/tmp/lab.sock")?;
-    println!("READY");
-    loop {
-        let (mut stream, _) = listener.accept()?;
-        let request = std::io::read_to_string(&stream)?;
-        let (verb, rest) = request.split_once(' ').unwrap_or((&request, ""));
-        let answer = (|| -> Result<String> {
-            Ok(match verb {
-                "quit" => std::process::exit(0),
-                "env" => {
-                    let shell = laptop.home.docker.command("true")?;
-                    let envs = Vec::from_iter(
-                        shell
-                            .get_envs()
-                            .filter_map(|(k, v)| Some((k.to_str()?, v?.to_str()?))),
-                    );
-                    serde_json::json!({"env": envs, "prelude": laptop.prelude, "stand_ins": laptop.stand_ins,
-                    "netns": laptop.home.docker.namespace}).to_string()
-                }
-                "kill" => {
-                    let n: u8 = rest.trim().parse()?;
-                    laptop.home.pcs.retain(|it| it.number != n);
-                    "killed".into()
-                }
-                "install" => {
-                    let n: u8 = rest.trim().parse()?;
-                    let mut pc = laptop.home.site.install(n..=n)?.remove(0);
-                    let code = pc.retry("cluster code")?;
-                    laptop.home.pcs.push(pc);
-                    code
-                }
-                "console" => {
-                    let (n, line) = rest.split_once(' ').context("x")?;
-                    let n: u8 = n.parse()?;
-                    laptop
-                        .home
-                        .pcs
-                        .iter_mut()
-                        .find(|it| it.number == n)
-                        .context("no pc")?
-                        .try_run(line.trim())?
-                        .text
-                }
-                "lose" => {
-                    laptop.lose_a_pc()?;
-                    "lost".into()
-                }
-                "follow" => {
-                    laptop.follow(rest.trim())?;
-                    "ok".into()
-                }
-                _ => "?".into(),
-            })
-        })();
-        let _ = stream.write_all(answer.unwrap_or_else(|e| format!("{e:#}")).as_bytes());
-    }
-}
-// TEMPORARY END
