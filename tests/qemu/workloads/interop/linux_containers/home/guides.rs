@@ -121,14 +121,12 @@ impl Laptop {
         for (original, stand_in) in &self.stand_ins {
             command = command.replace(original, stand_in);
         }
+        let script = format!("{}{command}\n", self.prelude);
         if command.starts_with("cd ") || command.starts_with("export ") {
-            self.prelude += &format!("{command}\n");
+            self.prelude.clone_from(&script);
         }
 
-        let mut shell = self
-            .home
-            .docker
-            .command(&(self.prelude.clone() + &command))?;
+        let mut shell = self.home.docker.command(&script)?;
         let result = process::output(&mut shell, Deadline::after(2 * WITHIN))?;
         let mut output = result.stdout;
         for (original, stand_in) in &self.stand_ins {
@@ -136,8 +134,7 @@ impl Laptop {
         }
         println!("$ {command}\n{output}");
 
-        let shows_error = shown.iter().any(|it| it.starts_with("error: "));
-        ensure!(result.success != shows_error, "{output}");
+        ensure!(result.success, "{output}");
         let is_expected = shown::is_terminal_match(shown, &output, block.has_option("varies"));
         ensure!(shown.is_empty() || is_expected, "{output}");
         Ok(())
