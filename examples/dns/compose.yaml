@@ -4,7 +4,7 @@ name: dns
 services:
   dnsmasq:
     image: dockurr/dnsmasq
-    entrypoint: dnsmasq --no-daemon --conf-file=/etc/house.conf
+    entrypoint: dnsmasq --keep-in-foreground --log-facility=- --conf-file=/etc/house.conf
     ports:
       - "53:53/udp"
       - "53:53/tcp"

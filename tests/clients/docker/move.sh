@@ -54,6 +54,7 @@ services:
       - ./web.conf:/web.conf:ro
       - $scratch/media:/media
       - $scratch/motd:/motd
+      - /var/run/docker.sock:/docker.sock
 volumes:
   data:
 END
@@ -89,6 +90,7 @@ END
 
     move to
     grep '[0-9]% .*B/s' "$scratch/log"
+    grep 'skipping web-1:/docker.sock: it is a shared path or the Docker socket' "$scratch/log"
     sent_bytes=$(tr -d ,. < "$scratch/log" | awk '$1 == "sent" { sum += $2 } END { print sum }')
     ((0 < sent_bytes && sent_bytes < large_bytes))
 }
