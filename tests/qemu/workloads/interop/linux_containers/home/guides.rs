@@ -135,8 +135,12 @@ impl Laptop {
         println!("$ {command}\n{output}");
 
         ensure!(result.success, "{output}");
-        let is_expected = shown::is_terminal_match(shown, &output, block.has_option("varies"));
-        ensure!(shown.is_empty() || is_expected, "{output}");
+
+        // On a slow host, any command may begin with lines about its progress.
+        let expected = [&["...".to_string()], shown].concat();
+        let numbers_vary = block.has_option("varies");
+        let is_expected = shown::is_terminal_match(&expected, &output, numbers_vary);
+        ensure!(is_expected, "{output}");
         Ok(())
     }
 
@@ -167,7 +171,7 @@ fn accept_all_requests(listener: &TcpListener) -> Result<()> {
 }
 
 #[test]
-#[ignore = "it takes a quarter of an hour"]
+#[ignore = "it takes twenty minutes"]
 fn the_guides_of_the_main_way_can_be_followed() -> Result<()> {
     let mut laptop = Laptop::new()?;
     for page in PAGES {
