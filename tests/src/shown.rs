@@ -8,19 +8,26 @@ use rayos_sim::scenario::is_match;
 /// Whether a terminal's `output` is what a guide shows, where `...` stands for any text. Spaces and empty lines do not
 /// count, and neither do the values of numbers if `numbers_vary`.
 pub fn is_terminal_match(shown: &[String], output: &str, numbers_vary: bool) -> bool {
-    let squeeze = |text: &str| {
-        let lines = text.lines().map(|it| Vec::from_iter(it.split_whitespace()));
-        Vec::from_iter(lines.filter(|it| !it.is_empty()).map(|it| it.join(" ")))
-    };
     let mut expected = squeeze(&shown.join("\n").replace("...", "<any>"));
     if numbers_vary {
         expected = patterns(&expected);
     }
+
     let actual = squeeze(output);
-    is_match(
-        &expected,
-        &Vec::from_iter(actual.iter().map(String::as_str)),
-    )
+    let actual: Vec<&str> = actual.iter().map(String::as_str).collect();
+    is_match(&expected, &actual)
+}
+
+/// Returns the lines of `text` that are not empty, with one space between their words.
+fn squeeze(text: &str) -> Vec<String> {
+    let mut lines = Vec::new();
+    for line in text.lines() {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        if !words.is_empty() {
+            lines.push(words.join(" "));
+        }
+    }
+    lines
 }
 
 /// Replaces the values in documented output with scenario placeholders.

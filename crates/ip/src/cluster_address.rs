@@ -121,7 +121,7 @@ impl Stack {
             None => None,
         };
 
-        let (index, nic) = found.ok_or("this node is not on its network")?;
+        let (index, nic) = found.ok_or("the address is outside this node's subnet")?;
         if !nic.is_up {
             return Err("the link is down");
         }

@@ -166,7 +166,7 @@ impl Containers {
             Some(_) if settings.parent.is_some() => 0,
             Some(_) if settings.memory_bytes().is_some_and(|it| it < min_bytes) => {
                 return Err(format!(
-                    "a Linux container needs at least {} MiB; raise --memory",
+                    "a Linux container needs at least {} MiB; raise mem_limit or --memory",
                     min_bytes >> 20
                 ));
             }
@@ -492,7 +492,7 @@ impl Subsystem for Containers {
                 visit(
                     "containers",
                     format_args!(
-                        "{name} has reached its memory limit, and a process was killed; raise --memory"
+                        "{name} has reached its memory limit, and a process was killed; raise mem_limit or --memory"
                     ),
                 );
             }

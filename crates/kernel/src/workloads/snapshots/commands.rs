@@ -84,13 +84,12 @@ impl SnapshotGroup {
         match volumes.len() {
             0 => Ok(None),
             1 => Ok(Some(Self { volumes, name })),
-            _ => Err(ambiguous(word)),
+            _ => Err(format!(
+                "several volumes have that snapshot; use VOLUME@{word} or project:PROJECT@{word}"
+            )
+            .into()),
         }
     }
-}
-
-fn ambiguous(name: &str) -> Failure {
-    format!("several volumes have that snapshot; use VOLUME@{name}").into()
 }
 
 fn check_new_name(cx: &KernelContext, name: &VolumeName) -> Result<(), VolumeError> {
@@ -305,7 +304,8 @@ fn clone(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         });
     };
     let [volume] = &group.volumes[..] else {
-        return Err(ambiguous(&group.name));
+        let snapshot = &group.name;
+        return Err(format!("a clone is made from one volume; use VOLUME@{snapshot}").into());
     };
     let action = DistributedAction::Clone {
         volume: volume.clone(),
