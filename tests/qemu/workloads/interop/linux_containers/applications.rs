@@ -180,10 +180,9 @@ impl ApplicationSite {
             "scp {SSH_OPTIONS} -r '{}' {FLOATING}:/projects/",
             directory.display()
         );
-        let apply =
-            format!("ssh {SSH_OPTIONS} {FLOATING} schedule apply /projects/{project}/compose.yaml");
+        let apply = format!("ssh {FLOATING} schedule apply /projects/{project}/compose.yaml");
         lab::shell(&self.site.lab, &copy)?;
-        lab::shell(&self.site.lab, &apply)?;
+        self.site.docker(FLOATING)?.run(&apply)?;
         self.log(&format!("deployed {project}"));
         Ok(())
     }

@@ -16,19 +16,21 @@ use rayos_tests::docker::DockerCli;
 use rayos_tests::lab::pcs::{FLOATING, Pc, SSH_OPTIONS, find};
 use rayos_tests::lab::server::Server;
 use rayos_tests::lab::{self, HOST};
+use rayos_tests::poll;
 use xtask::workspace;
 
 use super::super::docker::leased_address;
 use super::super::moving::{MOVE_WITHIN, docker_engine};
 use super::load::{APPLICATIONS, Load, Outages, with_load};
 use super::switch::{containers, switch_off};
-use super::{ApplicationSite, NODES, with_cluster};
+use super::{ApplicationSite, NODES, SERVICES, with_cluster};
 
 const LONG_DURATION: Duration = Duration::from_secs(3600);
 const LONG_FAULTS_MIN: usize = 20;
 /// Some warnings outlast their cause by five minutes.
 const HEALED_WITHIN: Duration = Duration::from_secs(600);
-const UPDATED_WITHIN: Duration = Duration::from_secs(1200);
+/// An update migrates the containers of each PC.
+const UPDATED_WITHIN: Duration = Duration::from_secs(3600);
 const RESTORED_WITHIN: Duration = Duration::from_secs(1200);
 const SWITCH_OUTAGE: Duration = Duration::from_secs(90);
 const S3_SECRET: &str = "sesame";
@@ -454,7 +456,14 @@ fn restore_on_blank_pcs(
     let client = site.docker(address)?;
     let location = backup_location();
     let line = format!("ssh {address} backup restore {location} --key - <<'END'\n{keys}\nEND");
-    applications.retry("backup restore", || client.show(&line, RESTORED_WITHIN))
+    applications.retry("backup restore", || client.show(&line, RESTORED_WITHIN))?;
+
+    // The PCs now unpack all images at once, which takes longer than any other start.
+    poll::rarely_until("the restored services", RESTORED_WITHIN, || {
+        let ready = pcs[0].try_run("schedule containers | where state=ready")?;
+        let are_ready = SERVICES.iter().all(|it| ready.text.contains(it));
+        Ok(are_ready.then_some(()))
+    })
 }
 
 #[test]
