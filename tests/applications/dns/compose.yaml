@@ -10,6 +10,8 @@ services:
     volumes:
       - ./config:/config:ro
       - ./storage:/storage
+    # As on Docker, a PID file would outlast a power cut. Knot would find its own PID 1 in it, and refuse to start.
+    tmpfs: /run/knot
     healthcheck:
       test: ["CMD", "knotc", "-s", "/run/knot/knot.sock", "status"]
       interval: 30s
