@@ -29,7 +29,7 @@ const LONG_DURATION: Duration = Duration::from_secs(3600);
 const LONG_FAULTS_MIN: usize = 20;
 /// Some warnings outlast their cause by five minutes.
 const HEALED_WITHIN: Duration = Duration::from_secs(600);
-/// An update migrates the containers of each PC.
+/// Each PC migrates its containers before it reboots, which takes minutes under emulation.
 const UPDATED_WITHIN: Duration = Duration::from_secs(3600);
 const RESTORED_WITHIN: Duration = Duration::from_secs(1200);
 const SWITCH_OUTAGE: Duration = Duration::from_secs(90);
@@ -458,7 +458,7 @@ fn restore_on_blank_pcs(
     let line = format!("ssh {address} backup restore {location} --key - <<'END'\n{keys}\nEND");
     applications.retry("backup restore", || client.show(&line, RESTORED_WITHIN))?;
 
-    // The PCs now unpack all images at once, which takes longer than any other start.
+    // The restore returns before the PCs have unpacked the images. On a slow host, `verify` would time out meanwhile.
     poll::rarely_until("the restored services", RESTORED_WITHIN, || {
         let ready = pcs[0].try_run("schedule containers | where state=ready")?;
         let are_ready = SERVICES.iter().all(|it| ready.text.contains(it));
