@@ -67,6 +67,8 @@ machines! {
     wrong_interrupt_lines: machine(format!("{DISK},vectors=0 -device e1000,netdev=net,romfile="))
         => Network, Says("disk0, intx"), Says("eth0, intx"), DisconnectLines,
            Sector, Says("disk0, polled"), Network, Says("eth0, polled");
+    a_stuck_interrupt_line: machine("-device e1000,netdev=net,romfile=,id=card")
+        => Network, Says("eth0, intx"), JamLine("card"), Says("eth0, polled"), Network;
     #[ignore = "a large machine is slow"]
     nvme_of_4_tib: machine(NVME).disk_mib(4 << 20) => Files, PoolOfTib(4);
     #[ignore = "a large machine is slow"]
@@ -127,7 +129,10 @@ enum Step {
     /// The pool has about this size. A volume is written, near the end of the disk, and read.
     PoolOfTib(u64),
     /// Disconnects PCI interrupts from the legacy lines that the functions' registers name.
+    /// In QEMU, a line that is asserted at that moment stays asserted.
     DisconnectLines,
+    /// Disconnects the lines while the card with this ID asserts its own.
+    JamLine(&'static str),
     /// Stops the interrupts of the devices with these IDs, and uses the disk and the card until `status` warns of them.
     LoseMessages(&'static [&'static str]),
     /// An uncorrected error ends in a panic report.
@@ -242,6 +247,14 @@ impl UnusualMachine {
                     guest.qmp().run_monitor_command(select)?;
                     guest.qmp().run_monitor_command("o /w 0xcfc 0x80808080")?;
                 }
+            }
+            JamLine(card) => {
+                // The card interrupts when its link changes, and the paused kernel cannot acknowledge that.
+                guest.qmp().pause()?;
+                guest.qmp().set_link(card, false)?;
+                self.run(DisconnectLines, guest)?;
+                guest.qmp().set_link(card, true)?;
+                guest.qmp().resume()?;
             }
             LoseMessages(devices) => {
                 for device in devices {

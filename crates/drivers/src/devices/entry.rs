@@ -265,6 +265,8 @@ pub(crate) fn connect_line(
 ) -> Option<u8> {
     let line = platform.connect_line(function.interrupt_line(config)?)?;
     function.update_command(config, 0, COMMAND_INTX_DISABLE);
+    // A line that was stuck gets another try.
+    platform.unmask_line(line);
     Some(line)
 }
 
@@ -314,7 +316,7 @@ impl DevicesView {
                 ..
             } = device;
             let text = format_args!(
-                "{description} {address} is polled, because its interrupt does not arrive"
+                "{description} {address} is polled, because its interrupt does not work"
             );
             visit(text, "device list");
         }
@@ -372,7 +374,7 @@ pub struct DeviceView {
     pub interrupts: &'static str,
     /// The number of interrupts; unknown for INTx lines, which are shared.
     pub interrupts_count: Option<u64>,
-    /// Whether the device has an interrupt, but is polled because that does not arrive.
+    /// Whether the device has an interrupt, but is polled because that does not work.
     pub has_fallen_back: bool,
     pub resets: u64,
     pub errors: u64,

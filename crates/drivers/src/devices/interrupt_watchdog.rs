@@ -1,19 +1,28 @@
-//! Notices message-signalled interrupts that do not arrive.
+//! Notices interrupts that do not work, and polls their devices instead.
+//!
+//! A function that uses INTx has a status bit that says whether it asserts its line. The line is dead if the bit is set
+//! and no interrupt arrives, and stuck if interrupts keep arriving although no function has the bit set.
 //!
 //! Unlike INTx, a message leaves no status bit that could be compared with what the processor received. The only
 //! evidence is work that a driver finds although no interrupt has announced it. One case proves nothing, because a busy
-//! loop can find a completion before its interrupt is sent, and a virtio device then omits the interrupt.
-//!
-//! The device's interrupt stays enabled while it is polled, so polling ends when an interrupt arrives again.
+//! loop can find a completion before its interrupt is sent, and a virtio device then omits the interrupt. Messages stay
+//! enabled while their device is polled, so polling ends when one arrives again.
 
 use super::Devices;
 use super::controllers::Interrupt;
 use super::entry::Interrupts;
+use super::platform::PendingInterrupts;
+use crate::limits::DEVICE_LINES_MAX;
+use crate::pci::function::COMMAND_INTX_DISABLE;
+use alloc::vec::Vec;
 use rayos_base::log::Level;
 use rayos_base::time::Instant;
 
 /// The number of checks that find work, with no interrupt since the first of them, after which a device is polled.
 const MISSES_MAX: u8 = 3;
+/// The number of polls in a row with a spurious interrupt after which a line counts as stuck. A few are normal, because
+/// a driver can acknowledge its device before the interrupt is taken.
+pub(super) const SPURIOUS_MAX: u16 = 1000;
 
 #[derive(Default)]
 pub(crate) struct InterruptWatchdog {
@@ -22,11 +31,90 @@ pub(crate) struct InterruptWatchdog {
     /// The sum of `QueueView::expected_interrupts` at the last check.
     expected: u64,
     misses: u8,
-    /// Whether the device is polled because its interrupts do not arrive.
+    /// Whether the device is polled because its interrupt does not work.
     pub has_fallen_back: bool,
 }
 
 impl Devices {
+    /// Takes the pending interrupts. A function that asserts INTx without effect on its line is polled from now on.
+    pub(super) fn take_signals_and_check_lines(&mut self, now: Instant) -> PendingInterrupts {
+        // Read the functions first, so that their interrupts have arrived when the signals are taken.
+        let asserting: Vec<_> = (0..self.entries.len())
+            .filter_map(|index| Some((index, self.line_of(index)?)))
+            .filter(|(index, _)| self.is_asserting(*index))
+            .collect();
+        let signals = self.setup.platform.take_signals();
+        for (index, line) in asserting {
+            if signals.lines & 1 << line == 0 {
+                self.give_up_line(index, now);
+            }
+        }
+        signals
+    }
+
+    /// Polls the functions of each stuck line from now on, like Linux after "nobody cared". Returns the other lines of
+    /// `pending`, so that a stuck line stays masked.
+    ///
+    /// Reading a function's status is slow, so a count begins only when a check is due.
+    pub(super) fn without_stuck_lines(
+        &mut self,
+        mut pending: u64,
+        now: Instant,
+        is_check_due: bool,
+    ) -> u64 {
+        for line in 0..DEVICE_LINES_MAX as u8 {
+            let before = self.spurious_interrupts[usize::from(line)];
+            let is_spurious = (is_check_due || before > 0)
+                && pending & 1 << line != 0
+                && !self.functions_on(line).any(|it| self.is_asserting(it));
+            let mut count = if is_spurious { before + 1 } else { 0 };
+
+            if count == SPURIOUS_MAX {
+                for index in Vec::from_iter(self.functions_on(line)) {
+                    self.give_up_line(index, now);
+                }
+                pending &= !(1 << line);
+                count = 0;
+            }
+            self.spurious_interrupts[usize::from(line)] = count;
+        }
+        pending
+    }
+
+    fn functions_on(&self, line: u8) -> impl Iterator<Item = usize> {
+        (0..self.entries.len()).filter(move |index| self.line_of(*index) == Some(line))
+    }
+
+    fn is_asserting(&self, index: usize) -> bool {
+        let config = self.setup.config.as_ref();
+        self.entries[index].function.is_asserting_intx(config)
+    }
+
+    fn line_of(&self, index: usize) -> Option<u8> {
+        let link = self.entries[index].link.as_ref().map(|it| &it.interrupts);
+        let controller = self
+            .controller_of(index)
+            .map(|it| &self.controllers[it].interrupt);
+        match (link, controller) {
+            (Some(Interrupts::Line(line)), _) | (_, Some(Interrupt::Line(line))) => Some(*line),
+            _ => None,
+        }
+    }
+
+    fn give_up_line(&mut self, index: usize, now: Instant) {
+        let config = self.setup.config.as_ref();
+        let entry = &mut self.entries[index];
+        entry
+            .function
+            .update_command(config, COMMAND_INTX_DISABLE, 0);
+        if let Some(link) = &mut entry.link {
+            link.interrupts = Interrupts::Polled;
+        } else if let Some(controller) = self.controller_of(index) {
+            self.controllers[controller].interrupt = Interrupt::Polled;
+        }
+        self.fall_back_to_polling(index, now);
+    }
+
     /// Compares each device's work with its interrupts. Called once per `CHECK_INTERVAL`.
     pub(super) fn check_messages(&mut self, now: Instant) {
         for index in 0..self.entries.len() {
@@ -54,9 +142,9 @@ impl Devices {
         }
     }
 
-    pub(super) fn fall_back_to_polling(&mut self, index: usize, now: Instant) {
+    fn fall_back_to_polling(&mut self, index: usize, now: Instant) {
         self.entries[index].watchdog.has_fallen_back = true;
-        let text = format_args!("is polled, because its interrupt does not arrive");
+        let text = format_args!("is polled, because its interrupt does not work");
         self.log(index, Level::Warn, now, text);
     }
 

@@ -1,6 +1,5 @@
 //! The life cycle of a device: discovery, start, reset and removal.
 
-use super::controllers::Interrupt;
 use super::entry::{DeviceLink, DeviceState, Entry, Interrupts};
 use super::platform::{InterruptSignal, PendingInterrupts, Platform, signal_bit};
 use super::{Devices, DriverSlot, driver, undriven};
@@ -445,48 +444,6 @@ impl Devices {
         self.detach(index, true);
         let reason = format_args!("too many protocol errors: {error}; device reset tries again");
         self.entries[index].set_state(DeviceState::Failed, now, reason);
-    }
-
-    /// Takes the pending interrupts. A function that asserts INTx without effect on its line is polled from now on.
-    pub(super) fn take_signals_and_check_lines(&mut self, now: Instant) -> PendingInterrupts {
-        let config = self.setup.config.as_ref();
-        // Read the functions first, so that their interrupts have arrived when the signals are taken.
-        let asserting: Vec<_> = (0..self.entries.len())
-            .filter_map(|index| Some((index, self.line_of(index)?)))
-            .filter(|(index, _)| self.entries[*index].function.is_asserting_intx(config))
-            .collect();
-        let signals = self.setup.platform.take_signals();
-        for (index, line) in asserting {
-            if signals.lines & 1 << line == 0 {
-                self.become_polled(index, now);
-            }
-        }
-        signals
-    }
-
-    fn line_of(&self, index: usize) -> Option<u8> {
-        let link = self.entries[index].link.as_ref().map(|it| &it.interrupts);
-        let controller = self
-            .controller_of(index)
-            .map(|it| &self.controllers[it].interrupt);
-        match (link, controller) {
-            (Some(Interrupts::Line(line)), _) | (_, Some(Interrupt::Line(line))) => Some(*line),
-            _ => None,
-        }
-    }
-
-    fn become_polled(&mut self, index: usize, now: Instant) {
-        let config = self.setup.config.as_ref();
-        let entry = &mut self.entries[index];
-        entry
-            .function
-            .update_command(config, COMMAND_INTX_DISABLE, 0);
-        if let Some(link) = &mut entry.link {
-            link.interrupts = Interrupts::Polled;
-        } else if let Some(controller) = self.controller_of(index) {
-            self.controllers[controller].interrupt = Interrupt::Polled;
-        }
-        self.fall_back_to_polling(index, now);
     }
 
     pub(super) fn poll_driven(

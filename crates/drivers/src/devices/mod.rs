@@ -92,6 +92,8 @@ pub struct Devices {
     has_changes: bool,
     start: ScanState,
     next_check: Instant,
+    /// For each INTx line, the number of polls in a row with an interrupt that no function has raised.
+    spurious_interrupts: [u16; DEVICE_LINES_MAX],
 }
 
 /// The progress of the initial scan.
@@ -139,6 +141,7 @@ impl Devices {
             has_changes: false,
             start: ScanState::Waiting,
             next_check: now + CHECK_INTERVAL,
+            spurious_interrupts: [0; DEVICE_LINES_MAX],
         }
     }
 
@@ -216,11 +219,12 @@ impl Devices {
     pub fn poll(&mut self, now: Instant) {
         self.advance_scan(now);
         let is_check_due = now >= self.next_check;
-        let signals = if is_check_due {
+        let mut signals = if is_check_due {
             self.take_signals_and_check_lines(now)
         } else {
             self.setup.platform.take_signals()
         };
+        signals.lines = self.without_stuck_lines(signals.lines, now, is_check_due);
         if is_check_due {
             self.check_messages(now);
         }
@@ -367,7 +371,7 @@ impl Devices {
             }
             if device.has_fallen_back {
                 device.interrupts = "polled";
-                device.add_note("its interrupt does not arrive");
+                device.add_note("its interrupt does not work");
             }
             view.devices.push(device);
         }

@@ -10,6 +10,7 @@ mod usb_model;
 
 use super::driver::VIRTIO_KINDS;
 use super::entry::{DeviceStatus, DeviceView, DevicesView, ERRORS_EXPIRE_AFTER};
+use super::interrupt_watchdog::SPURIOUS_MAX;
 use super::platform::{InterruptSignal, PendingInterrupts, Platform};
 use super::{Devices, DevicesSetup, ResetError};
 use crate::pci::assign::BridgeWindows;
@@ -27,7 +28,7 @@ use rayos_platform::memory::MemoryError;
 use std::boxed::Box;
 use std::collections::BTreeSet;
 use std::string::String;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::vec::Vec;
 
@@ -124,6 +125,9 @@ struct PlatformState {
     /// The number of interrupts that have arrived.
     count: AtomicU64,
     slots: AtomicU64,
+    /// The state of the only INTx line.
+    is_line_asserted: AtomicBool,
+    is_line_masked: AtomicBool,
     log: Mutex<Vec<String>>,
 }
 
@@ -165,13 +169,18 @@ impl Platform for FakePlatform {
     }
 
     fn connect_line(&mut self, _: u8) -> Option<u8> {
-        None
+        Some(0)
     }
 
-    fn unmask_line(&mut self, _: u8) {}
+    fn unmask_line(&mut self, _: u8) {
+        self.shared.is_line_masked.store(false, Relaxed);
+    }
 
     fn take_signals(&mut self) -> PendingInterrupts {
+        let has_line_interrupted = self.shared.is_line_asserted.load(Relaxed)
+            && !self.shared.is_line_masked.swap(true, Relaxed);
         PendingInterrupts {
+            lines: has_line_interrupted.into(),
             queues: self.shared.queues.swap(0, Relaxed),
             slots: self.shared.slots.swap(0, Relaxed),
             ..PendingInterrupts::default()
@@ -425,6 +434,61 @@ fn a_virtio_card_is_polled_only_while_interrupts_that_it_owes_do_not_arrive() {
     assert_eq!(receive_for_five_seconds(&mut rig, 1), ("msi-x", 1000));
     rig.devices.network_port(0).unwrap().set_polled(true);
     assert_eq!(receive_for_five_seconds(&mut rig, 0), ("msi-x", 1000));
+}
+
+fn card_with_line() -> FakeFunction {
+    let mut card = card();
+    // Take MSI-X off the list of capabilities, and connect INTA to IRQ 11.
+    card.bytes[0x34] = 0x74;
+    card.set(0x3c, 1 << 8 | 11);
+    card
+}
+
+/// A machine whose INTx line is asserted. `is_asserting` is the interrupt status of the line's only card.
+fn rig_with_line(is_asserting: bool) -> Rig {
+    let mut card = card_with_line();
+    card.bytes[0x06] |= u8::from(is_asserting) << 3;
+    let rig = rig_with(|config| config.space().plug(card));
+    rig.shared.is_line_asserted.store(true, Relaxed);
+    rig
+}
+
+impl Rig {
+    /// Polls `count` times, beginning with a check. Returns the card's kind of interrupt.
+    fn poll_after_check(&mut self, count: u16) -> &'static str {
+        let now = self.devices.next_check;
+        (0..count).for_each(|_| self.devices.poll(now));
+        self.row(1, 0, 0).interrupts
+    }
+}
+
+#[test]
+fn a_stuck_line_is_masked_and_its_card_is_polled() {
+    let mut rig = rig_with_line(false);
+    assert_eq!(rig.poll_after_check(SPURIOUS_MAX - 1), "intx");
+    assert_eq!(rig.poll_after_check(1), "polled");
+    assert!(rig.row(1, 0, 0).has_fallen_back && rig.is_up());
+    assert!(rig.shared.is_line_masked.load(Relaxed));
+
+    // The next card in the slot tries the line again.
+    rig.config.space().surprise_remove();
+    rig.raise_slot_interrupt();
+    rig.config.space().plug(card_with_line());
+    rig.raise_slot_interrupt();
+    assert_eq!(rig.row(1, 0, 0).interrupts, "intx");
+    assert!(!rig.shared.is_line_masked.load(Relaxed));
+}
+
+#[test]
+fn a_busy_card_and_bursts_of_spurious_interrupts_keep_their_line() {
+    let mut busy = rig_with_line(true);
+    assert_eq!(busy.poll_after_check(2 * SPURIOUS_MAX), "intx");
+
+    let mut rig = rig_with_line(false);
+    for is_asserted in [true, false, true] {
+        rig.shared.is_line_asserted.store(is_asserted, Relaxed);
+        assert_eq!(rig.poll_after_check(SPURIOUS_MAX - 1), "intx");
+    }
 }
 
 #[test]

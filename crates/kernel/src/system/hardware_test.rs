@@ -273,7 +273,7 @@ fn check_interrupts(device: &DeviceView) -> Check {
     let (result, details) = match device.interrupts_count {
         _ if device.has_fallen_back => (
             CheckResult::Failed,
-            "interrupts do not arrive, so it is polled".into(),
+            "its interrupt does not work, so it is polled".into(),
         ),
         _ if device.interrupts == "polled" => (CheckResult::Warning, "polled".into()),
         Some(0) => (CheckResult::Skipped, "it had nothing to signal".into()),

@@ -84,14 +84,14 @@ fn a_controller_is_polled_while_its_interrupts_do_not_arrive() {
         pc.work_for_seconds(6);
         let device = &pc.view().devices[0];
         assert!(
-            device.has_fallen_back && device.reason.contains("does not arrive"),
+            device.has_fallen_back && device.reason.contains("does not work"),
             "{device:?}"
         );
         assert_eq!(
             (device.interrupts, pc.log_count("is polled")),
             ("polled", 1)
         );
-        assert!(pc.warnings()[0].ends_with("is polled, because its interrupt does not arrive"));
+        assert!(pc.warnings()[0].ends_with("is polled, because its interrupt does not work"));
         assert!(pc.sleep_millis() <= 1);
         let start = pc.now;
         pc.assert_works();
