@@ -132,11 +132,16 @@ fn may_name_test(directory: &Path, filter: &str) -> bool {
             continue;
         }
         let mut is_test = false;
-        for line in fs::read_to_string(file).unwrap_or_default().lines() {
+        let text = fs::read_to_string(file).unwrap_or_default();
+        for line in text.lines() {
             let line = line.trim_start();
             let is_function = line.starts_with("fn ");
             if (is_test && is_function) || line.split(' ').take(2).any(|word| word == "mod") {
                 names.push_str(line);
+            }
+            if is_test && line.starts_with("fn $") {
+                // A macro makes the tests, so any word of the file can be a name.
+                names.push_str(&text);
             }
             is_test = line == "#[test]" || (is_test && !is_function);
         }
@@ -175,6 +180,12 @@ mod tests {
     fn a_name_builds_only_the_package_that_has_it() {
         let this = select("selection::tests::a_name_builds_only", false).unwrap();
         assert_eq!(this.packages, ["xtask"]);
+    }
+
+    #[test]
+    fn a_test_that_a_macro_makes_is_found() {
+        let row = select("boot::unusual::wrong_interrupt_lines", false).unwrap();
+        assert_eq!(row.packages, [QEMU_TESTS_PACKAGE]);
     }
 
     #[test]
