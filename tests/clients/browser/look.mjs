@@ -10,8 +10,7 @@ const WITHIN = { timeout: 180e3 };
 const SIZES = { desktop: { width: 1280, height: 860 }, phone: { width: 390, height: 844 } };
 const FORMS = ["desktop-light", "phone-dark", ...process.env.RAYOS_LONG ? ["desktop-dark", "phone-light"] : []];
 // The page explains these itself: a missing token, and a command that has failed.
-// It repeats a request for which a busy node had no free worker (503); how often that happens depends on the host.
-const EXPECTED = /status of (401|409|429|503)/;
+const EXPECTED = /status of (401|409|429)/;
 // Chromium is not to ask its makers for anything.
 const args = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update",
   "--disable-sync", "--no-proxy-server"];

@@ -33,8 +33,9 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 const BODY_BYTES_PER_SECOND: usize = 256;
 /// An idle connection is closed after this time.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time that a request may wait for a worker.
-const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that a request may wait for a worker. When a node has just died, commands that ask all nodes keep their workers
+/// for 5 s, and a request must outlast them. The dashboard gives up after 8 s.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long a client may go without reading any of its response.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A client without progress for this long is evicted if others are waiting.

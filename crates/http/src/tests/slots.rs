@@ -225,7 +225,7 @@ fn waiting_too_long_for_a_worker_gets_503() {
     rig.service.jobs_max = 0;
     let client = rig.send(b"GET /job/1 HTTP/1.1\r\nHost: x\r\n\r\n");
     rig.step();
-    rig.wait(4);
+    rig.wait(6);
     assert_eq!(rig.read(client), "");
     rig.wait(1);
     let response = rig.read(client);

@@ -290,7 +290,7 @@ fn a_hanging_command_times_out_and_frees_its_worker() {
         .map(|_| rig.dial(HOST, "GET /api/v1/hang HTTP/1.1\r\nHost: x\r\n\r\n"))
         .collect();
     let waiting = rig.dial(HOST, "GET /api/v1/mem HTTP/1.1\r\nHost: x\r\n\r\n");
-    rig.wait(5);
+    rig.wait(7);
     let response = rig.read(waiting);
     assert_eq!(status(&response), 503);
     assert!(response.contains("Retry-After"));
