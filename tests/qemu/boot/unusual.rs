@@ -68,7 +68,8 @@ machines! {
         => Network, Says("disk0, intx"), Says("eth0, intx"), DisconnectLines,
            Sector, Says("disk0, polled"), Network, Says("eth0, polled");
     a_stuck_interrupt_line: machine("-device e1000,netdev=net,romfile=,id=card")
-        => Network, Says("eth0, intx"), JamLine("card"), Says("eth0, polled"), Network;
+        => Network, Says("eth0, intx"), JamLine("card"), Says("eth0, polled"), Network,
+           RetryLine("00:01.0"), Network;
     #[ignore = "a large machine is slow"]
     nvme_of_4_tib: machine(NVME).disk_mib(4 << 20) => Files, PoolOfTib(4);
     #[ignore = "a large machine is slow"]
@@ -133,6 +134,8 @@ enum Step {
     DisconnectLines,
     /// Disconnects the lines while the card with this ID asserts its own.
     JamLine(&'static str),
+    /// Resets the device at this address, which tries its line again and gives it up again.
+    RetryLine(&'static str),
     /// Stops the interrupts of the devices with these IDs, and uses the disk and the card until `status` warns of them.
     LoseMessages(&'static [&'static str]),
     /// An uncorrected error ends in a panic report.
@@ -255,6 +258,13 @@ impl UnusualMachine {
                 self.run(DisconnectLines, guest)?;
                 guest.qmp().set_link(card, true)?;
                 guest.qmp().resume()?;
+            }
+            RetryLine(address) => {
+                guest.run(&format!("device reset {address}"))?;
+                poll::until("a second warning", WITHIN, || {
+                    let log = guest.try_run("log warn")?.1;
+                    Ok((log.matches("is polled").count() == 2).then_some(()))
+                })?;
             }
             LoseMessages(devices) => {
                 for device in devices {

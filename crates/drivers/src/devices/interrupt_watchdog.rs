@@ -10,7 +10,7 @@
 
 use super::Devices;
 use super::controllers::Interrupt;
-use super::entry::Interrupts;
+use super::entry::{Interrupts, connect_line};
 use super::platform::PendingInterrupts;
 use crate::limits::DEVICE_LINES_MAX;
 use crate::pci::function::COMMAND_INTX_DISABLE;
@@ -20,9 +20,11 @@ use rayos_base::time::Instant;
 
 /// The number of checks that find work, with no interrupt since the first of them, after which a device is polled.
 const MISSES_MAX: u8 = 3;
-/// The number of polls in a row with a spurious interrupt after which a line counts as stuck. A few are normal, because
-/// a driver can acknowledge its device before the interrupt is taken.
+/// The number of spurious interrupts after which a line counts as stuck, if it has interrupted before every poll since
+/// the first. A few are normal, because a driver can acknowledge its device before the interrupt is taken.
 pub(super) const SPURIOUS_MAX: u16 = 1000;
+/// How many spurious interrupts a genuine one makes up for. The devices of a stuck line still raise genuine ones.
+const SPURIOUS_PER_GENUINE: u16 = 10;
 
 #[derive(Default)]
 pub(crate) struct InterruptWatchdog {
@@ -64,10 +66,14 @@ impl Devices {
     ) -> u64 {
         for line in 0..DEVICE_LINES_MAX as u8 {
             let before = self.spurious_interrupts[usize::from(line)];
-            let is_spurious = (is_check_due || before > 0)
-                && pending & 1 << line != 0
-                && !self.functions_on(line).any(|it| self.is_asserting(it));
-            let mut count = if is_spurious { before + 1 } else { 0 };
+            let is_counting = is_check_due || before > 0;
+            let mut count = if !is_counting || pending & 1 << line == 0 {
+                0
+            } else if self.functions_on(line).any(|it| self.is_asserting(it)) {
+                before.saturating_sub(SPURIOUS_PER_GENUINE)
+            } else {
+                before + 1
+            };
 
             if count == SPURIOUS_MAX {
                 for index in Vec::from_iter(self.functions_on(line)) {
@@ -113,6 +119,31 @@ impl Devices {
             self.controllers[controller].interrupt = Interrupt::Polled;
         }
         self.fall_back_to_polling(index, now);
+    }
+
+    /// Connects a function to its line again, if that line was given up.
+    pub(super) fn retry_line(&mut self, index: usize) {
+        let controller = self.controller_of(index);
+        let controller = controller.map(|it| &mut self.controllers[it].interrupt);
+        let entry = &mut self.entries[index];
+        if !entry.watchdog.has_fallen_back {
+            return;
+        }
+
+        let config = self.setup.config.as_ref();
+        let mut connect = || connect_line(&entry.function, config, self.setup.platform.as_mut());
+        if let Some(interrupts @ Interrupts::Polled) =
+            entry.link.as_mut().map(|it| &mut it.interrupts)
+            && let Some(line) = connect()
+        {
+            *interrupts = Interrupts::Line(line);
+            entry.watchdog.has_fallen_back = false;
+        } else if let Some(interrupt @ Interrupt::Polled) = controller
+            && let Some(line) = connect()
+        {
+            *interrupt = Interrupt::Line(line);
+            entry.watchdog.has_fallen_back = false;
+        }
     }
 
     /// Compares each device's work with its interrupts. Called once per `CHECK_INTERVAL`.

@@ -92,7 +92,7 @@ pub struct Devices {
     has_changes: bool,
     start: ScanState,
     next_check: Instant,
-    /// For each INTx line, the number of polls in a row with an interrupt that no function has raised.
+    /// For each INTx line, the recent interrupts that no function has raised; see `SPURIOUS_MAX`.
     spurious_interrupts: [u16; DEVICE_LINES_MAX],
 }
 
@@ -344,6 +344,7 @@ impl Devices {
             }
             DeviceState::Resetting { .. } => Ok(()),
             DeviceState::Driven => {
+                self.retry_line(index);
                 self.begin_reset(index, now, format_args!("was reset by command"));
                 Ok(())
             }

@@ -16,6 +16,7 @@ use super::{Devices, DevicesSetup, ResetError};
 use crate::pci::assign::BridgeWindows;
 use crate::pci::config::{ConfigSpace, SharedRegisters};
 use crate::pci::fake::{FakeConfig, FakeFunction, at, hot_plug_port};
+use crate::pci::function::STATUS;
 use crate::pci::hot_plug::LINK_SETTLE;
 use crate::pci::msi::MsiMessage;
 use crate::virtio::fake::FakeDevice;
@@ -436,18 +437,12 @@ fn a_virtio_card_is_polled_only_while_interrupts_that_it_owes_do_not_arrive() {
     assert_eq!(receive_for_five_seconds(&mut rig, 0), ("msi-x", 1000));
 }
 
-fn card_with_line() -> FakeFunction {
+/// A machine whose INTx line is asserted, though not by the line's only card.
+fn rig_with_stuck_line() -> Rig {
     let mut card = card();
     // Take MSI-X off the list of capabilities, and connect INTA to IRQ 11.
     card.bytes[0x34] = 0x74;
     card.set(0x3c, 1 << 8 | 11);
-    card
-}
-
-/// A machine whose INTx line is asserted. `is_asserting` is the interrupt status of the line's only card.
-fn rig_with_line(is_asserting: bool) -> Rig {
-    let mut card = card_with_line();
-    card.bytes[0x06] |= u8::from(is_asserting) << 3;
     let rig = rig_with(|config| config.space().plug(card));
     rig.shared.is_line_asserted.store(true, Relaxed);
     rig
@@ -460,31 +455,42 @@ impl Rig {
         (0..count).for_each(|_| self.devices.poll(now));
         self.row(1, 0, 0).interrupts
     }
+
+    /// Polls within one second, while the card asserts the line at one poll in `period`.
+    fn poll_busy_card(&mut self, period: u16) -> &'static str {
+        let now = self.devices.next_check;
+        for poll in 1..=4 * SPURIOUS_MAX {
+            // The status register says that there are capabilities, and whether INTx is asserted.
+            let status = 1 << 4 | u16::from(poll % period == 0) << 3;
+            self.config.write_u16(at(1, 0, 0), STATUS, status);
+            self.devices.poll(now);
+        }
+        self.row(1, 0, 0).interrupts
+    }
 }
 
 #[test]
-fn a_stuck_line_is_masked_and_its_card_is_polled() {
-    let mut rig = rig_with_line(false);
+fn a_stuck_line_is_masked_and_its_card_is_polled_until_a_reset() {
+    let mut rig = rig_with_stuck_line();
     assert_eq!(rig.poll_after_check(SPURIOUS_MAX - 1), "intx");
     assert_eq!(rig.poll_after_check(1), "polled");
     assert!(rig.row(1, 0, 0).has_fallen_back && rig.is_up());
     assert!(rig.shared.is_line_masked.load(Relaxed));
 
-    // The next card in the slot tries the line again.
-    rig.config.space().surprise_remove();
-    rig.raise_slot_interrupt();
-    rig.config.space().plug(card_with_line());
-    rig.raise_slot_interrupt();
+    assert_eq!(rig.devices.reset(at(1, 0, 0), NOW), Ok(()));
     assert_eq!(rig.row(1, 0, 0).interrupts, "intx");
     assert!(!rig.shared.is_line_masked.load(Relaxed));
 }
 
 #[test]
-fn a_busy_card_and_bursts_of_spurious_interrupts_keep_their_line() {
-    let mut busy = rig_with_line(true);
-    assert_eq!(busy.poll_after_check(2 * SPURIOUS_MAX), "intx");
+fn a_line_is_stuck_only_if_nearly_all_of_its_interrupts_are_spurious() {
+    let kinds = [1, 5, 50].map(|period| rig_with_stuck_line().poll_busy_card(period));
+    assert_eq!(kinds, ["intx", "intx", "polled"]);
+}
 
-    let mut rig = rig_with_line(false);
+#[test]
+fn bursts_of_spurious_interrupts_do_not_add_up() {
+    let mut rig = rig_with_stuck_line();
     for is_asserted in [true, false, true] {
         rig.shared.is_line_asserted.store(is_asserted, Relaxed);
         assert_eq!(rig.poll_after_check(SPURIOUS_MAX - 1), "intx");
