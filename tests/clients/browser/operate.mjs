@@ -215,11 +215,14 @@ async function searchLogs(user, audit) {
   await user.see(".line.stderr", "<i>last words</i>");
   await user.see(".line.exit", "exit code 3");
   const count = (hasText) => page.locator(".line", { hasText }).count();
+  const noOlder = page.getByText("No older lines");
   do {
     const before = await count();
     await user.press("button", "Older lines");
-    await page.locator(".line").nth(before).or(page.getByText("No older lines")).first().waitFor();
-  } while (await page.getByRole("button", { name: "Older lines" }).isVisible());
+    await page.locator(".line").nth(before).or(noOlder).first().waitFor();
+    // The button is missing while a page loads, too.
+    await page.getByRole("button", { name: "Older lines" }).or(noOlder).waitFor();
+  } while (!await noOlder.isVisible());
   // No line is lost or repeated between the pages.
   assert.equal(await count("working"), 120 * await count("first words"));
   await user.submit("Text", "FIRST w");
