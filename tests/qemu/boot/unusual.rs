@@ -132,7 +132,7 @@ enum Step {
     /// Disconnects PCI interrupts from the legacy lines that the functions' registers name.
     /// In QEMU, a line that is asserted at that moment stays asserted.
     DisconnectLines,
-    /// Disconnects the lines while the card with this ID asserts its own.
+    /// Makes the line of the card with this ID stuck, by disconnecting it while the card asserts it.
     JamLine(&'static str),
     /// Resets the device at this address, which tries its line again and gives it up again.
     RetryLine(&'static str),
@@ -263,7 +263,8 @@ impl UnusualMachine {
                 guest.run(&format!("device reset {address}"))?;
                 poll::until("a second warning", WITHIN, || {
                     let log = guest.try_run("log warn")?.1;
-                    Ok((log.matches("is polled").count() == 2).then_some(()))
+                    let warnings = log.matches("is polled").count();
+                    Ok((warnings == 2).then_some(()))
                 })?;
             }
             LoseMessages(devices) => {

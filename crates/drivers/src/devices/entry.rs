@@ -374,7 +374,7 @@ pub struct DeviceView {
     pub interrupts: &'static str,
     /// The number of interrupts; unknown for INTx lines, which are shared.
     pub interrupts_count: Option<u64>,
-    /// Whether the device has an interrupt, but is polled because that does not work.
+    /// Whether the device is polled because its interrupt does not work.
     pub has_fallen_back: bool,
     pub resets: u64,
     pub errors: u64,

@@ -20,10 +20,13 @@ use rayos_base::time::Instant;
 
 /// The number of checks that find work, with no interrupt since the first of them, after which a device is polled.
 const MISSES_MAX: u8 = 3;
-/// The number of spurious interrupts after which a line counts as stuck, if it has interrupted before every poll since
-/// the first. A few are normal, because a driver can acknowledge its device before the interrupt is taken.
+/// The count of spurious interrupts at which a line is considered stuck. A poll without an interrupt resets the count.
+///
+/// A healthy line has a few spurious interrupts, because a driver can acknowledge its device before the interrupt is
+/// taken.
 pub(super) const SPURIOUS_MAX: u16 = 1000;
-/// How many spurious interrupts a genuine one makes up for. The devices of a stuck line still raise genuine ones.
+/// The amount by which a genuine interrupt lowers that count. Resetting the count instead would hide a stuck line whose
+/// devices are busy.
 const SPURIOUS_PER_GENUINE: u16 = 10;
 
 #[derive(Default)]
@@ -54,10 +57,10 @@ impl Devices {
         signals
     }
 
-    /// Polls the functions of each stuck line from now on, like Linux after "nobody cared". Returns the other lines of
-    /// `pending`, so that a stuck line stays masked.
+    /// Detects stuck lines, and switches their functions to polling, as Linux does after "irq N: nobody cared".
     ///
-    /// Reading a function's status is slow, so a count begins only when a check is due.
+    /// Returns `pending` without the stuck lines. The caller unmasks only the returned lines. Reading configuration
+    /// space is slow, so counting starts only at a periodic check and stops when the count is back at zero.
     pub(super) fn without_stuck_lines(
         &mut self,
         mut pending: u64,
