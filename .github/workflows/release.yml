@@ -26,8 +26,7 @@ jobs:
       - run: xtask/release/pin-debian.sh
         env:
           DEBIAN_SNAPSHOTS: ${{ vars.DEBIAN_SNAPSHOTS }}
-      - run: rustup target add x86_64-unknown-none wasm32-wasip1
-      - run: cargo xtask doctor --install --yes --for linux-containers --for iso --for qcow2 --for vm-bios
+      - run: cargo xtask doctor --install --yes --for build --for programs --for linux-containers --for iso --for qcow2 --for vm-bios
       - run: cargo xtask release --public-key "$UPDATE_PUBLIC_KEY"
         env:
           UPDATE_PUBLIC_KEY: ${{ vars.UPDATE_PUBLIC_KEY }}

@@ -14,9 +14,8 @@ use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::outcome::Outcome;
 use crate::suite::prerequisite::NODE_20;
-use crate::toolchain::wasi::WasiToolchain;
 use crate::workspace::TempDir;
-use crate::{process, workspace};
+use crate::{process, toolchain, workspace};
 
 const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const ZIG: &str = "ziglang==0.15.2";
@@ -84,7 +83,7 @@ pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
         Some("js") => jco()?,
         Some("py") => return build_python(&path, &module).map(|()| module),
         Some("rs") => tool(
-            WasiToolchain::prepare()?.rustc(),
+            rust_compiler(),
             "--edition 2024 -O -Cstrip=symbols -Clink-arg=-zstack-size=65536",
         ),
         _ => bail!("no compiler is known for {source}"),
@@ -100,9 +99,10 @@ pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
 }
 
 fn build_crate(directory: &Path, output: &Path) -> anyhow::Result<()> {
-    let mut cargo = WasiToolchain::cargo_build_component()?;
+    let mut cargo = toolchain::cargo_for(toolchain::COMPONENT_TARGET, "build");
     cargo
         .current_dir(directory)
+        .arg("--release")
         .args(["--message-format=json-render-diagnostics", "--target-dir"])
         .arg(workspace::cache_root().join("components"));
     let messages = process::output(&mut cargo, Deadline::after(TIMEOUT))?;
@@ -184,6 +184,12 @@ pub fn dependency_directory(manifest: &Path, name: &str) -> anyhow::Result<PathB
         .and_then(|package| package["manifest_path"].as_str())
         .with_context(|| format!("cargo does not list the crate {name}"))?;
     Ok(Path::new(manifest).with_file_name(""))
+}
+
+fn rust_compiler() -> Command {
+    let mut rustc = toolchain::rustc();
+    rustc.args(["--target", toolchain::MODULE_TARGET]);
+    rustc
 }
 
 pub fn c_compiler() -> anyhow::Result<Command> {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
@@ -149,10 +149,7 @@ fn make_ram_disk(version: &str, modules: &[&str]) -> anyhow::Result<PathBuf> {
 
 /// Builds the small guest, if its sources have changed.
 pub fn build_small_guest() -> anyhow::Result<PathBuf> {
-    let toolchain::SearchOutcome::Found(toolchain) = toolchain::search() else {
-        bail!("no compiler for bare metal; run `cargo xtask doctor --install`");
-    };
-    let mut cargo = toolchain.cargo("build");
+    let mut cargo = toolchain::cargo("build");
     cargo
         .current_dir(workspace::root().join("crates/guest"))
         .args(["--locked", "--profile", "guest"]);

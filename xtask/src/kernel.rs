@@ -7,14 +7,14 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::outcome::{Outcome, UserError};
 use crate::progress;
 use crate::symbols;
-use crate::toolchain::{self, SearchOutcome};
+use crate::toolchain;
 use crate::workspace;
 
 /// The environment variable that selects an existing kernel executable to boot.
@@ -24,8 +24,8 @@ pub(crate) const COMMIT_VARIABLE: &str = "RAYOS_COMMIT";
 /// The time of that commit in seconds since 1970. The kernel knows that an earlier date is wrong.
 pub(crate) const COMMIT_TIME_VARIABLE: &str = "RAYOS_COMMIT_TIME";
 
-/// Time limit for a kernel build. The first build may fetch and compile every dependency and the core library, while
-/// the host's tests are also being built.
+/// Time limit for a kernel build. The first build may fetch and compile every dependency, while the host's tests are
+/// also being built.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// The paths outside `crates` that affect the kernel build, relative to the checkout's root.
@@ -179,26 +179,17 @@ fn is_of_checkout(stamp: &str, root: &Path) -> bool {
 /// Compiles the kernel. Cargo's cache is reused only if it comes from this checkout, because cargo compares
 /// modification times, which are meaningless in a copy.
 fn run_cargo(build: BuildProfile, is_own: bool) -> anyhow::Result<()> {
-    let toolchain = match toolchain::search() {
-        SearchOutcome::Found(toolchain) => toolchain,
-        SearchOutcome::LinkerMissing(_) | SearchOutcome::CoreMissing => {
-            doctor::require(&[Purpose::Build])?;
-            // The toolchain appeared between the two checks; the next build finds it.
-            bail!(UserError(
-                "the toolchain has changed; try again".to_string()
-            ))
-        }
-    };
+    doctor::require(&[Purpose::Build])?;
 
     if !is_own {
-        let mut cargo = toolchain.cargo("clean");
+        let mut cargo = toolchain::cargo("clean");
         cargo.arg("--quiet");
         cargo.args(crates().iter().map(|it| format!("--package=rayos-{it}")));
         cargo.args(["--profile", build.name()]);
         progress::run("cleaning", &mut cargo, Deadline::after(BUILD_TIMEOUT))?;
     }
 
-    let mut cargo = toolchain.cargo("build");
+    let mut cargo = toolchain::cargo("build");
     cargo.args(["--package", "rayos-kernel", "--bin", "rayos"]);
     cargo.args(["--profile", build.name()]);
     if let Some(commit) = std::env::var(COMMIT_VARIABLE).ok().or_else(commit) {

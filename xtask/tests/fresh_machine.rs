@@ -23,14 +23,10 @@ impl FreshMachine {
     fn new() -> Self {
         let machine = Self(TempDir::new().unwrap());
         let root = machine.0.path();
-        for directory in [
-            "bin",
-            "lib/rustlib/multirust-channel-manifest.toml",
-            "lib/rustlib/x86_64-unknown-linux-gnu/bin/rust-lld",
-            &format!("lib/rustlib/{}/lib", toolchain::TARGET),
-        ] {
+        for directory in ["bin", "lib/rustlib/multirust-channel-manifest.toml"] {
             fs::create_dir_all(root.join(directory)).unwrap();
         }
+        machine.add_target(toolchain::TARGET);
         machine.add_program(
             "rustc",
             r#"if [ "$1" = --version ]; then echo rustc 1.999.0; else echo "$HOME"; fi"#,
@@ -41,6 +37,11 @@ impl FreshMachine {
             machine.add_program(name, &format!(r#"[ "$2" != --version ] && {record}"#));
         }
         machine
+    }
+
+    fn add_target(&self, target: &str) {
+        let libraries = format!("lib/rustlib/{target}/lib");
+        fs::create_dir_all(self.0.path().join(libraries)).unwrap();
     }
 
     fn add_program(&self, name: &str, script: &str) {
@@ -168,13 +169,35 @@ fn nothing_is_installed_if_the_user_declines() {
 }
 
 #[test]
-fn a_failure_of_rustup_installs_no_second_rust_unasked() {
+fn a_failure_of_rustup_is_shown_and_ends_the_installation() {
     let machine = FreshMachine::new();
     machine.add_program("rustup", "echo offline >&2; exit 1");
-    let line = "test --interop";
-    let output = machine.run(line);
+    let output = machine.run("doctor --install --yes --for programs --for run");
+    assert!(!output.success, "{output:?}");
     assert!(output.stderr.contains("offline"), "{output:?}");
-    let screen = machine.run_on_terminal(line, "y\nn\n");
-    assert!(screen.contains("offline"), "{screen}");
     assert_eq!(machine.calls(), "");
+}
+
+#[test]
+fn rustup_adds_the_target_for_bare_metal() {
+    let machine = FreshMachine::new();
+    let target = machine.0.path().join("lib/rustlib").join(toolchain::TARGET);
+    fs::remove_dir_all(target).unwrap();
+    machine.run("doctor --install --yes --for build");
+    assert_eq!(machine.calls(), "rustup target add x86_64-unknown-none\n");
+}
+
+#[test]
+fn programs_need_both_targets_for_wasi() {
+    let machine = FreshMachine::new();
+    machine.add_target(toolchain::MODULE_TARGET);
+    machine.run("doctor --install --yes --for programs");
+    assert_eq!(
+        machine.calls(),
+        "rustup target add wasm32-wasip1 wasm32-wasip2\n"
+    );
+
+    machine.add_target(toolchain::COMPONENT_TARGET);
+    let output = machine.run("doctor --for programs");
+    assert!(output.success, "{output:?}");
 }

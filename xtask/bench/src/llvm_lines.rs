@@ -9,12 +9,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use xtask::deadline::Deadline;
 use xtask::outcome::Outcome;
 use xtask::table::Table;
-use xtask::toolchain::{self, SearchOutcome};
-use xtask::{kernel, progress, workspace};
+use xtask::{kernel, progress, toolchain, workspace};
 
 /// The recorded lines of each crate, relative to the checkout's root.
 const RECORD: &str = "xtask/bench/llvm-lines.json";
@@ -59,11 +58,8 @@ pub(crate) fn command(should_record: bool) -> anyhow::Result<ExitCode> {
 
 /// Returns the directory with the IR. The build has a profile of its own, so that it replaces no real kernel.
 fn build() -> anyhow::Result<PathBuf> {
-    let SearchOutcome::Found(toolchain) = toolchain::search() else {
-        bail!("cannot build for bare metal; run `cargo xtask doctor`");
-    };
     let flags = format!("target.{}.rustflags={RUSTFLAGS:?}", toolchain::TARGET);
-    let mut cargo = toolchain.cargo("build");
+    let mut cargo = toolchain::cargo("build");
     cargo.args(["--package", "rayos-kernel", "--lib", "--config", &flags]);
     cargo.args(["--profile", "llvm-lines"]);
     cargo.args(["--config", "profile.llvm-lines.inherits='dev'"]);

@@ -11,18 +11,16 @@ use anyhow::bail;
 use super::finding::Finding;
 use super::source::SourceTree;
 use xtask::deadline::Deadline;
-use xtask::outcome::UserError;
-use xtask::toolchain::{self, SearchOutcome};
-use xtask::{progress, workspace};
+use xtask::{progress, toolchain, workspace};
 
 pub const NAME: &str = "clippy";
 
 const TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
-    let kernel = bare_metal(&["--package=rayos-kernel"])?;
+    let kernel = bare_metal(&["--package=rayos-kernel"]);
     // Checked together with the kernel, the loader's dependencies would get features that need a heap.
-    let loader = bare_metal(&["--package=rayos-loader", "--features=bare-metal"])?;
+    let loader = bare_metal(&["--package=rayos-loader", "--features=bare-metal"]);
     let mut workspace = host(&tree.root);
     // The fuzzer's binary requires this feature, and nothing else in CI compiles it.
     workspace.arg("--features=rayos-fuzz/libfuzzer");
@@ -51,24 +49,13 @@ fn host(root: &Path) -> Command {
 }
 
 /// The clippy command for a bare-metal package.
-fn bare_metal(selection: &[&str]) -> anyhow::Result<Command> {
-    let SearchOutcome::Found(toolchain) = toolchain::search() else {
-        bail!(UserError(format!(
-            "no toolchain can build for {}; `cargo xtask doctor --install` installs one",
-            toolchain::TARGET
-        )));
-    };
-    let Some(mut clippy) = toolchain.clippy() else {
-        bail!(UserError(format!(
-            "the toolchain that builds the kernel ({}) has no clippy; `cargo xtask doctor --install` installs it",
-            toolchain.version
-        )));
-    };
+fn bare_metal(selection: &[&str]) -> Command {
+    let mut clippy = toolchain::cargo("clippy");
     // The quick kernel needs the same macros and build scripts, and cargo builds them once for each profile.
     clippy
         .args(["--profile=quick", "--lib", "--bins"])
         .args(selection);
-    Ok(clippy)
+    clippy
 }
 
 fn run(label: &str, mut command: Command) -> anyhow::Result<Vec<Finding>> {

@@ -14,8 +14,7 @@ use sha2::{Digest, Sha256};
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::outcome::Outcome;
-use crate::toolchain::wasi::{self, WasiToolchain};
-use crate::{progress, workspace};
+use crate::{progress, toolchain, workspace};
 
 pub const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -62,12 +61,11 @@ pub fn host_compiler() -> anyhow::Result<&'static Path> {
 
 /// Builds the compiler that nodes run.
 pub fn build_node_compiler() -> anyhow::Result<CompiledProgram> {
-    build(
-        "building the compiler for nodes",
-        WasiToolchain::prepare()?.cargo_build(),
-    )?;
+    let mut cargo = toolchain::cargo_for(toolchain::MODULE_TARGET, "build");
+    cargo.arg("--release");
+    build("building the compiler for nodes", cargo)?;
     let module = target()
-        .join(wasi::TARGET)
+        .join(toolchain::MODULE_TARGET)
         .join("release/rayos-compiler.wasm");
     compile(
         &module,

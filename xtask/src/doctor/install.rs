@@ -23,25 +23,19 @@ const QEMU_UTILITIES: &str = "qemu-utils";
 pub enum Consent {
     /// Nothing yet; there is a terminal to ask at.
     Ask,
-    /// The steps of the plan, but no fallback, and nobody is there to type a password.
-    PlanOnly,
+    /// Whatever needs no password, because nobody is there to type one.
+    Unattended,
     Everything,
 }
 
 /// Installation steps.
 #[derive(Debug, Default)]
 pub struct InstallPlan {
-    rustup: Vec<RustupStep>,
+    rustup: Vec<String>,
     packages: Vec<&'static str>,
     crates: Vec<&'static str>,
     conda: Vec<&'static str>,
     wants_linux_kernel: bool,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-struct RustupStep {
-    arguments: String,
-    fallback_packages: Vec<&'static str>,
 }
 
 impl InstallPlan {
@@ -51,15 +45,7 @@ impl InstallPlan {
         for finding in missing {
             match finding.need.install_method(system) {
                 InstallMethod::Packages(names) => plan.add_packages(&names),
-                InstallMethod::Rustup(arguments, fallback_packages) => {
-                    let step = RustupStep {
-                        arguments,
-                        fallback_packages,
-                    };
-                    if !plan.rustup.contains(&step) {
-                        plan.rustup.push(step);
-                    }
-                }
+                InstallMethod::Rustup(arguments) => plan.rustup.push(arguments),
                 InstallMethod::Crate(arguments) => plan.crates.push(arguments),
                 InstallMethod::Conda(name) => plan.conda.push(name),
                 InstallMethod::LinuxKernel => plan.wants_linux_kernel = true,
@@ -84,8 +70,8 @@ impl InstallPlan {
     /// One line for each step, in the order of `execute`.
     fn steps(&self, system: &HostSystem) -> Vec<String> {
         let mut steps = Vec::new();
-        for step in &self.rustup {
-            steps.push(format!("rustup {}", step.arguments));
+        for arguments in &self.rustup {
+            steps.push(format!("rustup {arguments}"));
         }
         if !self.packages.is_empty() {
             steps.push(InstallMethod::Packages(self.packages.clone()).command_line(system));
@@ -113,19 +99,17 @@ impl InstallPlan {
     }
 
     /// Lists the steps, asks once if it must, and runs them.
-    pub fn execute(mut self, system: &HostSystem, consent: Consent) -> anyhow::Result<()> {
+    pub fn execute(&self, system: &HostSystem, consent: Consent) -> anyhow::Result<()> {
         eprintln!("xtask will:");
         for step in self.steps(system) {
             eprintln!("  {step}");
         }
         if consent == Consent::Ask {
-            confirm("Continue?")?;
+            confirm()?;
         }
 
-        for step in std::mem::take(&mut self.rustup) {
-            if let Err(error) = rustup(&step.arguments) {
-                self.fall_back(&step.fallback_packages, error, consent)?;
-            }
+        for arguments in &self.rustup {
+            rustup(arguments)?;
         }
         if !self.packages.is_empty() {
             self.install_packages(system)?;
@@ -156,32 +140,6 @@ impl InstallPlan {
         Ok(())
     }
 
-    /// Adds Debian's Rust to the plan after rustup has failed. It is so large that consent to the plan does not cover it.
-    fn fall_back(
-        &mut self,
-        packages: &[&'static str],
-        error: anyhow::Error,
-        consent: Consent,
-    ) -> anyhow::Result<()> {
-        if packages.is_empty() {
-            return Err(error);
-        }
-        if packages.iter().all(|name| self.packages.contains(name)) {
-            return Ok(());
-        }
-        eprintln!("{error:#}");
-        let fallback = format!("Debian's Rust ({}; up to 1 GB)", packages.join(" "));
-        match consent {
-            Consent::Ask => confirm(&format!("rustup failed. Install {fallback} instead?"))?,
-            Consent::PlanOnly => bail!(UserError(format!(
-                "rustup failed; try again, or let `cargo xtask doctor --install --yes --for tests` install {fallback}"
-            ))),
-            Consent::Everything => eprintln!("rustup failed; installing {fallback} instead"),
-        }
-        self.add_packages(packages);
-        Ok(())
-    }
-
     fn install_packages(&self, system: &HostSystem) -> anyhow::Result<()> {
         apt_get(&["update"], system)?;
         let mut utilities = None;
@@ -206,8 +164,8 @@ impl InstallPlan {
 }
 
 /// Asks at the terminal, and fails unless the answer is yes.
-fn confirm(question: &str) -> anyhow::Result<()> {
-    eprint!("{question} [y/N] ");
+fn confirm() -> anyhow::Result<()> {
+    eprint!("Continue? [y/N] ");
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     if !["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
@@ -285,35 +243,16 @@ mod tests {
 
     #[test]
     fn all_packages_go_into_one_call_and_none_twice() {
-        let findings = [
-            missing("QEMU"),
-            missing("UEFI firmware"),
-            missing("Rust for WASI"),
-            missing("QEMU"),
-        ];
-        let plan = InstallPlan::new(
-            &findings.each_ref(),
-            &HostSystem::for_tests("debian", "12", false),
-        )
-        .unwrap();
-        assert_eq!(plan.packages[..2], ["qemu-system-x86", "ovmf"]);
-        assert!(!plan.packages[1..].contains(&QEMU));
-        assert!(plan.packages.contains(&"wasi-libc"));
+        let findings = [missing("QEMU"), missing("UEFI firmware"), missing("QEMU")];
+        let plan = InstallPlan::new(&findings.each_ref(), &HostSystem::for_tests(false)).unwrap();
+        assert_eq!(plan.packages, ["qemu-system-x86", "ovmf"]);
     }
 
     #[test]
     fn the_question_lists_every_step_once() {
-        let mut system = HostSystem::for_tests("debian", "12", true);
+        let mut system = HostSystem::for_tests(true);
         system.has_qemu_utilities = true;
-        let findings = [
-            "Linux kernel",
-            "QEMU",
-            "clippy",
-            "cargo-nextest",
-            "curl",
-            "clippy",
-        ]
-        .map(missing);
+        let findings = ["Linux kernel", "QEMU", "clippy", "cargo-nextest", "curl"].map(missing);
         let plan = InstallPlan::new(&findings.each_ref(), &system).unwrap();
         let steps = plan.steps(&system);
         let starts = [
@@ -330,18 +269,8 @@ mod tests {
     }
 
     #[test]
-    fn consent_to_the_plan_does_not_cover_a_second_rust() {
-        let mut plan = InstallPlan::default();
-        let mut fall_back =
-            |consent| plan.fall_back(&["rustc-web"], anyhow::anyhow!("offline"), consent);
-        assert!(fall_back(Consent::PlanOnly).is_err());
-        assert!(fall_back(Consent::Everything).is_ok());
-        assert_eq!(plan.packages, ["rustc-web"]);
-    }
-
-    #[test]
     fn a_user_without_sudo_gets_the_command_for_root() {
-        let mut system = HostSystem::for_tests("debian", "12", true);
+        let mut system = HostSystem::for_tests(true);
         system.privilege = Privilege::None;
         let error = InstallPlan::new(&[&missing("QEMU")], &system).unwrap_err();
         assert!(
@@ -372,11 +301,8 @@ mod tests {
     #[test]
     fn manual_steps_are_reported_before_anything_is_installed() {
         let findings = [missing("QEMU"), missing("Rust for WASI")];
-        let error = InstallPlan::new(
-            &findings.each_ref(),
-            &HostSystem::for_tests("ubuntu", "24.04", false),
-        )
-        .unwrap_err();
+        let error =
+            InstallPlan::new(&findings.each_ref(), &HostSystem::for_tests(false)).unwrap_err();
         assert!(error.to_string().contains("rustup.rs"), "{error}");
     }
 }

@@ -29,7 +29,7 @@ pub struct Options {
     #[arg(long)]
     install: bool,
 
-    /// Answer yes to all questions, also to Debian's Rust if rustup fails; needed without a terminal
+    /// Install without asking; needed without a terminal
     #[arg(long, short, requires = "install")]
     yes: bool,
 
@@ -88,7 +88,7 @@ pub fn ensure_installed_unattended(purposes: &[Purpose]) -> anyhow::Result<()> {
     if is_interactive() {
         return ensure_installed(purposes);
     }
-    let findings = install(purposes, needs::probe_all(purposes), Consent::PlanOnly)?;
+    let findings = install(purposes, needs::probe_all(purposes), Consent::Unattended)?;
     fail_if_missing(purposes, &findings)
 }
 
@@ -97,36 +97,26 @@ fn is_interactive() -> bool {
 }
 
 /// Installs missing tools, and returns what is found afterwards.
-///
-/// After a fallback to Debian's Rust, a second round installs that compiler's own clippy. No step is tried twice.
 fn install(
     purposes: &[Purpose],
-    mut findings: Vec<ProbeResult>,
+    findings: Vec<ProbeResult>,
     consent: Consent,
 ) -> anyhow::Result<Vec<ProbeResult>> {
-    let mut tried = Vec::new();
-    while !missing(&findings).is_empty() {
-        let system = HostSystem::inspect();
-        let mut untried = missing(&findings);
-        untried.retain(|finding| !tried.contains(&finding.need.install_method(&system)));
-        if untried.is_empty() {
-            break;
-        }
-        let plan = InstallPlan::new(&untried, &system)?;
-        if consent == Consent::PlanOnly && plan.needs_root() && !system.can_install_unattended() {
-            break;
-        }
-        let names: Vec<&str> = untried.iter().map(|finding| finding.need.name).collect();
-        eprintln!("missing: {}", names.join(", "));
-        tried.extend(
-            untried
-                .iter()
-                .map(|finding| finding.need.install_method(&system)),
-        );
-        plan.execute(&system, consent)?;
-        findings = needs::probe_all(purposes);
+    let missing = missing(&findings);
+    if missing.is_empty() {
+        return Ok(findings);
     }
-    Ok(findings)
+
+    let system = HostSystem::inspect();
+    let plan = InstallPlan::new(&missing, &system)?;
+    if consent == Consent::Unattended && plan.needs_root() && !system.can_install_unattended() {
+        return Ok(findings);
+    }
+
+    let names: Vec<&str> = missing.iter().map(|finding| finding.need.name).collect();
+    eprintln!("missing: {}", names.join(", "));
+    plan.execute(&system, consent)?;
+    Ok(needs::probe_all(purposes))
 }
 
 fn fail_if_missing(purposes: &[Purpose], findings: &[ProbeResult]) -> anyhow::Result<()> {
@@ -218,7 +208,7 @@ mod tests {
     #[test]
     fn what_is_missing_comes_with_the_command_that_installs_it() {
         let findings = [finding("QEMU", None), finding("mtools", Some("4.0.33"))];
-        let system = HostSystem::for_tests("debian", "12", true);
+        let system = HostSystem::for_tests(true);
         let table = as_table(&findings, &system);
         let qemu = table.lines().find(|line| line.starts_with("QEMU")).unwrap();
         assert!(
@@ -248,7 +238,7 @@ mod tests {
     #[test]
     fn the_document_says_the_same_as_the_table() {
         let findings = [finding("QEMU", None), finding("mtools", Some("4.0.33"))];
-        let document = as_json(&findings, &HostSystem::for_tests("debian", "12", true));
+        let document = as_json(&findings, &HostSystem::for_tests(true));
         assert_eq!(document["complete"], false);
         assert_eq!(document["needs"][0]["found"], Value::Null);
         assert_eq!(document["needs"][1]["install"], Value::Null);

@@ -1,8 +1,7 @@
 //! The table of required tools, and how to detect each.
 
 use super::remedy::{HostSystem, InstallMethod};
-use crate::toolchain::{self, CoreOrigin, SearchOutcome};
-use crate::{book, linux, process, qemu, support_file, workspace};
+use crate::{book, linux, process, qemu, support_file, toolchain, workspace};
 use clap::ValueEnum;
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,6 +11,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The default features add a self-updater, and with it a TLS library in C. Optimising would take most of the build's
 /// time, for a program that mostly waits.
 const NEXTEST_ARGUMENTS: &str = "cargo-nextest --no-default-features --features default-no-update --config profile.release.opt-level=0";
+const WASI_TARGETS: &[&str] = &[toolchain::MODULE_TARGET, toolchain::COMPONENT_TARGET];
 
 /// An activity that requires tools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -156,14 +156,8 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
             Purpose::Benchmarks,
         ],
         serves: "compiles the kernel",
-        probe: || match toolchain::search() {
-            SearchOutcome::Found(toolchain) => Some(toolchain.description()),
-            SearchOutcome::LinkerMissing(_) | SearchOutcome::CoreMissing => None,
-        },
-        remedy: |system| match toolchain::search() {
-            SearchOutcome::LinkerMissing(_) => system.packages(&[system.lld_package()]),
-            _ => system.bare_metal_toolchain(),
-        },
+        probe: || rust_version(&[toolchain::TARGET]),
+        remedy: |system| system.targets(&[toolchain::TARGET]),
     },
     RequiredTool {
         name: "cargo-nextest",
@@ -176,8 +170,8 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         name: "Rust for WASI",
         purposes: &[Purpose::Programs, Purpose::Interop, Purpose::Benchmarks],
         serves: "compiles the examples and the nodes' compiler",
-        probe: toolchain::wasi::available_version,
-        remedy: HostSystem::wasi_toolchain,
+        probe: || rust_version(WASI_TARGETS),
+        remedy: |system| system.targets(WASI_TARGETS),
     },
     RequiredTool {
         name: "mdBook",
@@ -257,18 +251,6 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         serves: "checks the code",
         probe: || component_version("clippy", "clippy "),
         remedy: |system| system.component("clippy"),
-    },
-    RequiredTool {
-        name: "clippy for bare metal",
-        purposes: &[Purpose::Lint],
-        serves: "checks the kernel as the machine runs it",
-        probe: bare_metal_clippy_version,
-        remedy: |system| match toolchain::search() {
-            SearchOutcome::Found(toolchain) if toolchain.origin == CoreOrigin::DebianSource => {
-                system.packages(&["rust-web-clippy"])
-            }
-            _ => system.component("clippy"),
-        },
     },
     program! {
         "iproute2" from "iproute2", Tests | Benchmarks: "makes networks of their own for tests",
@@ -427,12 +409,12 @@ pub fn component_version(subcommand: &str, before: &str) -> Option<String> {
     first_line_after(&mut command, before)
 }
 
-pub fn bare_metal_clippy_version() -> Option<String> {
-    let SearchOutcome::Found(toolchain) = toolchain::search() else {
+/// The compiler's version, if it has all these targets.
+fn rust_version(targets: &[&str]) -> Option<String> {
+    if !toolchain::has_targets(targets) {
         return None;
-    };
-    // `--version` also works after the build arguments.
-    first_line_after(toolchain.clippy()?.arg("--version"), "clippy ")
+    }
+    first_line_after(toolchain::rustc().arg("--version"), "rustc ")
 }
 
 fn first_line_after(command: &mut Command, before: &str) -> Option<String> {

@@ -1,6 +1,5 @@
 //! How to install a missing tool on this system.
 
-use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
@@ -8,15 +7,6 @@ use crate::process;
 use crate::toolchain;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The Debian packages needed to build Rust's core library, including the compiler.
-const DEBIAN_TOOLCHAIN: &[&str] = &[
-    "rustc-web",
-    "cargo-web",
-    "rust-web-src",
-    "rust-web-llvm",
-    "lld-22",
-];
 
 const INSTALL_RUSTUP: &str =
     "install rustup (https://rustup.rs), then run `cargo xtask doctor --install`";
@@ -26,8 +16,8 @@ const INSTALL_RUSTUP: &str =
 pub enum InstallMethod {
     /// Packages of the distribution.
     Packages(Vec<&'static str>),
-    /// Arguments for rustup, with packages as a fallback (e.g. without a network).
-    Rustup(String, Vec<&'static str>),
+    /// Arguments for rustup.
+    Rustup(String),
     /// A program that `cargo install` builds: its name, and any options.
     Crate(&'static str),
     /// `NAME[=VERSION]` of conda-forge, which micromamba unpacks into the cache directory of that name.
@@ -41,8 +31,6 @@ pub enum InstallMethod {
 /// Host properties that determine how tools are installed.
 #[derive(Clone, Debug)]
 pub struct HostSystem {
-    /// Whether this is Debian 12, whose versioned package names are known.
-    is_debian_12: bool,
     has_apt: bool,
     is_active_rustups: bool,
     pub has_qemu_utilities: bool,
@@ -62,9 +50,7 @@ pub enum Privilege {
 
 impl HostSystem {
     pub fn inspect() -> HostSystem {
-        let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
         HostSystem {
-            is_debian_12: is_debian_12(&release),
             has_apt: process::find_program("apt-get").is_some(),
             is_active_rustups: toolchain::is_managed_by_rustup(),
             has_qemu_utilities: process::find_program("qemu-img").is_some(),
@@ -73,9 +59,8 @@ impl HostSystem {
     }
 
     #[cfg(test)]
-    pub fn for_tests(id: &str, version: &str, is_active_rustups: bool) -> HostSystem {
+    pub fn for_tests(is_active_rustups: bool) -> HostSystem {
         HostSystem {
-            is_debian_12: is_debian_12(&format!("ID={id}\nVERSION_ID=\"{version}\"\n")),
             has_apt: true,
             is_active_rustups,
             has_qemu_utilities: false,
@@ -96,42 +81,21 @@ impl HostSystem {
         }
     }
 
-    pub fn lld_package(&self) -> &'static str {
-        if self.is_debian_12 { "lld-22" } else { "lld" }
-    }
-
-    pub fn bare_metal_toolchain(&self) -> InstallMethod {
-        self.target(toolchain::TARGET, DEBIAN_TOOLCHAIN)
-    }
-
-    pub fn wasi_toolchain(&self) -> InstallMethod {
-        let packages = [DEBIAN_TOOLCHAIN, &["wasi-libc"]].concat();
-        let targets = [toolchain::wasi::TARGET, toolchain::wasi::COMPONENT_TARGET];
-        self.target(&targets.join(" "), &packages)
-    }
-
-    /// How to add a compilation target: with rustup, or with `packages` if Debian's compiler is used.
-    fn target(&self, name: &str, packages: &[&'static str]) -> InstallMethod {
-        let packages = if self.is_debian_12 { packages } else { &[] };
-        if self.is_active_rustups {
-            InstallMethod::Rustup(format!("target add {name}"), packages.to_vec())
-        } else if self.is_debian_12 {
-            self.packages(packages)
-        } else {
-            InstallMethod::Advice(INSTALL_RUSTUP)
-        }
+    /// How to add compilation targets to the active toolchain.
+    pub fn targets(&self, names: &[&str]) -> InstallMethod {
+        self.rustup(format!("target add {}", names.join(" ")))
     }
 
     /// How to add a component to the active toolchain.
-    pub fn component(&self, name: &'static str) -> InstallMethod {
+    pub fn component(&self, name: &str) -> InstallMethod {
+        self.rustup(format!("component add {name}"))
+    }
+
+    fn rustup(&self, arguments: String) -> InstallMethod {
         if self.is_active_rustups {
-            return InstallMethod::Rustup(format!("component add {name}"), Vec::new());
-        }
-        match (name, self.is_debian_12) {
-            ("rustfmt", true) => self.packages(&["rustfmt-web"]),
-            ("clippy", true) => self.packages(&["rust-web-clippy"]),
-            ("clippy", false) => self.packages(&["rust-clippy"]),
-            _ => self.packages(&["rustfmt"]),
+            InstallMethod::Rustup(arguments)
+        } else {
+            InstallMethod::Advice(INSTALL_RUSTUP)
         }
     }
 }
@@ -145,7 +109,7 @@ impl InstallMethod {
                 let sudo = if is_root { "" } else { "sudo " };
                 format!("{sudo}apt-get install -y {}", names.join(" "))
             }
-            InstallMethod::Rustup(arguments, _) => format!("rustup {arguments}"),
+            InstallMethod::Rustup(arguments) => format!("rustup {arguments}"),
             InstallMethod::Crate(name) => format!("cargo install --locked {name}"),
             InstallMethod::Conda(name) => {
                 format!("fetch {name} from conda-forge into the target directory")
@@ -158,14 +122,6 @@ impl InstallMethod {
     }
 }
 
-fn is_debian_12(release: &str) -> bool {
-    let value = |key: &str| {
-        let line = release.lines().find_map(|line| line.strip_prefix(key));
-        line.map(|value| value.trim_matches('"').to_string())
-    };
-    value("ID=").as_deref() == Some("debian") && value("VERSION_ID=").as_deref() == Some("12")
-}
-
 fn privilege() -> Privilege {
     if rustix::process::geteuid().is_root() {
         return Privilege::Root;
@@ -176,44 +132,5 @@ fn privilege() -> Privilege {
     match process::checked_output(Command::new(sudo).args(["-n", "true"]), RESPONSE_TIMEOUT) {
         Ok(_) => Privilege::Sudo,
         Err(_) => Privilege::SudoWithPassword,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rustup_is_tried_first_and_debian_serves_where_it_cannot() {
-        let remedy = HostSystem::for_tests("debian", "12", true).bare_metal_toolchain();
-        let arguments = "target add x86_64-unknown-none".into();
-        assert_eq!(
-            remedy,
-            InstallMethod::Rustup(arguments, DEBIAN_TOOLCHAIN.into())
-        );
-    }
-
-    #[test]
-    fn debian_without_rustup_uses_its_own_packages() {
-        let system = HostSystem::for_tests("debian", "12", false);
-        let shown = system.bare_metal_toolchain().command_line(&system);
-        assert_eq!(
-            shown,
-            "apt-get install -y rustc-web cargo-web rust-web-src rust-web-llvm lld-22"
-        );
-    }
-
-    #[test]
-    fn ubuntu_is_never_told_to_install_packages_that_only_debian_12_has() {
-        for is_active_rustups in [true, false] {
-            let system = HostSystem::for_tests("ubuntu", "24.04", is_active_rustups);
-            for remedy in [
-                system.bare_metal_toolchain(),
-                system.packages(&[system.lld_package()]),
-            ] {
-                let text = format!("{remedy:?}");
-                assert!(!text.contains("-web") && !text.contains("-22"), "{text}");
-            }
-        }
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use object::read::elf::{FileHeader, ProgramHeader, SectionHeader};
 use object::{LittleEndian as LE, bytes_of, elf};
 
@@ -20,12 +20,9 @@ pub struct Loaders {
     pub(super) uefi: Vec<u8>,
 }
 
-/// Builds `crates/loader` with the kernel's compiler, if its sources have changed.
+/// Builds `crates/loader`, if its sources have changed.
 pub fn build_loaders() -> Result<Loaders> {
-    let toolchain::SearchOutcome::Found(toolchain) = toolchain::search() else {
-        bail!("no compiler for bare metal; run `cargo xtask doctor --install`");
-    };
-    let mut cargo = toolchain.cargo("build");
+    let mut cargo = toolchain::cargo("build");
     cargo.args([
         "--package=rayos-loader",
         "--features=bare-metal",

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::ensure;
 
 use crate::qemu::devices::HardwareModel;
-use crate::{process, qemu, toolchain};
+use crate::{process, qemu};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -30,7 +30,6 @@ pub(super) const ALL: &[Prerequisite] = &[
     QEMU_9,
     RUSTFMT,
     TRAEFIK,
-    WASIP2,
 ];
 
 const COMPOSE_CORPUS: Prerequisite = Prerequisite {
@@ -82,12 +81,6 @@ pub const TRAEFIK: Prerequisite = Prerequisite {
     module: "needs_traefik",
     reason: "traefik is not on the PATH; conda-forge has the package traefik",
     is_met: || process::find_program("traefik").is_some(),
-};
-
-pub const WASIP2: Prerequisite = Prerequisite {
-    module: "needs_wasip2",
-    reason: "Rust cannot build components; run `rustup target add wasm32-wasip2`",
-    is_met: toolchain::wasi::has_component_target,
 };
 
 impl Prerequisite {

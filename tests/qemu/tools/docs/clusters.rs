@@ -15,7 +15,6 @@ use rayos_tests::xtask_binary;
 use xtask::deadline::Deadline;
 use xtask::namespace::Namespace;
 use xtask::process::{self, KillOnDrop};
-use xtask::toolchain::wasi::WasiToolchain;
 use xtask::workspace::{self, TempDir};
 
 use super::COMMAND_WITHIN;
@@ -25,7 +24,6 @@ const HOST_PROMPT: &str = "$ ";
 
 pub fn follow(page: &str) -> anyhow::Result<()> {
     // This may download crates, which is impossible inside the namespace.
-    WasiToolchain::prepare()?;
     xtask::compile::host_compiler()?;
     let mut reader = Reader {
         console: None,

@@ -140,15 +140,10 @@ mod needs_node_20 {
     }
 }
 
-mod needs_wasip2 {
-    use xtask::suite::prerequisite::WASIP2;
-
-    #[test]
-    #[ignore = "it compiles for minutes"]
-    fn the_example_with_std_net_serves() -> anyhow::Result<()> {
-        WASIP2.require()?;
-        super::check_example("std-net", &[], "hello from std::net\n")
-    }
+#[test]
+#[ignore = "it compiles for minutes"]
+fn the_example_with_std_net_serves() -> anyhow::Result<()> {
+    check_example("std-net", &[], "hello from std::net\n")
 }
 
 #[test]
