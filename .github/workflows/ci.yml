@@ -27,7 +27,7 @@ jobs:
             command: cargo xtask test --interop --release
     container:
       # Debian 12 is the system whose packages the tests are written against.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The lab network needs network namespaces and tap devices.
       options: --privileged --init
     steps:

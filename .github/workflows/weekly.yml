@@ -19,7 +19,7 @@ jobs:
       matrix:
         part: [host, cluster, workloads, other-areas]
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     env:
       CARGO_INCREMENTAL: 0

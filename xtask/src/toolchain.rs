@@ -69,3 +69,26 @@ fn rustlib() -> Option<PathBuf> {
     let sysroot = process::checked_output(rustc().arg("--print=sysroot"), RESPONSE_TIMEOUT).ok()?;
     Some(PathBuf::from(sysroot.trim()).join("lib/rustlib"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A crate outside the workspace cannot inherit `rust-version`.
+    #[test]
+    fn every_manifest_refuses_an_older_rust() {
+        let mut git = Command::new("git");
+        git.current_dir(workspace::root());
+        git.args(["ls-files", "*Cargo.toml"]);
+        let manifests = process::checked_output(&mut git, RESPONSE_TIMEOUT).unwrap();
+        assert!(!manifests.is_empty());
+
+        let stated = concat!("rust-version = \"", env!("CARGO_PKG_RUST_VERSION"), "\"");
+        let inherited = "rust-version.workspace = true";
+        for path in manifests.lines() {
+            let text = std::fs::read_to_string(workspace::root().join(path)).unwrap();
+            let has_version = text.contains(stated) || text.contains(inherited);
+            assert!(has_version, "{path} lacks {stated}");
+        }
+    }
+}
