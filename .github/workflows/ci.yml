@@ -40,6 +40,9 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       # Cargo reuses the dependencies in these directories, and builds our own crates again because their sources are newer.
       - uses: actions/cache@v4

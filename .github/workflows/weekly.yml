@@ -35,7 +35,7 @@ jobs:
           tool: cargo-nextest
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       - run: cargo xtask doctor --install --yes --for tests --for interop --for long-tests
       - name: cargo xtask test --long

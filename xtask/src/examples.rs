@@ -13,7 +13,6 @@ use serde_json::Value;
 use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::outcome::Outcome;
-use crate::suite::prerequisite::NODE_20;
 use crate::workspace::TempDir;
 use crate::{process, toolchain, workspace};
 
@@ -148,7 +147,6 @@ fn build_python(source: &Path, output: &Path) -> anyhow::Result<()> {
 }
 
 fn jco() -> anyhow::Result<Command> {
-    NODE_20.require()?;
     // The fetch event works only if the world has exactly the version of jco's engine.
     let wit = workspace::cached_dir(&format!("wit-{JCO_WASI}"), |copy| {
         let original = wasi_wit()?;

@@ -188,6 +188,30 @@ fn rustup_adds_the_target_for_bare_metal() {
 }
 
 #[test]
+fn an_old_node_js_counts_as_missing_and_the_remedy_names_the_version() {
+    let machine = FreshMachine::new();
+    machine.add_program("npm", "echo 11.0.0");
+    machine.add_program("node", "echo v25.9.0");
+    for line in [
+        "wasm examples/greeter.js -o greeter.wasm",
+        "doctor --install --yes --for javascript",
+    ] {
+        let output = machine.run(line);
+        assert_eq!(output.exit_code, Some(2), "{line}: {output:?}");
+        let remedy = output.stderr.lines().last().unwrap();
+        assert!(remedy.contains("install Node.js 26"), "{line}: {remedy}");
+    }
+    assert_eq!(machine.calls(), "");
+
+    for version in ["26.0.0", "100.1.0"] {
+        machine.add_program("node", &format!("echo v{version}"));
+        let output = machine.run("doctor --for javascript");
+        assert!(output.success, "{output:?}");
+        assert!(output.stdout.contains(version), "{output:?}");
+    }
+}
+
+#[test]
 fn programs_need_both_targets_for_wasi() {
     let machine = FreshMachine::new();
     machine.add_target(toolchain::MODULE_TARGET);

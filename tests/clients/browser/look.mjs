@@ -1,6 +1,5 @@
 // Looks at the dashboard with a real browser: a command a line, an answer a line.
 import { readFileSync } from "node:fs";
-import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { chromium } from "playwright-core";
 import { investigate, operate } from "./operate.mjs";
@@ -15,7 +14,7 @@ const EXPECTED = /status of (401|409|429)/;
 const args = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update",
   "--disable-sync", "--no-proxy-server"];
 
-const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.min.js"), "utf8");
+const axe = readFileSync(new URL(import.meta.resolve("axe-core/axe.min.js")), "utf8");
 const browser = await chromium.launch({ executablePath, args, ...WITHIN });
 const problems = [];
 

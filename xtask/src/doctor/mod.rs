@@ -20,7 +20,7 @@ use crate::outcome::{Outcome, UserError};
 use crate::table::Table;
 use install::{Consent, InstallPlan};
 use needs::ProbeResult;
-use remedy::HostSystem;
+use remedy::{HostSystem, InstallMethod};
 
 /// Check for required tools and show how to install missing ones
 #[derive(clap::Args, Debug)]
@@ -139,13 +139,24 @@ fn missing(findings: &[ProbeResult]) -> Vec<&ProbeResult> {
 }
 
 fn explain(purposes: &[Purpose], missing: &[&ProbeResult], system: &HostSystem) -> String {
-    let mut text = String::from("tools are missing\n");
+    let mut text = String::from("tools are missing");
     for finding in missing {
         let need = finding.need;
         let method = need.install_method(system).command_line(system);
-        text.push_str(&format!("  {} ({}): {method}\n", need.name, need.serves));
+        text.push_str(&format!("\n  {} ({}): {method}", need.name, need.serves));
     }
-    text.push_str("to install them, run: cargo xtask doctor --install --yes");
+
+    let is_manual = |finding: &&ProbeResult| {
+        matches!(
+            finding.need.install_method(system),
+            InstallMethod::Advice(_)
+        )
+    };
+    if missing.iter().all(is_manual) {
+        return text;
+    }
+
+    text.push_str("\nto install them, run: cargo xtask doctor --install --yes");
     for purpose in purposes {
         if missing
             .iter()

@@ -12,6 +12,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// time, for a program that mostly waits.
 const NEXTEST_ARGUMENTS: &str = "cargo-nextest --no-default-features --features default-no-update --config profile.release.opt-level=0";
 const WASI_TARGETS: &[&str] = &[toolchain::MODULE_TARGET, toolchain::COMPONENT_TARGET];
+/// The same as `engines` in `tests/clients/browser/package.json`.
+const NODE_MAJOR_MIN: u32 = 26;
+const INSTALL_NODE: &str = "install Node.js 26 or newer, with npm, from https://nodejs.org";
 
 /// An activity that requires tools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -309,9 +312,13 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         "Chromium" from "chromium", Interop: "opens the dashboard",
         version("chromium", "--version", "Chromium ")
     },
-    program! {
-        "npm" from "npm", Javascript | Interop: "installs jco, what drives Chromium, and an S3 client",
-        version("npm", "--version", "")
+    RequiredTool {
+        name: "Node.js",
+        purposes: &[Purpose::Javascript, Purpose::Interop],
+        serves: "runs jco, what drives Chromium, and clients for tests",
+        probe: node_version,
+        // The distributions' packages are too old.
+        remedy: |_| InstallMethod::Advice(INSTALL_NODE),
     },
     program! {
         "swtpm" from "swtpm" "swtpm-tools", Tpm | Attest | Tests: "is the TPM of a machine",
@@ -415,6 +422,14 @@ fn rust_version(targets: &[&str]) -> Option<String> {
         return None;
     }
     first_line_after(toolchain::rustc().arg("--version"), "rustc ")
+}
+
+/// The version of Node.js, if it is new enough and has npm.
+fn node_version() -> Option<String> {
+    process::find_program("npm")?;
+    let version = version("node", "--version", "v")?;
+    let major: u32 = version.split('.').next()?.parse().ok()?;
+    (major >= NODE_MAJOR_MIN).then_some(version)
 }
 
 fn first_line_after(command: &mut Command, before: &str) -> Option<String> {

@@ -26,7 +26,6 @@ pub(super) const ALL: &[Prerequisite] = &[
     IGB,
     LOOP_DEVICE,
     MINIO,
-    NODE_20,
     QEMU_9,
     RUSTFMT,
     TRAEFIK,
@@ -57,12 +56,6 @@ pub const MINIO: Prerequisite = Prerequisite {
     module: "needs_minio",
     reason: "minio is not on the PATH; conda-forge has the package minio-server",
     is_met: || process::find_program("minio").is_some(),
-};
-
-pub const NODE_20: Prerequisite = Prerequisite {
-    module: "needs_node_20",
-    reason: "jco needs Node.js 20.19, or 22.12 or later; install it from https://nodejs.org",
-    is_met: || output_of("node", "--version").is_some_and(|it| can_run_jco(&it)),
 };
 
 pub const QEMU_9: Prerequisite = Prerequisite {
@@ -98,17 +91,6 @@ fn can_open_loop_device() -> bool {
     File::options().write(true).open(device.trim()).is_ok()
 }
 
-/// Takes the output of `node --version`. With older versions, npm leaves out the native parts of jco's dependencies.
-fn can_run_jco(version: &str) -> bool {
-    let mut numbers = version.split(['v', '.']).flat_map(str::parse::<u32>);
-    match (numbers.next(), numbers.next()) {
-        (Some(20), Some(minor)) => minor >= 19,
-        (Some(22), Some(minor)) => minor >= 12,
-        (Some(major), _) => major > 22,
-        (None, _) => false,
-    }
-}
-
 pub fn qemu_major_version() -> Option<u32> {
     let text = output_of(qemu::PROGRAM, "--version")?;
     text.split([' ', '.']).find_map(|word| word.parse().ok())
@@ -130,15 +112,5 @@ mod tests {
             ..QEMU_9
         };
         assert_eq!(missing.require().unwrap_err().to_string(), QEMU_9.reason);
-    }
-
-    #[test]
-    fn jco_needs_a_newer_node_than_that_of_debian_12() {
-        for version in ["v20.19.0\n", "v22.12.0\n", "v24.0.1\n"] {
-            assert!(can_run_jco(version), "{version}");
-        }
-        for version in ["v18.20.4\n", "v20.18.3\n", "v21.7.3\n", "v22.11.0\n", ""] {
-            assert!(!can_run_jco(version), "{version}");
-        }
     }
 }

@@ -132,12 +132,10 @@ fn the_examples_in_rust_and_python_serve() -> anyhow::Result<()> {
     check_example("greeter.py", &[], "hello from Python at /a\n")
 }
 
-mod needs_node_20 {
-    #[test]
-    #[ignore = "it fetches jco and compiles for minutes"]
-    fn the_example_in_javascript_serves() -> anyhow::Result<()> {
-        super::check_example("greeter.js", &[], "hello from JavaScript at /a\n")
-    }
+#[test]
+#[ignore = "it fetches jco and compiles for minutes"]
+fn the_example_in_javascript_serves() -> anyhow::Result<()> {
+    check_example("greeter.js", &[], "hello from JavaScript at /a\n")
 }
 
 #[test]
