@@ -23,7 +23,10 @@ fn check_source(source: &SourceFile) -> Vec<Finding> {
                 "write a statement for each, or use `mem::swap`",
             )
         } else if matches_at(tokens, at, &["then_some", "(", "(", ")", ")", ".", "ok_or"]) {
-            ("a condition is disguised as an option", "write an `if`")
+            (
+                "a condition is disguised as an option",
+                "write an `if`, or use `bool::ok_or`",
+            )
         } else if is_nested_it(tokens, at) {
             ("`|it|` inside `|it|`", "name the outer parameter")
         } else {

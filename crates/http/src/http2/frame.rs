@@ -99,10 +99,6 @@ impl Http2Reason {
     }
 }
 
-pub(crate) const fn require(holds: bool, otherwise: Http2Reason) -> Result<(), Http2Reason> {
-    if holds { Ok(()) } else { Err(otherwise) }
-}
-
 pub(crate) struct Http2Frame<'a> {
     pub kind: u8,
     pub flags: u8,
@@ -133,11 +129,8 @@ impl<'a> Http2Frame<'a> {
             WINDOW_UPDATE => (length == 4, true),
             _ => (true, true),
         };
-        require(
-            has_right_length && length <= PAYLOAD_BYTES_MAX,
-            Http2Reason::FrameSize,
-        )?;
-        require(has_right_stream, Http2Reason::Protocol)?;
+        (has_right_length && length <= PAYLOAD_BYTES_MAX).ok_or(Http2Reason::FrameSize)?;
+        has_right_stream.ok_or(Http2Reason::Protocol)?;
 
         Ok(rest.get(..length).map(|payload| Self {
             kind,
@@ -160,7 +153,7 @@ impl<'a> Http2Frame<'a> {
             content = &rest[..length.ok_or(Http2Reason::Protocol)?];
         }
         if self.kind == HEADERS && self.has(HAS_PRIORITY) {
-            require(read_u31(content) != self.stream, Http2Reason::Protocol)?;
+            (read_u31(content) != self.stream).ok_or(Http2Reason::Protocol)?;
             content = content.get(5..).ok_or(Http2Reason::Protocol)?;
         }
         Ok(content)

@@ -3,7 +3,7 @@
 //! The encoder uses only the static table. It is therefore stateless, and the compressed size of one client's headers
 //! reveals nothing about another client's headers on the same connection (7.1).
 
-use super::frame::{Http2Reason, require};
+use super::frame::Http2Reason;
 use super::{HTTP2_HEADER_BYTES_MAX, huffman};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -134,10 +134,7 @@ impl HpackDecoder {
         while !block.is_empty() {
             self.decode_one(&mut block, &mut fields)
                 .ok_or(Http2Reason::Compression)?;
-            require(
-                fields.size() <= HTTP2_HEADER_BYTES_MAX,
-                Http2Reason::HeaderBomb,
-            )?;
+            (fields.size() <= HTTP2_HEADER_BYTES_MAX).ok_or(Http2Reason::HeaderBomb)?;
         }
         Ok(fields)
     }

@@ -6,7 +6,7 @@
 //! Splits an HTTP/1.1 message into the header blocks and data to send.
 //! Only an incomplete head or incomplete trailers are buffered. Data that may not be sent yet stays with the writer.
 
-use super::frame::{Http2Reason, require};
+use super::frame::Http2Reason;
 use super::head::{CONNECTION_HEADERS, Http1Head, RequestTraits};
 use crate::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
 use crate::{BodyFraming, ChunkedDecoder, http1};
@@ -52,7 +52,7 @@ impl IncomingMessage {
     }
 
     pub(crate) fn on_data(&mut self, bytes: &[u8]) -> Result<(), Http2Reason> {
-        require(self.has_head, Http2Reason::Malformed)?;
+        self.has_head.ok_or(Http2Reason::Malformed)?;
         let length = self.data.len() + bytes.len();
         // Windows are powers of two, so the buffer does not outgrow what was reserved.
         let mut capacity = length.next_power_of_two();
@@ -69,10 +69,7 @@ impl IncomingMessage {
     }
 
     pub(crate) fn on_end(&mut self, trailers: Option<Vec<u8>>) -> Result<(), Http2Reason> {
-        require(
-            self.has_head && self.missing.unwrap_or(0) == 0,
-            Http2Reason::Malformed,
-        )?;
+        (self.has_head && self.missing.unwrap_or(0) == 0).ok_or(Http2Reason::Malformed)?;
         self.has_ended = true;
         self.trailers = trailers;
         self.start_chunk();

@@ -3,9 +3,7 @@
 //! An error from an `on_` function closes the connection; an error from a `take_` function ends only the stream.
 
 use super::connection::{Connection, Role, STREAM_BYTES, WINDOW_INITIAL};
-use super::frame::{
-    self, Http2Frame, Http2Reason, WINDOW_DEFAULT, WINDOW_MAX, emit, read_u31, require,
-};
+use super::frame::{self, Http2Frame, Http2Reason, WINDOW_DEFAULT, WINDOW_MAX, emit, read_u31};
 use super::hpack::{HeaderFields, HpackDecoder};
 use super::memory::ReservePurpose;
 use super::message::IncomingMessage;
@@ -155,10 +153,7 @@ impl Connection {
             self.receiver.work += FRAME_COST + frame.payload.len();
             self.received_at = shared.now;
             self.on_frame(&frame, shared)?;
-            require(
-                self.out.len() <= UNSENT_BYTES_MAX,
-                Http2Reason::ControlFlood,
-            )?;
+            (self.out.len() <= UNSENT_BYTES_MAX).ok_or(Http2Reason::ControlFlood)?;
         }
         Ok(used)
     }
@@ -169,18 +164,14 @@ impl Connection {
         }
 
         let is_settings = frame.kind == frame::SETTINGS && !frame.has(frame::ACK);
-        require(
-            self.receiver.has_settings || is_settings,
-            Http2Reason::Protocol,
-        )?;
+        (self.receiver.has_settings || is_settings).ok_or(Http2Reason::Protocol)?;
 
         match frame.kind {
             frame::DATA => return self.on_data(frame, shared),
             frame::HEADERS => return self.on_headers(frame, shared),
-            frame::PRIORITY => require(
-                read_u31(frame.payload) != frame.stream,
-                Http2Reason::Protocol,
-            )?,
+            frame::PRIORITY => {
+                (read_u31(frame.payload) != frame.stream).ok_or(Http2Reason::Protocol)?
+            }
             frame::RST_STREAM => {
                 if let Some(key) = self.find(frame.stream)? {
                     self.fail(key, "stream reset by peer", shared);
@@ -203,24 +194,18 @@ impl Connection {
 
     fn count_control_frame(&mut self, shared: &Shared) -> Result<(), Http2Reason> {
         let taken = self.receiver.control_frames.take(shared.now, 1);
-        require(taken.is_ok(), Http2Reason::ControlFlood)
+        taken.map_err(|_| Http2Reason::ControlFlood)
     }
 
     /// Charges a reset to the rate limit. Clients skip this, as a server can only reset streams that we started.
     fn count_reset(&mut self, shared: &Shared) -> Result<(), Http2Reason> {
         let taken = self.receiver.resets.take(shared.now, 1);
-        require(
-            taken.is_ok() || self.role == Role::Client,
-            Http2Reason::ResetFlood,
-        )
+        (taken.is_ok() || self.role == Role::Client).ok_or(Http2Reason::ResetFlood)
     }
 
     /// Returns the stream's key if it is open, `None` if it is closed, or an error if it has not been opened yet.
     fn find(&self, number: u32) -> Result<Option<u32>, Http2Reason> {
-        require(
-            number % 2 == 1 && number <= self.last_number,
-            Http2Reason::Protocol,
-        )?;
+        (number % 2 == 1 && number <= self.last_number).ok_or(Http2Reason::Protocol)?;
         Ok(self.open.get(&number).copied())
     }
 
@@ -229,7 +214,7 @@ impl Connection {
     fn find_for_content(&self, number: u32) -> Result<Option<u32>, Http2Reason> {
         let key = self.find(number)?;
         let may_be_late = number <= self.last_reset || self.is_draining;
-        require(key.is_some() || may_be_late, Http2Reason::StreamClosed)?;
+        (key.is_some() || may_be_late).ok_or(Http2Reason::StreamClosed)?;
         Ok(key)
     }
 
@@ -280,18 +265,14 @@ impl Connection {
         if stream.receive_window < 0 && !frame.payload.is_empty() {
             // The peer uses the default window until it receives our settings (RFC 9113, 6.9.3).
             let is_within_default = stream.receive_window >= WINDOW_INITIAL as i64 - WINDOW_DEFAULT;
-            require(
-                is_within_default && !self.receiver.is_acknowledged,
-                Http2Reason::FlowControl,
-            )?;
+            (is_within_default && !self.receiver.is_acknowledged)
+                .ok_or(Http2Reason::FlowControl)?;
             let buffer = (stream.incoming.buffered() + content.len()).next_power_of_two();
             let more = (STREAM_BYTES + buffer).saturating_sub(stream.charged);
-            require(
-                shared
-                    .memory
-                    .try_reserve(stream.account, more, ReservePurpose::Continue),
-                Http2Reason::NoMemory,
-            )?;
+            shared
+                .memory
+                .try_reserve(stream.account, more, ReservePurpose::Continue)
+                .ok_or(Http2Reason::NoMemory)?;
             stream.charged += more;
         }
 
@@ -337,20 +318,12 @@ impl Connection {
         frame: &Http2Frame<'_>,
         shared: &mut Shared,
     ) -> Result<(), Http2Reason> {
-        require(
-            frame.kind == frame::CONTINUATION && frame.stream == block.number,
-            Http2Reason::Protocol,
-        )?;
+        (frame.kind == frame::CONTINUATION && frame.stream == block.number)
+            .ok_or(Http2Reason::Protocol)?;
         block.continuations += 1;
         block.bytes.extend_from_slice(frame.payload);
-        require(
-            block.continuations <= CONTINUATIONS_MAX,
-            Http2Reason::ContinuationFlood,
-        )?;
-        require(
-            block.bytes.len() <= HTTP2_HEADER_BYTES_MAX,
-            Http2Reason::HeaderBomb,
-        )?;
+        (block.continuations <= CONTINUATIONS_MAX).ok_or(Http2Reason::ContinuationFlood)?;
+        (block.bytes.len() <= HTTP2_HEADER_BYTES_MAX).ok_or(Http2Reason::HeaderBomb)?;
         if frame.has(frame::END_HEADERS) {
             return self.on_block(block.number, block.ends_stream, &block.bytes, shared);
         }
@@ -392,10 +365,7 @@ impl Connection {
         ends_stream: bool,
         shared: &mut Shared,
     ) -> Result<u32, Http2Reason> {
-        require(
-            self.open.len() < HTTP2_STREAMS_MAX,
-            Http2Reason::TooManyStreams,
-        )?;
+        (self.open.len() < HTTP2_STREAMS_MAX).ok_or(Http2Reason::TooManyStreams)?;
         let (head, request) = head::request(fields, ends_stream).ok_or(Http2Reason::Malformed)?;
 
         let body = if ends_stream {
@@ -412,12 +382,10 @@ impl Connection {
             incoming.on_end(None)?;
         }
 
-        require(
-            shared
-                .memory
-                .try_reserve(self.account, charged, ReservePurpose::Start),
-            Http2Reason::NoMemoryToStart,
-        )?;
+        shared
+            .memory
+            .try_reserve(self.account, charged, ReservePurpose::Start)
+            .ok_or(Http2Reason::NoMemoryToStart)?;
 
         let number = self.last_number;
         let (key, stream) = self.add_stream(self.account, charged);
@@ -443,18 +411,16 @@ impl Connection {
             .filter(|it| !it.incoming.has_ended);
         let stream = stream.ok_or(Http2Reason::StreamClosed)?;
 
-        require(
-            shared
-                .memory
-                .try_reserve(stream.account, fields.size(), ReservePurpose::Continue),
-            Http2Reason::NoMemory,
-        )?;
+        shared
+            .memory
+            .try_reserve(stream.account, fields.size(), ReservePurpose::Continue)
+            .ok_or(Http2Reason::NoMemory)?;
         stream.charged += fields.size();
 
         let mut trailers = None;
         if stream.incoming.has_head {
             trailers = head::trailers(fields);
-            require(trailers.is_some() && ends_stream, Http2Reason::Malformed)?;
+            (trailers.is_some() && ends_stream).ok_or(Http2Reason::Malformed)?;
         } else {
             let head = head::response(fields, ends_stream, stream.request);
             stream.incoming.on_head(head.ok_or(Http2Reason::Malformed)?);
@@ -470,35 +436,30 @@ impl Connection {
 
     fn on_settings(&mut self, payload: &[u8], shared: &mut Shared) -> Result<(), Http2Reason> {
         let (settings, _) = payload.as_chunks::<6>();
-        require(settings.len() <= SETTINGS_MAX, Http2Reason::ControlFlood)?;
+        (settings.len() <= SETTINGS_MAX).ok_or(Http2Reason::ControlFlood)?;
         for &[high, low, value @ ..] in settings {
             let value = u32::from_be_bytes(value);
             match u16::from_be_bytes([high, low]) {
                 frame::HEADER_TABLE_SIZE => self.owes_table_size = true,
-                frame::ENABLE_PUSH => require(value <= 1, Http2Reason::Protocol)?,
+                frame::ENABLE_PUSH => (value <= 1).ok_or(Http2Reason::Protocol)?,
                 frame::MAX_CONCURRENT_STREAMS => {
                     self.peer_streams_max = HTTP2_STREAMS_MAX.min(value as usize)
                 }
                 frame::INITIAL_WINDOW_SIZE => {
                     self.peer_initial_window = i64::from(value);
-                    require(
-                        self.peer_initial_window <= WINDOW_MAX,
-                        Http2Reason::FlowControl,
-                    )?;
+                    (self.peer_initial_window <= WINDOW_MAX).ok_or(Http2Reason::FlowControl)?;
                 }
-                frame::MAX_FRAME_SIZE => {
-                    require((1 << 14..1 << 24).contains(&value), Http2Reason::Protocol)?
-                }
+                frame::MAX_FRAME_SIZE => (1 << 14..1 << 24)
+                    .contains(&value)
+                    .ok_or(Http2Reason::Protocol)?,
                 _ => {}
             }
         }
 
         // A new initial window must not make the window of an open stream overflow (RFC 9113, 6.9.2).
         let credit = self.streams.values().map(|it| it.send_credit).max();
-        require(
-            self.peer_initial_window + credit.unwrap_or(0) <= WINDOW_MAX,
-            Http2Reason::FlowControl,
-        )?;
+        (self.peer_initial_window + credit.unwrap_or(0) <= WINDOW_MAX)
+            .ok_or(Http2Reason::FlowControl)?;
 
         emit(&mut self.out, frame::SETTINGS, frame::ACK, 0, &[]);
         if !core::mem::replace(&mut self.receiver.has_settings, true) {
@@ -516,8 +477,8 @@ impl Connection {
     ) -> Result<(), Http2Reason> {
         let increment = i64::from(read_u31(frame.payload));
         let check = |window| {
-            require(increment > 0, Http2Reason::Protocol)?;
-            require(window <= WINDOW_MAX, Http2Reason::FlowControl)
+            (increment > 0).ok_or(Http2Reason::Protocol)?;
+            (window <= WINDOW_MAX).ok_or(Http2Reason::FlowControl)
         };
         if frame.stream == 0 {
             self.send_window += increment;

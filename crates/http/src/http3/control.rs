@@ -56,7 +56,7 @@ impl ControlStreams {
     ) -> Result<(), QuicError> {
         while let Some(stream) = connection.streams.get(id) {
             if self.local_stream == Some(id) {
-                return frame::CLOSED_STREAM.unless(!stream.is_cancelled());
+                return (!stream.is_cancelled()).ok_or(frame::CLOSED_STREAM);
             }
             let bytes = stream.readable();
             let is_over = stream.is_reset || stream.is_fully_read();
@@ -83,13 +83,14 @@ impl ControlStreams {
                 *kind = reader.next_varint(bytes[0]);
                 let kind = kind.filter(|it| *it <= DECODER);
                 let count = self.streams.values().filter(|(it, _)| *it == kind).count();
-                frame::BAD_STREAM.unless(kind.is_none_or(|it| it != PUSH && count == 1))?;
+                kind.is_none_or(|it| it != PUSH && count == 1)
+                    .ok_or(frame::BAD_STREAM)?;
                 Ok(1)
             }
             Some(CONTROL) => {
                 let (used, part) = reader.next(bytes)?;
                 self.frame_bytes += used;
-                frame::TOO_LARGE.unless(self.frame_bytes <= SETTINGS_BYTES_MAX)?;
+                (self.frame_bytes <= SETTINGS_BYTES_MAX).ok_or(frame::TOO_LARGE)?;
                 self.on_part(part, is_client).map(|()| used)
             }
             Some(ENCODER) if bytes.iter().any(|it| *it != NO_TABLE) => Err(frame::BAD_ENCODER),
@@ -112,7 +113,7 @@ impl ControlStreams {
                     let (Ok(name), Ok(_)) = (rest.varint(), rest.varint()) else {
                         return Err(frame::BAD_FRAME);
                     };
-                    frame::BAD_SETTINGS.unless(!matches!(name, 0 | 2..=5))?;
+                    (!matches!(name, 0 | 2..=5)).ok_or(frame::BAD_SETTINGS)?;
                 }
                 Ok(())
             }
@@ -120,9 +121,9 @@ impl ControlStreams {
             (frame::MAX_PUSH_ID, _) if is_client => Err(frame::UNEXPECTED),
             // These frames need no action: we never push, and a server resets any request that it will not answer.
             (frame::GOAWAY | frame::MAX_PUSH_ID | frame::CANCEL_PUSH, _) => {
-                frame::BAD_FRAME.unless(rest.varint().is_ok() && rest.is_empty())
+                (rest.varint().is_ok() && rest.is_empty()).ok_or(frame::BAD_FRAME)
             }
-            _ => frame::UNEXPECTED.unless(!frame::is_known(kind)),
+            _ => (!frame::is_known(kind)).ok_or(frame::UNEXPECTED),
         }
     }
 }

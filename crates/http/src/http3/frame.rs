@@ -87,8 +87,8 @@ impl Http3FrameReader {
         let fragment = &bytes[used..][..count as usize];
         self.current = (count < missing).then_some((kind, missing - count));
         if kind != DATA && is_known(kind) {
-            TOO_LARGE
-                .unless(self.buffer.len() as u64 + missing <= HTTP3_HEADER_BYTES_MAX as u64)?;
+            (self.buffer.len() as u64 + missing <= HTTP3_HEADER_BYTES_MAX as u64)
+                .ok_or(TOO_LARGE)?;
             self.buffer.extend_from_slice(fragment);
         }
 

@@ -89,7 +89,7 @@ impl RequestStream {
             } else if self.incoming.has_ended {
                 break;
             } else if stream.is_fully_read() {
-                frame::BAD_FRAME.unless(self.reader.is_between_frames())?;
+                self.reader.is_between_frames().ok_or(frame::BAD_FRAME)?;
                 self.incoming
                     .on_end(self.trailers.take())
                     .map_err(|_| frame::MALFORMED)?;
@@ -129,11 +129,11 @@ impl RequestStream {
         let block = match part {
             FramePart::Nothing => return Ok(()),
             FramePart::Data(bytes) => {
-                frame::UNEXPECTED.unless(self.incoming.has_head && self.trailers.is_none())?;
+                (self.incoming.has_head && self.trailers.is_none()).ok_or(frame::UNEXPECTED)?;
                 return self.incoming.on_data(bytes).map_err(|_| frame::MALFORMED);
             }
             FramePart::Whole(frame::HEADERS, block) if self.trailers.is_none() => block,
-            FramePart::Whole(kind, _) => return frame::UNEXPECTED.unless(!frame::is_known(kind)),
+            FramePart::Whole(kind, _) => return (!frame::is_known(kind)).ok_or(frame::UNEXPECTED),
         };
 
         let fields = qpack::decode(&block, HTTP3_HEADER_BYTES_MAX).ok_or(frame::COMPRESSION)?;

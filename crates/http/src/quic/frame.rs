@@ -49,10 +49,6 @@ impl QuicError {
     pub(crate) const AEAD_LIMIT: Self = Self(15, "the QUIC keys have reached their limit");
     /// Base code, to which the TLS alert number is added.
     pub(crate) const TLS: u64 = 0x100;
-
-    pub(crate) const fn unless(self, holds: bool) -> Result<(), Self> {
-        if holds { Ok(()) } else { Err(self) }
-    }
 }
 
 pub(crate) enum QuicFrame<'a> {
@@ -271,6 +267,6 @@ fn read_stream_count(bytes: &mut QuicReader<'_>) -> Result<u64, QuicError> {
     require(count <= STREAMS_MAX).map(|()| count)
 }
 
-const fn require(holds: bool) -> Result<(), QuicError> {
-    QuicError::ENCODING.unless(holds)
+fn require(holds: bool) -> Result<(), QuicError> {
+    holds.ok_or(QuicError::ENCODING)
 }

@@ -167,8 +167,8 @@ impl QuicConnection {
         let has_reserved_bits = packet.has_reserved_bits();
         let Some((payload, is_update)) = space.open(packet) else {
             self.decrypt_failures += 1;
-            return QuicError::AEAD_LIMIT
-                .unless(self.decrypt_failures < INTEGRITY_LIMIT)
+            return (self.decrypt_failures < INTEGRITY_LIMIT)
+                .ok_or(QuicError::AEAD_LIMIT)
                 .map(|()| false);
         };
 
@@ -187,7 +187,7 @@ impl QuicConnection {
                 },
             );
         }
-        QuicError::PROTOCOL.unless(!has_reserved_bits && !payload.is_empty())?;
+        (!has_reserved_bits && !payload.is_empty()).ok_or(QuicError::PROTOCOL)?;
 
         // A Handshake packet proves that the client owns its address (RFC 9000, 8.1).
         if level == EncryptionLevel::Handshake && !self.is_client {
@@ -202,8 +202,8 @@ impl QuicConnection {
         let mut payload = QuicReader::over(payload);
         while !payload.is_empty() && self.closing.is_none() {
             let frame = QuicFrame::parse(&mut payload)?;
-            QuicError::PROTOCOL
-                .unless(level == EncryptionLevel::Application || frame.is_allowed_in_handshake())?;
+            (level == EncryptionLevel::Application || frame.is_allowed_in_handshake())
+                .ok_or(QuicError::PROTOCOL)?;
             elicits_ack |= frame.elicits_ack();
             is_probing &= frame.is_probing();
             // If a frame is not accepted, leave the packet unacknowledged, so that the peer retransmits the frame.
@@ -249,12 +249,12 @@ impl QuicConnection {
             QuicFrame::Ack(ack) => self.on_ack(level, ack, shared)?,
             // Session tickets are ignored, and a client sends no post-handshake messages.
             QuicFrame::Crypto { .. } if level == EncryptionLevel::Application => {
-                QuicError::PROTOCOL.unless(self.is_client)?
+                self.is_client.ok_or(QuicError::PROTOCOL)?
             }
             QuicFrame::Crypto { offset, data } => {
                 let inbox = &mut self.spaces[level as usize].crypto_in;
-                QuicError::CRYPTO_BUFFER
-                    .unless(offset + data.len() as u64 <= inbox.read + CRYPTO_WINDOW)?;
+                (offset + data.len() as u64 <= inbox.read + CRYPTO_WINDOW)
+                    .ok_or(QuicError::CRYPTO_BUFFER)?;
                 return Ok(inbox.try_insert(offset, data));
             }
             QuicFrame::Stream {
@@ -314,7 +314,10 @@ impl QuicConnection {
         retire_prior_to: u64,
         id: PeerId,
     ) -> Result<(), QuicError> {
-        QuicError::PROTOCOL.unless(self.peer_ids.values().all(|it| !it.id.is_empty()))?;
+        self.peer_ids
+            .values()
+            .all(|it| !it.id.is_empty())
+            .ok_or(QuicError::PROTOCOL)?;
         self.peer_ids.entry(sequence).or_insert(id);
         self.retired_below = self.retired_below.max(retire_prior_to);
         let retired = self.peer_ids.extract_if(..self.retired_below, |_, _| true);
@@ -323,7 +326,7 @@ impl QuicConnection {
         let retiring = controls
             .range(ControlFrame::RetireId(0)..ControlFrame::Ping)
             .count();
-        QuicError::ID_LIMIT.unless(self.peer_ids.len() <= PEER_IDS_MAX && retiring <= RETIRING_MAX)
+        (self.peer_ids.len() <= PEER_IDS_MAX && retiring <= RETIRING_MAX).ok_or(QuicError::ID_LIMIT)
     }
 
     /// Whether the datagram is a stateless reset (RFC 9000, 10.3).

@@ -103,7 +103,7 @@ impl QuicConnection {
     ) -> Result<(), QuicError> {
         let now = shared.now;
         let space = &mut self.spaces[level as usize];
-        QuicError::PROTOCOL.unless(ack.largest < space.next_number)?;
+        (ack.largest < space.next_number).ok_or(QuicError::PROTOCOL)?;
         space.largest_acknowledged = space.largest_acknowledged.max(Some(ack.largest));
 
         // A Handshake packet may have waited at the peer for seconds, until a repeated ServerHello brought its keys.

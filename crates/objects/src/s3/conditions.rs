@@ -32,7 +32,7 @@ pub fn lists_etag(list: &str, etag: &str) -> bool {
 }
 
 pub(super) fn require(is_met: bool) -> ObjectStoreResult<()> {
-    (is_met.then_some(())).ok_or(ObjectStoreError::PreconditionFailed)
+    is_met.ok_or(ObjectStoreError::PreconditionFailed)
 }
 
 /// Checks `If-Match` and `If-Unmodified-Since`, and returns whether `If-None-Match` and `If-Modified-Since` hold. The

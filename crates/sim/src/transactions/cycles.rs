@@ -51,13 +51,6 @@ pub enum Anomaly {
 /// Source, target, and the first `Anomaly` whose cycle check includes this edge.
 type Edge = (usize, usize, Anomaly);
 
-fn require(holds: bool, anomaly: Anomaly) -> Result<(), Anomaly> {
-    if !holds {
-        return Err(anomaly);
-    }
-    Ok(())
-}
-
 pub fn check_history(history: &[Transaction]) -> Result<(), Anomaly> {
     let mut edges = dependencies(history)?;
     // Adding a graph node per start or commit time keeps the number of real-time edges linear.
@@ -81,7 +74,7 @@ pub fn check_history(history: &[Transaction]) -> Result<(), Anomaly> {
     ];
     kinds
         .into_iter()
-        .try_for_each(|kind| require(is_acyclic(3 * history.len() + 1, &edges, kind), kind))
+        .try_for_each(|kind| is_acyclic(3 * history.len() + 1, &edges, kind).ok_or(kind))
 }
 
 fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
@@ -108,7 +101,7 @@ fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
     let mut seen = BTreeSet::new();
     let mut order = |from: (usize, usize), to: (usize, usize), kind| {
         edges.extend((from.0 != to.0).then_some((from.0, to.0, kind)));
-        require(from.0 != to.0 || from < to, Anomaly::Internal)
+        (from.0 != to.0 || from < to).ok_or(Anomaly::Internal)
     };
 
     // The longest list that was read from a key gives the order of its writes.
@@ -116,11 +109,8 @@ fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
         let mut before = None;
         for value in *list {
             let writer = *writers.get(&(*key, *value)).ok_or(Anomaly::Invented)?;
-            require(seen.insert(writer), Anomaly::Duplicate)?;
-            require(
-                history[writer.0].end != TransactionOutcome::Aborted,
-                Anomaly::AbortedRead,
-            )?;
+            seen.insert(writer).ok_or(Anomaly::Duplicate)?;
+            (history[writer.0].end != TransactionOutcome::Aborted).ok_or(Anomaly::AbortedRead)?;
             if let Some(before) = before.replace(writer) {
                 order(before, writer, Anomaly::WriteCycle)?;
             }
@@ -129,7 +119,7 @@ fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
 
     // A read follows the last write that it saw, and precedes the first write that it missed.
     for (key, list, reader) in reads {
-        require(longest[&key].starts_with(list), Anomaly::Diverged)?;
+        longest[&key].starts_with(list).ok_or(Anomaly::Diverged)?;
         if let Some(last) = list.last() {
             order(writers[&(key, *last)], reader, Anomaly::ReadCycle)?;
         }
@@ -145,7 +135,7 @@ fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
                 .range((writer.0, 0)..(writer.0 + 1, 0))
                 .next()
                 .is_some();
-        require(!has_run || seen.contains(writer), Anomaly::Lost)?;
+        (!has_run || seen.contains(writer)).ok_or(Anomaly::Lost)?;
     }
 
     Ok(edges)

@@ -102,9 +102,9 @@ impl QuicStream {
     fn record_offset(&mut self, end: u64, is_last: bool) -> Result<(), QuicError> {
         self.highest_received = self.highest_received.max(end);
         let size = self.final_size.or(is_last.then_some(end));
-        QuicError::FINAL_SIZE
-            .unless(size.is_none_or(|it| self.highest_received <= it && (!is_last || end == it)))?;
-        QuicError::FLOW_CONTROL.unless(end <= self.limit)?;
+        size.is_none_or(|it| self.highest_received <= it && (!is_last || end == it))
+            .ok_or(QuicError::FINAL_SIZE)?;
+        (end <= self.limit).ok_or(QuicError::FLOW_CONTROL)?;
         self.final_size = size;
         Ok(())
     }
@@ -363,11 +363,11 @@ impl StreamTable {
         let kind = id as usize & 3;
         let index = id >> 2;
         let is_own = id & 1 == self.side;
-        QuicError::STREAM_STATE.unless(id & UNIDIRECTIONAL == 0 || is_own != is_from_sender)?;
+        (id & UNIDIRECTIONAL == 0 || is_own != is_from_sender).ok_or(QuicError::STREAM_STATE)?;
         if is_own {
-            QuicError::STREAM_STATE.unless(index < self.opened[kind])?;
+            (index < self.opened[kind]).ok_or(QuicError::STREAM_STATE)?;
         } else {
-            QuicError::STREAM_LIMIT.unless(index < self.allowed[kind])?;
+            (index < self.allowed[kind]).ok_or(QuicError::STREAM_LIMIT)?;
         }
         while self.opened[kind] <= index {
             self.add(kind, shared);
