@@ -5,7 +5,7 @@
 use crate::ServerConnection;
 use crate::head::HttpError;
 use crate::limits::HTTP_RESPONSE_HEADER_MAX;
-use core::fmt;
+use core::fmt::{self, NumBuffer};
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::span::TraceContext;
 use rayos_base::time::Instant;
@@ -144,19 +144,8 @@ fn add(out: &mut HeaderBytes, text: &str) {
 }
 
 fn write_number(name: &str, number: u64, add: &mut impl FnMut(&str)) {
-    let mut digits = [0; 20];
-    let mut at = digits.len();
-    let mut rest = number;
-    loop {
-        at -= 1;
-        digits[at] = b'0' + (rest % 10) as u8;
-        rest /= 10;
-        if rest == 0 {
-            break;
-        }
-    }
     add(name);
-    add(core::str::from_utf8(&digits[at..]).unwrap_or_default());
+    add(number.format_into(&mut NumBuffer::new()));
     add("\r\n");
 }
 

@@ -5,7 +5,7 @@ use crate::error::RedisError;
 use crate::number::ShortestFloat;
 use crate::{STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX};
 use alloc::vec::Vec;
-use core::fmt::{self, Write};
+use core::fmt::{self, NumBuffer, Write};
 
 /// The fixed overhead that each element adds to a reply's nominal size (its weight).
 const ELEMENT_WEIGHT: usize = 8;
@@ -264,18 +264,11 @@ impl<'a> RespWriter<'a> {
     }
 
     fn header(&mut self, kind: u8, number: i64) {
-        let mut digits = [0; 20];
-        let mut start = digits.len();
-        let mut rest = number.unsigned_abs();
-        while start == digits.len() || rest > 0 {
-            start -= 1;
-            digits[start] = b'0' + (rest % 10) as u8;
-            rest /= 10;
-        }
-        let sign: &[u8] = if number < 0 { b"-" } else { b"" };
+        let mut buffer = NumBuffer::new();
+        let digits = number.format_into(&mut buffer);
         self.weight += ELEMENT_WEIGHT;
         // Do not add the digits to the weight, because a count can differ between nodes (`PUBLISH`).
-        self.append(&[&[kind], sign, &digits[start..], b"\r\n"]);
+        self.append(&[&[kind], digits.as_bytes(), b"\r\n"]);
     }
 
     /// Appends bytes that are already encoded.
