@@ -66,7 +66,7 @@ on_nmi:
     begin = sym begin,
 );
 
-unsafe extern "C" {
+unsafe extern "custom" {
     fn on_interrupt();
     fn on_step();
     fn on_nmi();

@@ -168,7 +168,7 @@ unsafe extern "C" fn swap_stacks(from_pointer: *mut u64, to: u64, from_state: *m
 ///
 /// Must only be reached by the `ret` of `swap_stacks`.
 #[unsafe(naked)]
-unsafe extern "C" fn start() -> ! {
+unsafe extern "custom" fn start() {
     naked_asm!(
         "xor ebp, ebp",
         "mov rdi, r13",

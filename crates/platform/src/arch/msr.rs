@@ -26,7 +26,7 @@ pub(super) unsafe fn write(register: u32, value: u64) -> bool {
 /// # Safety
 ///
 /// `stub` is `rdmsr` or `wrmsr`, and the access must not break memory safety.
-unsafe fn execute(stub: unsafe extern "C" fn(), register: u32, value: u64) -> Option<u64> {
+unsafe fn execute(stub: unsafe extern "custom" fn(), register: u32, value: u64) -> Option<u64> {
     let mut low = value as u32;
     let mut high = (value >> 32) as u32;
     let mut has_faulted = 0u64;
@@ -48,7 +48,7 @@ unsafe fn execute(stub: unsafe extern "C" fn(), register: u32, value: u64) -> Op
 ///
 /// Called only by `execute`.
 #[unsafe(naked)]
-unsafe extern "C" fn rdmsr() {
+unsafe extern "custom" fn rdmsr() {
     naked_asm!("rdmsr", "ret");
 }
 
@@ -56,7 +56,7 @@ unsafe extern "C" fn rdmsr() {
 ///
 /// Called only by `execute`.
 #[unsafe(naked)]
-unsafe extern "C" fn wrmsr() {
+unsafe extern "custom" fn wrmsr() {
     naked_asm!("wrmsr", "ret");
 }
 

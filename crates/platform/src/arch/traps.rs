@@ -70,7 +70,7 @@ const STUB_BYTES: usize = 16;
 ///
 /// Entered by the processor through the gates, or by `enter_stub`.
 #[unsafe(naked)]
-unsafe extern "C" fn stubs() {
+unsafe extern "custom" fn stubs() {
     naked_asm!(
         ".balign 16",
         ".set rayos_vector, 0",
@@ -95,7 +95,7 @@ unsafe extern "C" fn stubs() {
 ///
 /// Entered by a stub, with vector and error code on the stack.
 #[unsafe(naked)]
-unsafe extern "C" fn common() {
+unsafe extern "custom" fn common() {
     naked_asm!(
         "push rax", "push rbx", "push rcx", "push rdx", "push rsi", "push rdi", "push rbp",
         "push r8", "push r9", "push r10", "push r11", "push r12", "push r13", "push r14", "push r15",
@@ -180,7 +180,7 @@ fn handle_page_fault(frame: &mut TrapFrame) -> bool {
 ///
 /// Entered with a function in `rax`, and a frame to return to in `rbx`.
 #[unsafe(naked)]
-unsafe extern "C" fn call_and_leave() {
+unsafe extern "custom" fn call_and_leave() {
     naked_asm!("cld", "call rax", "jmp rayos_leave_trap");
 }
 

@@ -225,7 +225,7 @@ unsafe extern "C" fn enter_firmware(
 ///
 /// Entered only while `enter_firmware` runs on this core.
 #[unsafe(naked)]
-unsafe extern "C" fn leave_firmware() {
+unsafe extern "custom" fn leave_firmware() {
     naked_asm!(
         "mov rsp, [rip + {saved}]",
         "pop rcx",
