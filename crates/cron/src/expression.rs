@@ -186,6 +186,6 @@ const fn has(bits: u64, value: u8) -> bool {
 }
 
 fn lowest_from(bits: u64, first: i64) -> Option<i64> {
-    let rest = bits >> first;
-    (rest != 0).then_some(first + i64::from(rest.trailing_zeros()))
+    let offset = (bits >> first).lowest_one()?;
+    Some(first + i64::from(offset))
 }

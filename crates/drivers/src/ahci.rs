@@ -122,8 +122,8 @@ const fn register(port: usize, offset: usize) -> usize {
 
 fn set_bits(mut bits: u32) -> impl Iterator<Item = usize> {
     core::iter::from_fn(move || {
-        let index = bits.trailing_zeros() as usize;
-        bits &= bits.checked_sub(1)?;
+        let index = bits.lowest_one()? as usize;
+        bits &= bits - 1;
         Some(index)
     })
 }

@@ -92,7 +92,7 @@ impl SnapshotFiles {
 
     /// Returns the next request. Requests may run concurrently and complete in any order.
     pub fn next_request(&self) -> Option<FileRequest> {
-        if let Some(slot) = lowest(self.garbage()) {
+        if let Some(slot) = self.garbage().lowest_one().map(u64::from) {
             self.0.empty.update(|it| it | 1 << slot);
             return Some(FileRequest {
                 operation: FileOperation::Delete,
@@ -132,7 +132,7 @@ impl SnapshotFiles {
     }
 
     pub(crate) fn create(&self, random: u64) -> Option<Rc<SnapshotFile>> {
-        let slot = lowest(self.closed())?;
+        let slot = u64::from(self.closed().lowest_one()?);
         self.0.empty.update(|it| it & !(1 << slot));
         Some(self.open(random << 8 | slot))
     }
@@ -158,10 +158,6 @@ impl SnapshotFiles {
         charge.set(bytes);
         charge
     }
-}
-
-fn lowest(slots: u128) -> Option<u64> {
-    (slots != 0).then(|| slots.trailing_zeros().into())
 }
 
 impl InlineCharge {

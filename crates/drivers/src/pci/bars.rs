@@ -56,7 +56,7 @@ pub fn read_assigned(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
             let _ = bars.push(Bar {
                 index,
                 start,
-                bytes: 1 << start.trailing_zeros(),
+                bytes: start.isolate_lowest_one(),
                 is_64,
                 is_prefetchable: low & PREFETCHABLE != 0,
             });
@@ -119,7 +119,7 @@ fn read_one(config: &dyn ConfigSpace, function: &PciFunction, index: u8, count: 
     };
     let mask = u64::from(high_mask) << 32 | u64::from(low_mask);
     // The size is the lowest writable bit. A function that decodes fewer than 64 address bits hardwires the rest to 0.
-    let bytes = mask & mask.wrapping_neg();
+    let bytes = mask.isolate_lowest_one();
     Some(Bar {
         index,
         // Align the BAR to its size, so that no address within it overflows.

@@ -104,14 +104,13 @@ impl WakeSet {
     /// The first awake subsystem at or after `index`.
     #[inline]
     pub(super) fn awake_from(&self, index: usize) -> Option<usize> {
-        let rest = self.awake >> index;
-        (rest != 0).then(|| index + rest.trailing_zeros() as usize)
+        Some(index + (self.awake >> index).lowest_one()? as usize)
     }
 
     /// The last awake subsystem before `index`.
     #[inline]
     pub(super) fn awake_before(&self, index: usize) -> Option<usize> {
-        Some((self.awake & ((1 << index) - 1)).checked_ilog2()? as usize)
+        Some((self.awake & ((1 << index) - 1)).highest_one()? as usize)
     }
 
     #[inline]

@@ -154,7 +154,7 @@ impl MachineState {
         const NAME: &str = "disk";
         let storage = cx.get::<Storage>();
         let system_disk = storage.system_disk.layout().map(|it| it.pool.disk);
-        let first = (self.disks != 0).then(|| self.disks.trailing_zeros() as usize);
+        let first = self.disks.lowest_one().map(|it| it as usize);
         let disk = system_disk.or(storage.install_target()).or(first);
         let Some((disk, facts)) = disk.and_then(|it| Some((it, storage.queues.facts(it)?))) else {
             return Check::new(NAME, CheckResult::Failed, "none found")

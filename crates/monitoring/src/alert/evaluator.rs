@@ -106,8 +106,8 @@ impl RuleIndex {
     fn candidates(&self, name: &str) -> impl Iterator<Item = usize> {
         let mut bits = self.buckets[name.len() % self.buckets.len()];
         core::iter::from_fn(move || {
-            let index = bits.trailing_zeros();
-            bits &= bits.checked_sub(1)?;
+            let index = bits.lowest_one()?;
+            bits &= bits - 1;
             Some(index as usize)
         })
     }

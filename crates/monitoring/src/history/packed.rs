@@ -15,7 +15,7 @@ impl PackedU64 {
             return Self::UNKNOWN;
         };
         let value = value.min(VALUE_MAX);
-        let shift = (u64::BITS - value.leading_zeros()).saturating_sub(MANTISSA_BITS);
+        let shift = value.bit_width().saturating_sub(MANTISSA_BITS);
         // The shifted value fits in 27 bits.
         Self((value >> shift) as u32 | shift << MANTISSA_BITS)
     }

@@ -164,7 +164,7 @@ impl Checksum {
         // Multiply by x^(8 * bytes), by repeated squaring.
         let mut value = number(self);
         let mut power = one >> 8;
-        for bit in 0..u64::BITS - bytes.leading_zeros() {
+        for bit in 0..bytes.bit_width() {
             if bytes >> bit & 1 == 1 {
                 value = multiply(value, power);
             }
