@@ -7,6 +7,7 @@ use rayos_base::prng::Prng;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::backtrace::Backtrace;
 use std::cell::Cell;
+use std::mem::DropGuard;
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
@@ -128,15 +129,7 @@ pub(crate) fn uncharged<R>(body: impl FnOnce() -> R) -> R {
 }
 
 fn with_current<R>(heap: Option<Heap>, body: impl FnOnce() -> R) -> R {
-    struct Restore(Option<Heap>);
-
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            CURRENT.set(self.0);
-        }
-    }
-
-    let _restore = Restore(CURRENT.replace(heap));
+    let _restore = DropGuard::new(CURRENT.replace(heap), |previous| CURRENT.set(previous));
     body()
 }
 

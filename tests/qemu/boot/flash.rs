@@ -1,7 +1,8 @@
 //! `cargo xtask flash` on a real block device: a loop device over a file.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::mem::DropGuard;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -134,26 +135,19 @@ mod needs_loop_device {
             fs::create_dir(&mount_point).unwrap();
             tool("mkfs.ext4", &["-q", &node]).unwrap();
             tool("mount", &[&node, &mount_point.to_string_lossy()]).unwrap();
-            let mounted = Mounted(&mount_point);
+            // Unmount first: a mounted loop device cannot be detached.
+            let mounted = DropGuard::new(mount_point.to_string_lossy(), |path| {
+                let _ = tool("umount", &[&path]);
+            });
             let message = device
                 .flash(&format!("{}\n", device.name()))
                 .0
                 .unwrap_err()
                 .to_string();
             assert!(
-                message.contains("is mounted on")
-                    && message.contains(&*mounted.0.to_string_lossy()),
+                message.contains("is mounted on") && message.contains(&**mounted),
                 "{message}"
             );
-        }
-
-        struct Mounted<'a>(&'a Path);
-
-        impl Drop for Mounted<'_> {
-            fn drop(&mut self) {
-                // Unmount first: a mounted loop device cannot be detached.
-                let _ = tool("umount", &[&self.0.to_string_lossy()]);
-            }
         }
     }
 }
