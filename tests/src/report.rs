@@ -140,7 +140,7 @@ impl Report {
 
 /// Parses a JSON document that must be a single line.
 pub fn parse_line(text: &str) -> anyhow::Result<Value> {
-    let line = text.strip_suffix('\n').unwrap_or(text);
+    let line = text.trim_suffix('\n');
     ensure!(!line.contains('\n'), "more than one line: {text}");
     serde_json::from_str(line).with_context(|| format!("not JSON: {text}"))
 }

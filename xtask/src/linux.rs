@@ -231,7 +231,7 @@ pub fn write_executable(path: &Path, text: &str) -> anyhow::Result<()> {
 
 /// Copies a host file to the same path below `root`.
 pub fn copy_file(root: &Path, from: &Path) -> anyhow::Result<()> {
-    let to = root.join(from.strip_prefix("/").unwrap_or(from));
+    let to = root.join(from.trim_prefix("/"));
     to.parent().map_or(Ok(()), fs::create_dir_all)?;
     fs::copy(from, &to).with_context(|| format!("cannot copy {}", from.display()))?;
     Ok(())

@@ -120,7 +120,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
 /// The factor that converts the named unit to the column's base unit, as a fraction.
 fn factor_of(name: &str, unit: Unit) -> Option<(u64, u64)> {
     let name = match unit {
-        Unit::BytesPerSecond => name.strip_suffix("/s").unwrap_or(name),
+        Unit::BytesPerSecond => name.trim_suffix("/s"),
         _ => name,
     };
     if name.is_empty() {

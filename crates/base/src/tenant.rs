@@ -29,7 +29,7 @@ impl Tenant {
 
     /// Parses `1` or `tenant-1`. All commands parse tenants with this function.
     pub fn parse(word: &str) -> Option<Self> {
-        let number = word.strip_prefix("tenant-").unwrap_or(word);
+        let number = word.trim_prefix("tenant-");
         number.parse().ok().and_then(Self::new)
     }
 

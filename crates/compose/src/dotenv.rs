@@ -33,7 +33,7 @@ fn parse_statement<'a>(
     if text.starts_with('#') {
         return Ok(split_line(text).1);
     }
-    let text = text.strip_prefix("export ").unwrap_or(text);
+    let text = text.trim_prefix("export ");
     let (name, rest) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
     let name = name.trim();
     let is_allowed = |it: char| it.is_alphanumeric() || "_.-[]".contains(it);

@@ -62,7 +62,7 @@ impl Interpolator {
             };
             if tail.len() == after.len() {
                 result.push('$');
-                rest = after.strip_prefix('$').unwrap_or(after);
+                rest = after.trim_prefix('$');
             } else {
                 result += &self.evaluate(expression, local)?;
                 rest = tail;

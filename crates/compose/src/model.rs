@@ -164,7 +164,7 @@ impl Mount {
         let target = self.target.as_str();
         let is_same_path = source == target;
         let zone = source.strip_prefix("/usr/share/zoneinfo/");
-        let run = source.strip_prefix("/var").unwrap_or(source);
+        let run = source.trim_prefix("/var");
 
         Some(match source.as_str() {
             "/etc/localtime" | "/etc/timezone" if is_same_path => HostMount::TimeZone(None),

@@ -389,7 +389,7 @@ pub struct DomainName(Text<DNS_NAME_MAX>);
 impl DomainName {
     /// Parses a host or service name of letters, digits, hyphens and underscores.
     pub fn parse(text: &str) -> Option<Self> {
-        let text = text.strip_suffix('.').unwrap_or(text);
+        let text = text.trim_suffix('.');
         let mut name = Self::root();
         for label in text.split('.') {
             let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);

@@ -20,7 +20,7 @@ pub fn parse_number(text: &[u8]) -> Option<Value> {
     {
         return Some(n.into());
     }
-    let x = match text.strip_prefix(['-', '+']).unwrap_or(text).as_bytes() {
+    let x = match text.trim_prefix(['-', '+']).as_bytes() {
         [b'0', b'x' | b'X', digits @ ..] if !digits.is_empty() => {
             let mut head = 0u128;
             let mut scale = 0i32;

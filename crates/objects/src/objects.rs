@@ -95,7 +95,7 @@ pub fn check_name(name: &str) -> ObjectStoreResult<()> {
 
 impl ObjectName {
     pub fn parse(path: &str) -> Self {
-        let path = path.strip_prefix('/').unwrap_or(path);
+        let path = path.trim_prefix('/');
         let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
         Self {
             bucket: bucket.into(),

@@ -5,7 +5,7 @@ use core::fmt;
 
 /// Parses an integer in canonical form: no plus, no leading zeros, no spaces.
 pub(crate) fn integer(bytes: &[u8]) -> Result<i64, RedisError> {
-    let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
+    let digits = bytes.trim_prefix(b"-");
     let is_canonical = match digits {
         [b'0'] => digits.len() == bytes.len(),
         // Check the length first, because the input may be a stored string of any size.

@@ -65,7 +65,7 @@ impl ServerStats {
 
     /// Counts an error, given as its text or as an encoded reply.
     pub(crate) fn record_error(&mut self, text: &[u8]) {
-        let text = text.strip_prefix(b"-").unwrap_or(text);
+        let text = text.trim_prefix(b"-");
         let code = text
             .iter()
             .take_while(|it| it.is_ascii_alphanumeric() || **it == b'_');

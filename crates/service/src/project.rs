@@ -116,7 +116,7 @@ impl ProjectName {
     /// Undoes `qualify`. A name from outside the project stays as it is.
     pub fn short_name<'a>(&self, name: &'a str) -> &'a str {
         let prefix = format!("{}-", self.prefix());
-        name.strip_prefix(&prefix).unwrap_or(name)
+        name.trim_prefix(&prefix)
     }
 }
 

@@ -132,7 +132,7 @@ impl CpuShare {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        Self::from_percent(text.strip_suffix('%').unwrap_or(text).parse().ok()?)
+        Self::from_percent(text.trim_suffix('%').parse().ok()?)
     }
 }
 

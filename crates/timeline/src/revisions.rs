@@ -110,7 +110,7 @@ pub fn lasting_name(name: &str) -> &str {
     let is_id =
         |it: &str| it.len() == TEMPORARY_ID_DIGITS && it.bytes().all(|it| it.is_ascii_hexdigit());
     match name.split_once('_') {
-        Some((id, rest)) if is_id(id) => rest.strip_prefix("old_").unwrap_or(rest),
+        Some((id, rest)) if is_id(id) => rest.trim_prefix("old_"),
         _ => name,
     }
 }

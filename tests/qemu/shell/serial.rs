@@ -59,7 +59,7 @@ impl Rig {
         let (_, answer) = seen
             .split_once("\r\n")
             .with_context(|| format!("no line was ended: {seen:?}"))?;
-        let answer = answer.strip_suffix(PROMPT).unwrap_or(answer);
+        let answer = answer.trim_suffix(PROMPT);
         Ok(answer.trim_end().to_string())
     }
 

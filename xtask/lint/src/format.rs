@@ -38,11 +38,7 @@ fn read(root: &Path, output: &str) -> Vec<Finding> {
             continue;
         };
         let path = Path::new(path);
-        let path = path
-            .strip_prefix(root)
-            .unwrap_or(path)
-            .display()
-            .to_string();
+        let path = path.trim_prefix(root).display().to_string();
         if findings.last().is_none_or(|last| last.path != path) {
             let line = line.parse().unwrap_or(1);
             let problem = "not formatted";

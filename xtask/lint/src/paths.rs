@@ -13,7 +13,7 @@ pub struct UsedPath {
 /// Converts a path inside `src` to a module path: `net/dhcp.rs` gives `["net", "dhcp"]`.
 pub fn module_of(path: &str) -> Vec<String> {
     let stem = path.trim_end_matches(".rs");
-    let stem = stem.strip_suffix("/mod").unwrap_or(stem);
+    let stem = stem.trim_suffix("/mod");
     match stem {
         "lib" | "main" => Vec::new(),
         _ => stem.split('/').map(str::to_owned).collect(),

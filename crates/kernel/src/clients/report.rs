@@ -100,7 +100,7 @@ fn rate(fetched: &FetchSummary) -> Option<u64> {
 fn body(shown: &[u8], whole_bytes: u64, report: &mut Report) {
     let mut lines = report.text("body");
     for line in shown.split(|byte| *byte == b'\n') {
-        let line = line.strip_suffix(b"\r").unwrap_or(line);
+        let line = line.trim_suffix(b"\r");
         let text = Text::<LINE_MAX>::truncated(&String::from_utf8_lossy(line));
         let ellipsis = if text.is_truncated() { "..." } else { "" };
         lines.line(Value::Format(format_args!("{text}{ellipsis}")));

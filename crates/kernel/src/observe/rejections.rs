@@ -157,7 +157,7 @@ impl fmt::Display for RejectionNotice<'_> {
 
 impl fmt::Display for LimitName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self.0.strip_suffix("_MAX").unwrap_or(self.0);
+        let name = self.0.trim_suffix("_MAX");
         f.write_str(&name.replace('_', " ").to_ascii_lowercase())
     }
 }

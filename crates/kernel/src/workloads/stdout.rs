@@ -142,7 +142,7 @@ impl StdoutBuffer {
             index => self.bytes.get(index - 1) != Some(&b'\n'),
         };
         let bytes = self.read_from(&mut offset, usize::MAX);
-        let bytes = bytes.strip_suffix(b"\n").unwrap_or(&bytes);
+        let bytes = bytes.trim_suffix(b"\n");
         // If the output was truncated, skip the first line, which has lost its beginning.
         let all = bytes.split(|byte| *byte == b'\n');
         let is_first_left_out = is_truncated && all.clone().nth(1).is_some();

@@ -133,7 +133,7 @@ impl AlertRule {
                 self.critical_after = Some(parse_time(tokens)?);
             }
             _ => {
-                let name = token.strip_prefix("severity=").unwrap_or(token);
+                let name = token.trim_prefix("severity=");
                 let mut all = Severity::ALL.into_iter();
                 self.severity = all.find(|severity| severity.name() == name).ok_or(
                     "after the limit, expected for, until, quiet, info, warning, critical or critical after",

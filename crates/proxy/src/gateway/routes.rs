@@ -52,7 +52,7 @@ impl<'a> RouteQuery<'a> {
         if self.is_for_virtual_host {
             return None;
         }
-        let name = self.host.strip_suffix('.').unwrap_or(self.host);
+        let name = self.host.trim_suffix('.');
         let end = name.len().saturating_sub(MESH_DOMAIN_SUFFIX.len());
         let is_ours = |domain: &str| domain.eq_ignore_ascii_case(MESH_DOMAIN_SUFFIX);
         let service = name

@@ -240,6 +240,5 @@ impl RespParser {
 }
 
 fn trimmed(line: &[u8]) -> &[u8] {
-    let line = line.strip_suffix(b"\n").unwrap_or(line);
-    line.strip_suffix(b"\r").unwrap_or(line)
+    line.trim_suffix(b"\n").trim_suffix(b"\r")
 }

@@ -143,7 +143,7 @@ fn encode_args(lua: &mut Lua, args: Args, request: &mut Vec<u8>) -> Result<Optio
 fn error_reply(lua: &mut Lua, args: Args) -> Result<usize> {
     let text = one_line(&lua.check_bytes(args, 1)?);
     lua.charge(text.len())?;
-    let text = text.strip_prefix('-').unwrap_or(&text);
+    let text = text.trim_prefix('-');
     let code = if text.contains(' ') { "" } else { "ERR " };
     let text = lua.string(format!("{code}{text}").trim_end().as_bytes())?;
     let error = tagged(lua, "err", text)?;

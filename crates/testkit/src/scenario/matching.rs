@@ -84,7 +84,7 @@ fn match_text(expected: &str, actual: &str) -> bool {
 fn is_value(name: &str, text: &str) -> bool {
     match name {
         ANY => true,
-        "<int>" => is_digits(text.strip_prefix('-').unwrap_or(text)),
+        "<int>" => is_digits(text.trim_prefix('-')),
         "<hex>" => {
             let digits = text.strip_prefix("0x").unwrap_or_default();
             !digits.is_empty() && digits.chars().all(|digit| digit.is_ascii_hexdigit())

@@ -329,7 +329,7 @@ impl AcmeOrder {
 }
 
 pub fn without_wildcard(name: &str) -> &str {
-    name.strip_prefix("*.").unwrap_or(name)
+    name.trim_prefix("*.")
 }
 
 fn field(object: &Value, name: &str) -> Result<String, Failure> {

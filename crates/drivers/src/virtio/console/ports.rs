@@ -90,7 +90,7 @@ impl ConsolePorts {
             return;
         };
         let port = u32::from_le_bytes([a, b, c, d]);
-        let is_agent = name.strip_suffix(&[0]).unwrap_or(name) == AGENT;
+        let is_agent = name.trim_suffix(&[0]) == AGENT;
         match u16::from_le_bytes([low, high]) {
             _ if !(1..=self.pairs.len() as u32).contains(&port) => {}
             DEVICE_ADD => self.send(port, PORT_READY),

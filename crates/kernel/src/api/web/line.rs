@@ -50,7 +50,7 @@ pub fn build(
     body: &[u8],
 ) -> Result<ApiCommandLine, ApiLineError> {
     let mut line = ApiCommandLine::new();
-    let path = path.strip_suffix('/').unwrap_or(path);
+    let path = path.trim_suffix('/');
     for part in path.split('/') {
         add_encoded_word(&mut line, part)?;
     }

@@ -52,7 +52,7 @@ fn name_of(host: &str) -> &str {
         return rest.split_once(']').map_or("", |(address, _)| address);
     }
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
-    name.strip_suffix('.').unwrap_or(name)
+    name.trim_suffix('.')
 }
 
 /// Whether the name is one that no third party can point at this node. That holds for IP addresses, names without a dot

@@ -184,7 +184,7 @@ fn without_list_verb<'w, 't>(action: &Action, arguments: &'w [&'t str]) -> &'w [
 }
 
 fn is_same_noun(one: &str, other: &str) -> bool {
-    one.strip_suffix('s').unwrap_or(one) == other.strip_suffix('s').unwrap_or(other)
+    one.trim_suffix('s') == other.trim_suffix('s')
 }
 
 pub(crate) fn ends_with_view(action: &Action) -> bool {

@@ -217,7 +217,7 @@ pub(crate) async fn find(
     reference: &str,
     is_visible: &dyn Fn(&ContainerView) -> bool,
 ) -> Option<ContainerView> {
-    let name = reference.strip_prefix('/').unwrap_or(reference);
+    let name = reference.trim_prefix('/');
     let tests: [&dyn Fn(&ContainerView) -> bool; 4] = [
         &|it| it.id == reference,
         &|it| it.name == name && it.kind == ContainerKind::Retained,

@@ -66,7 +66,7 @@ pub(crate) type ContainerEdit<'a> = dyn FnMut(&mut Configuration, &mut Container
 pub(crate) fn new_record(cx: &mut KernelContext, name: &str) -> ContainerRecord {
     let id = Hex(&cx.random_bytes::<32>()).to_string();
     ContainerRecord {
-        name: name.strip_prefix('/').unwrap_or(name).into(),
+        name: name.trim_prefix('/').into(),
         created_unix_ns: cx.unix_ns(),
         id,
         ..ContainerRecord::default()
@@ -142,7 +142,7 @@ pub(crate) async fn rename(
     view: &ContainerView,
     name: &str,
 ) -> LifecycleResult {
-    let name = name.strip_prefix('/').unwrap_or(name);
+    let name = name.trim_prefix('/');
     check_name_is_unlisted(cx, name)?;
 
     configure(cx, change, Binding::Cluster, &mut |config, _| {

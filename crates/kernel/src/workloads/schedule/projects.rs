@@ -290,7 +290,7 @@ struct Project {
 impl Project {
     fn name_of(call: &Call) -> Result<ProjectName, &'static str> {
         let word = call.text(PROJECT).unwrap_or_default();
-        let word = word.strip_prefix("project:").unwrap_or(word);
+        let word = word.trim_prefix("project:");
         ProjectName::parse(word).ok_or(NO_PROJECT)
     }
 

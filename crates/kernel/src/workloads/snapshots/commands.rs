@@ -231,7 +231,7 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
         });
     }
     let word = call.text(SNAPSHOT).unwrap_or_default();
-    let name = String::from(word.strip_prefix(&format!("{target}@")).unwrap_or(word));
+    let name = String::from(word.trim_prefix(&format!("{target}@")));
     let SnapshotCoverage {
         volumes,
         mut gaps,

@@ -198,7 +198,7 @@ impl ImageCatalog {
         if let Some(entry) = self.named(text) {
             return Some(entry);
         }
-        let digits = text.strip_prefix("sha256:").unwrap_or(text);
+        let digits = text.trim_prefix("sha256:");
         if digits.len() < ID_DIGITS_MIN {
             return None;
         }

@@ -160,7 +160,7 @@ impl ImageProcess {
         let own = &settings.spec.process;
         let command = self.cmd.as_deref().unwrap_or_default();
         let arguments = own.arguments.as_slice();
-        let added = arguments.strip_prefix(command).unwrap_or(arguments);
+        let added = arguments.trim_prefix(command);
         let adds_only_options = added.first().is_none_or(|it| it.starts_with('-'));
         let mut ports = self.exposed_ports.iter().flat_map(|it| it.keys());
         own.entrypoint.is_none() && adds_only_options && ports.any(|it| !it.ends_with("/udp"))
