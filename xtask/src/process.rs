@@ -68,7 +68,7 @@ pub fn output_with_input(
     let status = wait_or_kill(child, &name, deadline)?;
 
     let text = |thread: std::thread::JoinHandle<Vec<u8>>| {
-        String::from_utf8_lossy(&thread.join().unwrap_or_default()).into_owned()
+        String::from_utf8_lossy_owned(thread.join().unwrap_or_default())
     };
     Ok(CommandOutput {
         success: status.success(),

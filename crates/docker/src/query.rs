@@ -67,5 +67,5 @@ fn invalid(name: &str, value: &str) -> ApiError {
 }
 
 pub(crate) fn decode(text: &str) -> String {
-    String::from_utf8_lossy(&percent_decode(text)).into_owned()
+    String::from_utf8_lossy_owned(percent_decode(text))
 }

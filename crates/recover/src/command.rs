@@ -148,6 +148,6 @@ fn open_disk(
     }
 
     let file = File::open(path).map_err(at_path(path))?;
-    let keys = String::from_utf8_lossy(&key_files.join(&b'\n')).into_owned();
+    let keys = String::from_utf8_lossy_owned(key_files.join(&b'\n'));
     NodeDisk::open(Box::new(file), &keys, options.skip_damage, output)
 }

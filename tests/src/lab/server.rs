@@ -101,10 +101,7 @@ impl Server {
 
     /// The server's output so far.
     pub fn log(&self) -> String {
-        fs::read(&self.log).map_or_else(
-            |_| String::new(),
-            |bytes| String::from_utf8_lossy(&bytes).into_owned(),
-        )
+        String::from_utf8_lossy_owned(fs::read(&self.log).unwrap_or_default())
     }
 
     /// Number of occurrences of `text` in the log.
