@@ -192,7 +192,7 @@ extern "C" fn main(drive: u8, sector_bytes: usize) -> ! {
     fail(&error)
 }
 
-fn boot(drive: u8, sector_bytes: usize) -> Result<core::convert::Infallible, LoadError> {
+fn boot(drive: u8, sector_bytes: usize) -> Result<!, LoadError> {
     let mut real_mode = RealMode;
     let bios = &mut Bios {
         memory: Memory::detect(&mut real_mode)?,

@@ -5,7 +5,6 @@
 //! as either.
 
 use alloc::boxed::Box;
-use core::convert::Infallible;
 use core::fmt;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use rsa::rand_core::{TryCryptoRng, TryRng};
@@ -68,17 +67,17 @@ impl SecureRandom for Random {
 }
 
 impl TryRng for Random {
-    type Error = Infallible;
+    type Error = !;
 
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+    fn try_next_u32(&mut self) -> Result<u32, !> {
         Ok(u32::from_le_bytes(self.bytes()))
     }
 
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+    fn try_next_u64(&mut self) -> Result<u64, !> {
         Ok(u64::from_le_bytes(self.bytes()))
     }
 
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), !> {
         self.draw(bytes);
         Ok(())
     }
