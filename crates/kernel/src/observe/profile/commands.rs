@@ -74,12 +74,16 @@ const UNSUPPORTED: &str = "not sampled here: the cores of this machine are simul
 
 const KIB: u64 = 1024;
 /// Name prefixes of allocator and library functions, which allocate on behalf of their callers.
-const ALLOCATOR_PREFIXES: [&str; 7] = [
+const ALLOCATOR_PREFIXES: [&str; 10] = [
     "alloc::",
     "<alloc::",
     "__rust",
     "core::",
     "<core::",
+    // Methods of slices and `str`, such as `<[u8]>::repeat`, are not named after their crate.
+    "<[",
+    "<str>",
+    "<str as ",
     "rayos_platform::memory::heap",
     "<rayos_platform::memory::heap",
 ];
