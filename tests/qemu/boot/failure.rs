@@ -43,7 +43,8 @@ fn check_report(report: &PanicReport) -> anyhow::Result<()> {
     for frame in &frames {
         let function = frame.function.as_deref().unwrap_or_default();
         // Line numbers are missing for assembly code, and for `core` in the quick kernel build.
-        let is_exempt = ["rayos_platform::arch::", "core::"].map(|it| function.starts_with(it));
+        let is_exempt =
+            ["rayos_platform::arch::", "core::", "<core::"].map(|it| function.starts_with(it));
         let has_location = frame.source.is_some() || is_exempt.contains(&true);
         ensure!(
             !function.is_empty() && has_location,
