@@ -89,7 +89,8 @@ fn newest_ir(directory: &Path, name: &str) -> anyhow::Result<PathBuf> {
 
 fn count(ir: impl BufRead) -> anyhow::Result<LineCounts> {
     let mut counts = LineCounts::default();
-    // The compiler writes each function's demangled name in a comment above it.
+    // The compiler writes each function's demangled name in a comment above it. Only its start says whose code it is,
+    // because it includes the generic arguments.
     let mut name = String::new();
     let mut is_in_function = false;
     for line in ir.lines() {
@@ -101,14 +102,14 @@ fn count(ir: impl BufRead) -> anyhow::Result<LineCounts> {
             name.clear();
         } else if is_in_function && line.starts_with("  ") {
             counts.all += 1;
-            if name.contains("collections::btree") {
+            if name.starts_with("alloc::collections::btree") {
                 counts.b_trees += 1;
-            } else if name.contains("slice::sort") {
+            } else if name.starts_with("core::slice::sort") {
                 counts.sorts += 1;
             }
         } else if !is_in_function && line.starts_with("; ") && !line.starts_with("; Function Attrs")
         {
-            name = line;
+            name = line.trim_start_matches([';', ' ', '<']).to_string();
         }
     }
     Ok(counts)
@@ -134,7 +135,7 @@ mod tests {
     #[test]
     fn instructions_count_for_the_function_that_contains_them() {
         let ir = "\
-; alloc::collections::btree::node::splitpoint
+; <alloc::collections::btree::node::LeafNode<u8, u8>>::new
 ; Function Attrs: nounwind
 define void @a() {
 start:
@@ -148,12 +149,17 @@ define void @b() {
   ret void
 }
 
+; <core::option::Option<alloc::collections::btree::map::BTreeMap<u8, u8>>>::take
+define void @c() {
+  ret void
+}
+
 define void @memcpy() {
   ret void
 }
 ";
         let expected = LineCounts {
-            all: 4,
+            all: 5,
             b_trees: 2,
             sorts: 1,
         };
