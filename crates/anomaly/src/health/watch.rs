@@ -374,7 +374,7 @@ impl Trend {
 
     /// Forgets all but the samples that `median_level` needs.
     fn restart(&mut self) {
-        self.levels.drain(..self.levels.len().saturating_sub(2));
+        self.levels.retain_back(2);
         self.recovered_peak = 0;
         self.peak = 0;
     }

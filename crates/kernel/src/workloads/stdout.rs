@@ -47,8 +47,7 @@ impl StdoutBuffer {
     /// Appends output without copying it to the log, as for a VM's serial line.
     pub fn append(&mut self, bytes: &[u8]) {
         let newest = &bytes[bytes.len().saturating_sub(RETAINED_BYTES)..];
-        let excess = (self.bytes.len() + newest.len()).saturating_sub(RETAINED_BYTES);
-        self.bytes.drain(..excess);
+        self.bytes.retain_back(RETAINED_BYTES - newest.len());
         self.bytes.extend(newest);
         self.total += bytes.len() as u64;
     }
