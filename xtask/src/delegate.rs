@@ -5,6 +5,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
@@ -120,12 +121,17 @@ fn built_command(
     package: &str,
     args: impl IntoIterator<Item: AsRef<OsStr>>,
 ) -> anyhow::Result<Command> {
+    let mut command = Command::new(built_program(package)?);
+    command.args(args);
+    Ok(command)
+}
+
+/// The path of a package's program, which is built first unless the test runner has done that.
+pub fn built_program(package: &str) -> anyhow::Result<PathBuf> {
     if !is_in_test_run() {
         build_package(package)?;
     }
-    let mut command = Command::new(workspace::target_dir().join("debug").join(package));
-    command.args(args);
-    Ok(command)
+    Ok(workspace::target_dir().join("debug").join(package))
 }
 
 fn exec(mut command: Command) -> anyhow::Result<ExitCode> {

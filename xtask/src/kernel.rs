@@ -23,6 +23,8 @@ pub const KERNEL_VARIABLE: &str = "RAYOS_KERNEL";
 pub(crate) const COMMIT_VARIABLE: &str = "RAYOS_COMMIT";
 /// The time of that commit in seconds since 1970. The kernel knows that an earlier date is wrong.
 pub(crate) const COMMIT_TIME_VARIABLE: &str = "RAYOS_COMMIT_TIME";
+/// The name of cargo's profile, for `version` and for the linker's options.
+const PROFILE_VARIABLE: &str = "RAYOS_PROFILE";
 
 /// Time limit for a kernel build. The first build may fetch and compile every dependency, while the host's tests are
 /// also being built.
@@ -192,6 +194,7 @@ fn run_cargo(build: BuildProfile, is_own: bool) -> anyhow::Result<()> {
     let mut cargo = toolchain::cargo("build");
     cargo.args(["--package", "rayos-kernel", "--bin", "rayos"]);
     cargo.args(["--profile", build.name()]);
+    cargo.env(PROFILE_VARIABLE, build.name());
     if let Some(commit) = std::env::var(COMMIT_VARIABLE).ok().or_else(commit) {
         cargo.env(COMMIT_VARIABLE, commit);
     }

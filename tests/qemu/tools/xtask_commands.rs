@@ -33,6 +33,13 @@ fn exec_prints_exactly_what_the_commands_print() {
 
 /// The simulator runs the examples of all other commands.
 #[test]
+fn version_names_the_profile_of_the_build() {
+    let output = exec(&["version"]);
+    let names = |profile| output.stdout.contains(&format!("profile  {profile}\n"));
+    assert!(names("quick") || names("release"), "{}", output.stdout);
+}
+
+#[test]
 fn the_tour_and_the_examples_that_need_hardware_work() {
     let commands = ["dhcp", "display", "mem", "profile"].map(|it| catalog::find(it).unwrap());
     let tour = Vec::from_iter((1..=10).map(|stop| format!("tour {stop}")));

@@ -10,10 +10,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use serde_json::Value;
 use xtask::deadline::Deadline;
 use xtask::outcome::Outcome;
 use xtask::table::Table;
-use xtask::{kernel, progress, toolchain, workspace};
+use xtask::{kernel, process, progress, toolchain, workspace};
 
 /// The recorded lines of each crate, relative to the checkout's root.
 const RECORD: &str = "xtask/bench/llvm-lines.json";
@@ -32,7 +33,7 @@ struct LineCounts {
 }
 
 pub(crate) fn command(should_record: bool) -> anyhow::Result<ExitCode> {
-    let directory = build()?;
+    let files = build()?;
     let record = workspace::root().join(RECORD);
     let text = fs::read_to_string(&record).with_context(|| format!("cannot read {RECORD}"))?;
     let recorded: BTreeMap<String, u64> = serde_json::from_str(&text)?;
@@ -41,7 +42,9 @@ pub(crate) fn command(should_record: bool) -> anyhow::Result<ExitCode> {
     let mut measured = BTreeMap::new();
     let mut total = LineCounts::default();
     for name in kernel::crates() {
-        let counts = count(BufReader::new(File::open(newest_ir(&directory, &name)?)?))?;
+        let file = files.get(&format!("rayos_{name}"));
+        let file = file.with_context(|| format!("the build left no IR of rayos-{name}"))?;
+        let counts = count(BufReader::new(File::open(file)?))?;
         table.add_row(row(&name, &counts, recorded.get(&name).copied()));
         total.all += counts.all;
         total.b_trees += counts.b_trees;
@@ -56,8 +59,8 @@ pub(crate) fn command(should_record: bool) -> anyhow::Result<ExitCode> {
     Ok(Outcome::Success.into())
 }
 
-/// Returns the directory with the IR. The build has a profile of its own, so that it replaces no real kernel.
-fn build() -> anyhow::Result<PathBuf> {
+/// Returns the IR file of each crate. The build has a profile of its own, so that it replaces no real kernel.
+fn build() -> anyhow::Result<BTreeMap<String, PathBuf>> {
     let flags = format!("target.{}.rustflags={RUSTFLAGS:?}", toolchain::TARGET);
     let mut cargo = toolchain::cargo("build");
     cargo.args(["--package", "rayos-kernel", "--lib", "--config", &flags]);
@@ -67,24 +70,22 @@ fn build() -> anyhow::Result<PathBuf> {
     cargo.args(["--config", "profile.llvm-lines.opt-level=0"]);
     cargo.env("CARGO_INCREMENTAL", "0");
     progress::run("generating IR", &mut cargo, Deadline::after(BUILD_TIMEOUT))?;
-    let target_dir = workspace::target_dir().join(toolchain::TARGET);
-    Ok(target_dir.join("llvm-lines/deps"))
+
+    // Cargo's layout is not stable, so ask it where the files are. Everything is built by now.
+    let messages = process::checked_output(cargo.arg("--message-format=json"), BUILD_TIMEOUT)?;
+    Ok(messages.lines().filter_map(ir_file).collect())
 }
 
-/// Builds with other dependencies or another compiler leave their files behind.
-fn newest_ir(directory: &Path, name: &str) -> anyhow::Result<PathBuf> {
-    let prefix = format!("rayos_{name}-");
-    let mut files = Vec::new();
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let file_name = entry.file_name().to_string_lossy().into_owned();
-        if file_name.starts_with(&prefix) && file_name.ends_with(".ll") {
-            files.push((entry.metadata()?.modified()?, entry.path()));
-        }
-    }
-    let newest = files.into_iter().max();
-    let (_, path) = newest.with_context(|| format!("the build left no IR of rayos-{name}"))?;
-    Ok(path)
+/// The crate that a message of cargo is about, and its IR. The compiler writes `NAME.ll` beside `libNAME.rmeta`.
+fn ir_file(message: &str) -> Option<(String, PathBuf)> {
+    let message: Value = serde_json::from_str(message).ok()?;
+    let name = message["target"]["name"].as_str()?;
+
+    let files = message["filenames"].as_array()?;
+    let mut paths = files.iter().filter_map(Value::as_str);
+    let metadata = Path::new(paths.find(|it| it.ends_with(".rmeta"))?);
+    let stem = metadata.file_stem()?.to_str()?.strip_prefix("lib")?;
+    Some((name.into(), metadata.with_file_name(format!("{stem}.ll"))))
 }
 
 fn count(ir: impl BufRead) -> anyhow::Result<LineCounts> {
