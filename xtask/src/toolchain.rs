@@ -22,6 +22,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 pub fn cargo(subcommand: &str) -> Command {
     let mut cargo = cargo_for(TARGET, subcommand);
     cargo.arg("--target-dir").arg(workspace::target_dir());
+    // With `CI`, cargo compiles nothing incrementally. That changes the quick kernel's code, and CI must test the kernel
+    // that `run` boots.
+    cargo.env_remove("CI");
     cargo
 }
 
