@@ -225,3 +225,24 @@ fn programs_need_both_targets_for_wasi() {
     let output = machine.run("doctor --for programs");
     assert!(output.success, "{output:?}");
 }
+
+/// Cargo asks the compiler for its version through the wrapper, before it builds anything.
+#[test]
+fn an_old_rust_is_refused_with_the_command_that_updates_it() {
+    let machine = FreshMachine::new();
+    let ask_version = |version: &str| {
+        machine.add_program("rustc", &format!("echo 'rustc {version} (0 2026-01-01)'"));
+        let mut wrapper = machine.command(&workspace::root().join(".cargo/rustc-wrapper"));
+        wrapper.args(["rustc", "-vV"]);
+        process::output(&mut wrapper, Deadline::after(TIMEOUT)).unwrap()
+    };
+
+    let required = env!("CARGO_PKG_RUST_VERSION");
+    let minor: u32 = required.trim_prefix("1.").parse().unwrap();
+    let old = ask_version(&format!("1.{}.1", minor - 1));
+    let remedy = format!("Rust {required} or newer; run `rustup update stable`");
+    assert!(!old.success && old.stderr.contains(&remedy), "{old:?}");
+
+    let current = ask_version(&format!("{required}.0"));
+    assert!(current.success && current.stderr.is_empty(), "{current:?}");
+}
