@@ -14,7 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // The metadata of the workspace would need all of its dependencies to be downloaded.
     const MANIFEST: &str = "[package]\nname = 'wit'\nedition = '2024'\n[lib]\npath = 'lib.rs'\n[workspace]\n\
-        [dependencies]\nwasip2 = { version = '=1.0.4', default-features = false }\n";
+        [dependencies]\nwasip2 = { version = '=2.0.2', default-features = false }\n";
 
     println!("cargo::rerun-if-changed=build.rs");
     let out = PathBuf::from(env::var("OUT_DIR")?);

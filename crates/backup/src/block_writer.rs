@@ -530,7 +530,7 @@ impl VolumeWriter<'_, '_> {
         if fragments.is_empty() {
             return Ok(None);
         }
-        let blob = self.store(postcard::to_allocvec(&fragments)?, old).await?;
+        let blob = self.store(postcard::to_vec(&fragments)?, old).await?;
         let data_bytes: usize = fragments.iter().map(|it| mask_bytes(it.live())).sum();
         let entry = PageEntry::new(number, blob, &fragments, data_bytes as u64);
         Ok(Some(entry))
@@ -546,7 +546,7 @@ impl VolumeWriter<'_, '_> {
         if pages.is_empty() {
             return Ok(None);
         }
-        let blob = self.store(postcard::to_allocvec(pages)?, old).await?;
+        let blob = self.store(postcard::to_vec(pages)?, old).await?;
         Ok(Some(TableEntry::new(number, blob, pages)))
     }
 

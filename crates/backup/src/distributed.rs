@@ -35,7 +35,7 @@ struct ListedObject {
 
 impl ListedObject {
     fn new(path: String, record: ObjectRecord) -> Result<Self> {
-        let entry = postcard::to_allocvec(&StreamEntry::Object {
+        let entry = postcard::to_vec(&StreamEntry::Object {
             path: path.clone(),
             bytes: record.size_bytes(),
             etag: record.etag.clone(),

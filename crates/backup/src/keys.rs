@@ -88,7 +88,7 @@ impl RepositoryKey {
         let start = file.len();
         let block_bytes_max = lz4_flex::block::get_maximum_output_size(plain.len());
         file.resize(start + block_bytes_max + cipher::TAG_BYTES, 0);
-        let block_bytes = lz4_flex::compress_into(plain, &mut file[start..]).ok()?;
+        let block_bytes = lz4_flex::block::compress_into(plain, &mut file[start..]).ok()?;
         file.truncate(start + block_bytes);
 
         let (header, body) = file.split_at_mut(HEADER_BYTES);
@@ -108,6 +108,6 @@ impl RepositoryKey {
         let (length, block) = body.split_first_chunk()?;
         let length = u32::from_le_bytes(*length) as usize;
         let mut plain = vec![0; length.min(FILE_BYTES_MAX)];
-        (lz4_flex::decompress_into(block, &mut plain).ok()? == length).then_some(plain)
+        (lz4_flex::block::decompress_into(block, &mut plain).ok()? == length).then_some(plain)
     }
 }

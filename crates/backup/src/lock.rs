@@ -109,7 +109,7 @@ impl RepositoryLock {
 
     async fn write(&mut self) -> Result {
         self.file.written_secs = self.repository.backend.unix_secs();
-        let bytes = postcard::to_allocvec(&self.file)?;
+        let bytes = postcard::to_vec(&self.file)?;
         self.repository.write(&lock_path(&self.owner), bytes).await
     }
 
@@ -163,7 +163,7 @@ impl RepositoryLock {
         }
 
         self.refresh().await?;
-        let bytes = postcard::to_allocvec(manifest)?;
+        let bytes = postcard::to_vec(manifest)?;
         self.repository.write(&path, bytes).await?;
         Ok(number)
     }

@@ -226,7 +226,7 @@ impl Survey {
                 // `prune` saves the last state.
                 return Ok(Some(verifier.result));
             }
-            let state = postcard::to_allocvec(verifier.state)?;
+            let state = postcard::to_vec(verifier.state)?;
             repository.write(STATE_PATH, state).await?;
         }
     }
@@ -283,7 +283,7 @@ impl Survey {
         }
 
         self.state.damaged = damaged;
-        let state = postcard::to_allocvec(&self.state)?;
+        let state = postcard::to_vec(&self.state)?;
         repository.write(STATE_PATH, state).await?;
 
         if !unused.is_empty() {
@@ -368,8 +368,8 @@ impl Verifier<'_> {
         let mut sections = BTreeMap::new();
         for section in &manifest.sections {
             let name = match section.kind.volume_name() {
-                Some(name) => postcard::to_allocvec(&(name, section.kind.is_local()))?,
-                None => postcard::to_allocvec(&section.kind)?,
+                Some(name) => postcard::to_vec(&(name, section.kind.is_local()))?,
+                None => postcard::to_vec(&section.kind)?,
             };
             sections.insert(self.repository.key.hash_u64("section", &name), section);
         }
@@ -440,7 +440,7 @@ impl Repository {
             let mut state: MaintenanceState = state.unwrap_or_default();
             state.damaged.add_all(&found.damaged);
             // The credentials may only allow reading, and the damage must be reported all the same.
-            let _ = self.write(STATE_PATH, postcard::to_allocvec(&state)?).await;
+            let _ = self.write(STATE_PATH, postcard::to_vec(&state)?).await;
         }
         Ok(result)
     }

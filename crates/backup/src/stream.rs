@@ -195,7 +195,7 @@ impl<'a, 'b> StreamWriter<'a, 'b> {
 
     pub async fn add(&mut self, entry: StreamEntry) -> Result {
         self.writer.manifest.count(entry.label());
-        let bytes = postcard::to_allocvec(&entry)?;
+        let bytes = postcard::to_vec(&entry)?;
         if self.find_boundary(&bytes).is_some() {
             self.end_chunk().await?;
         }
@@ -320,7 +320,7 @@ impl<'a, 'b> StreamWriter<'a, 'b> {
             return Ok(None);
         }
         let blob = self
-            .store(PackKind::Index, postcard::to_allocvec(&self.fragments)?)
+            .store(PackKind::Index, postcard::to_vec(&self.fragments)?)
             .await?;
         let number = self.tables.len() as u64 * TABLE_PAGES + self.pages.len() as u64;
         Ok(Some(PageEntry {
@@ -339,7 +339,7 @@ impl<'a, 'b> StreamWriter<'a, 'b> {
             return Ok(None);
         }
         let blob = self
-            .store(PackKind::Index, postcard::to_allocvec(pages)?)
+            .store(PackKind::Index, postcard::to_vec(pages)?)
             .await?;
         let table = TableEntry::new(self.tables.len() as u64, blob, pages);
         table.add_packs(pages, packs);

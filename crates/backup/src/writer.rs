@@ -288,7 +288,7 @@ impl<'a> BackupWriter<'a> {
         manifest.add_sections_of(self.earlier.clone());
         self.checkpoints.push_back(QueuedCheckpoint {
             upload_count: self.uploads.len(),
-            manifest: postcard::to_allocvec(&manifest)?,
+            manifest: postcard::to_vec(&manifest)?,
         });
         self.write_checkpoint_if_ready().await
     }

@@ -185,7 +185,7 @@ impl<'a> ChunkRecord<'a> {
 
     pub(crate) fn encode(range: TimeRange, plain: &[u8]) -> Vec<u8> {
         let mut block = vec![0; lz4_flex::block::get_maximum_output_size(plain.len())];
-        let payload = match lz4_flex::compress_into(plain, &mut block) {
+        let payload = match lz4_flex::block::compress_into(plain, &mut block) {
             Ok(length) if length < plain.len() => &block[..length],
             _ => plain,
         };
@@ -223,7 +223,9 @@ impl<'a> ChunkRecord<'a> {
         let mut bytes = vec![0; self.plain_bytes];
         if self.payload.len() == self.plain_bytes {
             bytes.copy_from_slice(self.payload);
-        } else if lz4_flex::decompress_into(self.payload, &mut bytes).ok()? != self.plain_bytes {
+        } else if lz4_flex::block::decompress_into(self.payload, &mut bytes).ok()?
+            != self.plain_bytes
+        {
             return None;
         }
         Some(Chunk {

@@ -193,10 +193,7 @@ impl ConfigReplica {
             ConfigProposal::REVISION_FIELD.into(),
             Some(number.to_string().into()),
         ));
-        writes.push((
-            format!("history/{number}"),
-            postcard::to_allocvec(&record).ok(),
-        ));
+        writes.push((format!("history/{number}"), postcard::to_vec(&record).ok()));
 
         let dropped = if keeps_history {
             history::evict(&self.history, &record)
@@ -343,6 +340,5 @@ impl PendingRevision {
 }
 
 pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
-    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default())
-        .unwrap_or_default()
+    postcard::serialized_size(value).unwrap_or_default()
 }

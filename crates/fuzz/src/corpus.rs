@@ -76,7 +76,7 @@ fn parse_word(word: &str) -> Option<Vec<u8>> {
         return Some(SEPARATOR.into());
     }
     if word == "$spec" {
-        return postcard::to_allocvec(&ServiceSpec::default()).ok();
+        return postcard::to_vec(&ServiceSpec::default()).ok();
     }
     if let Some(name) = word.strip_prefix('@') {
         return rayos_sim::programs::compile(name).ok();

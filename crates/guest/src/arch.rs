@@ -85,7 +85,7 @@ extern "C" fn begin(parameters: *const u8) -> ! {
 
         // Map the devices, and the first GiB above them.
         for gib in [3, 4] {
-            let directory = Direct::dma_alloc(1, BufferDirection::Both).0;
+            let directory = Direct::dma_alloc(1, BufferDirection::Both, false).0;
             for page in 0..512 {
                 *(directory as *mut usize).add(page) = gib << 30 | page << 21 | 0x83;
             }
@@ -313,7 +313,7 @@ fn layout(pages: usize) -> Layout {
 
 // SAFETY: pages come zeroed and aligned from the heap, and devices reach all memory at the same addresses.
 unsafe impl Hal for Direct {
-    fn dma_alloc(pages: usize, _: BufferDirection) -> (PhysAddr, NonNull<u8>) {
+    fn dma_alloc(pages: usize, _: BufferDirection, _: bool) -> (PhysAddr, NonNull<u8>) {
         // SAFETY: drivers ask for at least a page.
         let start = unsafe { alloc_zeroed(layout(pages)) };
         // Physical address 0 tells the driver that the allocation failed.
@@ -321,7 +321,7 @@ unsafe impl Hal for Direct {
         (start as _, pointer)
     }
 
-    unsafe fn dma_dealloc(_: PhysAddr, start: NonNull<u8>, pages: usize) -> i32 {
+    unsafe fn dma_dealloc(_: PhysAddr, start: NonNull<u8>, pages: usize, _: bool) -> i32 {
         // SAFETY: `start` was returned by `dma_alloc` for the same number of pages.
         unsafe { dealloc(start.as_ptr(), layout(pages)) };
         0
@@ -331,11 +331,11 @@ unsafe impl Hal for Direct {
         unreachable!("only drivers for PCI map registers, such as those at {address:#x}")
     }
 
-    unsafe fn share(buffer: NonNull<[u8]>, _: BufferDirection) -> PhysAddr {
+    unsafe fn share(buffer: NonNull<[u8]>, _: BufferDirection, _: bool) -> PhysAddr {
         buffer.cast::<u8>().as_ptr() as _
     }
 
-    unsafe fn unshare(_: PhysAddr, _: NonNull<[u8]>, _: BufferDirection) {}
+    unsafe fn unshare(_: PhysAddr, _: NonNull<[u8]>, _: BufferDirection, _: bool) {}
 }
 
 /// Defines MMIO accessors that are never inlined. The monitor emulates only plain `mov` instructions, and the compiler

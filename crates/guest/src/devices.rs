@@ -149,7 +149,7 @@ impl Balloon {
     fn new(pages: u32) -> Result<Self> {
         let mut registers = present(transport(BALLOON))?;
         registers.begin_init(Feature::VERSION_1);
-        let mut queue = |index| VirtQueue::new(&mut registers, index, false, false);
+        let mut queue = |index| VirtQueue::new(&mut registers, index, false, false, false);
         let queues = [queue(0)?, queue(1)?];
         registers.finish_init();
         Ok(Self {

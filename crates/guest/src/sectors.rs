@@ -48,7 +48,7 @@ pub fn check(rounds: usize) -> Result<usize> {
     let mut registers = transport(DISK).ok_or(Error::Unsupported)?;
     registers.begin_init(Feature::VERSION_1);
     registers.write_driver_features(FEATURES);
-    let queue = VirtQueue::new(&mut registers, 0, false, false)?;
+    let queue = VirtQueue::new(&mut registers, 0, false, false, false)?;
     registers.finish_init();
     let mut disk = BatchDriver(registers, queue);
 

@@ -377,7 +377,8 @@ impl ContainerProcess {
         result?;
         let code = status.code().unwrap_or(128 + status.signal().unwrap_or(0));
         if code == 128 + libc::SIGKILL && container.setup.cgroup.has_oom_kill() {
-            let text = "rayos: a process was killed for lack of memory; raise mem_limit or --memory\n";
+            let text =
+                "rayos: a process was killed for lack of memory; raise mem_limit or --memory\n";
             stream.send(&if self.invocation.streams.is_terminal {
                 Event::Output(text.into())
             } else {

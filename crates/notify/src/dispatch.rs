@@ -296,7 +296,7 @@ impl Dispatcher {
         let mut logs = self.own.logs.clone();
         let mut count = logs.values().map(NotificationLog::len).max()?;
         while count > 0 {
-            let bytes = postcard::to_allocvec(&logs).ok()?;
+            let bytes = postcard::to_vec(&logs).ok()?;
             if bytes.len() <= bytes_max {
                 return Some(bytes);
             }

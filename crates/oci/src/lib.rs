@@ -302,7 +302,7 @@ pub struct HostPort {
 pub struct InvalidMessage;
 
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
-    let body = postcard::to_allocvec(message).unwrap_or_default();
+    let body = postcard::to_vec(message).unwrap_or_default();
     [&(body.len() as u32).to_le_bytes(), &body[..]].concat()
 }
 

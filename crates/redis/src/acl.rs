@@ -56,7 +56,7 @@ impl StoreUser {
 
     pub(crate) fn rights(&self) -> Vec<u8> {
         // Writing to a vector does not fail.
-        postcard::to_allocvec(&(self.can_write, &self.prefixes)).unwrap_or_default()
+        postcard::to_vec(&(self.can_write, &self.prefixes)).unwrap_or_default()
     }
 
     pub(crate) fn from_rights(rights: &[u8]) -> RedisResult<Self> {

@@ -280,7 +280,7 @@ impl EntryBuilder {
     pub fn system(request: &SystemRequest) -> Self {
         let mut builder = Self::with(RespVersion::Resp2, SYSTEM, 0, &[]);
         // Writing to a vector does not fail.
-        builder.push_args(&[b"", &postcard::to_allocvec(request).unwrap_or_default()]);
+        builder.push_args(&[b"", &postcard::to_vec(request).unwrap_or_default()]);
         builder
     }
 

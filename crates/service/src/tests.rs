@@ -38,7 +38,7 @@ fn every_field_survives_the_configuration_and_the_plan() {
     let json = stored(&example).to_string();
     assert_eq!(serde_json::from_str::<ServiceSpec>(&json).unwrap(), example);
 
-    let bytes = postcard::to_allocvec(&example).unwrap();
+    let bytes = postcard::to_vec(&example).unwrap();
     assert_eq!(postcard::from_bytes(&bytes), Ok(example));
 }
 

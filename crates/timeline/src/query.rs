@@ -30,7 +30,7 @@ pub enum TimelineRequest {
 
 impl TimelineRequest {
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).unwrap_or_default()
+        postcard::to_vec(self).unwrap_or_default()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
@@ -278,7 +278,7 @@ impl TimelineScan {
     }
 
     pub fn answer(&self) -> Vec<u8> {
-        postcard::to_allocvec(&self.page.records).unwrap_or_default()
+        postcard::to_vec(&self.page.records).unwrap_or_default()
     }
 }
 

@@ -235,7 +235,7 @@ impl VmBoard {
                 .map(|it| (*it.inner.state(), it.inner.save()))
                 .collect(),
         };
-        postcard::to_allocvec(&saved).ok()
+        postcard::to_vec(&saved).ok()
     }
 }
 

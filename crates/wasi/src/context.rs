@@ -493,7 +493,7 @@ mod tests {
         let mut destination = context_at(5);
         assert_eq!(wait(&mut source), until(9_100));
         source.clock = context_at(9_060).clock;
-        let bytes = postcard::to_allocvec(&source.save()).unwrap();
+        let bytes = postcard::to_vec(&source.save()).unwrap();
         destination.restore(postcard::from_bytes(&bytes).unwrap());
         assert_eq!(destination.monotonic().as_nanos(), 9_060);
         assert_eq!(wait(&mut destination), until(45));

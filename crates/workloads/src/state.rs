@@ -851,7 +851,7 @@ pub fn report_update(node: NodeNumber, heartbeat: u64, report: &NodeReport) -> T
 
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
     // Writing to a vector does not fail.
-    postcard::to_extend(value, vec![FORMAT]).unwrap_or_default()
+    postcard::serialize_with_flavor(value, vec![FORMAT]).unwrap_or_default()
 }
 
 /// Returns the value and the remaining bytes.

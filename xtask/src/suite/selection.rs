@@ -157,6 +157,9 @@ fn is_identifier(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::process;
+    use std::collections::BTreeSet;
+    use std::time::Duration;
 
     fn select(filter: &str, is_host_only: bool) -> anyhow::Result<Selection> {
         Selection::new(&workspace::root(), &[filter.to_string()], is_host_only)
@@ -193,6 +196,27 @@ mod tests {
         for filter in ["no_such_test", "a) | all(", "../src"] {
             assert!(select(filter, false).is_err(), "{filter}");
         }
+    }
+
+    /// The packages that `cargo tree` lists for these arguments, each with its features.
+    fn features(arguments: &[&str]) -> BTreeSet<String> {
+        let mut cargo = workspace::cargo();
+        cargo.args(["tree", "--prefix=none", "--format={p} {f}"]);
+        let tree = process::checked_output(cargo.args(arguments), Duration::from_secs(600));
+        let lines = tree.as_ref().unwrap().lines();
+        lines.map(|it| it.trim_suffix(" (*)").into()).collect()
+    }
+
+    /// An update of a dependency can undo this, and then each selection spends minutes on its own build of the kernel.
+    #[test]
+    fn all_selections_share_one_build_of_the_kernel() {
+        let alone = features(&["--package=rayos-kernel", "--edges=no-dev"]);
+        let together = features(&["--workspace"]);
+        let different: Vec<_> = alone.difference(&together).collect();
+        assert!(
+            different.is_empty(),
+            "crates/features must add the workspace's features to {different:?}"
+        );
     }
 
     #[test]

@@ -66,14 +66,14 @@ fn a_set_behaves_like_a_b_tree() {
 fn the_serialized_form_is_that_of_a_b_tree() {
     let entries = [(3_u8, 30_u32), (1, 10), (3, 31), (2, 20)];
     let map = SortedMap::from(entries);
-    let bytes = postcard::to_allocvec(&BTreeMap::from(entries)).unwrap();
-    assert_eq!(postcard::to_allocvec(&map), Ok(bytes));
-    let unsorted = postcard::to_allocvec(entries.as_slice()).unwrap();
+    let bytes = postcard::to_vec(&BTreeMap::from(entries)).unwrap();
+    assert_eq!(postcard::to_vec(&map), Ok(bytes));
+    let unsorted = postcard::to_vec(entries.as_slice()).unwrap();
     assert_eq!(postcard::from_bytes(&unsorted), Ok(map));
 
     let set = SortedSet::from(entries);
-    let bytes = postcard::to_allocvec(&BTreeSet::from(entries)).unwrap();
-    assert_eq!(postcard::to_allocvec(&set), Ok(bytes));
+    let bytes = postcard::to_vec(&BTreeSet::from(entries)).unwrap();
+    assert_eq!(postcard::to_vec(&set), Ok(bytes));
     assert_eq!(postcard::from_bytes(&unsorted), Ok(set));
 }
 

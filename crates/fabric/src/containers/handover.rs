@@ -294,7 +294,7 @@ impl ContainerRouter {
     /// If the datagram is lost, the batch is sent again.
     fn send_datagram(&mut self, tx: &mut Tx<'_>, node: u8, datagram: &Datagram) {
         if let Some(tunnel) = self.tunnel_path(tx, node)
-            && let Ok(bytes) = postcard::to_extend(datagram, vec![DATAGRAM_MARK])
+            && let Ok(bytes) = postcard::serialize_with_flavor(datagram, vec![DATAGRAM_MARK])
         {
             let _ = self.send_sealed(tx, &tunnel, bytes, 0);
         }

@@ -126,7 +126,7 @@ fn store_spec(spec: &ServiceSpec) -> Option<()> {
     let from_json = serde_json::from_str::<ServiceSpec>(&json.to_string());
     assert_eq!(from_json.as_ref().ok(), Some(spec));
 
-    let bytes = postcard::to_allocvec(spec).unwrap_or_default();
+    let bytes = postcard::to_vec(spec).unwrap_or_default();
     let from_postcard = postcard::from_bytes::<ServiceSpec>(&bytes);
     assert_eq!(from_postcard.as_ref(), Ok(spec));
     Some(())

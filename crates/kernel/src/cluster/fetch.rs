@@ -249,7 +249,7 @@ impl Stream {
         message: &impl Serialize,
     ) -> Result<(), BulkError> {
         // Writing to a vector does not fail.
-        let bytes = postcard::to_extend(message, Vec::<u8>::new()).unwrap_or_default();
+        let bytes = postcard::to_vec(message).unwrap_or_default();
         self.write(cx, &[bytes.len() as u8]).await?;
         self.write(cx, &bytes).await
     }

@@ -51,7 +51,7 @@ pub struct OverlayAnnouncement {
 
 impl OverlayAnnouncement {
     fn send(&self, cluster: &mut Cluster, node: u8) {
-        if let Ok(message) = postcard::to_allocvec(self) {
+        if let Ok(message) = postcard::to_vec(self) {
             // If the queue is full, the next announcement follows in a second.
             let _ = cluster.send(node, ClusterChannel::Overlays, &message);
         }

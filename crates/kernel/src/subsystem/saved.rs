@@ -19,7 +19,7 @@ pub struct SavedSettings(pub SortedMap<String, Vec<u8>>);
 impl SavedSettings {
     pub fn put_list<T: Serialize>(&mut self, name: &str, items: impl Iterator<Item = T>) {
         let items: Vec<_> = items.collect();
-        match postcard::to_allocvec(&items) {
+        match postcard::to_vec(&items) {
             Ok(bytes) if !items.is_empty() => self.0.insert(name.into(), bytes),
             _ => self.0.remove(name),
         };

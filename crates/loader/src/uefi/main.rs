@@ -59,7 +59,7 @@ extern "efiapi" fn main(image: Handle, table: *const SystemTable) -> Status {
     }
 }
 
-fn start_kernel() -> Result<core::convert::Infallible, LoadError> {
+fn start_kernel() -> Result<!, LoadError> {
     // The firmware would reset after five minutes, which a remote console's virtual CD can take. Not all have a watchdog.
     let _ = boot::set_watchdog_timer(0, 0x1_0000, None);
 

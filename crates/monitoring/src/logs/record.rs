@@ -70,7 +70,7 @@ impl LogLine {
 
 pub(super) fn encode(value: &impl Serialize, output: &mut Vec<u8>) {
     // Writing to a vector does not fail.
-    *output = postcard::to_extend(value, core::mem::take(output)).unwrap_or_default();
+    let _ = postcard::to_extend(value, output);
 }
 
 /// Returns the records before the first damaged one.

@@ -98,7 +98,7 @@ impl Lock<'_> {
     fn acquire(&self, next: impl Fn(usize) -> Option<usize>) {
         let was_on = interrupts::are_enabled();
         interrupts::disable();
-        while self.0.fetch_update(Acquire, Relaxed, &next).is_err() {
+        while self.0.try_update(Acquire, Relaxed, &next).is_err() {
             core::hint::spin_loop();
         }
         let local = core_local::current();

@@ -11,10 +11,10 @@ use super::layout::PAGE_BYTES;
 use super::programs::{extend, has_lost_pages, release, reserve, sync_tlb, unmap};
 use crate::arch::fiber;
 use alloc::boxed::Box;
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
 use rayos_base::fixed::Vec;
 use rayos_base::sync::IrqLock;
-use wasmtime::{Error, LinearMemory, MemoryCreator, MemoryType};
+use wasmtime::{Error, LinearMemory, MemoryCreator, MemoryRequest};
 
 /// Unmapped bytes below a stack, to catch overflows.
 const STACK_GUARD_BYTES: u64 = 64 << 10;
@@ -147,17 +147,11 @@ pub(super) struct LinearMemoryCreator;
 
 // SAFETY: by this file's invariant; the reservation and the guard are those that compiled code relies on.
 unsafe impl MemoryCreator for LinearMemoryCreator {
-    fn new_memory(
-        &self,
-        _: MemoryType,
-        bytes: usize,
-        _: Option<usize>,
-        reserved: Option<usize>,
-        guard: usize,
-    ) -> Result<Box<dyn LinearMemory>, String> {
-        let capacity = reserved.unwrap_or(bytes) as u64;
-        let lease = Lease::new(&MEMORIES, bytes as u64, capacity, guard as u64, true);
-        let lease = lease.map_err(|error| error.to_string())?;
+    fn new_memory(&self, request: &MemoryRequest<'_>) -> Result<Box<dyn LinearMemory>, Error> {
+        let bytes = request.minimum() as u64;
+        let capacity = request.reserved_size_in_bytes() as u64;
+        let guard = request.guard_size_in_bytes() as u64;
+        let lease = Lease::new(&MEMORIES, bytes, capacity, guard, true).map_err(failed)?;
         fiber::add_memory(lease.0.start);
         Ok(Box::new(lease))
     }

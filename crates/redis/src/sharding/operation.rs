@@ -153,7 +153,8 @@ impl ShardOperation {
     }
 
     pub fn to_entry(&self) -> Vec<u8> {
-        postcard::to_extend(self, entry::operation_header().to_vec()).unwrap_or_default()
+        postcard::serialize_with_flavor(self, entry::operation_header().to_vec())
+            .unwrap_or_default()
     }
 
     pub fn parse(entry: &[u8]) -> Result<Self, EntryError> {

@@ -197,7 +197,7 @@ impl StoreState {
         ready.write(&self.clock.to_le_bytes());
 
         if let Some(shard) = &self.shard {
-            for part in postcard::to_allocvec(shard)
+            for part in postcard::to_vec(shard)
                 .unwrap_or_default()
                 .chunks(STORE_STRING_BYTES_MAX)
             {
@@ -206,9 +206,9 @@ impl StoreState {
         }
 
         if self.config != StoreConfig::default() {
-            let config = postcard::to_allocvec(&self.config).unwrap_or_default();
+            let config = postcard::to_vec(&self.config).unwrap_or_default();
             write_record(&mut ready, CONFIG, &[&config]);
-            let prefixes = postcard::to_allocvec(&self.config.prefixes).unwrap_or_default();
+            let prefixes = postcard::to_vec(&self.config.prefixes).unwrap_or_default();
             write_record(&mut ready, PREFIXES, &[&prefixes]);
         }
 

@@ -17,7 +17,8 @@ use wasmtime::{Engine, Error, ResourceLimiter, Result, Store};
 
 /// Enough for two streams and their pollables on every descriptor.
 const RESOURCES_MAX: usize = 2048;
-/// Handles, including those of the resources that the component defines itself.
+/// Slots for handles, including those of the resources that the component defines itself. Each inner instance keeps the
+/// slots that it has once used.
 const HANDLES_MAX: usize = 2 * RESOURCES_MAX;
 const MEMORIES_MAX: usize = 4;
 /// Python has a core instance for each native extension.

@@ -312,7 +312,7 @@ impl Log {
         let frame = Frame {
             sequence: self.next_sequence,
             region_blocks: self.region_blocks as u32,
-            body: &postcard::to_allocvec(&body).ok()?,
+            body: &postcard::to_vec(&body).ok()?,
         };
 
         let position = self.position()?;

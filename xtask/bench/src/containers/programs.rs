@@ -9,7 +9,7 @@ use xtask::deadline::Deadline;
 use xtask::examples::{self, run_checked};
 use xtask::{linux, progress, workspace};
 
-/// The Wasmtime package for Linux. It has the same major version as the kernel's engine.
+/// The Wasmtime package for Linux. The CLI loads code that the package has compiled, so both have the same major version.
 pub const WASMTIME_PACKAGE: &str = "wasmtime==48.0.0";
 pub const WASMTIME_CLI: &str = "wasmtime-cli@48.0.8";
 /// `serve` does not build without the next two. The library's code loads only with the last two.

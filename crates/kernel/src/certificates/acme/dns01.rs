@@ -150,7 +150,7 @@ fn load_records(cx: &KernelContext) -> Vec<PublishedRecord> {
 }
 
 async fn store_records(task: &mut TaskContext, records: &[PublishedRecord]) -> Result<(), Failure> {
-    let bytes = postcard::to_allocvec(records)?;
+    let bytes = postcard::to_vec(records)?;
     update(task, TableUpdate::new(TABLE).put(RECORDS_FIELD, bytes)).await?;
     Ok(())
 }

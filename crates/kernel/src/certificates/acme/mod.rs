@@ -163,7 +163,7 @@ impl AcmeRenewal {
         let is_leader = cx.get::<Database>().is_leader();
         self.order.take_if(|_| !is_leader);
         self.last_failure.take_if(|(name, it)| {
-            !is_leader || field(cx, name) == postcard::to_allocvec(it).ok().as_deref()
+            !is_leader || field(cx, name) == postcard::to_vec(it).ok().as_deref()
         });
         self.maybe_finish_order(cx, now);
         self.step_cleanup(cx, is_leader);
@@ -238,7 +238,7 @@ impl AcmeRenewal {
                 retry_unix_secs: now + (BACKOFF_SECS << count),
                 text,
             };
-            change = change.put(&name, postcard::to_allocvec(&failure).ok()?);
+            change = change.put(&name, postcard::to_vec(&failure).ok()?);
             self.last_failure = Some((name, failure));
         } else {
             cx.write_log(

@@ -73,7 +73,7 @@ impl Replica {
             return;
         }
         self.checks.due = Some(now + RETRY_PAUSE);
-        if let Ok(entry) = postcard::to_allocvec(&(CHECK, &self.checks.cursor)) {
+        if let Ok(entry) = postcard::to_vec(&(CHECK, &self.checks.cursor)) {
             // If the log is full, the retry does it.
             let _ = self.raft.propose(entry.into());
         }

@@ -113,7 +113,7 @@ impl SnapshotLog {
 
     /// Starts to write a snapshot. Returns `false` if it is too large.
     pub(super) fn write(&mut self, cx: &mut KernelContext, saved: SavedSettings) -> bool {
-        let bytes = postcard::to_allocvec(&saved).unwrap_or_default();
+        let bytes = postcard::to_vec(&saved).unwrap_or_default();
         let was_too_large = core::mem::replace(
             &mut self.is_too_large,
             bytes.len() > Self::capacity_bytes(cx),

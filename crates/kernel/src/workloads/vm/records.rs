@@ -97,7 +97,7 @@ impl VmRecordBuffer {
         records.put_record(
             VmRecordKind::Manifest,
             FORMAT,
-            &postcard::to_allocvec(manifest).unwrap_or_default(),
+            &postcard::to_vec(manifest).unwrap_or_default(),
         );
         records
     }

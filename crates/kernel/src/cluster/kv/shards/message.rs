@@ -73,7 +73,7 @@ pub struct ShardReport {
 
 impl ShardMessage {
     pub fn to_bytes(&self) -> Vec<u8> {
-        postcard::to_extend(self, Vec::with_capacity(128)).unwrap_or_default()
+        postcard::serialize_with_flavor(self, Vec::with_capacity(128)).unwrap_or_default()
     }
 
     /// Reads the first message of a bundle.
@@ -146,7 +146,7 @@ impl ShardOutbox {
         is_read: bool,
     ) {
         let (_, proposal) = to;
-        let bytes = postcard::to_allocvec(response).unwrap_or_default();
+        let bytes = postcard::to_vec(response).unwrap_or_default();
         if bytes.len() <= PART_BYTES {
             return self.send_part(to, bytes.len(), bytes);
         }

@@ -344,11 +344,7 @@ impl LinuxImage {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        [
-            &SIGNATURE[..],
-            &postcard::to_allocvec(self).unwrap_or_default(),
-        ]
-        .concat()
+        [&SIGNATURE[..], &postcard::to_vec(self).unwrap_or_default()].concat()
     }
 
     pub fn digest(&self) -> Digest {
@@ -540,7 +536,7 @@ mod tests {
 
     fn parse(config: &str, options: &str) -> (ImageProcess, ContainerSettings) {
         let process: ImageProcess = serde_json::from_str(config).unwrap();
-        let stored = postcard::to_allocvec(&process).unwrap();
+        let stored = postcard::to_vec(&process).unwrap();
         let process = postcard::from_bytes(&stored).unwrap();
         let options = Vec::from_iter(options.split_whitespace());
         (process, ContainerSettings::parse("a", &options).unwrap())

@@ -419,7 +419,7 @@ fn save(
         is_privileged: trust.is_privileged,
         containers,
     };
-    let bytes = postcard::to_allocvec(&saved).unwrap_or_default();
+    let bytes = postcard::to_vec(&saved).unwrap_or_default();
     outgoing.put_state(cx, &init.sandbox, &streams, bytes)
 }
 

@@ -245,7 +245,7 @@ impl ProjectVersion {
     }
 
     pub(crate) fn id(&self) -> u64 {
-        let encoded = postcard::to_allocvec(self).unwrap_or_default();
+        let encoded = postcard::to_vec(self).unwrap_or_default();
         let digest = sha256(&[&encoded]);
         digest.first_chunk().copied().map_or(0, u64::from_le_bytes)
     }

@@ -45,7 +45,7 @@ impl InitialFiles {
             .rposition(|it| *it != 0)
             .map_or(0, |it| it + 1);
 
-        let encode = |it: &InitialArchives| postcard::to_allocvec(it).unwrap_or_default();
+        let encode = |it: &InitialArchives| postcard::to_vec(it).unwrap_or_default();
         let mut archives = Self::archives(config, id);
         archives.kept.push((spec.clone(), archive[..length].into()));
         if archive.len().max(encode(&archives).len()) > INITIAL_BYTES_MAX {

@@ -116,7 +116,7 @@ impl OutgoingSandbox {
             root_bytes,
         };
         let mut unsent = VmRecordBuffer::default();
-        let bytes = postcard::to_allocvec(&offer).unwrap_or_default();
+        let bytes = postcard::to_vec(&offer).unwrap_or_default();
         unsent.put_record(VmRecordKind::Offer, FORMAT, &bytes);
         Ok(Some(Self {
             migration: OutgoingMigration::with_stream(cx, claim, stream, disks, unsent),
@@ -190,7 +190,7 @@ impl OutgoingSandbox {
             headroom_bytes: limit_bytes.saturating_sub(used_bytes),
             containers,
         };
-        let bytes = postcard::to_allocvec(&saved).unwrap_or_default();
+        let bytes = postcard::to_vec(&saved).unwrap_or_default();
         let unsent = &mut self.migration.unsent;
         unsent.put_record(VmRecordKind::State, 0, &bytes);
         Ok(())

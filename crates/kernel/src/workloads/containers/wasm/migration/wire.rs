@@ -66,7 +66,7 @@ pub fn bulk_streams(cx: &mut KernelContext) -> Result<&mut BulkStreams, ProgramE
 
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
     // Serialising into a vector cannot fail.
-    postcard::to_allocvec(value).unwrap_or_default()
+    postcard::to_vec(value).unwrap_or_default()
 }
 
 /// Returns the value and the remaining bytes.
