@@ -80,8 +80,15 @@ impl<'a> TrustedCode<'a> {
         Engine::detect_precompiled(self.program) == Some(Precompiled::Component)
     }
 
-    pub fn load_module(&self, engine: &Engine) -> Result<Module, Error> {
+    /// Fails if another version of Wasmtime compiled the code. Call this before anything else decodes its metadata.
+    pub fn check_version(&self, engine: &Engine) -> Result<(), Error> {
+        // The trap module comes from the same compiler, and is too small to take much time or memory.
         // SAFETY: the code is the unmodified output of a trusted compiler.
+        unsafe { Module::deserialize(engine, self.trap) }.map(drop)
+    }
+
+    pub fn load_module(&self, engine: &Engine) -> Result<Module, Error> {
+        // SAFETY: as above.
         unsafe { Module::deserialize(engine, self.program) }
     }
 

@@ -192,3 +192,49 @@ fn cached_code_is_measured_and_used_only_if_this_node_made_it() -> anyhow::Resul
     }
     node.guest.check_health()
 }
+
+/// Compiles a program, and makes the code look like that of a Wasmtime whose metadata this one cannot decode.
+fn compile_as_other_version(scratch: &TempDir, name: &str, text: &str) -> anyhow::Result<Vec<u8>> {
+    let manifest = include_str!("../../../../crates/compiler/Cargo.toml");
+    let (_, pinned) = manifest.split_once("\"=").context("no pinned version")?;
+    let (version, _) = pinned.split_once('"').context("no pinned version")?;
+
+    let mut code = fs::read(compile_module(scratch, name, &wat::parse_str(text)?)?.path)?;
+    for marker in [version, ".wasmtime.info"].map(str::as_bytes) {
+        while let Some(at) = code.windows(marker.len()).position(|it| it == marker) {
+            code[at] = b'0';
+        }
+    }
+    Ok(code)
+}
+
+/// A node has such code after an update that brought no compiler, or if its programs were compiled by hand.
+#[test]
+fn code_of_another_wasmtime_is_refused_for_its_version() -> anyhow::Result<()> {
+    const REASON: &str = "incompatible version";
+    let scratch = TempDir::new()?;
+    let compiler = compile_as_other_version(&scratch, "compiler", "(module)")?;
+    let component = compile_as_other_version(&scratch, "component", "(component)")?;
+    let module = scratch.path().join("hello.wasm");
+    fs::write(&module, hostile::build_module(""))?;
+
+    let settings = [
+        compile::trust_setting("compiler", &compiler),
+        compile::trust_setting("native", &component),
+    ];
+    let mut node = ContainerNode::boot_with("interpreter", &settings.join(" "), &[module])?;
+    node.put_file("compiler.bin", &compiler)?;
+    node.put_file("component.native", &component)?;
+
+    // The module is interpreted, and `status` says why.
+    node.run_container("hello", "hello", "")?;
+    ensure!(node.wait_for_exit("hello")? == "exited");
+    let (_, problems) = node.guest.try_run("status problems")?;
+    let (_, refusal) = node.guest.try_run("containers run component.native")?;
+
+    ensure!(
+        problems.contains(REASON) && refusal.contains(REASON),
+        "{problems}{refusal}"
+    );
+    Ok(())
+}

@@ -484,6 +484,7 @@ fn instance(
 impl Subsystem for Containers {
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         self.volumes.visit_warnings(visit);
+        self.loader.visit_warnings(visit);
         for container in self.table.listed() {
             let name = &container.settings.name;
             let is_over = container.state == State::Stopped

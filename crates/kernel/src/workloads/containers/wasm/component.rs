@@ -35,6 +35,7 @@ impl Program {
         let engine = ENGINE.try_call_once(|| new_engine(LARGE_STACK_BYTES))?;
         let linker = LINKER.try_call_once(|| ComponentLinker::new(engine))?;
 
+        code.check_version(engine)?;
         let heap_bytes = instance_heap_bytes(code.program())?;
         let component = code.load_component(engine)?;
         let trap = code.load_trap(engine)?;

@@ -51,11 +51,20 @@ const COMPILER_HEAP_DIVISOR: usize = 8;
 pub(crate) struct ProgramLoader {
     loads: Vec<RunningLoad>,
     preloads: Vec<Weak<Preload>>,
-    is_compiler_installed: bool,
+    compiler: CompilerState,
     /// A random key that is used in place of the disk key if the node has no disk key. It lets the node still cache
     /// code, and send cached code to other nodes. The key is lost at the next boot, and the cached code then becomes
     /// invalid.
     boot_key: Option<DiskKey>,
+}
+
+#[derive(Default)]
+enum CompilerState {
+    #[default]
+    NotLoaded,
+    Installed,
+    /// Why the last attempt to load the compiler's code failed. The next program causes another attempt.
+    Refused(ProgramError),
 }
 
 /// Keeps a program loaded for a container that does not exist yet. An update uses this to compile the new program while
@@ -101,6 +110,13 @@ pub(super) enum LoadStage {
 impl ProgramLoader {
     pub(crate) const fn is_idle(&self) -> bool {
         self.loads.is_empty() && self.preloads.is_empty()
+    }
+
+    pub(crate) fn visit_warnings(&self, visit: &mut dyn FnMut(&str, fmt::Arguments<'_>)) {
+        if let CompilerState::Refused(why) = &self.compiler {
+            let text = format_args!("cannot load the compiler ({why}); an update replaces it");
+            visit("update status", text);
+        }
     }
 
     fn preloads(&self) -> impl Iterator<Item = Rc<Preload>> {
@@ -460,7 +476,11 @@ impl Load {
 /// The compiler's digest is added to the measured boot log, so that remote attestation shows which compiler the node
 /// uses. The boot settings are in that log too, but they do not name a compiler that came with a RayOS update.
 async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), ProgramError> {
-    if cx.with(|kernel, _| kernel.get::<Containers>().loader.is_compiler_installed) {
+    let is_installed = cx.with(|kernel, _| {
+        let state = &kernel.get::<Containers>().loader.compiler;
+        matches!(state, CompilerState::Installed)
+    });
+    if is_installed {
         return Ok(());
     }
 
@@ -473,9 +493,13 @@ async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), Prog
             .measure_program(now, "compiler", &trusted)
     })?;
 
-    run_job(cx, move || install_compiler(&code, &trusted)).await?;
-    cx.with(|kernel, _| kernel.get_mut::<Containers>().loader.is_compiler_installed = true);
-    Ok(())
+    let result = run_job(cx, move || install_compiler(&code, &trusted)).await;
+    let state = match &result {
+        Ok(()) => CompilerState::Installed,
+        Err(why) => CompilerState::Refused(why.clone()),
+    };
+    cx.with(|kernel, _| kernel.get_mut::<Containers>().loader.compiler = state);
+    result
 }
 
 pub(super) async fn read_cached(
