@@ -38,10 +38,10 @@ impl Screenshot {
             bail!("the screendump is no PPM picture of {width}x{height}");
         }
         // Use the brightest channel, so that red text is as legible as white.
-        let grey = |pixel: &[u8]| pixel.iter().copied().max().unwrap_or_default();
+        let grey = |pixel: &[u8; 3]| pixel.iter().copied().max().unwrap_or_default();
         Ok(Screenshot {
             width,
-            pixels: rest.chunks_exact(3).map(grey).collect(),
+            pixels: rest.as_chunks().0.iter().map(grey).collect(),
         })
     }
 

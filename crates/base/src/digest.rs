@@ -102,7 +102,7 @@ pub fn parse_hex<'b>(text: &str, bytes: &'b mut [u8]) -> Option<&'b [u8]> {
     if !digits.len().is_multiple_of(2) {
         return None;
     }
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+    for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
         let digit = |digit: u8| char::from(digit).to_digit(16);
         *byte = (digit(pair[0])? << 4 | digit(pair[1])?) as u8;
     }

@@ -350,7 +350,7 @@ mod tests {
 
         let stored = serde_json::to_string(&request.requested).unwrap();
         let requested: RequestedPorts = serde_json::from_str(&stored).unwrap();
-        assert_eq!(requested.fixed_host_ports(), [5..=6]);
+        assert_eq!(requested.fixed_host_ports(), [RangeInclusive::new(5, 6)]);
         assert_eq!(requested.bindings_json(), bindings);
     }
 

@@ -124,7 +124,7 @@ impl Repairer {
 
         let mut moved = Vec::new();
         let mut commit_at = self.node.now() + COMMIT_INTERVAL;
-        for index in 0..map.shards.len() {
+        for (index, shard) in map.shards.iter().enumerate() {
             let moving = move_of(index);
             let scrubs = before.unscrubbed.contains(index);
             let coverage = if is_full(index) {
@@ -134,7 +134,7 @@ impl Repairer {
             };
             let cursor = ShardCursor::new(coverage, index);
             // A shrink drops a copy without making a new one, so the remaining copies must be read.
-            let checks_data = scrubs || (moving.is_some() && map.shards[index].is_shrinking());
+            let checks_data = scrubs || (moving.is_some() && shard.is_shrinking());
 
             self.node.state().replica.partly_moved.set(index, false);
             let visited = !is_due(index) || self.sync_shard(member, cursor, checks_data).await;

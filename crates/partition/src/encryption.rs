@@ -155,6 +155,7 @@ impl DiskLayouts {
     }
 }
 
+#[expect(clippy::result_large_err, reason = "each call waits for a disk")]
 impl LayoutJob {
     /// Returns `content`, unless it is a RayOS disk that the node cannot or must not use.
     pub(crate) async fn apply_keys(&self, content: DiskContents) -> Result<DiskContents, IoError> {

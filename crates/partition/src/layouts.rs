@@ -354,6 +354,7 @@ pub(crate) struct LayoutJob {
     pub keys: Option<DiskKeys>,
 }
 
+#[expect(clippy::result_large_err, reason = "each call waits for a disk")]
 impl LayoutJob {
     pub(crate) async fn probe(self) {
         // Ignore errors: a failed request has already recorded its error in the disk's state.

@@ -234,7 +234,7 @@ impl LogMirror {
     fn next_disk(&self, pending: &MirroredRequest) -> Option<DiskLayout> {
         let primary = self.primary().filter(|_| pending.error.is_none())?;
         if pending.request.operation == Read {
-            return Some(primary).filter(|_| !pending.done.contains(&true));
+            return (!pending.done.contains(&true)).then_some(primary);
         }
         let mut layouts = self.disks.iter().map(|it| it.layout);
         layouts.find(|it| !pending.done[it.log.disk] && !pending.in_flight[it.log.disk])

@@ -176,7 +176,7 @@ pub fn derive_ciphers(
 ) -> [Cipher; 2] {
     [0, 1].map(|direction| {
         let [nonce, key] =
-            [b'A', b'C'].map(|letter| sha256(&[secret, digest, &[letter + direction], session_id]));
+            b"AC".map(|letter| sha256(&[secret, digest, &[letter + direction], session_id]));
         let keys = [key, sha256(&[secret, digest, &key])];
         Cipher::new(algorithms[usize::from(direction)], keys, &nonce)
     })

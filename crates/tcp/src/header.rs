@@ -131,7 +131,7 @@ impl Header {
             (3, [shift]) => self.window_shift = Some((*shift).min(WINDOW_SHIFT_MAX)),
             (4, []) => self.is_sack_permitted = true,
             (5, blocks) if !blocks.is_empty() && blocks.len() % 8 == 0 => {
-                for block in blocks.chunks_exact(8) {
+                for block in blocks.as_chunks::<8>().0 {
                     self.sack
                         .push((sequence_at(block), sequence_at(&block[4..])));
                 }

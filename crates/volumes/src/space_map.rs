@@ -221,7 +221,8 @@ impl SpaceState {
         state[..4].copy_from_slice(&self.cursor.to_le_bytes());
         state[4..12].copy_from_slice(&self.map_pages.to_le_bytes());
         state[12..].copy_from_slice(&(self.dropped.len() as u16).to_le_bytes());
-        for (bytes, tree) in trees.chunks_exact_mut(DROPPED_BYTES).zip(&self.dropped) {
+        let (slots, _) = trees.as_chunks_mut::<DROPPED_BYTES>();
+        for (bytes, tree) in slots.iter_mut().zip(&self.dropped) {
             let (pointer, rest) = bytes.split_at_mut(POINTER_BYTES);
             pointer.copy_from_slice(&tree.pointer.emit());
             // The largest volume has fewer than 2^32 blocks.

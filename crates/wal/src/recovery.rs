@@ -332,7 +332,8 @@ impl Log {
         };
         let scan = &mut recovery.scan;
         if let Some(bytes) = walk.newest_mut().bytes_at(scan.position) {
-            for sector in bytes.chunks_exact(SECTOR_BYTES).take(scan.left as usize) {
+            let (sectors, _) = bytes.as_chunks::<SECTOR_BYTES>();
+            for sector in sectors.iter().take(scan.left as usize) {
                 scan.inspect(sector, &rules, broken.at.number);
                 scan.position += 1;
                 scan.left -= 1;

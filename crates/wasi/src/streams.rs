@@ -97,7 +97,7 @@ fn write(
             memory.for_each_iovec(iovs, |bytes| Ok(connection.sent.push_partial(bytes)))
         }
         DescriptorTarget::File { node, offset } => {
-            let offset = Some(offset).filter(|_| !descriptor.flags.contains(FdFlags::APPEND));
+            let offset = (!descriptor.flags.contains(FdFlags::APPEND)).then_some(offset);
             let count = write_file(wasi, memory, fd, iovs, offset)?;
             let offset = offset.map_or(wasi.stat(node)?.size, |it| it + u64::from(count));
             wasi.descriptors.get_mut(fd)?.target = DescriptorTarget::File { node, offset };

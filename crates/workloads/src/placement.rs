@@ -310,10 +310,9 @@ impl<'a> PlacementRequest<'a> {
             Gpus { free }
         } else if let Some(free_bytes_per_s) = lacks(NETWORK) {
             Bandwidth { free_bytes_per_s }
-        } else if let Some(free_bytes) = lacks(DISK) {
-            Disk { free_bytes }
         } else {
-            return None;
+            let free_bytes = lacks(DISK)?;
+            Disk { free_bytes }
         };
         Some(reason)
     }

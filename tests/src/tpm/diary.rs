@@ -43,7 +43,7 @@ pub fn read(path: &Path) -> anyhow::Result<PcrBanks> {
     let mut registers = PcrBanks::fresh();
     let mut extensions = 0;
     let messages = messages(&text)?;
-    for pair in messages.chunks_exact(2) {
+    for pair in messages.as_chunks::<2>().0 {
         let [(true, command), (false, response)] = pair else {
             bail!("a command without an answer");
         };

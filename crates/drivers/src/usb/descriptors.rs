@@ -116,7 +116,7 @@ pub(crate) async fn read_string(device: &UsbDevice<'_>, index: u8) -> Result<Str
             .try_request(request(STRING, index, ENGLISH), &mut bytes)
             .await?;
     }
-    let letters = bytes[..bytes[0].into()].chunks_exact(2).skip(1);
+    let letters = bytes[..bytes[0].into()].as_chunks::<2>().0.iter().skip(1);
     Ok(sanitize_string(
         letters.map(|it| if it[1] == 0 { it[0] } else { b'?' }),
     ))

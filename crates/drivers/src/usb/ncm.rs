@@ -120,7 +120,7 @@ pub fn unpack(block: &[u8]) -> Option<Vec<&[u8]>> {
         let table = block.get(table_at..table_at + word(block, table_at + 4)?)?;
         unused = unused.checked_sub(table.len())?;
         table_at = word(table, 6).filter(|_| table.starts_with(TABLE_SIGNATURE))?;
-        for entry in table[TABLE_HEADER_BYTES..].chunks_exact(ENTRY_BYTES) {
+        for entry in table[TABLE_HEADER_BYTES..].as_chunks::<ENTRY_BYTES>().0 {
             let (start @ 1.., bytes @ 1..) = (word(entry, 0)?, word(entry, 2)?) else {
                 break;
             };

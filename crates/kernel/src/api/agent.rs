@@ -136,7 +136,7 @@ impl GuestAgent {
         }
         if name != SHUTDOWN || has_failed {
             self.output
-                .extend(response.to_string().bytes().chain([b'\n']));
+                .extend(response.to_string().bytes().chain(*b"\n"));
         }
     }
 

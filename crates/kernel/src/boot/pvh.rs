@@ -52,7 +52,7 @@ pub fn parse_start_info(
     let count = (word(info, 48)? as u32) as usize;
     let bytes =
         (read.bytes)(map, count.min(ENTRIES_MAX) * ENTRY_BYTES).ok_or(BootError::NoMemoryMap)?;
-    for entry in bytes.chunks_exact(ENTRY_BYTES) {
+    for entry in bytes.as_chunks::<ENTRY_BYTES>().0 {
         let start = word(entry, 0)?;
         let length = word(entry, 8)?;
         let kind = kind_of(word(entry, 16)? as u32);

@@ -64,7 +64,7 @@ pub(super) async fn overwrite(
             redacted::<LINE_MAX>(&line)
                 .bytes()
                 .filter(is_text)
-                .chain([b'\n']),
+                .chain(*b"\n"),
         );
     }
     // Carriage returns keep `cat` and `tail` useful.

@@ -460,7 +460,7 @@ impl Decoder<'_> {
 
 /// Decodes the `\uXXXX`, or the surrogate pair, with which `text` starts.
 fn unicode_escape(text: &[u8]) -> Option<char> {
-    let units = text.chunks_exact(6).map_while(|escape| {
+    let units = text.as_chunks::<6>().0.iter().map_while(|escape| {
         let mut digits = escape.strip_prefix(b"\\u")?.iter();
         digits.try_fold(0, |unit, digit| {
             Some(unit << 4 | char::from(*digit).to_digit(16)? as u16)

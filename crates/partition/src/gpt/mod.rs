@@ -133,8 +133,8 @@ fn parse_entry(bytes: &[u8], header: &GptHeader) -> Result<Option<GptPartition>,
         });
     }
     let mut name = Text::new();
-    let units = bytes[56..128].chunks_exact(2);
-    let units = units.map(|unit| u16::from_le_bytes([unit[0], unit[1]]));
+    let (units, _) = bytes[56..128].as_chunks();
+    let units = units.iter().copied().map(u16::from_le_bytes);
     for letter in char::decode_utf16(units.take_while(|unit| *unit != 0)) {
         let letter = letter.unwrap_or(char::REPLACEMENT_CHARACTER);
         let shown = if letter.is_control() { '?' } else { letter };
@@ -383,11 +383,8 @@ pub fn emit(table: &PartitionTable, geometry: GptGeometry, is_primary: bool, byt
         );
     }
     let entries = &mut bytes[entries_start..entries_start + entries_length];
-    for (partition, entry) in table
-        .partitions
-        .iter()
-        .zip(entries.chunks_exact_mut(ENTRY_BYTES))
-    {
+    let (slots, _) = entries.as_chunks_mut::<ENTRY_BYTES>();
+    for (partition, entry) in table.partitions.iter().zip(slots) {
         emit_entry(partition, geometry, entry);
     }
     let entries_crc = crc32(entries);
@@ -416,9 +413,10 @@ pub(crate) fn extend(
         return None;
     }
 
-    let entry = bytes[entries.clone()]
-        .chunks_exact_mut(ENTRY_BYTES)
-        .find(|it| Guid::read(it, 0) != Guid::ZERO && geometry.read_lba(it, 32) == first)?;
+    let (slots, _) = bytes[entries.clone()].as_chunks_mut::<ENTRY_BYTES>();
+    let entry = slots
+        .iter_mut()
+        .find(|it| Guid::read(*it, 0) != Guid::ZERO && geometry.read_lba(*it, 32) == first)?;
     geometry.write_lba(entry, 40, first + sectors - 1);
     let entries_crc = crc32(&bytes[entries.clone()]);
     if bytes[PARTITION_AT + 4] == PROTECTIVE {
@@ -469,8 +467,8 @@ fn emit_entry(partition: &GptPartition, geometry: GptGeometry, entry: &mut [u8])
     geometry.write_lba(entry, 32, partition.first);
     geometry.write_lba(entry, 40, partition.first + partition.sectors - 1);
     let name = partition.name.as_str().encode_utf16();
-    for (unit, target) in name.zip(entry[56..128].chunks_exact_mut(2)) {
-        target.copy_from_slice(&unit.to_le_bytes());
+    for (unit, target) in name.zip(entry[56..128].as_chunks_mut().0) {
+        *target = unit.to_le_bytes();
     }
 }
 

@@ -130,7 +130,7 @@ fn guarantees_hold_in_any_mix_whatever_other_tasks_do_for_any_seed() {
             }
         }
 
-        let ordinary = Some(PriorityBand::Kernel).filter(|_| seed % 2 == 0);
+        let ordinary = (seed % 2 == 0).then_some(PriorityBand::Kernel);
         let core = Core {
             ordinary,
             ..Core::new(&specs, seed)

@@ -434,9 +434,7 @@ fn find(message: &[u8], wanted: u8) -> usize {
 fn overload_fields(message: &mut Vec<u8>) {
     let overload = [code::OVERLOAD, 1, 3];
     for field in [44..108, 108..236] {
-        for chunk in message[field].chunks_exact_mut(3) {
-            chunk.copy_from_slice(&overload);
-        }
+        message[field].as_chunks_mut().0.fill(overload);
     }
     // The 3-byte options leave one byte of `sname` (64 bytes) and two of `file` (128 bytes) unfilled.
     message[107] = code::END;

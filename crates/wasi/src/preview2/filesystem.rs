@@ -370,7 +370,7 @@ impl FileStream {
     fn write_chunk(&mut self, wasi: &mut WasiContext, bytes: &[u8]) -> WasiResult {
         let node = wasi.writable_file(self.file.fd)?;
         if self.sync_version.is_none() {
-            let offset = Some(self.offset).filter(|_| !self.is_appending);
+            let offset = (!self.is_appending).then_some(self.offset);
             self.offset += wasi.write_at(node, offset, bytes)? as u64;
         }
         if wasi.descriptors.get(self.file.fd)?.is_synced() {

@@ -58,7 +58,7 @@ impl Connection {
         // Garage stores equal blocks only once, so no two blocks may be equal.
         let mut body = vec![b'v'; bytes];
         let now = UNIX_EPOCH.elapsed()?.as_nanos();
-        for (number, block) in (0..).zip(body.chunks_exact_mut(4096)) {
+        for (number, block) in (0..).zip(body.as_chunks_mut::<4096>().0) {
             block[..16].copy_from_slice(&(now << 32 | number).to_le_bytes());
         }
         Ok(self.request("PUT", &self.signer.object_path(key), &body)?.0)

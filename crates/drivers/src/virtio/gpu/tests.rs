@@ -48,8 +48,10 @@ impl Host {
         };
         let words: Vec<u32> = request
             .readable
-            .chunks_exact(4)
-            .map(|word| u32::from_le_bytes(word.try_into().unwrap()))
+            .as_chunks()
+            .0
+            .iter()
+            .map(|word| u32::from_le_bytes(*word))
             .collect();
         self.commands.push(words[0]);
         let response = self.execute(&words);

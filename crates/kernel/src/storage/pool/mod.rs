@@ -330,10 +330,9 @@ impl DiskPool {
         if self.lost != 0 || !volumes.is_ready() {
             return;
         }
-        for disk in 0..DISKS_MAX {
+        for copy in self.copies.iter_mut().flatten() {
             let is_member = |pool: &rayos_volumes::PoolRow, journal| pool.disks.contains(&journal);
-            let Some(location) = self.copies[disk].as_ref().and_then(|copy| {
-                let (log, replay) = copy.recovered()?;
+            let Some(location) = copy.recovered().and_then(|(log, replay)| {
                 let own = replay.pool.as_ref()?;
                 let pool = volumes.pool_row()?;
                 let is_ours = own.id == pool.id && is_member(pool, log.identity());
@@ -345,9 +344,7 @@ impl DiskPool {
             }) else {
                 continue;
             };
-            if let Ok(member) = volumes.add_member(location)
-                && let Some(copy) = &mut self.copies[disk]
-            {
+            if let Ok(member) = volumes.add_member(location) {
                 copy.join(member, None);
             }
         }

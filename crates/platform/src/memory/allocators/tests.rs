@@ -109,7 +109,12 @@ fn the_buddy_tree_finds_what_a_linear_search_finds() {
         }
         assert_eq!(
             buddy.count_free_blocks(128),
-            model.chunks_exact(128).filter(|it| all(it)).count()
+            model
+                .as_chunks::<128>()
+                .0
+                .iter()
+                .filter(|it| all(*it))
+                .count()
         );
     }
 }
