@@ -26,6 +26,10 @@
 
 extern crate alloc;
 
+// It has no code, and only sets the features of dependencies.
+#[cfg(not(target_os = "none"))]
+use rayos_features as _;
+
 #[macro_use]
 pub mod limits;
 #[macro_use]

@@ -59,7 +59,8 @@ fn bare_metal(selection: &[&str]) -> Command {
 }
 
 fn run(label: &str, mut command: Command) -> anyhow::Result<Vec<Finding>> {
-    // Warnings are not denied, so that clippy continues with the next crate; each still counts as a finding.
+    // Unlike `-Dwarnings`, this lets clippy continue with the next crate, and covers cargo's own lints of the manifests.
+    command.env("CARGO_BUILD_WARNINGS", "deny");
     command.args(["--message-format=short", "--keep-going"]);
     let (is_success, output) =
         progress::run_with_output(label, &mut command, Deadline::after(TIMEOUT))?;
