@@ -22,7 +22,7 @@ jobs:
       image: rust:1.100-bookworm
       options: --privileged --init
     env:
-      CARGO_INCREMENTAL: 0
+      CARGO_PROFILE_DEV_INCREMENTAL: "false"
       PART: ${{ matrix.part }}
     steps:
       - uses: actions/checkout@v4
