@@ -31,7 +31,6 @@ fn exec_prints_exactly_what_the_commands_print() {
     assert_eq!(output.stdout, "one\ntwo\nthree\n");
 }
 
-/// The simulator runs the examples of all other commands.
 #[test]
 fn version_names_the_profile_of_the_build() {
     let output = exec(&["version"]);
@@ -39,6 +38,7 @@ fn version_names_the_profile_of_the_build() {
     assert!(names("quick") || names("release"), "{}", output.stdout);
 }
 
+/// The simulator runs the examples of all other commands.
 #[test]
 fn the_tour_and_the_examples_that_need_hardware_work() {
     let commands = ["dhcp", "display", "mem", "profile"].map(|it| catalog::find(it).unwrap());

@@ -114,8 +114,8 @@ impl ProgramLoader {
 
     pub(crate) fn visit_warnings(&self, visit: &mut dyn FnMut(&str, fmt::Arguments<'_>)) {
         if let CompilerState::Refused(why) = &self.compiler {
-            let text = format_args!("cannot load the compiler ({why}); an update replaces it");
-            visit("update status", text);
+            let text = format_args!("cannot load the compiler: {why}");
+            visit("log", text);
         }
     }
 
