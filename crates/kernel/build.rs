@@ -13,7 +13,9 @@ fn main() {
     println!("cargo:rerun-if-env-changed=RAYOS_COMMIT_TIME");
     println!("cargo:rerun-if-env-changed=RAYOS_PROFILE");
 
-    let profile = env::var("RAYOS_PROFILE").ok();
+    let profile = env::var("RAYOS_PROFILE")
+        .or_else(|_| env::var("PROFILE"))
+        .ok();
     let facts = [
         ("RAYOS_BUILD_COMMIT", env::var("RAYOS_COMMIT").ok()),
         ("RAYOS_BUILD_TIME", env::var("RAYOS_COMMIT_TIME").ok()),
