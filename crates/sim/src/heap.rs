@@ -4,6 +4,7 @@
 //! allocation aborts the process.
 
 use rayos_base::prng::Prng;
+use rayos_platform::memory::guest::set_free_frames_fn;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::backtrace::Backtrace;
 use std::cell::Cell;
@@ -34,6 +35,8 @@ struct Counters {
     /// Seeds the choice of the next injected failure.
     queries: AtomicU64,
     has_run_out: AtomicBool,
+    /// The machine's page frames that no virtual machine has reserved.
+    free_frames: AtomicUsize,
 }
 
 impl Default for Heap {
@@ -44,6 +47,7 @@ impl Default for Heap {
                 .and_then(Self::available_bytes)
                 .unwrap_or(u64::MAX)
         });
+        set_free_frames_fn(|| CURRENT.get().map(Self::free_frames));
         Self(Box::leak(Box::new(Counters {
             limit_bytes: AtomicUsize::new(UNLIMITED),
             ..Counters::default()
@@ -92,6 +96,10 @@ impl Heap {
     /// 0 disables this.
     pub fn inject_failures(self, one_in: u64) {
         self.0.failure_one_in.store(one_in, Relaxed);
+    }
+
+    pub(crate) const fn free_frames(self) -> &'static AtomicUsize {
+        &self.0.free_frames
     }
 
     pub(crate) fn set_reserved_bytes(self, bytes: u64) {

@@ -9,6 +9,7 @@ mod disk;
 pub mod drill;
 mod frames;
 pub mod full_tables;
+pub mod guest;
 mod heap;
 pub mod hostile;
 pub mod life;

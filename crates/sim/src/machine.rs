@@ -2,6 +2,7 @@
 
 use crate::boot::{KERNEL_CODE, KERNEL_CONSTANTS, KERNEL_DATA, run_loader};
 use crate::disk::{DiskSettings, SimDisk};
+use crate::guest::{SimVcpu, VcpuClock, Witness};
 use crate::heap::{Heap, uncharged};
 use crate::real_time::IdleCores;
 use crate::segment::{Segment, SegmentPort};
@@ -27,6 +28,7 @@ use rayos_base::time::{Clock, Duration, Instant};
 use rayos_base::token::{self, Token};
 use rayos_base::tpm::TpmPort;
 use rayos_base::trace::TraceRing;
+use rayos_base::virtual_processor::VirtualProcessor;
 use rayos_base::wall_time::WallTime;
 use rayos_drivers::devices::ResetError;
 use rayos_drivers::devices::entry::{DeviceStatus, DeviceView, DevicesView, PortView, UnitView};
@@ -37,6 +39,7 @@ use rayos_kernel::sched::view::{ThreadView, ThreadsView};
 use rayos_kernel::subsystem::Machine;
 use rayos_platform::arch::view::{CoreView, CpuView, FeatureView, InterruptView, InterruptsView};
 use rayos_platform::limits::STACK_BYTES;
+use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
 use rayos_platform::memory::view::{MappingView, MemoryRangeView, MemoryView};
 use rayos_realtime::RealTimeCores;
 use rayos_tpm::shut_down;
@@ -44,6 +47,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+
+/// The kernel's heap is this part of a machine's memory.
+const HEAP_DIVISOR: u64 = 8;
+const NO_VIRTUALIZATION: &str = "this machine cannot run virtual machines";
 
 /// Configuration of a simulated machine.
 #[derive(Clone)]
@@ -79,6 +86,9 @@ pub struct Settings {
     pub tpm: Option<TpmSettings>,
     /// The machine's disks, at most `DISKS_MAX`.
     pub disks: Vec<DiskSettings>,
+    /// Where the machine's [simulated guests](crate::guest) report what they do. With `None`, the machine cannot run
+    /// virtual machines.
+    pub witness: Option<Witness>,
 }
 
 impl Settings {
@@ -124,6 +134,7 @@ impl Default for Settings {
             segments: Vec::new(),
             tpm: None,
             disks: vec![DiskSettings::default()],
+            witness: None,
         }
     }
 }
@@ -174,6 +185,11 @@ impl SimMachine {
         };
         let inputs = inputs(&boot, &settings);
 
+        let heap = Heap::default();
+        let free_bytes = settings.memory_bytes - settings.memory_bytes / HEAP_DIVISOR;
+        heap.free_frames()
+            .store(free_bytes as usize / PAGE_BYTES, Relaxed);
+
         Self {
             now: Instant::ZERO,
             shared_now: Arc::default(),
@@ -184,7 +200,7 @@ impl SimMachine {
             ports: ports(&settings),
             tpm: tpm(&settings),
             hardware: Hardware::default(),
-            heap: Heap::default(),
+            heap,
             workers: SimWorkers::new(settings.cores),
             log: Box::new(Log::new()),
             trace: Box::new(TraceRing::new()),
@@ -234,6 +250,11 @@ impl SimMachine {
         if let Some(screen) = &mut self.screen {
             screen.advance(self.now);
         }
+    }
+
+    /// The memory that is left for virtual machines.
+    pub fn free_bytes(&self) -> u64 {
+        (self.heap.free_frames().load(Relaxed) * PAGE_BYTES) as u64
     }
 
     /// The rate of the kernel's clock, in millionths of the true rate.
@@ -437,7 +458,7 @@ impl Machine for SimMachine {
     /// Returns the free heap memory. If the heap has no limit, the kernel's allocations are not subtracted.
     fn heap_free_bytes(&self) -> u64 {
         let free = self.heap.available_bytes();
-        free.unwrap_or(self.settings.memory_bytes / 8)
+        free.unwrap_or(self.settings.memory_bytes / HEAP_DIVISOR)
             .saturating_sub(self.hardware.leaked_bytes)
     }
 
@@ -449,8 +470,11 @@ impl Machine for SimMachine {
         let total_bytes = self.settings.memory_bytes;
         *view = MemoryView {
             total_bytes,
-            free_bytes: total_bytes,
-            heap_bytes: total_bytes / 8,
+            free_bytes: match self.settings.witness {
+                Some(_) => self.free_bytes(),
+                None => total_bytes,
+            },
+            heap_bytes: total_bytes / HEAP_DIVISOR,
             ..MemoryView::default()
         };
         let _ = view.ranges.push(MemoryRangeView {
@@ -511,6 +535,22 @@ impl Machine for SimMachine {
 
     fn take_finished_job(&mut self) -> Option<FinishedJob> {
         self.workers.take_finished_job(self.now)
+    }
+
+    fn virtual_processor(
+        &mut self,
+        memory: &mut GuestMemory,
+    ) -> Result<Box<dyn VirtualProcessor>, &'static str> {
+        let witness = self.settings.witness.clone().ok_or(NO_VIRTUALIZATION)?;
+        let clock = VcpuClock {
+            job_start_ns: self.shared_now.clone(),
+            spent_ns: self.workers.guest_ns.clone(),
+        };
+        Ok(Box::new(SimVcpu::new(memory, clock, witness)))
+    }
+
+    fn check_virtualization(&self) -> Result<(), &'static str> {
+        self.settings.witness.is_some().ok_or(NO_VIRTUALIZATION)
     }
 
     fn power(&mut self, action: PowerAction) {
@@ -614,6 +654,8 @@ pub struct SimWorkers {
     queue: JobQueue,
     /// The job of each busy core, with its completion time.
     busy: Vec<(Instant, Tenant, FinishedJob)>,
+    /// The time that a vCPU has spent in the job that is running.
+    guest_ns: Arc<AtomicU64>,
 }
 
 impl SimWorkers {
@@ -623,6 +665,7 @@ impl SimWorkers {
             count: cores.saturating_sub(1).max(1),
             queue: JobQueue::new(),
             busy: Vec::new(),
+            guest_ns: Arc::default(),
         }
     }
 
@@ -645,7 +688,13 @@ impl SimWorkers {
                 started_at: None,
                 result: None,
             });
-            self.busy.push((now + order.cost, order.tenant, ended));
+
+            // A guest that halts gives its core back long before the end of its time slice.
+            let cost = match self.guest_ns.swap(0, Relaxed) {
+                0 => order.cost,
+                nanos => Duration::from_nanos(nanos),
+            };
+            self.busy.push((now + cost, order.tenant, ended));
         }
     }
 

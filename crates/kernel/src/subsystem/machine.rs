@@ -138,15 +138,10 @@ pub trait Machine: Any {
     /// Creates a vCPU for a virtual machine with this memory.
     fn virtual_processor(
         &mut self,
-        _memory: &mut GuestMemory,
-    ) -> Result<Box<dyn VirtualProcessor>, &'static str> {
-        Err("virtual machines do not run in the simulator")
-    }
-
+        memory: &mut GuestMemory,
+    ) -> Result<Box<dyn VirtualProcessor>, &'static str>;
     /// Fails if the machine cannot create vCPUs.
-    fn check_virtualization(&self) -> Result<(), &'static str> {
-        Err("this machine cannot run virtual machines")
-    }
+    fn check_virtualization(&self) -> Result<(), &'static str>;
     /// The sampling profiler; `None` if the cores are simulated.
     fn profiler(&self) -> Option<&dyn Profiler> {
         None

@@ -10,11 +10,17 @@
 //! Invariant: a compressed page has no frame or reservation. Its entry only records whether the page was written.
 
 mod elastic;
+#[cfg(not(target_os = "none"))]
+mod mmu;
 pub(super) mod page;
 mod table;
 
 pub use elastic::{ELASTIC_WATERMARK_BYTES, MemoryQuota, OVER_LIMIT};
+#[cfg(not(target_os = "none"))]
+pub use mmu::{GuestAccess, NestedPageFault, SoftwareMmu};
 pub use page::source::free_bytes;
+#[cfg(not(target_os = "none"))]
+pub use page::source::set_free_frames_fn;
 
 use super::SharedMemory;
 use crate::memory::compression::{Compressor, PageBytes};

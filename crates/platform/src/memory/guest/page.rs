@@ -117,27 +117,48 @@ pub mod source {
 pub mod source {
     use crate::memory::frames::FramePurpose;
     use alloc::boxed::Box;
+    use core::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+    use spin::Once;
+
+    type FreeFramesFn = fn() -> Option<&'static AtomicUsize>;
+
+    static FREE_FRAMES: Once<FreeFramesFn> = Once::new();
 
     #[repr(C, align(4096))]
     struct Frame([u8; super::PAGE_BYTES]);
+
+    /// Registers the function that returns the count of unreserved frames of the simulated machine that is running.
+    /// Without a count, memory is unlimited.
+    pub fn set_free_frames_fn(free_frames: FreeFramesFn) {
+        FREE_FRAMES.call_once(|| free_frames);
+    }
+
+    fn free_frames() -> Option<&'static AtomicUsize> {
+        FREE_FRAMES.get()?()
+    }
 
     pub const fn to_direct(physical: u64) -> u64 {
         physical
     }
 
-    pub const fn try_reserve(_: usize) -> bool {
-        true
+    pub fn try_reserve(count: usize) -> bool {
+        let take = |free: usize| free.checked_sub(count);
+        free_frames().is_none_or(|it| it.try_update(Relaxed, Relaxed, take).is_ok())
     }
 
-    pub const fn free_bytes() -> usize {
-        1 << 40
+    pub fn free_bytes() -> usize {
+        free_frames().map_or(1 << 40, |it| it.load(Relaxed) * super::PAGE_BYTES)
     }
 
-    pub const fn try_reserve_for_restore() -> bool {
-        true
+    pub fn try_reserve_for_restore() -> bool {
+        try_reserve(1)
     }
 
-    pub const fn unreserve(_: usize) {}
+    pub fn unreserve(count: usize) {
+        if let Some(free) = free_frames() {
+            free.fetch_add(count, Relaxed);
+        }
+    }
 
     pub const fn allocate_above(_: u64) -> Option<u64> {
         None
