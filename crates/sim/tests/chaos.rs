@@ -2,7 +2,7 @@
 
 use rayos_base::seeds::{chosen_seed, seeds};
 use rayos_base::time::Duration;
-use rayos_sim::chaos::{self, Options};
+use rayos_sim::chaos::{self, Options, Setting};
 use std::collections::BTreeSet;
 
 const SPAN_SECONDS: u64 = 20;
@@ -12,7 +12,7 @@ const SHORT_SEED: u64 = 2;
 const SHORT_KINDS: &str = "power-cut,power-cut-leader,power-cut-all,transfer,rotate-key,reports";
 
 fn default_options() -> Options {
-    Options::new(Duration::from_secs(SPAN_SECONDS))
+    Options::new(Setting::Everything, Duration::from_secs(SPAN_SECONDS))
 }
 
 #[test]

@@ -234,7 +234,7 @@ pub(super) async fn spend_redundancy(
     outcome
 }
 
-async fn add_node(sim: &Sim) -> Result<(), String> {
+pub(super) async fn add_node(sim: &Sim) -> Result<(), String> {
     let spares = sim.spares();
     if spares.is_empty() {
         return Ok(());
@@ -250,7 +250,7 @@ async fn add_node(sim: &Sim) -> Result<(), String> {
     Ok(())
 }
 
-async fn remove_node(sim: &Sim) -> Result<(), String> {
+pub(super) async fn remove_node(sim: &Sim) -> Result<(), String> {
     if sim.members().len() <= MEMBERS_MIN {
         return Ok(());
     }
@@ -270,7 +270,7 @@ async fn drain_and_remove(sim: &Sim, node: usize) -> Result<(), String> {
     Ok(())
 }
 
-async fn replace_node(sim: &Sim) -> Result<(), String> {
+pub(super) async fn replace_node(sim: &Sim) -> Result<(), String> {
     spend_redundancy(sim, kill_and_replace(sim, sim.any_member())).await
 }
 
@@ -332,7 +332,7 @@ async fn drain(sim: &Sim) -> Result<(), String> {
     exec_until_ok(sim, &format!("{command} undrain {id}")).await
 }
 
-async fn reboot(sim: &Sim) -> Result<(), String> {
+pub(super) async fn reboot(sim: &Sim) -> Result<(), String> {
     let node = sim.any_member();
     let line = sim.pick(&["reboot --drain", "reboot --force"]);
     if sim.exec(node, line).await.is_ok() {
@@ -348,7 +348,7 @@ async fn rotate_key(sim: &Sim) -> Result<(), String> {
     Ok(())
 }
 
-async fn update(sim: &Sim) -> Result<(), String> {
+pub(super) async fn update(sim: &Sim) -> Result<(), String> {
     complete(sim, async || advance_update(sim).await).await?;
     sim.count("updates");
     Ok(())

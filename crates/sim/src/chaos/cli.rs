@@ -1,6 +1,6 @@
 //! `cargo xtask sim chaos`: the options of a run, and the search through seeds.
 
-use super::{Outcome, run, workload_names};
+use super::{HOME, NewWorkload, Outcome, WORKLOADS, run, workload_names};
 use rayos_base::quantity::parse_duration;
 use rayos_base::time::Duration;
 use std::path::PathBuf;
@@ -12,10 +12,11 @@ use std::{env, fs, io};
 const USAGE: &str = "\
 usage: cargo xtask sim chaos [OPTION...]
 
+  --home            run Compose projects of Linux containers, in place of the other workloads
   --seed N          the first seed; by default 1, or a new one with --for
   --seeds COUNT     run this many consecutive seeds
   --for TIME        start seeds for this long, such as 2h
-  --span SECONDS    the simulated time of load and faults; by default 120
+  --span SECONDS    the simulated time of load and faults; by default 120, or 240 for a home
   --only A,B        use only these workloads, or kinds of faults and admin actions
   --without A,B     leave these out
   --trace           print events, commands and the kernels' logs
@@ -27,8 +28,16 @@ const SWARM_WORKLOADS: [&str; 2] = ["admin", "nemesis"];
 /// The exit code of a run that has reported a finding.
 const FINDING_EXIT_CODE: u8 = 1;
 
+/// What the cluster of a run is used for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Setting {
+    Everything,
+    Home,
+}
+
 #[derive(Clone)]
 pub struct Options {
+    pub(super) setting: Setting,
     pub(super) span: Duration,
     pub(super) prints_trace: bool,
     pub(super) queries: Vec<Query>,
@@ -45,9 +54,10 @@ pub(super) struct Query {
 }
 
 impl Options {
-    /// All workloads, with load and faults for `span`.
-    pub fn new(span: Duration) -> Self {
+    /// All workloads of the setting, with load and faults for `span`.
+    pub fn new(setting: Setting, span: Duration) -> Self {
         Self {
+            setting,
             span,
             prints_trace: false,
             queries: Vec::new(),
@@ -56,7 +66,15 @@ impl Options {
         }
     }
 
-    pub(super) fn has_workload(&self, name: &str) -> bool {
+    pub(super) fn workloads(&self) -> Vec<(&'static str, NewWorkload)> {
+        if self.setting == Setting::Home {
+            return HOME.into();
+        }
+        let all = WORKLOADS.into_iter();
+        all.filter(|(name, _)| self.has_workload(name)).collect()
+    }
+
+    fn has_workload(&self, name: &str) -> bool {
         let is_restricted = self.only.iter().any(|it| is_workload(it));
         let is_implied = self.restricts_kinds() && SWARM_WORKLOADS.contains(&name);
         let is_chosen = !is_restricted || is_implied || contains(&self.only, name);
@@ -152,18 +170,23 @@ pub fn command(args: &[&str]) -> Result<ExitCode, String> {
 
 impl<'a> Invocation<'a> {
     fn parse(args: &[&'a str]) -> Result<Self, String> {
+        let options = if args.contains(&"--home") {
+            Options::new(Setting::Home, Duration::from_secs(240))
+        } else {
+            Options::new(Setting::Everything, Duration::from_secs(120))
+        };
         let mut parsed = Self {
             first_seed: None,
             seed_count: None,
             search_time: None,
-            options: Options::new(Duration::from_secs(120)),
+            options,
             option_args: Vec::new(),
         };
 
         let mut args = args.iter().copied();
         while let Some(option) = args.next() {
-            if option == "--trace" {
-                parsed.options.prints_trace = true;
+            if matches!(option, "--home" | "--trace") {
+                parsed.options.prints_trace |= option == "--trace";
                 parsed.option_args.push(option);
                 continue;
             }
@@ -275,7 +298,10 @@ impl<'a> Invocation<'a> {
         let target = env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
         let directory = PathBuf::from(target).join("chaos");
         fs::create_dir_all(&directory)?;
-        let path = directory.join(format!("{seed}.txt"));
+        let path = directory.join(match self.options.setting {
+            Setting::Everything => format!("{seed}.txt"),
+            Setting::Home => format!("home-{seed}.txt"),
+        });
         let command = self.repeat_command(seed);
         let Outcome {
             kinds,

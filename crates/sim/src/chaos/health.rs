@@ -18,7 +18,7 @@ const SYNCING: &str = "distributed storage is syncing";
 /// The node repairs itself, but no simulated fault can get past the checksums and cause this.
 const DIVERGED: &str = "data has differed from that of other nodes";
 /// Parts of the warnings that recall an event, and outlast it by minutes or until the next attempt.
-const PAST_EVENTS: [&str; 11] = [
+const PAST_EVENTS: [&str; 12] = [
     DIVERGED,
     "a disk reports errors",
     ": limit of ",
@@ -27,6 +27,7 @@ const PAST_EVENTS: [&str; 11] = [
     "the backup to ",
     "the snapshot of ",
     "snapshots were deleted to make room",
+    "the node ran out of memory and killed processes",
     " is rolled back",
     "the last update was rolled back",
     "the cluster's update to ",
@@ -70,6 +71,12 @@ impl Sim {
         }
         self.await_replication().await?;
         self.check_members_run()
+    }
+
+    /// Whether the node's `status` has no problem but notes.
+    pub async fn is_status_ok(&self, node: usize) -> Result<bool, String> {
+        let problems = problems(self, node).await?;
+        Ok(problems.iter().all(|it| it.is_note))
     }
 
     /// `status` does not show a member that lags, but such a member adds no redundancy.

@@ -2,6 +2,7 @@
 
 use super::{Sim, TOKEN, Task, join_all, rows};
 use crate::boot::{make_stick, update_key_setting};
+use crate::guest::Witness;
 use crate::segment::Segment;
 use crate::{DiskModel, DiskSettings, Settings, SimDisk, SimTpm, TpmSettings};
 use rayos_base::prng::Prng;
@@ -36,6 +37,20 @@ pub(super) fn choose(seed: u64, lan: &Segment) -> Vec<Settings> {
     let members = pick(&mut prng, &[3, 3, 3, 3, 4, 5]);
     let machine = |node| choose_machine(&mut prng, node, lan);
     (0..members + SPARES).map(machine).collect()
+}
+
+/// Chooses three members and a spare that run Linux containers. All have the same memory, so that the home still fits
+/// when one has replaced another.
+pub(super) fn choose_for_home(seed: u64, lan: &Segment, witness: &Witness) -> Vec<Settings> {
+    lan.enable_switching();
+    let mut prng = Prng::new(seed);
+    let memory_bytes = pick(&mut prng, &[384 << 20, 512 << 20]);
+    let machine = |node| Settings {
+        memory_bytes,
+        witness: Some(witness.on_machine(node)),
+        ..choose_machine(&mut prng, node, lan)
+    };
+    (0..3 + SPARES).map(machine).collect()
 }
 
 fn choose_machine(prng: &mut Prng, node: usize, lan: &Segment) -> Settings {

@@ -11,6 +11,7 @@ mod client;
 mod console;
 mod executor;
 mod health;
+mod home;
 mod jobs;
 mod ledger;
 mod levels;
@@ -27,7 +28,7 @@ mod stepping;
 mod store;
 mod volumes;
 
-pub use cli::{Options, command};
+pub use cli::{Options, Setting, command};
 pub use outcome::Outcome;
 pub use phases::run;
 
@@ -56,6 +57,9 @@ const WORKLOADS: [(&str, NewWorkload); 10] = [
     ("admin", admin::workload),
     ("nemesis", nemesis::workload),
 ];
+
+/// The only workload of `--home`. It calls the admin and the nemesis itself.
+const HOME: [(&str, NewWorkload); 1] = [("home", home::workload)];
 
 pub fn workload_names() -> [&'static str; WORKLOADS.len()] {
     WORKLOADS.map(|(name, _)| name)

@@ -122,30 +122,52 @@ impl Workload for Nemesis {
 
 async fn run_bursts(sim: &Sim) {
     while stay_calm(sim, BURST_PAUSE_MAX).await {
-        let enabled = FAULTS.iter().filter(|(name, _)| sim.is_enabled(name));
-        let count = 1 + sim.below(BURST_FAULTS_MAX);
-        let mut burst: Vec<Task<'_>> = Vec::new();
-        for (name, fault) in sample(sim, enabled.copied().collect(), count) {
-            burst.push(Box::pin(async move {
-                sim.sleep_up_to(BURST_SPREAD).await;
-                strike(sim, name, fault).await;
-            }));
-        }
-        join_all(burst).await;
+        burst(sim).await;
     }
 }
 
+pub(super) async fn burst(sim: &Sim) {
+    let enabled = FAULTS.iter().filter(|(name, _)| sim.is_enabled(name));
+    let count = 1 + sim.below(BURST_FAULTS_MAX);
+    let mut faults: Vec<Task<'_>> = Vec::new();
+    for (name, fault) in sample(sim, enabled.copied().collect(), count) {
+        faults.push(Box::pin(async move {
+            sim.sleep_up_to(BURST_SPREAD).await;
+            strike(sim, name, fault).await;
+        }));
+    }
+    join_all(faults).await;
+}
+
 async fn run_damages(sim: &Sim) {
+    let is_enabled = DAMAGES.iter().any(|(name, _)| sim.is_enabled(name));
+    while is_enabled && stay_calm(sim, DAMAGE_PAUSE_MAX).await {
+        damage_disk(sim).await;
+    }
+}
+
+pub(super) async fn damage_disk(sim: &Sim) {
     let mut enabled = DAMAGES.to_vec();
     enabled.retain(|(name, _)| sim.is_enabled(name));
-    while !enabled.is_empty() && stay_calm(sim, DAMAGE_PAUSE_MAX).await {
-        let (name, damage) = sim.pick(&enabled);
-        if let Err(error) = strike(sim, name, damage).await {
-            sim.fail(
-                "damage can be undone",
-                format_args!("cannot undo {name}: {error}"),
-            );
-        }
+    if enabled.is_empty() {
+        return;
+    }
+
+    let (name, damage) = sim.pick(&enabled);
+    if let Err(error) = strike(sim, name, damage).await {
+        sim.fail(
+            "damage can be undone",
+            format_args!("cannot undo {name}: {error}"),
+        );
+    }
+}
+
+/// Cuts a member's power for so long that its containers settle on the other nodes.
+pub(super) async fn cut_power_for_long(sim: &Sim) {
+    const NAME: &str = "power-cut-long";
+    if sim.is_enabled(NAME) {
+        let fault: Fault = |sim, node| Box::pin(cut_power(sim, vec![node], LONG_OUTAGE));
+        strike(sim, NAME, fault).await;
     }
 }
 

@@ -5,7 +5,7 @@ use super::executor::with_background;
 use super::outcome::PhaseTime;
 use super::stepping::block_on;
 use super::{
-    Failure, Options, Outcome, Sim, Task, WORKLOADS, Workload, health, join_all, levels, machines,
+    Failure, Options, Outcome, Setting, Sim, Task, Workload, health, join_all, levels, machines,
 };
 use rayos_base::time::Duration;
 
@@ -59,6 +59,8 @@ async fn run_phases(sim: &Sim) {
     sim.outcome.borrow_mut().nodes = sim.members().len();
     let workloads = phase(sim, "set-up", set_up(sim)).await;
     let before = levels::measure(sim);
+    // A home heals in each of its episodes, and keeps its data.
+    let is_home = sim.options.setting == Setting::Home;
 
     let watchers: Vec<Task<'_>> = vec![
         Box::pin(watch(sim, &workloads)),
@@ -66,11 +68,12 @@ async fn run_phases(sim: &Sim) {
     ];
     let watched = async {
         phase(sim, "load", load(sim, &workloads)).await;
-        let is_whole = phase(sim, "heal", heal(sim, "the cluster heals")).await;
+        let is_whole = is_home || phase(sim, "heal", heal(sim, "the cluster heals")).await;
         phase(sim, "check", check(sim, &workloads)).await;
         is_whole
     };
-    if !with_background(Box::pin(watched), watchers).await {
+    let is_whole = with_background(Box::pin(watched), watchers).await;
+    if !is_whole || is_home {
         return;
     }
     if phase(sim, "clean-up", clean_up(sim, &workloads)).await {
@@ -118,10 +121,7 @@ async fn step(
 /// Returns the workloads that are ready.
 async fn set_up(sim: &Sim) -> Vec<NamedWorkload> {
     let mut ready = Vec::new();
-    for (name, new_workload) in WORKLOADS {
-        if !sim.options.has_workload(name) {
-            continue;
-        }
+    for (name, new_workload) in sim.options.workloads() {
         let workload = new_workload();
         if step(sim, name, "set-up", workload.set_up(sim)).await {
             ready.push((name, workload));

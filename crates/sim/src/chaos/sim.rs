@@ -6,8 +6,9 @@
 use super::client::ClientHost;
 use super::console::Console;
 use super::executor::Timers;
-use super::{Options, Outcome, machines};
+use super::{Options, Outcome, Setting, machines};
 use crate::World;
+use crate::guest::Witness;
 use crate::segment::Segment;
 use rayos_base::digest::sha256;
 use rayos_base::prng::Prng;
@@ -30,6 +31,7 @@ pub(crate) struct Sim {
     pub(super) options: Options,
     world: RefCell<World>,
     lan: Segment,
+    pub(super) witness: Witness,
     prng: RefCell<Prng>,
     pub(super) timers: Rc<Timers>,
     pub(super) client: Rc<RefCell<ClientHost>>,
@@ -57,7 +59,12 @@ impl Sim {
     pub fn new(seed: u64, options: &Options) -> Self {
         let mut prng = Prng::new(!seed);
         let lan = Segment::new(prng.next_u64());
-        let world = World::new(machines::choose(seed, &lan));
+        let witness = Witness::default();
+        let machines = match options.setting {
+            Setting::Everything => machines::choose(seed, &lan),
+            Setting::Home => machines::choose_for_home(seed, &lan, &witness),
+        };
+        let world = World::new(machines);
         let client = ClientHost::new(&lan, prng.next_u64());
         let count = world.node_count();
         Self {
@@ -65,6 +72,7 @@ impl Sim {
             options: options.clone(),
             world: RefCell::new(world),
             lan,
+            witness,
             prng: RefCell::new(prng),
             timers: Rc::default(),
             client: Rc::new(RefCell::new(client)),

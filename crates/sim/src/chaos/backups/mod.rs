@@ -3,7 +3,7 @@
 //! Checks: an acknowledged backup stays until newer ones displace it, every backup verifies, and a restore gives each
 //! item the value that it had. A whole restore would undo the other workloads' writes, so it runs on another machine.
 
-mod offsite;
+pub(super) mod offsite;
 
 use super::executor::with_background;
 use super::services::repeat;
@@ -75,7 +75,8 @@ impl Workload for Backups {
                 self.write(sim, item).await?;
             }
             let mut offsite = Offsite::start(sim).await?;
-            let backup_key = add_target(sim, &mut offsite).await?;
+            let schedule = format!(" --every 1m --keep {KEEP}");
+            let backup_key = add_target(sim, &mut offsite, TARGET, &schedule).await?;
             offsite.keys += &backup_key;
             self.offsite.replace(Some(offsite));
             Ok(())
@@ -229,13 +230,16 @@ impl Backups {
 }
 
 /// Returns the answer, which has the backup key.
-async fn add_target(sim: &Sim, offsite: &mut Offsite) -> Result<String, String> {
+pub(super) async fn add_target(
+    sim: &Sim,
+    offsite: &mut Offsite,
+    name: &str,
+    options: &str,
+) -> Result<String, String> {
     let node = sim.any_member();
     sim.put_file(node, KEY_FILE, offsite.keys.as_bytes())
         .await?;
-    let line = format!(
-        "backup target add {TARGET} {URL} --credentials {KEY_FILE} --every 1m --keep {KEEP}"
-    );
+    let line = format!("backup target add {name} {URL} --credentials {KEY_FILE}{options}");
     // The command asks the server, and `watch` is not called yet.
     let serve: Task<'_> = Box::pin(async {
         loop {
@@ -255,7 +259,7 @@ async fn prune(sim: &Sim) -> Result<(), String> {
     Ok(())
 }
 
-fn created_id(answer: &str) -> Option<u64> {
+pub(super) fn created_id(answer: &str) -> Option<u64> {
     let (_, rest) = answer.split_once("created backup ")?;
     rest.split(' ').next()?.parse().ok()
 }

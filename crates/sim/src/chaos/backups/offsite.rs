@@ -21,7 +21,7 @@ const BOOT_TIME: Duration = Duration::from_secs(2);
 const START_TIME: Duration = Duration::from_secs(10);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(super) struct Offsite {
+pub(crate) struct Offsite {
     world: World,
     /// A restored machine claims the cluster's addresses, so it has a segment of its own.
     drill_lan: Segment,
@@ -30,7 +30,7 @@ pub(super) struct Offsite {
 }
 
 impl Offsite {
-    pub(super) async fn start(sim: &Sim) -> Result<Self, String> {
+    pub(crate) async fn start(sim: &Sim) -> Result<Self, String> {
         sim.sleep((Instant::ZERO + START_TIME).since(sim.now()))
             .await;
         let drill_lan = Segment::new(0);
@@ -62,7 +62,7 @@ impl Offsite {
         self.exec(node, "diststore start --replicas 1").map(drop)
     }
 
-    pub(super) fn catch_up(&mut self, now: Instant) {
+    pub(crate) fn catch_up(&mut self, now: Instant) {
         self.world.run_for(now.since(self.world.now()));
     }
 

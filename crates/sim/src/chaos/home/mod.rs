@@ -1,0 +1,180 @@
+//! The chaos of a home: Compose projects of Linux containers, an owner who works on them, and faults.
+//!
+//! A run is a series of *episodes*. In each, the owner does one thing. In a *calm* episode nothing else happens, and in
+//! the others the nemesis strikes meanwhile. Then the home must *settle*. These rules hold:
+//!
+//! 1. No synced record is lost, except by a restore or a deletion. In a calm episode, no record is lost at all.
+//! 2. No volume and no address has two users.
+//! 3. Whatever should run does so within `SETTLE_TIMEOUT` after the last fault.
+//! 4. Every restart has a cause in the timeline.
+//! 5. `status` is not ok while a container has stalled, and is ok again in the end.
+//! 6. A drain or an update that is complete has killed no bystander.
+
+mod history;
+mod owner;
+mod project;
+mod rules;
+
+use self::history::History;
+use self::project::Project;
+use super::backups::offsite::Offsite;
+use super::executor::with_background;
+use super::{Sim, TOKEN, Task, Workload, backups, join_all, nemesis};
+use crate::guest;
+use rayos_base::time::Duration;
+use std::cell::RefCell;
+use std::net::Ipv4Addr;
+
+const CLUSTER_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
+const SHARED_PATH: &str = "/mnt/media";
+const BACKUP_TARGET: &str = "vault";
+const PROJECT_NAMES: [&str; 3] = ["blog", "films", "shop"];
+const IMAGE_VERSIONS: u32 = 2;
+const HTTP_PORT: u16 = 80;
+
+/// The state of a project, as its owner wants it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Intent {
+    Up,
+    Down,
+    /// The owner is working on the project, so anything may run.
+    Changing,
+}
+
+#[derive(Default)]
+struct Home {
+    projects: RefCell<Vec<(Project, Intent)>>,
+    history: RefCell<History>,
+    saved: RefCell<Vec<owner::SavedProject>>,
+    offsite: RefCell<Option<Offsite>>,
+}
+
+pub(super) fn workload() -> Box<dyn Workload> {
+    Box::<Home>::default()
+}
+
+impl Workload for Home {
+    fn set_up<'a>(&'a self, sim: &'a Sim) -> Task<'a, Result<(), String>> {
+        Box::pin(async move {
+            upload_image(sim, "linux-runtime", &guest::runtime_file()).await?;
+            for version in 1..=IMAGE_VERSIONS {
+                let archive = guest::image_archive(version);
+                upload_image(sim, &format!("app:{version}"), &archive).await?;
+            }
+            for line in [
+                format!("cluster address add {CLUSTER_ADDRESS}"),
+                format!("project shared add {SHARED_PATH}"),
+            ] {
+                sim.exec(sim.any_member(), &line).await?;
+            }
+
+            let mut offsite = Offsite::start(sim).await?;
+            backups::add_target(sim, &mut offsite, BACKUP_TARGET, "").await?;
+            self.offsite.replace(Some(offsite));
+
+            let count = 2 + sim.below(2) as usize;
+            for (index, name) in PROJECT_NAMES.into_iter().enumerate().take(count) {
+                let project = Project::choose(sim, name, index);
+                self.history.borrow_mut().add_volumes(&project);
+                self.projects.borrow_mut().push((project, Intent::Down));
+            }
+            Ok(())
+        })
+    }
+
+    fn run<'a>(&'a self, sim: &'a Sim) -> Task<'a> {
+        Box::pin(async move {
+            let mut operation = owner::MOVE_IN;
+            let mut is_calm = true;
+            while sim.is_running() && self.run_episode(sim, operation, is_calm).await {
+                operation = owner::choose_operation(sim);
+                is_calm = operation.may_be_calm && !sim.one_in(3);
+            }
+        })
+    }
+
+    /// Every file is read once more, by a new run of its container.
+    fn check<'a>(&'a self, sim: &'a Sim) -> Task<'a, Result<(), String>> {
+        Box::pin(async move {
+            if sim.outcome.borrow().has_passed() {
+                self.run_episode(sim, owner::RESTART_ALL, true).await;
+            }
+            Ok(())
+        })
+    }
+
+    fn watch(&self, sim: &Sim) {
+        if let Some(offsite) = self.offsite.borrow_mut().as_mut() {
+            offsite.catch_up(sim.now());
+        }
+        for observation in sim.witness.take() {
+            self.history.borrow_mut().on_observation(sim, observation);
+        }
+    }
+}
+
+impl Home {
+    /// Returns whether all rules have held. A home that has broken one would only repeat that finding.
+    async fn run_episode(&self, sim: &Sim, operation: owner::Operation, is_calm: bool) -> bool {
+        let weather = if is_calm { "calm" } else { "with faults" };
+        sim.trace(format_args!("EPISODE {}, {weather}", operation.name));
+        self.history.borrow_mut().begin_episode(is_calm);
+
+        let episode = async {
+            let mut tasks: Vec<Task<'_>> = vec![Box::pin(self.operate(sim, operation))];
+            if !is_calm {
+                tasks.push(Box::pin(self.suffer(sim)));
+            }
+            join_all(tasks).await;
+            self.settle(sim).await;
+        };
+        let background: Vec<Task<'_>> =
+            vec![Box::pin(self.watch_status(sim)), Box::pin(self.tend(sim))];
+        with_background(Box::pin(episode), background).await;
+
+        self.check_timeline(sim).await;
+        self.history.borrow_mut().end_episode(sim);
+        sim.outcome.borrow().has_passed()
+    }
+
+    async fn operate(&self, sim: &Sim, operation: owner::Operation) {
+        match (operation.run)(self, sim).await {
+            Ok(()) => sim.count(operation.name),
+            Err(error) => {
+                let text = format_args!("{} did not complete: {error}", operation.name);
+                sim.fail("operations complete", text);
+            }
+        }
+    }
+
+    async fn suffer(&self, sim: &Sim) {
+        const DELAY_MAX: Duration = Duration::from_secs(8);
+        sim.sleep_up_to(DELAY_MAX).await;
+        let strikes = async {
+            match sim.below(6) {
+                0 => {
+                    self.history.borrow_mut().episode.has_disk_damage = true;
+                    nemesis::damage_disk(sim).await;
+                }
+                1 => nemesis::cut_power_for_long(sim).await,
+                _ => nemesis::burst(sim).await,
+            }
+        };
+        sim.act_as("nemesis", strikes).await;
+    }
+}
+
+async fn upload_image(sim: &Sim, name: &str, file: &[u8]) -> Result<(), String> {
+    let head = format!(
+        "PUT /images/{name} HTTP/1.1\r\nHost: home\r\nAuthorization: Bearer {TOKEN}\r\nContent-Length: {}\r\n\r\n",
+        file.len()
+    );
+    let request = [head.as_bytes(), file].concat();
+    let address = sim.address(sim.any_member());
+    let response = sim.http(address, HTTP_PORT, &request).await?;
+    if response.status >= 300 {
+        let body = String::from_utf8_lossy(&response.body);
+        return Err(format!("image {name}: {} {body}", response.status));
+    }
+    Ok(())
+}
