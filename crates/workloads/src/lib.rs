@@ -42,6 +42,7 @@ pub mod progress;
 pub mod rebalance;
 pub mod retained;
 pub mod run;
+pub mod shared_path;
 pub mod state;
 #[cfg(test)]
 mod tests;

@@ -24,8 +24,8 @@ impl ScheduleState {
         })
     }
 
-    /// The services that must keep running, because a container that has yet to stop depends on them. A dependency
-    /// counts even if it leads through a service that does not run, such as a finished job.
+    /// The services that must keep running, because a container that has yet to stop depends on them or mounts their
+    /// shared path. A dependency counts even if it leads through a service that does not run, such as a finished job.
     pub fn services_in_use(&self) -> SortedSet<&str> {
         let running = self.containers_to_stop().map(|it| it.service.as_str());
         let mut pending = Vec::from_iter(SortedSet::from_iter(running));
@@ -38,6 +38,12 @@ impl ScheduleState {
                 if used.insert(dependency.service.as_str()) {
                     pending.push(&dependency.service);
                 }
+            }
+        }
+
+        for replica in self.containers_to_stop() {
+            if let Some(template) = self.plan.template(replica) {
+                used.extend(self.desired.file_servers.used_by(&template.spec));
             }
         }
         used

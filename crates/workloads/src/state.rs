@@ -11,6 +11,7 @@ use super::lease::NodeLeases;
 use super::peers::PeerScope;
 use super::retained::RetainedReplica;
 use super::run::{RunRequest, RunStatus};
+use super::shared_path::FileServers;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -244,6 +245,7 @@ pub struct DesiredState {
     pub jobs: SortedSet<String>,
     /// What each retained service waits for when the cluster starts it again; see `dependency`.
     pub resume_after: SortedMap<String, ResumeWait>,
+    pub file_servers: FileServers,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -7,3 +7,4 @@ mod outage;
 mod pauses;
 mod retained;
 mod runs;
+mod shared_path;

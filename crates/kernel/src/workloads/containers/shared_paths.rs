@@ -10,12 +10,13 @@ use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use alloc::format;
 use alloc::string::String;
-use rayos_base::sorted::SortedSet;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{Configuration, Kind, Resource};
 use rayos_oci::{NetworkFileSystem, NetworkMount};
 use rayos_service::mounts::{SharedMount, relative_to};
 use rayos_service::name::Name;
 use rayos_service::project::ProjectName;
+use rayos_workloads::shared_path::FileServers;
 use serde::{Deserialize, Serialize};
 
 /// Its name is the path.
@@ -70,6 +71,18 @@ pub(crate) fn server_of(path: &str) -> Option<(ProjectName, Name)> {
     let project = ProjectName::parse(&format!("shared{text}"))?;
     let service = project.qualify("nfs")?;
     Some((project, service))
+}
+
+pub(crate) fn file_servers(config: &Configuration) -> FileServers {
+    let mut servers = SortedMap::new();
+    for (path, shared) in config.all::<SharedPath>() {
+        if shared.from.is_none()
+            && let Some((_, service)) = server_of(path)
+        {
+            servers.insert(String::from(path), String::from(service.as_str()));
+        }
+    }
+    FileServers(servers)
 }
 
 /// Returns the service from which a container gets this mount, unless it is a NAS's share.

@@ -20,7 +20,7 @@ use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::containers::network::peers::ConfinedProject;
 use crate::workloads::containers::service::record::{ContainerRecord, is_one_off, key_of};
 use crate::workloads::containers::service::{ServiceDefinition, ServiceResource, all_services};
-use crate::workloads::containers::shared_paths::SharedPath;
+use crate::workloads::containers::shared_paths::{SharedPath, file_servers};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
     ContainerSettings, ContainerTable, Containers, HttpPortResource, ImageResource,
@@ -543,6 +543,7 @@ impl Scheduler {
         desired.policy.strategy = settings.strategy;
         desired.policy.cpu_percent = settings.cpu_percent;
         desired.drained.extend(settings.drained);
+        desired.file_servers = file_servers(config);
 
         if let Some(UpdateTurn { node, stage, .. }) = self.update_turn
             && stage != TurnStage::Verifying

@@ -1,0 +1,65 @@
+//! The server of a shared path and its clients.
+
+use super::model::Model;
+use super::retained::{create, settle, start};
+use super::runs::service;
+use crate::shared_path::FileServers;
+use crate::state::ScheduleState;
+use rayos_base::prng::Prng;
+use rayos_service::ServiceSpec;
+use rayos_service::mounts::SharedMount;
+
+fn servers() -> FileServers {
+    FileServers([("/media".into(), "nfs".into())].into())
+}
+
+fn mounting(source: &str) -> ServiceSpec {
+    let mut spec = ServiceSpec::default();
+    let mount = SharedMount::parse(&format!("{source}:/data")).unwrap();
+    spec.mounts.shared.push(mount);
+    spec
+}
+
+/// Runs the server `nfs`, its clients `docker` and `web`, and `other`, which mounts another path.
+fn cluster() -> Model {
+    let mut model = Model::new(Prng::new(1), 3, None);
+    create(&mut model, "docker", true, &[]);
+    model.update_desired(|desired| {
+        desired.file_servers = servers();
+        for name in ["nfs", "other", "web"] {
+            desired.services.insert(name.into(), service(name, 1, 10));
+        }
+        for (name, source) in [
+            ("docker", "/media"),
+            ("other", "/media2"),
+            ("web", "/media/tv"),
+        ] {
+            let template = &mut desired.services.get_mut(name).unwrap().template;
+            template.spec = mounting(source).into();
+        }
+    });
+    start(&mut model, "docker");
+    settle(&mut model);
+    model
+}
+
+fn report_stopped(state: &mut ScheduleState, service: &str) {
+    for replica in state.plan.replicas_of(service) {
+        let report = state.reports.get_mut(&replica.node).unwrap();
+        report.replicas.remove(&replica.id);
+    }
+}
+
+#[test]
+fn a_power_off_stops_the_server_after_its_last_client() {
+    for clients in [["docker", "web"], ["web", "docker"]] {
+        let mut state = cluster().nodes[0].state.clone();
+        state.desired.power_offs.extend([(1, 0), (2, 0), (3, 0)]);
+
+        for client in clients {
+            assert_eq!(Vec::from_iter(state.services_in_use()), ["nfs"]);
+            report_stopped(&mut state, client);
+        }
+        assert!(state.services_in_use().is_empty());
+    }
+}
