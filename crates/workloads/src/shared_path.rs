@@ -4,8 +4,9 @@
 //! server must stop last. Unlike `depends_on`, this holds back no start, because a mount waits for its server by
 //! itself. It is not part of a template either, so it changes no revision.
 
+use super::state::ScheduleState;
 use alloc::string::String;
-use rayos_base::sorted::SortedMap;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_service::ServiceSpec;
 use rayos_service::mounts::relative_to;
 
@@ -22,5 +23,35 @@ impl FileServers {
         };
         let mounted = self.0.iter().filter(move |(path, _)| is_mounted(path));
         mounted.map(|(_, server)| server.as_str())
+    }
+
+    /// Whether a container mounts the path that `server` exports.
+    pub fn is_client(&self, spec: &ServiceSpec, server: &str) -> bool {
+        self.used_by(spec).any(|it| it == server)
+    }
+}
+
+impl ScheduleState {
+    /// The scheduled services that mount the path of `server`, and run, are about to, or have yet to stop.
+    pub fn clients_of(&self, server: &str) -> SortedSet<&str> {
+        let servers = &self.desired.file_servers;
+        let mut clients = SortedSet::new();
+        for (name, service) in &self.desired.services {
+            if servers.is_client(&service.template.spec, server) && self.wanted_running(name) > 0 {
+                clients.insert(name.as_str());
+            }
+        }
+
+        // A replica may be stopping, or may have another version than its service.
+        for replica in &self.plan.replicas {
+            let may_run = replica.nodes().any(|it| !self.gone.contains(&it));
+            if let Some(template) = self.plan.template(replica)
+                && may_run
+                && servers.is_client(&template.spec, server)
+            {
+                clients.insert(replica.service.as_str());
+            }
+        }
+        clients
     }
 }

@@ -157,3 +157,31 @@ fn a_shared_path_keeps_its_server_and_hides_its_password() {
         "mounted by films",
     );
 }
+
+#[test]
+fn the_server_of_a_shared_path_stops_only_after_its_clients() {
+    let (world, hub) = &mut boot_with_image();
+    assert_contains(
+        &hub.run_command(world, "project shared add /mnt/media").text,
+        "is the same in every project",
+    );
+    assert_contains(
+        &run(world, hub, "films", "--shared /mnt/media/tv:/tv"),
+        "created",
+    );
+
+    for line in [
+        "schedule scale shared_mnt_media-nfs 0",
+        "schedule delete shared_mnt_media-nfs",
+        "project stop shared_mnt_media",
+        "project delete shared_mnt_media --volumes --force",
+    ] {
+        assert_contains(&world.exec(0, line).text, "serves /mnt/media to films-app;");
+    }
+
+    assert_contains(
+        &hub.run_command(world, "project stop films").text,
+        "stopped films-app",
+    );
+    world.exec_ok(0, "schedule scale shared_mnt_media-nfs 0");
+}

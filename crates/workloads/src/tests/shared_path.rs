@@ -63,3 +63,35 @@ fn a_power_off_stops_the_server_after_its_last_client() {
         assert!(state.services_in_use().is_empty());
     }
 }
+
+#[test]
+fn a_service_is_a_client_from_its_request_until_its_node_has_stopped_it() {
+    let clients = |model: &Model| {
+        let state = &model.nodes[0].state;
+        Vec::from_iter(state.clients_of("nfs")).join(" ")
+    };
+    let mut model = cluster();
+    assert_eq!(clients(&model), "docker web");
+
+    model.update_desired(|desired| {
+        for name in ["docker", "web"] {
+            desired.services.get_mut(name).unwrap().replicas = 0;
+        }
+    });
+    while model.running("web").count() > 0 {
+        assert!(clients(&model).contains("web"));
+        model.step(false);
+    }
+    settle(&mut model);
+    assert_eq!(clients(&model), "");
+
+    // This client fits on no node.
+    model.update_desired(|desired| {
+        let mut large = service("large", 1, 1000);
+        large.template.spec = mounting("/media").into();
+        desired.services.insert("large".into(), large);
+    });
+    settle(&mut model);
+    assert_eq!(model.running("large").count(), 0);
+    assert_eq!(clients(&model), "large");
+}

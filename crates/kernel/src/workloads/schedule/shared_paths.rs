@@ -1,6 +1,7 @@
 //! `project shared`: declares shared paths, and starts their servers.
 
 use super::changes::{self, edit_schedule};
+use super::{Lookup, Scheduler};
 use crate::security::users::limited_operators;
 use crate::subsystem::*;
 use crate::workloads::containers::images::canonical_name;
@@ -109,6 +110,52 @@ fn ungranted_mount(config: &Configuration, spec: &ServiceSpec) -> Option<String>
     Some(format!(
         "{name} may enter the containers of {project}, but has no right to a share that they mount; see {remedy}"
     ))
+}
+
+/// Refuses a change that stops or deletes the server of a shared path while it has clients. They would hang, and lose
+/// what they have yet to write. No option overrides this, because the clients can always be stopped first.
+pub(super) fn check_servers_stay(cx: &KernelContext, draft: &Configuration) -> Result<(), Failure> {
+    let current = cx.config.current();
+    let state = &cx.get::<Scheduler>().state;
+    for (path, server) in &state.desired.file_servers.0 {
+        if !is_enabled(current, server) || is_enabled(draft, server) {
+            continue;
+        }
+
+        let mut clients = running_bound_clients(current, state, server);
+        clients.extend(state.clients_of(server).into_iter().map(String::from));
+        if !clients.is_empty() {
+            let names = joined(&clients);
+            return Err(
+                format!("{server} serves {path} to {names}; stop the clients first").into(),
+            );
+        }
+    }
+    Ok(())
+}
+
+fn is_enabled(config: &Configuration, service: &str) -> bool {
+    ServiceResource::get(config, Binding::Cluster, service).is_some_and(|it| it.replicas > 0)
+}
+
+/// Returns the clients of `server` that are bound to a node, and run there.
+fn running_bound_clients(
+    config: &Configuration,
+    state: &ScheduleState,
+    server: &str,
+) -> SortedSet<String> {
+    let mut clients = SortedSet::new();
+    for settings in all_containers(config) {
+        let name = settings.name.as_str();
+        let is_running = state.reports.iter().any(|(node, report)| {
+            let status = report.bound.get(name);
+            status.is_some_and(|it| it.state.is_alive()) && !state.gone.contains(node)
+        });
+        if is_running && state.desired.file_servers.is_client(&settings.spec, server) {
+            clients.insert(String::from(name));
+        }
+    }
+    clients
 }
 
 /// Returns the projects that have a service or container for which `holds` returns true.
