@@ -6,6 +6,7 @@
 
 use super::state::ScheduleState;
 use alloc::string::String;
+use alloc::vec::Vec;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_service::ServiceSpec;
 use rayos_service::mounts::relative_to;
@@ -13,6 +14,13 @@ use rayos_service::mounts::relative_to;
 /// The service that exports each shared path. A path on a NAS has none.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FileServers(pub SortedMap<String, String>);
+
+/// A container that runs in one of a node's virtual machines.
+pub struct MachineMember<'a, M> {
+    pub machine: M,
+    pub service: &'a str,
+    pub spec: &'a ServiceSpec,
+}
 
 impl FileServers {
     /// The servers of the paths that a container mounts.
@@ -28,6 +36,17 @@ impl FileServers {
     /// Whether a container mounts the path that `server` exports.
     pub fn is_client(&self, spec: &ServiceSpec, server: &str) -> bool {
         self.used_by(spec).any(|it| it == server)
+    }
+
+    /// The machines that must shut down before that of `server` does. A machine never waits for itself.
+    pub fn client_machines<'a, M: PartialEq>(
+        &self,
+        server: &MachineMember<'_, M>,
+        members: &'a [MachineMember<'_, M>],
+    ) -> Vec<&'a M> {
+        let others = members.iter().filter(|it| it.machine != server.machine);
+        let clients = others.filter(|it| self.is_client(it.spec, server.service));
+        clients.map(|it| &it.machine).collect()
     }
 }
 

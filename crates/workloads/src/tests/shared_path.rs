@@ -3,7 +3,7 @@
 use super::model::Model;
 use super::retained::{create, settle, start};
 use super::runs::service;
-use crate::shared_path::FileServers;
+use crate::shared_path::{FileServers, MachineMember};
 use crate::state::ScheduleState;
 use rayos_base::prng::Prng;
 use rayos_service::ServiceSpec;
@@ -94,4 +94,28 @@ fn a_service_is_a_client_from_its_request_until_its_node_has_stopped_it() {
     settle(&mut model);
     assert_eq!(model.running("large").count(), 0);
     assert_eq!(clients(&model), "large");
+}
+
+#[test]
+fn a_servers_machine_shuts_down_after_the_other_machines_with_clients() {
+    let media = mounting("/media/tv");
+    let plain = ServiceSpec::default();
+    let members = [
+        (1, "nfs", &plain),
+        (1, "sidecar", &media),
+        (2, "web", &media),
+        (2, "db", &plain),
+        (3, "other", &plain),
+    ];
+    let members = members.map(|(machine, service, spec)| MachineMember {
+        machine,
+        service,
+        spec,
+    });
+
+    let awaited = |member| servers().client_machines(member, &members);
+    assert_eq!(awaited(&members[0]), [&2]);
+    for member in &members[1..] {
+        assert!(awaited(member).is_empty());
+    }
 }

@@ -633,6 +633,10 @@ impl Subsystem for Containers {
             && self.logs.next_deadline().is_none()
     }
 
+    fn stop_workloads(&mut self, cx: &KernelContext) {
+        self.table.order_shutdown(cx.config.current());
+    }
+
     fn is_quiesced(&self, _: &KernelContext) -> bool {
         !self.table.is_dirty && self.volumes.are_saved() && self.logs.is_quiesced()
     }

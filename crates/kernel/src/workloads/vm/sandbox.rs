@@ -64,6 +64,8 @@ pub struct Sandbox {
     /// has booted.
     caches: RefCell<Option<CacheNotifier>>,
     tenants: RefCell<Vec<Tenant>>,
+    /// The VMs that mount a path from this one, and so shut down first when the node does.
+    clients: RefCell<Vec<Name>>,
 }
 
 /// Identifies the file with the Linux kernel and the init process that a sandbox boots.
@@ -89,6 +91,7 @@ impl Sandbox {
             vsock: Vsock::default(),
             caches: RefCell::new(None),
             tenants: RefCell::default(),
+            clients: RefCell::default(),
         });
         cx.get_mut::<Guests>().sandboxes.all.push(sandbox.clone());
         sandbox
@@ -123,6 +126,11 @@ impl Sandbox {
         self.caches
             .replace(Some(CacheNotifier::connect(&self.vsock, now)));
         Ok(())
+    }
+
+    /// Keeps this sandbox running during the node's shutdown until the VM `client` has ended.
+    pub fn shut_down_after(&self, client: Name) {
+        self.clients.borrow_mut().push(client);
     }
 
     /// The name of the sandbox's VM.
@@ -320,6 +328,18 @@ impl Sandboxes {
 }
 
 impl Guests {
+    /// Returns the VMs of the sandboxes that have a client which still runs; see `Sandbox::shut_down_after`.
+    pub(super) fn sandboxes_with_clients(&self) -> Vec<Name> {
+        let is_running = |name: &Name| self.get(name).is_ok_and(|it| it.running().is_some());
+        let mut names = Vec::new();
+        for sandbox in &self.sandboxes.all {
+            if sandbox.clients.borrow().iter().any(is_running) {
+                names.push(sandbox.name.clone());
+            }
+        }
+        names
+    }
+
     /// Returns a sandbox that nobody uses any more, so that the caller can kill or remove its VM. Skips sandboxes whose
     /// VM is still in the middle of stopping.
     pub(super) fn dropped_sandbox(&self) -> Option<Rc<Sandbox>> {

@@ -14,6 +14,8 @@ use rayos_vmm::SliceOutcome;
 const PRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the node waits, after it has killed the remaining VMs, for their disk requests to finish.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The part of `SHUTDOWN_TIMEOUT` that is left to the server of a shared path if its clients do not end.
+const SERVER_GRACE: Duration = Duration::from_secs(5);
 
 pub(super) struct NodeShutdown {
     /// The VMs that were on when the shutdown began. They start again at the next boot.
@@ -55,6 +57,10 @@ impl Guests {
     }
 
     pub(super) fn step_shutdown(&mut self, cx: &KernelContext) {
+        if !self.is_shutting_down() {
+            return;
+        }
+        let servers = self.sandboxes_with_clients();
         let Some(shutdown) = &mut self.shutdown else {
             return;
         };
@@ -80,6 +86,8 @@ impl Guests {
                     // left it paused here while it still runs on the other node.
                     // A fenced VM may have a successor.
                     "is paused"
+                } else if servers.contains(&name) && now + SERVER_GRACE < shutdown.kill_at {
+                    continue;
                 } else {
                     let Some(mut board) = running.machine.try_lock() else {
                         continue;

@@ -36,6 +36,7 @@ pub(crate) mod rootfs;
 pub(crate) mod save;
 pub(crate) mod scratch;
 mod sharing;
+mod shutdown;
 pub(crate) mod socket;
 mod space;
 pub(crate) mod standby;

@@ -1,0 +1,35 @@
+//! The order in which the machines of Linux containers shut down with their node.
+
+use crate::workloads::containers::ContainerTable;
+use crate::workloads::containers::shared_paths::file_servers;
+use alloc::vec::Vec;
+use rayos_config::Configuration;
+use rayos_workloads::shared_path::MachineMember;
+
+impl ContainerTable {
+    /// Makes the machine of each shared path's server wait for the machines of its clients. No machine starts during a
+    /// shutdown, so one call at its beginning is enough.
+    pub(crate) fn order_shutdown(&self, config: &Configuration) {
+        let mut members = Vec::new();
+        let mut sandboxes = Vec::new();
+        for container in &self.all {
+            if let Some(member) = container.member.upgrade()
+                && let Ok(init) = member.init()
+            {
+                members.push(MachineMember {
+                    machine: init.sandbox.name().clone(),
+                    service: container.settings.service().as_str(),
+                    spec: &container.settings.spec,
+                });
+                sandboxes.push(init.sandbox.clone());
+            }
+        }
+
+        let servers = file_servers(config);
+        for (member, sandbox) in members.iter().zip(sandboxes) {
+            for client in servers.client_machines(member, &members) {
+                sandbox.shut_down_after(client.clone());
+            }
+        }
+    }
+}
