@@ -18,8 +18,9 @@ const CONTROL_PATH: &str = "/nfsd";
 const THREAD_COUNT: &str = "8";
 /// The name of the one group of clients.
 const DOMAIN: &str = "all";
-/// The expiry of every answer, in seconds since 1970. Linux 6.1 reads it as a 32-bit number.
-const NEVER: u64 = i32::MAX as u64;
+/// The expiry of every answer, in seconds since 1970. Linux reads it as a `time64_t`; see `get_expiry` in
+/// linux/sunrpc/cache.h. This is after the year 30,000, and leaves Linux room to add to it.
+const NEVER: u64 = 1 << 40;
 /// `insecure`, `no_subtree_check` and `fsid`, from linux/nfsd/export.h. Writes are synchronous, and root stays root.
 const EXPORT_FLAGS: u32 = 0x2402;
 const NOBODY: u32 = 65_534;
