@@ -4,7 +4,8 @@
 //!
 //! Docker's Compose client orders the starts that it requests, and leaves `depends_on` in a label of each container.
 //! The cluster follows that label only when it *resumes* a container: when it starts the container again on its own,
-//! after a failover, a reboot or a drain. Nobody has validated the label, so the work and the wait are both bounded.
+//! after a failover, a reboot, a drain or a restore. Nobody has validated the label, so the work and the wait are both
+//! bounded.
 
 use super::state::{Replica, ScheduleState, ServiceTemplate};
 use alloc::collections::VecDeque;
@@ -107,7 +108,7 @@ pub fn awaited_on_resume<'a>(
     let order = &state.desired.resume_after;
     let wait = order.get(&replica.service)?;
     let timeout = Duration::from_secs(wait.links * LINK_TIMEOUT_S);
-    if !state.plan.retained_of(replica)?.has_started() || waited >= timeout {
+    if !state.plan.retained_of(replica)?.is_resumable() || waited >= timeout {
         return None;
     }
 

@@ -31,8 +31,22 @@ pub struct RetainedReplica {
     pub status: RunStatus,
     /// Whether its service has asked for a replica ever since that request.
     was_enabled: bool,
-    /// The value of `status.starts` when the planner accepted the request.
-    starts_before_request: u32,
+    origin: RunOrigin,
+}
+
+/// Who has asked for a replica's current run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+enum RunOrigin {
+    /// A client, which waits for the first start. `starts_before` is `status.starts` when the planner accepted that.
+    Client { starts_before: u32 },
+    /// A restore or a rollback has brought back an earlier request, whose client is gone.
+    Restore,
+}
+
+impl Default for RunOrigin {
+    fn default() -> Self {
+        Self::Client { starts_before: 0 }
+    }
 }
 
 /// What a node does with a retained replica.
@@ -68,9 +82,17 @@ impl RetainedReplica {
         }
     }
 
-    /// Whether the program has started for the current request, so that no client waits for any further start.
-    pub const fn has_started(&self) -> bool {
-        self.status.starts > self.starts_before_request
+    /// Whether the program has started for a client's current request.
+    pub(crate) const fn has_started(&self) -> bool {
+        match self.origin {
+            RunOrigin::Client { starts_before } => self.status.starts > starts_before,
+            RunOrigin::Restore => false,
+        }
+    }
+
+    /// Whether the next start is the cluster's own, so that no client waits for it.
+    pub const fn is_resumable(&self) -> bool {
+        self.has_started() || matches!(self.origin, RunOrigin::Restore)
     }
 
     fn on_report(&mut self, report: &NodeReport, is_gone: bool, is_leaving: bool) {
@@ -106,10 +128,15 @@ impl RetainedReplica {
         let is_new = self.is_new(request.number, is_enabled);
         let mut number = self.request.number;
         if is_new && !is_placed {
+            self.origin = if request.number > number {
+                let starts_before = self.status.starts;
+                RunOrigin::Client { starts_before }
+            } else {
+                RunOrigin::Restore
+            };
             number = number.max(request.number);
             self.was_enabled = is_enabled;
             self.is_wanted = is_enabled;
-            self.starts_before_request = self.status.starts;
         } else if is_new || !is_enabled {
             self.was_enabled = false;
             self.is_wanted = false;
@@ -377,11 +404,17 @@ fn place_new(state: &mut ScheduleState, name: &str) -> Option<()> {
     for member in Vec::from_iter(unused.map(|(name, _)| name.clone())) {
         state.plan.move_retained(&member, node);
     }
-    let retained = RetainedReplica {
+
+    let mut retained = RetainedReplica {
         id: state.plan.next_id(),
         node,
         ..RetainedReplica::default()
     };
+    // A client starts a container only once the plan has it, so a number that comes with the container has been used
+    // before a restore. A job's container is made for its request.
+    if !state.desired.jobs.contains(name) {
+        retained.request.number = state.desired.retained.get(name)?.number;
+    }
     state.plan.retained.insert(name.into(), retained);
     Some(())
 }

@@ -37,7 +37,7 @@ const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
 /// The format version, stored as the first byte of every value. Change it when a type in `state.rs`, or
 /// `ServiceSpec`, changes.
-const FORMAT: u8 = 12;
+const FORMAT: u8 = 13;
 
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;

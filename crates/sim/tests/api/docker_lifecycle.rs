@@ -277,6 +277,33 @@ fn a_restore_starts_what_ran_at_the_backup() {
 }
 
 #[test]
+fn a_restore_follows_depends_on_and_repeats_a_failed_start() {
+    let set_memory = |world: &mut World, bytes: u32| {
+        let body = json!({ "Memory": bytes }).to_string();
+        call(world, "POST /containers/db/update", &body, 200);
+    };
+    for command in ["project stop shop", "project delete shop"] {
+        let world = &mut cluster("sleep");
+        compose_up(world, "db", "app", "");
+        compose_up(world, "web", "app", "db:service_healthy:false");
+
+        // The database cannot start again with so little memory.
+        set_memory(world, 4096);
+        world.exec_ok(2, "backup target add local backups");
+        world.exec_ok(2, "backup create local");
+        world.exec_ok(2, command);
+        world.exec_ok(2, "backup restore local --force");
+        world.run_for(Duration::from_secs(5));
+        assert_ne!(state_of(world, "web"), "running", "after {command}");
+
+        set_memory(world, 1 << 20);
+        world.run_for(Duration::from_secs(20));
+        let states = ["db", "web"].map(|it| state_of(world, it));
+        assert_eq!(states, ["running", "running"], "after {command}");
+    }
+}
+
+#[test]
 fn bound_containers_are_reported_only_when_they_change() {
     let world = &mut cluster("sleep");
     world.exec_ok(2, "schedule delete plain");

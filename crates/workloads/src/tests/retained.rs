@@ -227,6 +227,7 @@ fn only_the_clusters_own_start_waits_and_not_for_ever() {
         let db = desired.services.get_mut("a-db").unwrap();
         db.template.needs.resources.memory_bytes = 1000;
     });
+    settle(&mut model);
     start(&mut model, "a-db");
 
     let awaited = |model: &Model, waited_s: u64| {
@@ -236,15 +237,7 @@ fn only_the_clusters_own_start_waits_and_not_for_ever() {
     };
     for run in 1..=2 {
         start(&mut model, "a-web");
-        let is_placed = |model: &Model| {
-            let web = model.nodes[0].state.plan.retained.get("a-web");
-            web.is_some_and(|it| it.status.run == run)
-        };
-        for _ in 0..12 * STEPS_PER_S {
-            if !is_placed(&model) {
-                model.step(false);
-            }
-        }
+        place(&mut model, "a-web", run);
         assert_eq!(awaited(&model, 0), None);
 
         settle(&mut model);
@@ -342,4 +335,62 @@ fn each_link_of_a_chain_has_its_own_time() {
     assert_eq!(awaited("a-api", 120), None);
     assert_eq!(awaited("a-web", 239), Some("a-api"));
     assert_eq!(awaited("a-web", 240), None);
+}
+
+/// Writes back a configuration in which `web` and its database run, as a restore does. The database fits on no node.
+fn restore(model: &mut Model, number: u32) {
+    let containers = [
+        compose_container("a", "db", ""),
+        compose_container("a", "web", "db:service_healthy"),
+    ];
+    for container in &containers {
+        create(model, &container.name, true, &[]);
+    }
+    model.update_desired(|desired| {
+        desired.resume_after = resume_order(&containers);
+        for name in ["a-db", "a-web"] {
+            desired.services.get_mut(name).unwrap().replicas = 1;
+            desired.retained.get_mut(name).unwrap().number = number;
+        }
+        let db = desired.services.get_mut("a-db").unwrap();
+        db.template.needs.resources.memory_bytes = 1000;
+    });
+}
+
+/// Steps until the plan has this run of `name`, whose program has yet to start.
+fn place(model: &mut Model, name: &str, run: u32) {
+    for _ in 0..12 * STEPS_PER_S {
+        let retained = model.nodes[0].state.plan.retained.get(name);
+        if retained.is_some_and(|it| it.status.run == run) {
+            return;
+        }
+        model.step(false);
+    }
+    panic!("{name} was not placed");
+}
+
+#[test]
+fn a_restored_container_waits_for_its_dependencies_until_a_client_starts_it() {
+    let awaited = |model: &Model| {
+        let state = &model.nodes[0].state;
+        let web = state.plan.staying_replicas("a-web").next().unwrap();
+        awaited_on_resume(state, web, Duration::ZERO).map(String::from)
+    };
+
+    // The plan of a new cluster does not have the containers.
+    let mut model = Model::new(Prng::new(1), 3, None);
+    restore(&mut model, 3);
+    place(&mut model, "a-web", 1);
+    assert_eq!(awaited(&model).as_deref(), Some("a-db"));
+
+    // The plan has them, stopped.
+    model.update_desired(|desired| desired.services.get_mut("a-web").unwrap().replicas = 0);
+    settle(&mut model);
+    restore(&mut model, 3);
+    place(&mut model, "a-web", 2);
+    assert_eq!(awaited(&model).as_deref(), Some("a-db"));
+
+    start(&mut model, "a-web");
+    place(&mut model, "a-web", 3);
+    assert_eq!(awaited(&model), None);
 }

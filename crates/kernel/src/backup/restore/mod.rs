@@ -22,9 +22,9 @@ use crate::security::users::{describe_revived, exclude_revoked};
 use crate::storage::commands::files::access_file;
 use crate::storage::volume_client::change_distributed;
 use crate::subsystem::{ChangeError, ConfigChange, Failure, KernelContext, TaskContext};
-use crate::workloads::containers::Containers;
 use crate::workloads::containers::linux::backup::PinnedLayer;
 use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::containers::{Containers, keep_run_count};
 use crate::workloads::schedule::directory::sync::unsynced_note;
 use crate::workloads::schedule::volumes::release_volumes;
 use alloc::boxed::Box;
@@ -709,6 +709,7 @@ impl Restorer<'_> {
         let mut merge = |config: &mut Configuration, cx: &KernelContext| {
             for (key, json) in resources.iter() {
                 config.set_raw(key.clone(), Some(json.into()));
+                keep_run_count(cx.config.current(), config, key);
             }
             warnings = exclude_revoked(cx.config.current(), config);
             warnings += &describe_revived(cx.config.current(), config);

@@ -22,8 +22,8 @@ pub struct RunHistory {
     /// Whether the container runs a cron job. Its exits get no event in the timeline, because `cron` records the
     /// result.
     pub is_job: bool,
-    /// Whether the program has started at least once in this run. If so, the Docker client that requested the run no
-    /// longer waits for a start. Any further start is an automatic one, for example after a node failure.
+    /// Whether no Docker client waits for a start, because the program has started in this run, or a restore has begun
+    /// the run. Any further start is an automatic one, for example after a node failure.
     pub is_resumable: bool,
     /// When the container began to wait for the services that must be up before it starts.
     pub waiting_since: Option<Instant>,

@@ -287,7 +287,7 @@ impl Reconciler<'_> {
 
         match action {
             RunAction::Run if is_new_run && is_down => {
-                container.begin_run(&retained.status, retained.has_started());
+                container.begin_run(&retained.status, retained.is_resumable());
             }
             // Kill the previous run. It is still going because this node has missed the plans that ended it.
             RunAction::Run if is_new_run => container.end_run(now, StopOptions::KILL),
@@ -298,7 +298,7 @@ impl Reconciler<'_> {
         }
 
         container.history.is_job = self.state.desired.jobs.contains(&replica.service);
-        container.history.is_resumable = retained.has_started();
+        container.history.is_resumable = retained.is_resumable();
         if action == RunAction::Run {
             self.start_if_due(name, &replica, retiring);
         } else {

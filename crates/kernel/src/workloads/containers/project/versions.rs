@@ -361,8 +361,9 @@ fn stop(service: &mut ServiceResource) {
 }
 
 /// If the restored service has the same container as `before`, keeps the count of that container's starts. The plan
-/// remembers the count, and would ignore a request to restart that has a lower number.
-fn keep_run_count(before: &Configuration, draft: &mut Configuration, key: &ResourceKey) {
+/// remembers the count. It would ignore a request to restart that has a lower number, and take a higher number for the
+/// request of a client.
+pub(crate) fn keep_run_count(before: &Configuration, draft: &mut Configuration, key: &ResourceKey) {
     if let Some(old) = service_at(before, key).and_then(|it| it.container)
         && let Some(mut service) = service_at(draft, key)
         && let Some(record) = &mut service.container
