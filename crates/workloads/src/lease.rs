@@ -12,6 +12,8 @@ use rayos_base::time::{Duration, Instant};
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const LEASE: Duration = Duration::from_secs(2);
 const GONE_AFTER: Duration = Duration::from_millis(2500);
+/// A node that has been silent for this long is not just rebooting.
+const LONG_GONE_AFTER: Duration = Duration::from_secs(5 * 60);
 /// How long planning waits after quorum is regained. Until the nodes report again, they all appear gone.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
@@ -109,13 +111,21 @@ impl NodeLeases {
     /// Returns the nodes whose leases have expired. Expiry is judged at the time of this node's own last heartbeat, so
     /// a node that lags behind the log never declares another node gone.
     pub fn expired_nodes(&self) -> SortedSet<NodeNumber> {
+        self.nodes_silent_for(GONE_AFTER)
+    }
+
+    pub(crate) fn long_expired_nodes(&self) -> SortedSet<NodeNumber> {
+        self.nodes_silent_for(LONG_GONE_AFTER)
+    }
+
+    fn nodes_silent_for(&self, duration: Duration) -> SortedSet<NodeNumber> {
         let Some(renewed) = self.renewed else {
             return SortedSet::new();
         };
         let silent = self
             .seen
             .iter()
-            .filter(|(_, seen)| renewed >= seen.at + GONE_AFTER);
+            .filter(|(_, seen)| renewed >= seen.at + duration);
         silent.map(|(node, _)| *node).collect()
     }
 

@@ -32,6 +32,7 @@ pub mod address;
 mod colocation;
 pub mod dependency;
 pub mod lease;
+pub mod memory;
 pub mod migrator;
 pub mod outage;
 pub mod peers;

@@ -1,9 +1,10 @@
 //! Chooses a node for a replica, and explains why others are ineligible.
 
 use super::colocation::ColocationGroup;
+use super::memory::MachineNeed;
 use super::state::{
-    LinuxMemory, NodeNumber, PlacementStrategy, Replica, ReplicaStatus, Requirements, Resources,
-    Rollout, ScheduleState, ServiceTemplate, short_id,
+    LinuxMemory, NodeNumber, PlacementStrategy, Replica, Requirements, Resources, Rollout,
+    ScheduleState, ServiceTemplate, short_id,
 };
 use alloc::vec::Vec;
 use rayos_service::placement::GroupPolicy;
@@ -36,6 +37,11 @@ pub enum IneligibleReason {
     Containers,
     #[error("not enough memory: {} KiB free", .free_bytes >> 10)]
     Memory { free_bytes: u64 },
+    #[error("not enough memory: it needs {} MiB, and {} MiB are available", .needed_bytes >> 20, .available_bytes >> 20)]
+    MemoryInUse {
+        needed_bytes: u64,
+        available_bytes: u64,
+    },
     #[error("not enough CPU: {free_percent} % of a core free")]
     Cpu { free_percent: u64 },
     #[error("not enough real time for --cpu-rt-runtime: {free_percent} % of a core free")]
@@ -66,7 +72,10 @@ pub struct CandidateNode {
     capacity: Resources,
     used: Resources,
     load: Resources,
-    /// Whether measured CPU or network usage exceeds 90%, regardless of reservations.
+    /// For a Linux container, the node's room less what its Linux replicas take; see `memory`.
+    available_bytes: u64,
+    /// Whether measured CPU or network usage exceeds 90%, regardless of reservations. For a Linux container, also
+    /// whether less memory is available than it reserves.
     is_saturated: bool,
     /// Number of up-to-date replicas of the request's group that will remain on this node.
     members: i64,
@@ -74,6 +83,16 @@ pub struct CandidateNode {
     is_pod_elsewhere: bool,
     linux_memory: LinuxMemory,
     has_unpacked_image: bool,
+}
+
+impl CandidateNode {
+    /// What the replica's machine needs, if that alone keeps it from this node.
+    const fn needed_bytes(&self) -> Option<u64> {
+        match self.rejection {
+            Some(IneligibleReason::MemoryInUse { needed_bytes, .. }) => Some(needed_bytes),
+            _ => None,
+        }
+    }
 }
 
 /// Ranks are compared field by field, in this order.
@@ -154,14 +173,16 @@ impl<'a> PlacementRequest<'a> {
             }
             let is_saturated = |of: Dimension| of(&report.load) > of(&report.capacity) / 10 * 9;
             let mut load = report.load;
-            // Linux containers borrow unreserved memory, which WebAssembly programs can take back at any time.
-            if !is_linux && !self.needs.is_machine() {
+            // Linux containers borrow unreserved memory, which WebAssembly programs can take back at any time. For a
+            // Linux container, the replicas are added up below, so that those on their way count too.
+            if !self.needs.is_machine() {
                 load.memory_bytes = 0;
             }
             CandidateNode {
                 node: *node,
                 capacity,
                 load,
+                available_bytes: report.memory.room_bytes,
                 is_pod_elsewhere: group_nodes.iter().any(|it| it != node),
                 linux_memory: report.linux_memory,
                 has_unpacked_image: image.is_some_and(|it| report.unpacked.contains(&it)),
@@ -181,7 +202,6 @@ impl<'a> PlacementRequest<'a> {
             node.used = node.used.saturating_add(taken);
         };
 
-        let expected_bytes = mean_memory_bytes(state);
         for replica in placed {
             for number in replica.nodes() {
                 let Ok(index) = nodes.binary_search_by_key(&number, |it| it.node) else {
@@ -189,10 +209,10 @@ impl<'a> PlacementRequest<'a> {
                 };
                 let node = &mut nodes[index];
                 reserve(node, &replica.needs, replica.revision);
-                // Otherwise all replicas of a failed node would go to the one that was the emptiest before.
-                if is_linux && state.is_linux(replica.revision) && !is_measured(state, replica) {
-                    let bytes = expected_bytes.max(replica.needs.resources.memory_bytes);
+                if is_linux && state.is_linux(replica.revision) {
+                    let bytes = state.expected_bytes(replica);
                     node.load.memory_bytes = node.load.memory_bytes.saturating_add(bytes);
+                    node.available_bytes = node.available_bytes.saturating_sub(bytes);
                 }
                 if replica.needs.group == self.needs.group {
                     if number == replica.target_node() && state.is_current(replica) {
@@ -227,7 +247,61 @@ impl<'a> PlacementRequest<'a> {
         for node in &mut nodes {
             node.rejection = self.rejection(state, node);
         }
+        if is_linux {
+            self.check_available_memory(state, ignored, &mut nodes);
+        }
         nodes
+    }
+
+    /// Rejects the nodes that could reserve the memory of a Linux container, but lack what its machine really needs.
+    fn check_available_memory(
+        self,
+        state: &ScheduleState,
+        ignored: &dyn Fn(&Replica) -> bool,
+        nodes: &mut [CandidateNode],
+    ) {
+        let machine = MachineNeed::new(state, self);
+        for node in nodes.iter_mut().filter(|it| it.rejection.is_none()) {
+            node.is_saturated |= node.available_bytes < self.needs.resources.memory_bytes;
+            let needed_bytes = machine.added_bytes(node.node, ignored);
+            if needed_bytes > node.available_bytes {
+                node.rejection = Some(IneligibleReason::MemoryInUse {
+                    needed_bytes,
+                    available_bytes: node.available_bytes,
+                });
+            }
+        }
+
+        // A replica that runs can stay where it is.
+        let moves_replica = state.plan.staying_replicas(self.service).any(ignored);
+        if moves_replica || nodes.iter().any(|it| it.rejection.is_none()) {
+            return;
+        }
+        for node in nodes {
+            if node.needed_bytes().is_some() && machine.may_overfill(node.node) {
+                node.rejection = None;
+            }
+        }
+    }
+
+    /// If no allowed node can take the replica, but one could if it had more memory available, returns how much the
+    /// replica's machine needs.
+    pub fn memory_shortage(
+        self,
+        state: &ScheduleState,
+        is_allowed: &dyn Fn(NodeNumber) -> bool,
+    ) -> Option<u64> {
+        if !self.is_linux(state) {
+            return None;
+        }
+
+        let group = ColocationGroup::of(&state.plan, self.needs);
+        let mut nodes = self.candidates(state, &|it| it.is_leaving() || group.contains(&it.needs));
+        nodes.retain(|it| is_allowed(it.node));
+        if nodes.iter().any(|it| it.rejection.is_none()) {
+            return None;
+        }
+        nodes.iter().find_map(CandidateNode::needed_bytes)
     }
 
     /// Whether a node other than `node` could take the replica, with those that must be beside it.
@@ -360,42 +434,36 @@ impl<'a> PlacementRequest<'a> {
     }
 }
 
-/// Whether the load of its node includes the replica.
-fn is_measured(state: &ScheduleState, replica: &Replica) -> bool {
-    let report = state.reports.get(&replica.node);
-    let status = report.and_then(|it| it.replicas.get(&replica.id));
-    !matches!(
-        status,
-        None | Some(ReplicaStatus::Pulling | ReplicaStatus::Starting)
-    )
-}
-
-/// What a replica of the cluster uses on average.
-fn mean_memory_bytes(state: &ScheduleState) -> u64 {
-    let loads = state.reports.values().map(|it| it.load.memory_bytes);
-    let bytes = loads.fold(0, u64::saturating_add);
-    let count: usize = state.reports.values().map(|it| it.replicas.len()).sum();
-    bytes.checked_div(count as u64).unwrap_or(0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn linux_containers_that_are_placed_at_once_spread_over_the_nodes() {
+    /// Returns a Linux service that reserves 2 bytes, and two nodes whose replicas use `used_bytes` of 100.
+    fn linux_cluster(used_bytes: [u64; 2]) -> (ScheduleState, ServiceTemplate) {
         let mut template = ServiceTemplate::default();
         template.needs.resources.containers = 1;
+        template.needs.resources.memory_bytes = 2;
         let mut state = ScheduleState::default();
         state.desired.linux_revisions.insert(template.revision);
-        for (node, used_bytes) in [(1, 12), (2, 10)] {
+        for (node, bytes) in (1..).zip(used_bytes) {
             let report = state.reports.entry(node).or_default();
-            report.linux_memory = LinuxMemory::Shared;
             report.capacity.containers = 9;
             report.capacity.memory_bytes = 100;
-            report.load.memory_bytes = used_bytes;
-            report.replicas.insert(9, ReplicaStatus::Ready);
+            report.memory.room_bytes = 100;
+            report.memory.needs.insert(node.into(), bytes);
+            state.plan.replicas.push(Replica {
+                id: node.into(),
+                service: "web".into(),
+                node,
+                ..Replica::default()
+            });
         }
+        (state, template)
+    }
+
+    #[test]
+    fn linux_containers_that_are_placed_at_once_spread_over_the_nodes() {
+        let (mut state, template) = linux_cluster([11, 10]);
         let request = PlacementRequest::for_template("db", &template);
         for node in [2, 1, 2, 1] {
             assert_eq!(request.choose_node(&state, &|_| true), Some(node));
@@ -413,19 +481,12 @@ mod tests {
 
     #[test]
     fn a_linux_container_avoids_a_node_whose_unreserved_memory_is_in_use() {
-        let mut template = ServiceTemplate::default();
-        template.needs.resources.containers = 1;
-        let mut state = ScheduleState::default();
-        state.desired.linux_revisions.insert(template.revision);
-        for (node, used_bytes) in [(1, 80), (2, 10)] {
-            let report = state.reports.entry(node).or_default();
-            report.linux_memory = LinuxMemory::Shared;
-            report.capacity.containers = 1;
-            report.capacity.memory_bytes = 100;
-            report.load.memory_bytes = used_bytes;
-        }
+        let (mut state, template) = linux_cluster([80, 10]);
         let request = PlacementRequest::for_template("db", &template);
         assert_eq!(request.choose_node(&state, &|_| true), Some(2));
+
+        state.reports.entry(2).or_default().memory.room_bytes = 11;
+        assert_eq!(request.choose_node(&state, &|_| true), Some(1));
     }
 
     #[test]

@@ -8,6 +8,7 @@
 use super::REPLICAS_MAX;
 use super::colocation::ColocationGroup;
 use super::dependency::awaited_job;
+use super::memory::{self, MachineNeed};
 use super::placement::PlacementRequest;
 use super::state::{
     DesiredState, MigrationOutcome, MigrationResult, NodeNumber, PastMigration, Plan,
@@ -45,19 +46,15 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
         planner.stop(id);
     }
 
-    let mut services: Vec<_> = state.desired.services.keys().collect();
-    // Within a priority, place large services first, so that small ones can fill the gaps.
-    services.sort_indirect_by_key(|name| {
-        let needs = &planner.state.plan.rollouts[*name].target.needs;
-        Reverse((needs.priority, needs.resources.memory_bytes))
-    });
-    for name in services {
+    for name in placement_order(&planner.state) {
+        let name = name.as_str();
         let wanted = planner.state.desired.services[name].replicas;
         let template = planner.state.plan.rollouts[name].target.clone();
         planner.begin_migrations(name);
         planner.shrink(name, wanted);
         planner.grow(name, wanted, &template);
     }
+    memory::record_needs(&mut planner.state);
 
     let mut plan = planner.state.plan;
     if plan == state.plan {
@@ -65,6 +62,19 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
     }
     plan.number += 1;
     Some(plan)
+}
+
+/// Within a priority, large services come first, so that small ones can fill the gaps.
+fn placement_order(state: &ScheduleState) -> Vec<String> {
+    let mut services = Vec::new();
+    for (name, Rollout { target, .. }) in &state.plan.rollouts {
+        let machine = MachineNeed::new(state, PlacementRequest::for_template(name, target));
+        let priority = Reverse(target.needs.priority);
+        let reserved_bytes = Reverse(target.needs.resources.memory_bytes);
+        services.push(((priority, machine.order(), reserved_bytes), name));
+    }
+    services.sort_indirect_by_key(|(order, _)| *order);
+    services.into_iter().map(|(_, name)| name.clone()).collect()
 }
 
 /// Computes the plan for the services that are bound to `node`. There is nothing to choose, so it takes one step.
@@ -446,7 +456,8 @@ impl Planner {
                 if state.is_current(it) {
                     has_too_many
                 } else {
-                    has_spare || !state.is_ready(it) || state.stops_for_reboot(it)
+                    let is_useless = !state.is_ready(it) && !self.must_stay(it, wanted);
+                    has_spare || is_useless || state.stops_for_reboot(it)
                 }
             });
             let first = spare.min_by_key(|it| {
@@ -462,8 +473,24 @@ impl Planner {
         }
     }
 
+    /// Whether a drain must leave a replica running, although it is not ready, because its successor would lack memory.
+    fn must_stay(&self, replica: &Replica, wanted: usize) -> bool {
+        let state = &self.state;
+        let service = &replica.service;
+        let is_needed = state.plan.staying_replicas(service).count() <= wanted;
+        is_needed
+            && state.desired.drained.contains(&replica.node)
+            && (state.awaits_other_move(replica) || state.memory_shortage(service).is_some())
+    }
+
     /// Adds missing replicas. Replacements for old replicas are added one at a time.
     fn grow(&mut self, service: &str, wanted: usize, template: &ServiceTemplate) {
+        let state = &self.state;
+        let is_queued = |it| state.awaits_other_move(it);
+        if state.plan.staying_replicas(service).any(is_queued) && !state.is_short(service) {
+            return;
+        }
+
         let mut request = PlacementRequest::for_template(service, template);
         if self.count(service, ScheduleState::is_current) < wanted {
             request.omits_new_members = self.must_omit_new_members(request);
@@ -722,7 +749,8 @@ impl Planner {
         let request = PlacementRequest::for_replica(replica);
         let is_possible = self.must_evacuate(replica)
             && replica.failed_migrations < TRIES_MAX
-            && evacuation_blocker(state, replica).is_none();
+            && evacuation_blocker(state, replica).is_none()
+            && !state.awaits_other_move(replica);
         if !is_possible {
             return None;
         }

@@ -91,15 +91,21 @@ pub fn moves_home(mut state: ScheduleState) -> SortedMap<ReplicaId, NodeNumber> 
         for home in homes {
             // Later moves must see the room that this one takes.
             let ids = replicas_to_move(&state, &service, home, &moves).unwrap_or_default();
-            for replica in &mut state.plan.replicas {
-                if ids.contains(&replica.id) {
-                    replica.node = home;
-                    moves.insert(replica.id, home);
-                }
+            for id in ids {
+                assume_moved(&mut state, id, home);
+                moves.insert(id, home);
             }
         }
     }
     moves
+}
+
+fn assume_moved(state: &mut ScheduleState, id: ReplicaId, node: NodeNumber) -> Option<()> {
+    let replica = state.plan.replicas.iter_mut().find(|it| it.id == id)?;
+    let from = core::mem::replace(&mut replica.node, node);
+    let bytes = state.reports.get_mut(&from)?.memory.needs.remove(&id)?;
+    state.reports.get_mut(&node)?.memory.needs.insert(id, bytes);
+    Some(())
 }
 
 /// Chooses a replica from the node that has the most of the service, together with the replicas that must be beside it.

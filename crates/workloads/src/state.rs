@@ -8,6 +8,7 @@
 
 use super::dependency::ResumeWait;
 use super::lease::NodeLeases;
+use super::memory::{MemoryRecord, MemoryReport};
 use super::peers::PeerScope;
 use super::retained::RetainedReplica;
 use super::run::{RunRequest, RunStatus};
@@ -395,6 +396,7 @@ pub struct Rollout {
     pub previous: Option<ServiceTemplate>,
     /// A revision that was rolled back, and why.
     pub rejected: Option<RejectedRevision>,
+    pub memory: Option<MemoryRecord>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -535,6 +537,7 @@ pub struct NodeReport {
     /// The memory available to scheduled virtual machines.
     pub machine_bytes: u64,
     pub linux_memory: LinuxMemory,
+    pub memory: MemoryReport,
     /// Digest prefixes of the Linux images that the node has unpacked.
     pub unpacked: SortedSet<u64>,
     /// The addresses of all its cards, which containers must not reach.
@@ -577,6 +580,8 @@ pub struct ScheduleState {
     pub reports: SortedMap<NodeNumber, NodeReport>,
     /// Nodes whose leases have certainly run out.
     pub gone: SortedSet<NodeNumber>,
+    /// Those of `gone` that have been silent for much longer than a reboot takes.
+    pub long_gone: SortedSet<NodeNumber>,
     /// Nodes whose reports may be from before a power cut of the whole cluster, or a loss of quorum.
     pub unconfirmed: SortedSet<NodeNumber>,
     /// Nodes that went away with all the others, and are given time to return; see `outage`.
@@ -617,29 +622,6 @@ impl ScheduleState {
             capacity.memory_bytes = capacity.memory_bytes.saturating_add(bytes);
         }
         capacity
-    }
-
-    /// Returns a node whose containers use more memory than all other nodes have unused, so that they would not fit
-    /// there if the node failed. This goes by measured use, because many containers reserve far less than they use.
-    pub fn node_without_spare_room(&self) -> Option<NodeNumber> {
-        let mut unused = SortedMap::new();
-        for (node, report) in &self.reports {
-            if !self.gone.contains(node) && !self.desired.drained.contains(node) {
-                let capacity = self.container_capacity(report).memory_bytes;
-                unused.insert(*node, capacity.saturating_sub(report.load.memory_bytes));
-            }
-        }
-
-        let total = unused.values().copied().fold(0, u64::saturating_add);
-        let mut present = self
-            .reports
-            .iter()
-            .filter(|(node, _)| !self.gone.contains(*node));
-        let (node, _) = present.find(|(node, report)| {
-            let elsewhere = total - unused.get(*node).copied().unwrap_or(0);
-            report.load.memory_bytes > elsewhere
-        })?;
-        Some(*node)
     }
 
     /// Whether the image of this version of a service is for Linux.
@@ -926,8 +908,10 @@ impl ScheduleReader {
 
         self.versions = hashes.map(|(version, _)| version);
         let gone = leases.expired_nodes();
-        has_changed |= gone != state.gone;
+        let long_gone = leases.long_expired_nodes();
+        has_changed |= gone != state.gone || long_gone != state.long_gone;
         state.gone = gone;
+        state.long_gone = long_gone;
         state.unconfirmed = leases.unconfirmed_nodes();
         Some(has_changed)
     }
@@ -946,26 +930,5 @@ impl ScheduleReader {
         }
         let (id, request) = migrations.iter().find(|(id, _)| is_gone(id))?;
         Some(DesiredEntry::Migrate(*id, *request).to_deletion())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn spare_room_is_the_unused_memory_of_the_other_available_nodes() {
-        let mut state = ScheduleState::default();
-        for (node, used) in [(1, 10), (2, 80), (3, 50)] {
-            let mut report = NodeReport::default();
-            report.capacity.memory_bytes = 100;
-            report.load.memory_bytes = used;
-            state.reports.insert(node, report);
-        }
-        assert_eq!(state.node_without_spare_room(), None);
-        state.desired.drained.insert(1);
-        assert_eq!(state.node_without_spare_room(), Some(2));
-        state.gone.insert(2);
-        assert_eq!(state.node_without_spare_room(), Some(3));
     }
 }

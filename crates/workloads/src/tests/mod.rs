@@ -1,6 +1,7 @@
 //! Tests the planner, the leases and migrations on a modelled log.
 
 mod colocation;
+mod memory;
 mod migration;
 mod model;
 mod outage;

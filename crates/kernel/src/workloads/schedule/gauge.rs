@@ -1,6 +1,7 @@
 //! Measures what this node offers to the cluster, and what is in use.
 
 use super::Lookup;
+use super::subsystem::node;
 use crate::storage::Storage;
 use crate::storage::bundle;
 use crate::subsystem::KernelContext;
@@ -13,7 +14,8 @@ use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_drivers::devices::entry::DeviceStatus;
 use rayos_platform::memory::guest::METADATA_DIVISOR;
-use rayos_workloads::state::{LinuxMemory, Resources};
+use rayos_workloads::memory::MemoryMeter;
+use rayos_workloads::state::{LinuxMemory, Resources, ScheduleState};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The reported load and capacity are rounded to these steps, so that noise neither decides where a replica is placed
@@ -31,6 +33,7 @@ const MACHINE_STEP_BYTES: u64 = 16 << 20;
 pub struct ResourceGauge {
     pub load: Resources,
     pub machine_bytes: u64,
+    pub memory: MemoryMeter,
     hardware: Resources,
     measured_at: Option<Instant>,
     /// Each container's CPU nanoseconds and traffic bytes at `measured_at`.
@@ -44,7 +47,7 @@ struct ContainerTotals {
 }
 
 impl ResourceGauge {
-    pub fn step(&mut self, cx: &KernelContext) {
+    pub fn step(&mut self, state: &ScheduleState, cx: &KernelContext) {
         let now = cx.now();
         if self.measured_at.is_some_and(|at| now < at + INTERVAL) {
             return;
@@ -93,11 +96,16 @@ impl ResourceGauge {
         let available = unreserved + guests.scheduled_memory_bytes();
         let available = available - available / METADATA_DIVISOR as u64;
         let steps = (available / MACHINE_STEP_BYTES).saturating_sub(1);
-        self.machine_bytes = if cx.machine.check_virtualization().is_ok() {
-            steps * MACHINE_STEP_BYTES
-        } else {
-            0
-        };
+        if cx.machine.check_virtualization().is_err() {
+            self.machine_bytes = 0;
+            return;
+        }
+        self.machine_bytes = steps * MACHINE_STEP_BYTES;
+
+        let needs = containers.table.memory_needs(guests);
+        let available_bytes = guests.available_bytes() as u64;
+        self.memory
+            .update(now, node(cx), state, &needs, available_bytes);
     }
 
     /// Returns the node's capacity, less a reserve for the predicted growth of its load. While this node refuses new

@@ -528,7 +528,7 @@ impl Scheduler {
     }
 
     fn follow(&mut self, cx: &mut KernelContext) -> NodeReport {
-        self.gauge.step(cx);
+        self.gauge.step(&self.state, cx);
         self.migrate(cx);
 
         let boot = self.boot(cx);
@@ -571,6 +571,7 @@ impl Scheduler {
             execs: self.cron.execs.statuses(&self.cron.table),
             machine_bytes: self.gauge.machine_bytes,
             linux_memory: linux_memory(cx),
+            memory: self.gauge.memory.report(),
             unpacked: reported_unpacked(cx),
             card_addresses: cx.get::<Network>().stack().addresses().collect(),
             lan_addresses: cx

@@ -21,6 +21,8 @@ use rayos_vmm::SliceOutcome;
 /// The free memory that the caches of sandboxes must leave. Linux reports freed pages late, and other workloads must be
 /// able to grow meanwhile.
 const HEADROOM_BYTES: usize = 3 * ELASTIC_WATERMARK_BYTES;
+/// The free memory that the scheduler does not offer to containers. It exceeds the amount at which sandboxes must wait.
+const UNAVAILABLE_BYTES: usize = ELASTIC_WATERMARK_BYTES + (16 << 20);
 const STARVATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a starting VM waits for sandboxes to give back memory. Linux takes up to 30 s to report all free pages.
 pub(super) const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
@@ -83,6 +85,30 @@ impl Guests {
     pub fn reclaimable_bytes(&self) -> usize {
         let of_guest = |it: &Guest| it.statistics.reclaimable_bytes.min(it.borrowed_bytes());
         self.all.iter().map(of_guest).sum()
+    }
+
+    /// The memory that a sandbox cannot give back without killing a process. Whatever its guest reports, that is no
+    /// more than it really holds or has been guaranteed.
+    pub fn needed_bytes(&self, name: &str) -> usize {
+        let Ok(guest) = self.get(name) else {
+            return 0;
+        };
+        let Some(running) = guest.running() else {
+            return 0;
+        };
+        let cache_bytes = guest.statistics.reclaimable_bytes;
+        running.memory_quota.guaranteed_bytes + guest.borrowed_bytes().saturating_sub(cache_bytes)
+    }
+
+    /// The memory that sandboxes could take beyond what they need now, without any of them having to wait.
+    pub fn available_bytes(&self) -> usize {
+        let promised_bytes = if self.sandboxes.is_empty() {
+            self.pressure.program_bytes
+        } else {
+            self.pressure.promised_bytes
+        };
+        let unused_bytes = free_bytes() + self.reclaimable_bytes();
+        unused_bytes.saturating_sub(promised_bytes + UNAVAILABLE_BYTES)
     }
 
     fn borrowed_bytes(&self) -> usize {

@@ -4,10 +4,13 @@ use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::State;
 use crate::workloads::containers::{ContainerSettings, ContainerTable, volumes};
 use crate::workloads::name::Name;
+use crate::workloads::vm::Guests;
 use crate::workloads::vm::sandbox::with_overhead;
 use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
 use rayos_oci::ContainerResources;
 use rayos_service::resources::CpuReservation;
+use rayos_workloads::state::ReplicaId;
 
 /// The smallest memory limit, as in Docker.
 pub(super) const MEMORY_BYTES_MIN: usize = 6 << 20;
@@ -76,5 +79,31 @@ impl ContainerTable {
             }
         }
         machines
+    }
+
+    /// Returns the memory that each scheduled Linux container needs. The containers of a virtual machine get equal
+    /// shares, because only the machine's total is measured by the node.
+    pub(crate) fn memory_needs(&self, guests: &Guests) -> SortedMap<ReplicaId, u64> {
+        let mut members = Vec::new();
+        for container in self.listed().filter(|it| it.settings.parent.is_none()) {
+            let has_process = matches!(
+                container.state,
+                State::Running | State::Paused | State::Stopping
+            );
+            let init = container.member.upgrade().and_then(|it| it.init().ok());
+            if has_process && let Some(init) = init {
+                members.push((&container.settings, init.sandbox.name().clone()));
+            }
+        }
+
+        let mut needs = SortedMap::new();
+        for (settings, machine) in &members {
+            if let Some(replica) = &settings.replica {
+                let count = members.iter().filter(|(_, other)| other == machine).count();
+                let bytes = guests.needed_bytes(machine.as_str()) / count;
+                needs.insert(replica.id, bytes as u64);
+            }
+        }
+        needs
     }
 }
