@@ -463,7 +463,11 @@ impl Problems {
                 _ => Info,
             };
             let state = service.state.name();
-            let text = format!("service {name} is {state}: {ready} of {wanted} replicas ready");
+            let mut text = format!("service {name} is {state}: {ready} of {wanted} replicas ready");
+            if let Some(bytes) = service.missing_bytes {
+                let mib = bytes >> 20;
+                text += &format!("; it needs {mib} MiB of memory, and no node has room");
+            }
             self.0.push(Problem {
                 cover: Some(Cover {
                     rule: "service-down",

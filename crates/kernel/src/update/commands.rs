@@ -7,6 +7,7 @@ use crate::cluster::objects::ObjectStore;
 use crate::encryption::sealing;
 use crate::storage::commands::files::stream_chunks;
 use crate::subsystem::*;
+use crate::workloads::schedule::overview::node_without_spare_room;
 use alloc::format;
 use alloc::string::String;
 use rayos_base::digest::Hex;
@@ -186,6 +187,11 @@ fn update_cluster(call: &Call, _: &mut KernelContext, _: &mut Report) -> Command
         drop(slots);
 
         await_copies(&mut cx).await?;
+        if let Some(node) = cx.with(|kernel, _| node_without_spare_room(kernel)) {
+            cx.print_line(format_args!(
+                "the containers of node {node} do not all fit on other nodes; those that stay are down during its reboot"
+            ));
+        }
         let name = update.name;
         cx.print_line(format_args!(
             "all nodes have {name}, and reboot one at a time; see update status"

@@ -317,7 +317,14 @@ pub(super) async fn begin_drain(
         let state = refreshed_state(kernel);
         let on_node = state.plan.replicas_on(node);
         for replica in on_node.filter(|it| !it.is_leaving() && it.migration.is_none()) {
-            if let Some(why) = evacuation_blocker(state, replica) {
+            let request = PlacementRequest::for_replica(replica);
+            if let Some(bytes) = request.memory_shortage(state, &|other| other != node) {
+                report.continue_text("").line(format_args!(
+                    "{} stays: it needs {} MiB of memory, and no other node has room",
+                    replica.name(),
+                    bytes >> 20
+                ));
+            } else if let Some(why) = evacuation_blocker(state, replica) {
                 let disposition = if replica.needs.node.is_some() {
                     "stays"
                 } else if state.plan.runs_once(replica) {

@@ -73,6 +73,8 @@ pub(crate) struct ServiceSummary {
     pub ready: usize,
     /// Whether a replica fits on no node, has crashed, or fails its probe.
     pub is_blocked: bool,
+    /// The memory that a replica needs in order to start or move, if no node has that much available.
+    pub missing_bytes: Option<u64>,
 }
 
 named_enum! {
@@ -204,12 +206,14 @@ fn services(state: &ScheduleState) -> Vec<ServiceSummary> {
             ) => true,
             _ => is_failing(state, it),
         };
+        let missing_bytes = state.memory_shortage(name);
         ServiceSummary {
             name: name.clone(),
             state: service_state(state, name, service),
             wanted: state.wanted_running(name),
             ready: state.ready_replicas(name).count(),
-            is_blocked: is_unplaced || replicas.any(is_unwell),
+            is_blocked: is_unplaced || missing_bytes.is_some() || replicas.any(is_unwell),
+            missing_bytes,
         }
     });
     all.collect()
