@@ -22,8 +22,7 @@ pub struct RetainedReplica {
     pub node: NodeNumber,
     /// Its number is the last that the planner has accepted.
     pub request: RunRequest,
-    /// Whether it runs for that request, or has yet to.
-    pub is_wanted: bool,
+    progress: RequestProgress,
     /// The boot of its node that may start this run.
     pub boot: u64,
     /// The number of the plan since which another node may take over.
@@ -32,6 +31,17 @@ pub struct RetainedReplica {
     /// Whether its service has asked for a replica ever since that request.
     was_enabled: bool,
     origin: RunOrigin,
+}
+
+/// What has become of the last request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+enum RequestProgress {
+    /// The replica runs for it, or has yet to.
+    Open,
+    #[default]
+    Over,
+    /// The program of a service was meant to keep running, but has failed, and its policy does not restart it.
+    Crashed,
 }
 
 /// Who has asked for a replica's current run.
@@ -95,11 +105,21 @@ impl RetainedReplica {
         self.has_started() || matches!(self.origin, RunOrigin::Restore)
     }
 
+    pub const fn is_wanted(&self) -> bool {
+        matches!(self.progress, RequestProgress::Open)
+    }
+
+    fn end_request(&mut self, outcome: RequestProgress) {
+        if self.is_wanted() {
+            self.progress = outcome;
+        }
+    }
+
     fn on_report(&mut self, report: &NodeReport, is_gone: bool, is_leaving: bool) {
         if self.request.has_restart_policy {
             self.boot = report.boot;
         } else if is_leaving {
-            self.is_wanted = false;
+            self.end_request(RequestProgress::Over);
         }
         if self.status.state == RunState::Exited {
             return;
@@ -111,11 +131,25 @@ impl RetainedReplica {
         }
         if self.status.state == RunState::Exited {
             // One that the planner has evicted goes on elsewhere.
-            self.is_wanted &= is_leaving;
+            if !is_leaving {
+                self.end_request(self.outcome_of_exit());
+            }
         } else if is_gone || report.boot != self.boot {
             self.status.become_lost(self.node);
             // A node that has not heard of the policy does not fence the replica.
-            self.is_wanted &= self.fails_over_since.is_some_and(|it| report.plan >= it);
+            if self.fails_over_since.is_none_or(|it| report.plan < it) {
+                self.end_request(RequestProgress::Over);
+            }
+        }
+    }
+
+    /// A container without any policy, as from `docker run`, has a client that sees its exit code.
+    fn outcome_of_exit(&self) -> RequestProgress {
+        let has_failed = self.status.exit_code.is_some_and(|code| code != 0);
+        if has_failed && self.request.has_restart_policy {
+            RequestProgress::Crashed
+        } else {
+            RequestProgress::Over
         }
     }
 
@@ -136,10 +170,14 @@ impl RetainedReplica {
             };
             number = number.max(request.number);
             self.was_enabled = is_enabled;
-            self.is_wanted = is_enabled;
+            self.progress = if is_enabled {
+                RequestProgress::Open
+            } else {
+                RequestProgress::Over
+            };
         } else if is_new || !is_enabled {
             self.was_enabled = false;
-            self.is_wanted = false;
+            self.end_request(RequestProgress::Over);
         }
         self.request = RunRequest { number, ..request };
         // The options of an earlier stop are not for an eviction.
@@ -147,13 +185,13 @@ impl RetainedReplica {
             self.request.stop = StopOptions::default();
         }
 
+        let runs_again = self.is_wanted() || (is_new && is_enabled);
         let status = &mut self.status;
         if !is_placed && status.state.has_process() {
             status.become_lost(self.node);
         }
         let is_between_runs = status.state == RunState::Exited || (!is_placed && status.run > 0);
         if is_between_runs {
-            let runs_again = self.is_wanted || (is_new && is_enabled);
             status.state = if runs_again {
                 RunState::Restarting
             } else {
@@ -166,7 +204,13 @@ impl RetainedReplica {
 impl Plan {
     /// Whether this is a retained service that is not to run.
     pub fn is_dormant(&self, service: &str) -> bool {
-        self.retained.get(service).is_some_and(|it| !it.is_wanted)
+        self.retained.get(service).is_some_and(|it| !it.is_wanted())
+    }
+
+    /// Whether this is a retained service that is down because its program has failed, until somebody starts or removes it.
+    pub fn has_crashed(&self, service: &str) -> bool {
+        let retained = self.retained.get(service);
+        retained.is_some_and(|it| it.progress == RequestProgress::Crashed)
     }
 
     pub fn retained_of(&self, replica: &Replica) -> Option<&RetainedReplica> {
@@ -210,7 +254,7 @@ impl ScheduleState {
             || self.plan.replicas_of(service).next().is_none();
         let desired = self.desired.services.get(service);
         let is_enabled = desired.is_some_and(|it| it.replicas > 0);
-        !retained.is_new(number, is_enabled) && !retained.is_wanted && is_down
+        !retained.is_new(number, is_enabled) && !retained.is_wanted() && is_down
     }
 
     /// The number that starts a service again. After a restore, the configuration is behind the plan.
@@ -313,7 +357,7 @@ pub(crate) fn follow_requests(state: &mut ScheduleState) {
         } else {
             Some(0)
         };
-        if retained.is_wanted {
+        if retained.is_wanted() {
             service.replicas = 1;
         }
     }

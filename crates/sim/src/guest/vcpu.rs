@@ -42,6 +42,8 @@ const BUTTON_ENTRY: u32 = 0x16;
 const ACPI_SLEEP_PORT: u16 = 0x600;
 const ACPI_SLEEP_ENABLE: u64 = 1 << 5;
 
+/// The real init sleeps this long before it is ready, so Linux never boots faster.
+const BOOT_TIME: Duration = Duration::from_millis(2200);
 /// The simulated time that a VM exit and a step take.
 const EXIT_NS: u64 = 5_000;
 const STEP_NS: u64 = 20_000;
@@ -106,6 +108,10 @@ impl Cpu<'_> {
         let length = self.load_u32(STATE_ADDRESS)? as usize;
         let mut init = if length == 0 {
             self.enable_interrupts();
+            if self.now < BOOT_TIME {
+                self.set_timer(BOOT_TIME);
+                return Some(());
+            }
             Init::boot(self)?
         } else {
             let bytes = self.load(STATE_ADDRESS + size_of::<u32>() as u64, length)?;
@@ -115,10 +121,15 @@ impl Cpu<'_> {
 
         init.step(self);
 
-        let deadline_ns = self.wake_at.map_or(0, |it| it.as_nanos().max(1) as u64);
         self.execute(Instruction::Store(STATE_ADDRESS, rayos_oci::encode(&init)));
-        self.execute(Instruction::WriteMsr(MSR_TSC_DEADLINE, deadline_ns));
+        self.set_timer(self.wake_at.unwrap_or_default());
         Some(())
+    }
+
+    /// Zero turns the timer off.
+    fn set_timer(&mut self, deadline: Duration) {
+        let count = deadline.as_nanos() as u64;
+        self.execute(Instruction::WriteMsr(MSR_TSC_DEADLINE, count));
     }
 
     fn enable_interrupts(&mut self) {

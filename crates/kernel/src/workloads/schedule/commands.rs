@@ -102,7 +102,9 @@ pub(super) fn service_state(state: &ScheduleState, name: &str, service: &Service
     let any = |predicate: &dyn Fn(&Replica) -> bool| own.clone().any(predicate);
     let revision = service.template.revision;
     let rejected = rollout.rejected.as_ref();
-    if state.plan.is_dormant(name) {
+    if state.plan.has_crashed(name) {
+        ServiceState::Failing
+    } else if state.plan.is_dormant(name) {
         ServiceState::Stopped
     } else if any(&|it| is_failing(state, it)) {
         ServiceState::Failing

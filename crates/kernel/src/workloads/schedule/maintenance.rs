@@ -100,7 +100,13 @@ pub(crate) fn check_ready(services: &ReadyCounts, cx: &KernelContext) -> Result<
     for binding in BINDINGS {
         let state = Scheduler::view(cx, binding);
         for (name, &before) in services {
-            if state.ready_replicas(name).count() < before.min(state.wanted_running(name)) {
+            // A service that has crashed wants no replica, but nobody has scaled it down.
+            let wanted = if state.plan.has_crashed(name) {
+                before
+            } else {
+                before.min(state.wanted_running(name))
+            };
+            if state.ready_replicas(name).count() < wanted {
                 return Err(format!("service {name} is not ready"));
             }
         }

@@ -207,12 +207,16 @@ fn services(state: &ScheduleState) -> Vec<ServiceSummary> {
             _ => is_failing(state, it),
         };
         let missing_bytes = state.memory_shortage(name);
+        let has_crashed = state.plan.has_crashed(name);
         ServiceSummary {
             name: name.clone(),
             state: service_state(state, name, service),
-            wanted: state.wanted_running(name),
+            wanted: state.wanted_running(name).max(has_crashed.into()),
             ready: state.ready_replicas(name).count(),
-            is_blocked: is_unplaced || missing_bytes.is_some() || replicas.any(is_unwell),
+            is_blocked: has_crashed
+                || is_unplaced
+                || missing_bytes.is_some()
+                || replicas.any(is_unwell),
             missing_bytes,
         }
     });

@@ -151,7 +151,7 @@ impl Reconciler<'_> {
             // Report a failure only if no container is retiring. Otherwise a later pass may succeed, once the retiring
             // container has made room.
             if let Err(failure) = self.follow_retained(&name, service, replica, &retiring)
-                && replica.is_wanted
+                && replica.is_wanted()
                 && retiring.is_empty()
             {
                 let status = RunStatus {
