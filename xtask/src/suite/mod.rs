@@ -24,7 +24,7 @@ use crate::kernel::{self, BuildProfile};
 use crate::outcome::{Outcome, UserError};
 use crate::{compile, container_runtime, delegate, guest, image, process, workspace};
 use nextest::{Nextest, Test};
-use plan::{Plan, Scope};
+use plan::{IgnoredFilter, Plan, Scope};
 use results::Results;
 use selection::{QEMU_TESTS_PACKAGE, Selection};
 
@@ -52,9 +52,13 @@ pub struct Options {
     #[arg(long)]
     long: bool,
 
-    /// Run only the ignored tests of --long
-    #[arg(long, requires = "long")]
+    /// Run only the ignored tests; without --long, in their short form
+    #[arg(long)]
     ignored: bool,
+
+    /// Leave the ignored tests out of --long
+    #[arg(long, requires = "long", conflicts_with = "ignored")]
+    no_ignored: bool,
 
     /// Time for all seed searches of --long together, as in 90s, 10m or 8h
     #[arg(long = "for", value_name = "TIME", requires = "long", default_value = "10m", value_parser = parse_duration)]
@@ -87,10 +91,17 @@ impl Options {
     }
 
     fn scope(&self) -> Scope {
+        let ignored = if self.ignored {
+            IgnoredFilter::Only
+        } else if self.no_ignored {
+            IgnoredFilter::Without
+        } else {
+            IgnoredFilter::Any
+        };
         Scope {
             is_long: self.long,
             is_interop_only: self.interop,
-            is_ignored_only: self.ignored,
+            ignored,
         }
     }
 
@@ -107,10 +118,10 @@ impl Options {
         if boots_machines || self.interop {
             purposes.push(Purpose::Tests);
         }
-        if self.interop || (boots_machines && self.long) {
+        if self.interop || (boots_machines && self.scope().runs_interop()) {
             purposes.push(Purpose::Interop);
         }
-        if boots_machines && self.long {
+        if boots_machines && self.scope().is_slow() {
             purposes.push(Purpose::LongTests);
         }
         purposes
@@ -155,7 +166,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         let seconds = search_time(tests, options.search_time).as_secs();
         nextest.env(SEARCH_VARIABLE, seconds.to_string());
     }
-    if !options.long && !options.interop && std::env::var_os(THREADS_VARIABLE).is_none() {
+    if !plan.scope.runs_interop() && std::env::var_os(THREADS_VARIABLE).is_none() {
         // Run one more test than there are cores, because machine tests often sit waiting for a kernel timer.
         nextest.env(THREADS_VARIABLE, (cores() + 1).to_string());
     }
@@ -167,7 +178,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         workspace::cache_root().join("test-times.json")
     };
     let mut results = Results::new(tests, &history);
-    let junit_report = Nextest::junit_report_path(options.long);
+    let junit_report = Nextest::junit_report_path(plan.scope);
     // Remove the old report, so that it is not mistaken for the result of an aborted run.
     let _ = fs::remove_file(&junit_report);
     let is_success = nextest.run(&plan, &mut results)? && results.have_all_passed();
@@ -198,7 +209,7 @@ fn ensure_not_empty(plan: &Plan, filters: &str) -> anyhow::Result<()> {
         let reasons = plan.skipped_lines();
         let reasons = reasons.trim_end();
         format!("all tests that match \"{filters}\" are skipped\n{reasons}")
-    } else if plan.scope.is_ignored_only {
+    } else if plan.scope.ignored == IgnoredFilter::Only {
         format!("no ignored test matches \"{filters}\"; omit --ignored")
     } else if plan.scope.is_interop_only {
         format!("no interop test matches \"{filters}\"; omit --interop")
@@ -271,7 +282,7 @@ mod tests {
         let plan = plan::tests::plan(&["long"], Scope::default());
         assert_eq!(
             ensure_not_empty(&plan, "lo").unwrap_err().to_string(),
-            "all tests that match \"lo\" are skipped\n    1 skipped: only in the long run; add --long"
+            "all tests that match \"lo\" are skipped\n    1 skipped: only in the long run; add --long or --ignored"
         );
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use super::plan::Plan;
+use super::plan::{Plan, Scope};
 use super::results::Results;
 use super::selection::Selection;
 use crate::deadline::Deadline;
@@ -89,7 +89,7 @@ impl<'a> Nextest<'a> {
         let mut command = self.cargo(&["nextest", "run"]);
         command
             .args(plan.nextest_arguments(&self.selection.filterset))
-            .args(["--profile", profile(plan.scope.is_long), "--cargo-quiet"])
+            .args(["--profile", profile(plan.scope), "--cargo-quiet"])
             .args(["--color", "never", "--show-progress", "none"])
             .envs(self.variables.iter().cloned());
         let (mut child, lines) = progress::spawn(&mut namespace::in_user_namespace(command))?;
@@ -115,9 +115,9 @@ impl<'a> Nextest<'a> {
     }
 
     /// Where [`Nextest::run`] leaves its JUnit XML. nextest does not follow `CARGO_TARGET_DIR` here.
-    pub fn junit_report_path(is_long: bool) -> PathBuf {
+    pub fn junit_report_path(scope: Scope) -> PathBuf {
         let store = workspace::root().join("target/nextest");
-        store.join(profile(is_long)).join("junit.xml")
+        store.join(profile(scope)).join("junit.xml")
     }
 
     fn cargo(&self, arguments: &[&str]) -> Command {
@@ -130,8 +130,8 @@ impl<'a> Nextest<'a> {
     }
 }
 
-fn profile(is_long: bool) -> &'static str {
-    if is_long { "long" } else { "default" }
+fn profile(scope: Scope) -> &'static str {
+    if scope.is_slow() { "long" } else { "default" }
 }
 
 /// Returns whether `line` is a nextest status line, which xtask replaces with its own output.

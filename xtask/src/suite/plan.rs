@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::nextest::{INTEROP_MODULE, ListedTest, Test};
 use super::prerequisite::Prerequisite;
 
-const ONLY_LONG: &str = "only in the long run; add --long";
+const ONLY_LONG: &str = "only in the long run; add --long or --ignored";
 const ONLY_INTEROP: &str = "only in the interop run; add --interop or --long";
 
 /// The options that choose among regular, interop and ignored tests.
@@ -16,19 +16,45 @@ pub struct Scope {
     /// A filter: other tests are not even counted as skipped.
     pub is_interop_only: bool,
     /// A filter, like `is_interop_only`.
-    pub is_ignored_only: bool,
+    pub ignored: IgnoredFilter,
+}
+
+/// Selects tests by whether they have `#[ignore]`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum IgnoredFilter {
+    #[default]
+    Any,
+    Only,
+    Without,
 }
 
 impl Scope {
+    pub fn runs_ignored(self) -> bool {
+        match self.ignored {
+            IgnoredFilter::Any => self.is_long,
+            IgnoredFilter::Only => true,
+            IgnoredFilter::Without => false,
+        }
+    }
+
+    /// Whether a test may take hours, and need the tools of the long run.
+    pub fn is_slow(self) -> bool {
+        self.is_long || self.runs_ignored()
+    }
+
     pub fn runs_interop(self) -> bool {
-        self.is_long || self.is_interop_only
+        self.is_interop_only || self.is_slow()
     }
 
     fn matches(self, listed: &ListedTest) -> bool {
         if self.is_interop_only && !listed.test.is_interop() {
             return false;
         }
-        listed.is_ignored || !self.is_ignored_only
+        match self.ignored {
+            IgnoredFilter::Any => true,
+            IgnoredFilter::Only => listed.is_ignored,
+            IgnoredFilter::Without => !listed.is_ignored,
+        }
     }
 }
 
@@ -55,7 +81,7 @@ impl Plan {
             if !scope.matches(&listed) {
                 continue;
             }
-            if listed.is_ignored && !scope.is_long {
+            if listed.is_ignored && !scope.runs_ignored() {
                 plan.skipped.entry(ONLY_LONG).or_default().push(listed.test);
             } else {
                 plan.tests.push(listed.test);
@@ -107,9 +133,9 @@ impl Plan {
         for module in &self.excluded_modules {
             filterset += &format!(" & not {}", module_filterset(module));
         }
-        let ignored = if self.scope.is_ignored_only {
+        let ignored = if self.scope.ignored == IgnoredFilter::Only {
             "only"
-        } else if self.scope.is_long {
+        } else if self.scope.runs_ignored() {
             "all"
         } else {
             "default"
@@ -217,12 +243,33 @@ pub(super) mod tests {
         assert_eq!(names(&interop.tests), ["interop::short", "interop::long"]);
 
         let ignored = plan_each_kind(Scope {
-            is_ignored_only: true,
+            ignored: IgnoredFilter::Only,
             ..long
         });
         assert_eq!(names(&ignored.tests), ["long", "interop::long"]);
         assert_eq!(ignored.nextest_arguments("a")[1], "--run-ignored=only");
         assert_eq!(ignored.skipped_count(), 0);
+
+        let rest = plan_each_kind(Scope {
+            ignored: IgnoredFilter::Without,
+            ..long
+        });
+        assert_eq!(names(&rest.tests), ["short", "interop::short"]);
+        assert_eq!(rest.nextest_arguments("a")[1], "--run-ignored=default");
+        assert_eq!(rest.skipped_count(), 0);
+    }
+
+    #[test]
+    fn ignored_tests_run_without_the_long_run_even_if_they_are_interop_tests() {
+        let plan = plan_each_kind(Scope {
+            ignored: IgnoredFilter::Only,
+            ..Scope::default()
+        });
+        assert_eq!(names(&plan.tests), ["long", "interop::long"]);
+        assert_eq!(
+            plan.nextest_arguments("a"),
+            ["--filterset=(a)", "--run-ignored=only"]
+        );
     }
 
     #[test]

@@ -159,7 +159,7 @@ mod tests {
         let report = results.report(&plan, Duration::ZERO);
         let end = [
             "    1 skipped: no gold",
-            "    2 skipped: only in the long run; add --long",
+            "    2 skipped: only in the long run; add --long or --ignored",
             "1 passed, 0 failed, 3 skipped",
         ];
         assert!(report.ends_with(&end.join("\n")), "{report}");
