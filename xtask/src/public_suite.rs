@@ -11,7 +11,7 @@ use crate::examples::run_checked;
 use crate::workspace::{self, TempDir};
 
 /// The environment variable that names a directory with local copies, for hosts without a network.
-const COPIES_VARIABLE: &str = "RAYOS_SUITES";
+pub(crate) const COPIES_VARIABLE: &str = "RAYOS_SUITES";
 
 /// Redis 7.0.15.
 pub const REDIS: PublicSuite = PublicSuite {

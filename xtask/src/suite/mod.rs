@@ -1,12 +1,14 @@
 //! `test`: builds what the selected tests need, and runs them with cargo-nextest.
 //!
 //! nextest isolates and schedules the tests, stops those that hang, and writes JUnit XML; its settings are in
-//! `.config/nextest.toml`. This module adds the tools and kernels that tests need, and an estimate of the time left.
+//! `.config/nextest.toml`. This module adds the tools and kernels that tests need, an estimate of the time left,
+//! and the record of the long tests.
 
 mod junit;
 mod nextest;
 mod plan;
 pub mod prerequisite;
+mod record;
 mod results;
 mod selection;
 
@@ -25,6 +27,7 @@ use crate::outcome::{Outcome, UserError};
 use crate::{compile, container_runtime, delegate, guest, image, process, workspace};
 use nextest::{Nextest, Test};
 use plan::{IgnoredFilter, Plan, Scope};
+use record::{Checkout, Record, Recorder};
 use results::Results;
 use selection::{QEMU_TESTS_PACKAGE, Selection};
 
@@ -105,6 +108,10 @@ impl Options {
         }
     }
 
+    fn lists_all_tests(&self) -> bool {
+        self.filters.is_empty() && !self.host_only
+    }
+
     /// What the selected tests need tools for.
     fn purposes(&self, selection: &Selection) -> Vec<Purpose> {
         let mut purposes = vec![Purpose::HostTests];
@@ -140,7 +147,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         return Ok(Outcome::Success.into());
     }
 
-    let plan = if options.filters.is_empty() && !options.host_only {
+    let checkout = options.long.then(Checkout::current);
+    let plan = if options.lists_all_tests() {
         // Run the builds in parallel, because each compilation of the kernel uses only one core for its first minute.
         let (plan, built) = thread::scope(|scope| {
             let built = scope.spawn(|| prebuild_all(options));
@@ -161,10 +169,10 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         // The scripts that tests run look for their own programs.
         nextest.env("PATH", std::env::join_paths(process::search_path())?);
     }
+    let search_time = search_time(tests, options.search_time);
     if options.long {
         nextest.env(LONG_VARIABLE, "1");
-        let seconds = search_time(tests, options.search_time).as_secs();
-        nextest.env(SEARCH_VARIABLE, seconds.to_string());
+        nextest.env(SEARCH_VARIABLE, search_time.as_secs().to_string());
     }
     if !plan.scope.runs_interop() && std::env::var_os(THREADS_VARIABLE).is_none() {
         // Run one more test than there are cores, because machine tests often sit waiting for a kernel timer.
@@ -172,17 +180,32 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
 
     fs::create_dir_all(workspace::cache_root())?;
-    let history = if options.long {
-        workspace::cache_root().join("test-times-long.json")
-    } else {
-        workspace::cache_root().join("test-times.json")
-    };
-    let mut results = Results::new(tests, &history);
+    let history = workspace::cache_root().join("test-times.json");
+    let mut results = Results::new(&history);
+    let mut record = Record::default();
+    if let Some(checkout) = checkout {
+        record = Record::load(&workspace::root())?;
+        let recorder = Recorder {
+            checkout,
+            long_tests: plan.long_tests.clone(),
+        };
+        if options.lists_all_tests() {
+            recorder.drop_other_tests()?;
+        }
+        results.recorder = Some(recorder);
+    }
+
+    for test in tests {
+        let search_time = (options.long && is_search(test)).then_some(search_time);
+        results.expect(test, search_time.or(record.duration(test)));
+    }
     let junit_report = Nextest::junit_report_path(plan.scope);
     // Remove the old report, so that it is not mistaken for the result of an aborted run.
     let _ = fs::remove_file(&junit_report);
     let is_success = nextest.run(&plan, &mut results)? && results.have_all_passed();
-    results.save_timings(&history)?;
+    if !options.long {
+        results.save_timings(&history)?;
+    }
     println!("{}", results.report(&plan, started.elapsed()));
     let default_junit = workspace::target_dir().join("junit.xml");
     let junit = options.junit.as_ref().unwrap_or(&default_junit);
@@ -254,9 +277,13 @@ fn write_junit(report: &Path, plan: &Plan, file: &Path) -> anyhow::Result<()> {
 
 /// Divides the total time among the seed searches, given that each core runs one search at a time.
 fn search_time(tests: &[Test], total: Duration) -> Duration {
-    let is_search = |test: &&Test| test.name.ends_with(SEARCH_SUFFIX);
-    let rounds = tests.iter().filter(is_search).count().div_ceil(cores());
+    let searches = tests.iter().filter(|test| is_search(test));
+    let rounds = searches.count().div_ceil(cores());
     (total / rounds.max(1) as u32).max(Duration::from_secs(1))
+}
+
+fn is_search(test: &Test) -> bool {
+    test.name.ends_with(SEARCH_SUFFIX)
 }
 
 fn cores() -> usize {

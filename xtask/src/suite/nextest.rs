@@ -174,7 +174,12 @@ fn parse_result(line: &str) -> Option<(Test, bool, Duration)> {
     let mut words = rest.split_whitespace().rev();
     let name = words.next()?.to_string();
     let package = words.next()?.split("::").next()?.to_string();
-    let is_passed = ["PASS", "LEAK", "SLOW"].contains(&status.trim());
+    let is_passed = match status.trim() {
+        "PASS" | "LEAK" | "SLOW" => true,
+        // The run was interrupted, which says nothing about the test.
+        "SIGINT" | "SIGTERM" | "SIGHUP" => return None,
+        _ => false,
+    };
     Some((Test { package, name }, is_passed, time))
 }
 
@@ -194,6 +199,7 @@ mod tests {
             let result = parse_result(&format!("{status:>12} [   2.005s] a-b m::t"));
             assert!(!result.unwrap().1, "{status}");
         }
+        assert_eq!(parse_result("      SIGINT [   2.005s] a-b m::t"), None);
         assert_eq!(parse_result("        SLOW [>300.000s] a-b m::t"), None);
         assert_eq!(
             parse_result("     Summary [   2.091s] 4 tests run: 1 passed"),

@@ -1,6 +1,6 @@
 //! Decides which of the tests that match the filters run, and why the others are skipped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::nextest::{INTEROP_MODULE, ListedTest, Test};
 use super::prerequisite::Prerequisite;
@@ -64,6 +64,8 @@ pub struct Plan {
     pub tests: Vec<Test>,
     /// The tests that do not run, by reason.
     pub skipped: BTreeMap<&'static str, Vec<Test>>,
+    /// All listed tests that have `#[ignore]`, whether they run or not.
+    pub long_tests: BTreeSet<Test>,
     /// The modules whose tests do not run.
     excluded_modules: Vec<&'static str>,
 }
@@ -75,9 +77,13 @@ impl Plan {
             scope,
             tests: Vec::new(),
             skipped: BTreeMap::new(),
+            long_tests: BTreeSet::new(),
             excluded_modules: Vec::new(),
         };
         for listed in listed {
+            if listed.is_ignored {
+                plan.long_tests.insert(listed.test.clone());
+            }
             if !scope.matches(&listed) {
                 continue;
             }

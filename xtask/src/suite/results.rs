@@ -9,13 +9,14 @@ use anyhow::Context;
 
 use super::nextest::Test;
 use super::plan::Plan;
+use super::record::Recorder;
 use super::selection::QEMU_TESTS_PACKAGE;
-use crate::progress::format_duration;
+use crate::progress::{self, format_duration};
 
 const SLOWEST_SHOWN: usize = 10;
 
 pub struct Results {
-    /// Seconds that each test took when it last passed.
+    /// Seconds that each test took when it last passed in its short form.
     history: BTreeMap<String, f64>,
     /// Seconds that each unfinished test is expected to take.
     pending: BTreeMap<Test, f64>,
@@ -23,29 +24,41 @@ pub struct Results {
     expected_done: f64,
     finished: Vec<(Duration, Test)>,
     failed: Vec<Test>,
+    pub recorder: Option<Recorder>,
 }
 
 impl Results {
-    pub fn new(tests: &[Test], history: &Path) -> Results {
+    pub fn new(history: &Path) -> Results {
         let text = fs::read_to_string(history).unwrap_or_default();
-        let history: BTreeMap<String, f64> = serde_json::from_str(&text).unwrap_or_default();
-        let expected = |test: &Test| {
-            let known = history.get(&test.to_string()).copied();
-            (test.clone(), known.unwrap_or_else(|| typical_seconds(test)))
-        };
         Results {
-            pending: tests.iter().map(expected).collect(),
-            history,
+            history: serde_json::from_str(&text).unwrap_or_default(),
+            pending: BTreeMap::new(),
             expected_done: 0.0,
             finished: Vec::new(),
             failed: Vec::new(),
+            recorder: None,
         }
+    }
+
+    /// Adds a test that is going to run. If its duration is not known, the history gives an estimate.
+    pub fn expect(&mut self, test: &Test, duration: Option<Duration>) {
+        let known = duration.map(|duration| duration.as_secs_f64());
+        let last = self.history.get(&test.to_string()).copied();
+        let seconds = known.or(last).unwrap_or_else(|| typical_seconds(test));
+        self.pending.insert(test.clone(), seconds);
     }
 
     pub fn record(&mut self, test: Test, is_passed: bool, time: Duration) {
         let Some(expected) = self.pending.remove(&test) else {
             return;
         };
+
+        if let Some(recorder) = &mut self.recorder
+            && let Err(error) = recorder.add(&test, is_passed, time)
+        {
+            progress::print(&format!("warning: {test} is not recorded: {error:#}"));
+        }
+
         self.expected_done += expected;
         if is_passed {
             self.history.insert(test.to_string(), time.as_secs_f64());
@@ -132,10 +145,18 @@ mod tests {
         (0..count).map(test).collect()
     }
 
+    fn expecting(tests: &[Test], history: &Path) -> Results {
+        let mut results = Results::new(history);
+        for test in tests {
+            results.expect(test, None);
+        }
+        results
+    }
+
     #[test]
     fn the_report_has_the_ten_slowest_tests_and_counts_unfinished_ones_as_failed() {
         let tests = tests(13);
-        let mut results = Results::new(&tests, Path::new(""));
+        let mut results = expecting(&tests, Path::new(""));
         for (seconds, test) in (0..12).zip(tests) {
             results.record(test, seconds != 0, Duration::from_secs(seconds));
         }
@@ -153,7 +174,7 @@ mod tests {
     fn the_report_counts_skipped_tests_by_reason() {
         let names = ["short", "long", "m::long", "needs_gold::t"];
         let plan = plan(&names, Scope::default());
-        let mut results = Results::new(&plan.tests, Path::new(""));
+        let mut results = expecting(&plan.tests, Path::new(""));
         results.record(plan.tests[0].clone(), true, Duration::ZERO);
         assert!(results.have_all_passed());
         let report = results.report(&plan, Duration::ZERO);
@@ -170,12 +191,12 @@ mod tests {
         let scratch = TempDir::new().unwrap();
         let tests = tests(1);
         let history = scratch.path().join("times");
-        let mut first = Results::new(&tests, &history);
+        let mut first = expecting(&tests, &history);
         assert_eq!(first.status(Duration::ZERO), "0/1, about 0:00 left");
         let time = Duration::from_secs_f64(90.5 * crate::suite::cores() as f64);
         first.record(tests[0].clone(), true, time);
         first.save_timings(&history).unwrap();
-        let second = Results::new(&tests, &history);
+        let second = expecting(&tests, &history);
         assert_eq!(second.status(Duration::ZERO), "0/1, about 1:30 left");
     }
 }
