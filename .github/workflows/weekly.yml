@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [host, cluster, workloads, other-areas]
+        part: [host, cluster, workloads, workloads-stale, other-areas]
     container:
       image: rust:1.100-bookworm
       options: --privileged --init
@@ -38,11 +38,18 @@ jobs:
           node-version: 26
       - uses: mamba-org/setup-micromamba@v2
       - run: cargo xtask doctor --install --yes --for tests --for interop --for long-tests
+      - name: Install MinIO and Traefik
+        run: |
+          micromamba create -y -c conda-forge -p "$RUNNER_TEMP/servers" minio-server traefik
+          ln -s "$RUNNER_TEMP"/servers/bin/minio "$RUNNER_TEMP"/servers/bin/traefik /usr/local/bin
       - name: cargo xtask test --long
         shell: bash
         run: |
           case $PART in
             host) selection=(--host-only) ;;
+            workloads) selection=(--no-ignored workloads) ;;
+            # The builds come before these three hours, and the last test may end more than an hour after them.
+            workloads-stale) selection=(--stale --for 3h workloads) ;;
             other-areas) mapfile -t selection < <(sed -n 's/^mod \(.*\);$/\1/p' tests/qemu/main.rs | grep -vx -e cluster -e workloads) ;;
             *) selection=("$PART") ;;
           esac
@@ -54,3 +61,4 @@ jobs:
           path: |
             target/junit*.xml
             target/xtask/serial
+            tests/long-run.tsv

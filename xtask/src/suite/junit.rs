@@ -1,19 +1,36 @@
-//! Adds the skipped tests to nextest's JUnit XML.
+//! Combines nextest's JUnit reports, and adds the skipped tests.
 //!
 //! nextest can report them too, but it does not know the reasons, and it includes tests that match no filter.
 
 use super::plan::Plan;
 
-/// Returns `report` with one more suite, which has the skipped tests. Returns `None` if it is not a JUnit report.
-pub fn with_skipped(report: &str, plan: &Plan) -> Option<String> {
-    let (prolog, rest) = report.split_once("<testsuites")?;
-    let (attributes, rest) = rest.split_once('>')?;
-    let (suites, _) = rest.rsplit_once("</testsuites>")?;
-    let count = plan.skipped_count();
-    let attributes = add_to_attribute(attributes, "tests", count)?;
-    let attributes = add_to_attribute(&attributes, "skipped", count)?;
+const PROLOG: &str = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
 
-    let mut xml = format!("{prolog}<testsuites{attributes}>{suites}");
+/// Returns the suites of all reports, and one more with the skipped tests. Returns `None` if a report is not JUnit XML.
+pub fn combine(reports: &[&str], plan: &Plan) -> Option<String> {
+    let count = plan.skipped_count();
+    let mut totals = [
+        ("tests", count as f64),
+        ("skipped", count as f64),
+        ("failures", 0.0),
+        ("errors", 0.0),
+        ("time", 0.0),
+    ];
+    let mut all_suites = String::new();
+    for report in reports {
+        let (_prolog, rest) = report.split_once("<testsuites")?;
+        let (attributes, rest) = rest.split_once('>')?;
+        let (suites, _) = rest.rsplit_once("</testsuites>")?;
+        all_suites += suites.trim_start_matches('\n');
+        for (name, total) in &mut totals {
+            *total += attribute(attributes, name).unwrap_or_default();
+        }
+    }
+
+    let attributes = totals
+        .map(|(name, total)| format!(" {name}=\"{total:.0}\""))
+        .concat();
+    let mut xml = format!("{PROLOG}\n<testsuites{attributes}>\n{all_suites}");
     xml += &format!(
         "    <testsuite name=\"skipped\" tests=\"{count}\" skipped=\"{count}\" errors=\"0\" failures=\"0\">\n"
     );
@@ -29,15 +46,10 @@ pub fn with_skipped(report: &str, plan: &Plan) -> Option<String> {
     Some(xml + "    </testsuite>\n</testsuites>\n")
 }
 
-/// Adds `count` to a numeric attribute. A missing attribute counts as zero.
-fn add_to_attribute(attributes: &str, name: &str, count: usize) -> Option<String> {
-    let start = format!(" {name}=\"");
-    let Some((before, rest)) = attributes.split_once(&start) else {
-        return Some(format!("{attributes}{start}{count}\""));
-    };
-    let (value, after) = rest.split_once('"')?;
-    let sum = value.parse::<usize>().ok()? + count;
-    Some(format!("{before}{start}{sum}\"{after}"))
+fn attribute(attributes: &str, name: &str) -> Option<f64> {
+    let (_, rest) = attributes.split_once(&format!(" {name}=\""))?;
+    let (value, _) = rest.split_once('"')?;
+    value.parse().ok()
 }
 
 fn escape(text: &str) -> String {
@@ -53,14 +65,15 @@ mod tests {
     use crate::suite::plan::tests::plan;
 
     #[test]
-    fn a_skipped_test_is_in_the_report_with_its_reason() {
+    fn the_report_has_the_tests_of_each_call_and_the_skipped_ones_with_their_reasons() {
         let report = r#"<?xml version="1.0"?>
-<testsuites name="run" tests="1" failures="0">
+<testsuites name="run" tests="1" failures="1" time="2.600">
     <testsuite name="a" tests="1"><testcase name="short"/></testsuite>
 </testsuites>
 "#;
-        let expected = r#"<?xml version="1.0"?>
-<testsuites name="run" tests="2" failures="0" skipped="1">
+        let expected = r#"<?xml version="1.0" encoding="UTF-8"?>
+<testsuites tests="3" skipped="1" failures="2" errors="0" time="5">
+    <testsuite name="a" tests="1"><testcase name="short"/></testsuite>
     <testsuite name="a" tests="1"><testcase name="short"/></testsuite>
     <testsuite name="skipped" tests="1" skipped="1" errors="0" failures="0">
         <testcase name="needs_gold::t" classname="a"><skipped message="no gold"/></testcase>
@@ -68,8 +81,8 @@ mod tests {
 </testsuites>
 "#;
         let plan = plan(&["short", "needs_gold::t"], Scope::default());
-        assert_eq!(with_skipped(report, &plan).unwrap(), expected);
-        assert_eq!(with_skipped("", &plan), None);
+        assert_eq!(combine(&[report; 2], &plan).unwrap(), expected);
+        assert_eq!(combine(&[""], &plan), None);
     }
 
     #[test]

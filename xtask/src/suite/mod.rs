@@ -11,6 +11,7 @@ pub mod prerequisite;
 mod record;
 mod results;
 mod selection;
+mod stale;
 
 use std::fs;
 use std::panic::resume_unwind;
@@ -19,13 +20,14 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 
+use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::kernel::{self, BuildProfile};
 use crate::outcome::{Outcome, UserError};
 use crate::{compile, container_runtime, delegate, guest, image, process, workspace};
-use nextest::{Nextest, Test};
+use nextest::{Nextest, Report, Test};
 use plan::{IgnoredFilter, Plan, Scope};
 use record::{Checkout, Record, Recorder};
 use results::Results;
@@ -39,6 +41,8 @@ const SEARCH_VARIABLE: &str = "RAYOS_SEARCH_SECONDS";
 const THREADS_VARIABLE: &str = "NEXTEST_TEST_THREADS";
 /// Name suffix of the tests that search for failing seeds.
 const SEARCH_SUFFIX: &str = "_for_any_seed";
+/// The time for all seed searches together, unless `--for` sets it.
+const SEARCH_TIME_DEFAULT: Duration = Duration::from_secs(10 * 60);
 
 /// Run the tests; the last line is `N passed, N failed, N skipped`
 #[derive(clap::Args, Debug)]
@@ -63,9 +67,13 @@ pub struct Options {
     #[arg(long, requires = "long", conflicts_with = "ignored")]
     no_ignored: bool,
 
-    /// Time for all seed searches of --long together, as in 90s, 10m or 8h
-    #[arg(long = "for", value_name = "TIME", requires = "long", default_value = "10m", value_parser = parse_duration)]
-    search_time: Duration,
+    /// Run only the ignored tests of --long, one at a time, first those that have waited longest
+    #[arg(long, requires = "long", conflicts_with = "no_ignored")]
+    stale: bool,
+
+    /// Time for the tests of --stale, or else for all seed searches together (10m), as in 90s, 10m or 8h
+    #[arg(long = "for", value_name = "TIME", requires = "long", value_parser = parse_duration)]
+    time: Option<Duration>,
 
     /// Run only tests that need no QEMU
     #[arg(long)]
@@ -79,7 +87,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
 
-    /// Print the names of the tests instead of running them
+    /// Print the names of the tests instead of running them; with --stale, also their last results
     #[arg(long)]
     list: bool,
 }
@@ -94,7 +102,7 @@ impl Options {
     }
 
     fn scope(&self) -> Scope {
-        let ignored = if self.ignored {
+        let ignored = if self.ignored || self.stale {
             IgnoredFilter::Only
         } else if self.no_ignored {
             IgnoredFilter::Without
@@ -140,51 +148,28 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let selection = Selection::new(&workspace::root(), &options.filters, options.host_only)?;
     doctor::ensure_installed_unattended(&options.purposes(&selection))?;
     let mut nextest = Nextest::new(&selection);
+    let checkout = Checkout::current();
+    let record = if options.long {
+        Record::load(&workspace::root())?
+    } else {
+        Record::default()
+    };
+
+    let mut plan = build_and_select(&nextest, options)?;
+    if options.stale {
+        stale::select(&mut plan, &record, &checkout);
+    }
     if options.list {
-        for test in selected(&nextest, options)?.tests {
-            println!("{test}");
-        }
+        print_list(&plan, &record, options);
         return Ok(Outcome::Success.into());
     }
 
-    let checkout = options.long.then(Checkout::current);
-    let plan = if options.lists_all_tests() {
-        // Run the builds in parallel, because each compilation of the kernel uses only one core for its first minute.
-        let (plan, built) = thread::scope(|scope| {
-            let built = scope.spawn(|| prebuild_all(options));
-            (selected(&nextest, options), built.join())
-        });
-        built.unwrap_or_else(|panic| resume_unwind(panic))?;
-        plan?
-    } else {
-        selected(&nextest, options)?
-    };
-    let tests = &plan.tests;
-    if tests.iter().any(|test| test.package == QEMU_TESTS_PACKAGE) {
-        if !options.filters.is_empty() {
-            build_programs(&plan)?;
-        }
-        let kernel = kernel::ensure_built(options.build())?;
-        nextest.env(kernel::KERNEL_VARIABLE, kernel);
-        // The scripts that tests run look for their own programs.
-        nextest.env("PATH", std::env::join_paths(process::search_path())?);
-    }
-    let search_time = search_time(tests, options.search_time);
-    if options.long {
-        nextest.env(LONG_VARIABLE, "1");
-        nextest.env(SEARCH_VARIABLE, search_time.as_secs().to_string());
-    }
-    if !plan.scope.runs_interop() && std::env::var_os(THREADS_VARIABLE).is_none() {
-        // Run one more test than there are cores, because machine tests often sit waiting for a kernel timer.
-        nextest.env(THREADS_VARIABLE, (cores() + 1).to_string());
-    }
-
+    let search_time = search_time(&plan.tests, options);
+    prepare(&mut nextest, &plan, search_time, options)?;
     fs::create_dir_all(workspace::cache_root())?;
     let history = workspace::cache_root().join("test-times.json");
     let mut results = Results::new(&history);
-    let mut record = Record::default();
-    if let Some(checkout) = checkout {
-        record = Record::load(&workspace::root())?;
+    if options.long {
         let recorder = Recorder {
             checkout,
             long_tests: plan.long_tests.clone(),
@@ -195,26 +180,112 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         results.recorder = Some(recorder);
     }
 
-    for test in tests {
-        let search_time = (options.long && is_search(test)).then_some(search_time);
-        results.expect(test, search_time.or(record.duration(test)));
-    }
-    let junit_report = Nextest::junit_report_path(plan.scope);
-    // Remove the old report, so that it is not mistaken for the result of an aborted run.
-    let _ = fs::remove_file(&junit_report);
-    let is_success = nextest.run(&plan, &mut results)? && results.have_all_passed();
+    let reports = if options.stale {
+        run_stale(&nextest, &mut plan, &record, options.time, &mut results)?
+    } else {
+        for test in &plan.tests {
+            let search_time = search_time.filter(|_| is_search(test));
+            results.expect(test, search_time.or(record.entry(test).duration()));
+        }
+        let arguments = plan.nextest_arguments(&selection.filterset);
+        vec![nextest.run(arguments, plan.scope, &mut results)?]
+    };
+
+    let is_success = reports.iter().all(|report| report.is_success) && results.have_all_passed();
     if !options.long {
         results.save_timings(&history)?;
     }
     println!("{}", results.report(&plan, started.elapsed()));
     let default_junit = workspace::target_dir().join("junit.xml");
     let junit = options.junit.as_ref().unwrap_or(&default_junit);
-    write_junit(&junit_report, &plan, junit)?;
+    write_junit(&reports, &plan, junit)?;
     Ok(if is_success {
         Outcome::Success.into()
     } else {
         Outcome::Failure.into()
     })
+}
+
+/// Like [`selected`], but a run of all tests builds the kernel and the other programs meanwhile.
+fn build_and_select(nextest: &Nextest, options: &Options) -> anyhow::Result<Plan> {
+    if options.list || !options.lists_all_tests() {
+        return selected(nextest, options);
+    }
+
+    // Run the builds in parallel, because each compilation of the kernel uses only one core for its first minute.
+    let (plan, built) = thread::scope(|scope| {
+        let built = scope.spawn(|| prebuild_all(options));
+        (selected(nextest, options), built.join())
+    });
+    built.unwrap_or_else(|panic| resume_unwind(panic))?;
+    plan
+}
+
+fn print_list(plan: &Plan, record: &Record, options: &Options) {
+    if options.stale {
+        print!("{}", stale::list(plan, record));
+    } else {
+        for test in &plan.tests {
+            println!("{test}");
+        }
+    }
+}
+
+/// Builds what the planned tests still need, and sets their environment.
+fn prepare(
+    nextest: &mut Nextest,
+    plan: &Plan,
+    search_time: Option<Duration>,
+    options: &Options,
+) -> anyhow::Result<()> {
+    if plan
+        .tests
+        .iter()
+        .any(|test| test.package == QEMU_TESTS_PACKAGE)
+    {
+        if !options.filters.is_empty() {
+            build_programs(plan)?;
+        }
+        let kernel = kernel::ensure_built(options.build())?;
+        nextest.env(kernel::KERNEL_VARIABLE, kernel);
+        // The scripts that tests run look for their own programs.
+        nextest.env("PATH", std::env::join_paths(process::search_path())?);
+    }
+    if options.long {
+        nextest.env(LONG_VARIABLE, "1");
+    }
+    if let Some(time) = search_time {
+        nextest.env(SEARCH_VARIABLE, time.as_secs().to_string());
+    }
+    if !plan.scope.runs_interop() && std::env::var_os(THREADS_VARIABLE).is_none() {
+        // Run one more test than there are cores, because machine tests often sit waiting for a kernel timer.
+        nextest.env(THREADS_VARIABLE, (cores() + 1).to_string());
+    }
+    Ok(())
+}
+
+fn run_stale(
+    nextest: &Nextest,
+    plan: &mut Plan,
+    record: &Record,
+    budget: Option<Duration>,
+    results: &mut Results,
+) -> anyhow::Result<Vec<Report>> {
+    let deadline = Deadline::after(budget.unwrap_or(Duration::MAX));
+    let scope = plan.scope;
+    let mut reports = Vec::new();
+    let run_one = |test: &Test| {
+        results.expect(test, None);
+        reports.push(nextest.run(plan::nextest_arguments_for(test), scope, results)?);
+        ensure!(
+            results.have_all_ended(),
+            "nextest stopped before {test} ended"
+        );
+        Ok(())
+    };
+
+    stale::run(plan, record, || deadline.remaining(), run_one)?;
+    Ok(reports)
 }
 
 /// Builds the test programs, and decides which tests run. Fails if none does.
@@ -233,7 +304,7 @@ fn ensure_not_empty(plan: &Plan, filters: &str) -> anyhow::Result<()> {
         let reasons = reasons.trim_end();
         format!("all tests that match \"{filters}\" are skipped\n{reasons}")
     } else if plan.scope.ignored == IgnoredFilter::Only {
-        format!("no ignored test matches \"{filters}\"; omit --ignored")
+        format!("no ignored test matches \"{filters}\"; omit --ignored or --stale")
     } else if plan.scope.is_interop_only {
         format!("no interop test matches \"{filters}\"; omit --interop")
     } else {
@@ -267,19 +338,26 @@ fn build_programs(plan: &Plan) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Copies nextest's report to `file`, and adds the skipped tests.
-fn write_junit(report: &Path, plan: &Plan, file: &Path) -> anyhow::Result<()> {
-    let cannot_read = || format!("cannot read {}", report.display());
-    let xml = fs::read_to_string(report).with_context(cannot_read)?;
-    let xml = junit::with_skipped(&xml, plan).with_context(cannot_read)?;
+fn write_junit(reports: &[Report], plan: &Plan, file: &Path) -> anyhow::Result<()> {
+    let reports: Vec<&str> = reports.iter().map(|report| report.junit.as_str()).collect();
+    let xml = junit::combine(&reports, plan).context("cannot read nextest's JUnit report")?;
     fs::write(file, xml).with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// Divides the total time among the seed searches, given that each core runs one search at a time.
-fn search_time(tests: &[Test], total: Duration) -> Duration {
+/// Divides the total time among the seed searches of a long run, given that each core runs one search at a time.
+fn search_time(tests: &[Test], options: &Options) -> Option<Duration> {
+    if !options.long {
+        return None;
+    }
+
+    let total = match options.time {
+        Some(time) if !options.stale => time,
+        _ => SEARCH_TIME_DEFAULT,
+    };
     let searches = tests.iter().filter(|test| is_search(test));
     let rounds = searches.count().div_ceil(cores());
-    (total / rounds.max(1) as u32).max(Duration::from_secs(1))
+    let share = total / rounds.max(1) as u32;
+    Some(share.max(Duration::from_secs(1)))
 }
 
 fn is_search(test: &Test) -> bool {

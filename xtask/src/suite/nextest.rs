@@ -1,16 +1,15 @@
 //! Calls cargo-nextest and reads its output.
 
 use std::ffi::OsString;
-use std::fmt;
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
+use std::{fmt, fs};
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use super::plan::{Plan, Scope};
+use super::plan::Scope;
 use super::results::Results;
 use super::selection::Selection;
 use crate::deadline::Deadline;
@@ -50,6 +49,13 @@ pub struct ListedTest {
     pub is_ignored: bool,
 }
 
+/// The outcome of one call of `nextest run`.
+pub struct Report {
+    pub is_success: bool,
+    /// The JUnit XML. It is empty if nextest wrote none.
+    pub junit: String,
+}
+
 pub struct Nextest<'a> {
     selection: &'a Selection,
     variables: Vec<(&'static str, OsString)>,
@@ -84,12 +90,23 @@ impl<'a> Nextest<'a> {
             .context("cannot read nextest's list of tests")
     }
 
-    /// Runs the tests of the plan. Returns whether all passed.
-    pub fn run(&self, plan: &Plan, results: &mut Results) -> anyhow::Result<bool> {
+    /// Runs the tests that the arguments select.
+    pub fn run(
+        &self,
+        arguments: [String; 2],
+        scope: Scope,
+        results: &mut Results,
+    ) -> anyhow::Result<Report> {
+        // nextest does not follow `CARGO_TARGET_DIR` here.
+        let store = workspace::root().join("target/nextest");
+        let junit_path = store.join(profile(scope)).join("junit.xml");
+        // Remove the old report, so that it is not mistaken for the result of an aborted run.
+        let _ = fs::remove_file(&junit_path);
+
         let mut command = self.cargo(&["nextest", "run"]);
         command
-            .args(plan.nextest_arguments(&self.selection.filterset))
-            .args(["--profile", profile(plan.scope), "--cargo-quiet"])
+            .args(arguments)
+            .args(["--profile", profile(scope), "--cargo-quiet"])
             .args(["--color", "never", "--show-progress", "none"])
             .envs(self.variables.iter().cloned());
         let (mut child, lines) = progress::spawn(&mut namespace::in_user_namespace(command))?;
@@ -108,16 +125,15 @@ impl<'a> Nextest<'a> {
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return Ok(child.wait()?.success()),
+                Err(RecvTimeoutError::Disconnected) => break,
             }
             task.update(&results.status(task.elapsed()));
         }
-    }
 
-    /// Where [`Nextest::run`] leaves its JUnit XML. nextest does not follow `CARGO_TARGET_DIR` here.
-    pub fn junit_report_path(scope: Scope) -> PathBuf {
-        let store = workspace::root().join("target/nextest");
-        store.join(profile(scope)).join("junit.xml")
+        Ok(Report {
+            is_success: child.wait()?.success(),
+            junit: fs::read_to_string(junit_path).unwrap_or_default(),
+        })
     }
 
     fn cargo(&self, arguments: &[&str]) -> Command {

@@ -153,6 +153,15 @@ impl Plan {
     }
 }
 
+/// The arguments with which nextest runs this test alone.
+pub fn nextest_arguments_for(test: &Test) -> [String; 2] {
+    let Test { package, name } = test;
+    [
+        format!("--filterset=package(={package}) & test(={name})"),
+        "--run-ignored=all".to_string(),
+    ]
+}
+
 /// Selects the tests for which [`Test::is_in_module`] holds.
 fn module_filterset(module: &str) -> String {
     format!("test(/(^|::){module}::/)")
@@ -196,7 +205,7 @@ pub(super) mod tests {
         plan(&["short", "long", "interop::short", "interop::long"], scope)
     }
 
-    fn names(tests: &[Test]) -> Vec<&str> {
+    pub fn names(tests: &[Test]) -> Vec<&str> {
         tests.iter().map(|test| test.name.as_str()).collect()
     }
 

@@ -1,6 +1,6 @@
 //! The record of the long tests: a tracked file that says when each one last passed or failed.
 //!
-//! A long test is one with `#[ignore]`; CI runs all others. Only runs with `--long` are recorded, because the others
+//! A long test is one with `#[ignore]`; `.ci/run` runs all others. Only runs with `--long` are recorded, because the others
 //! use a test's short form, and usually the quick kernel.
 //!
 //! The file has one line for each test that has run, sorted, with the tab-separated columns of [`HEADER`].
@@ -41,9 +41,15 @@ pub struct Entry {
 }
 
 impl Entry {
-    fn last_time(&self) -> Option<&str> {
+    pub fn last_time(&self) -> Option<&str> {
         let last = self.failure.as_ref().or(self.pass.as_ref())?;
         Some(&last.time)
+    }
+
+    /// How long the test is expected to take. A failure gives only a lower bound, so the longer run counts.
+    pub fn duration(&self) -> Option<Duration> {
+        let runs = self.pass.iter().chain(&self.failure);
+        runs.map(|run| run.duration).max()
     }
 }
 
@@ -60,7 +66,7 @@ impl Record {
         Record::parse(&text)
     }
 
-    pub fn parse(text: &str) -> anyhow::Result<Record> {
+    fn parse(text: &str) -> anyhow::Result<Record> {
         let mut record = Record::default();
         for (index, line) in text.lines().enumerate() {
             if line == HEADER {
@@ -79,11 +85,11 @@ impl Record {
         Ok(record)
     }
 
-    /// How long the test is expected to take. A failure gives only a lower bound, so the longer run counts.
-    pub fn duration(&self, test: &Test) -> Option<Duration> {
-        let entry = self.0.get(test)?;
-        let runs = entry.pass.iter().chain(&entry.failure);
-        runs.map(|run| run.duration).max()
+    pub fn entry(&self, test: &Test) -> &Entry {
+        self.0.get(test).unwrap_or(&Entry {
+            pass: None,
+            failure: None,
+        })
     }
 
     fn add(&mut self, test: Test, is_passed: bool, run: Run) {
@@ -176,10 +182,15 @@ impl Checkout {
         checkout
     }
 
+    /// Whether this run tests exactly what a run with that [`Run::commit`] has tested.
+    pub fn is_unchanged_since(&self, commit: &str) -> bool {
+        !self.is_modified && self.has_files_of(commit)
+    }
+
     /// Whether the work tree equals `commit`, apart from the record. It equals no commit with a plus sign.
-    pub fn has_files_of(&self, commit: &str) -> bool {
+    fn has_files_of(&self, commit: &str) -> bool {
         let others = format!(":!{FILE}*");
-        let changed = ["diff", "--name-only", commit, "--", &others];
+        let changed = ["diff", "--quiet", commit, "--", &others];
         let untracked = ["ls-files", "--others", "--exclude-standard", "--", &others];
         let lists_nothing =
             |arguments: &[&str]| git(&self.root, arguments).is_some_and(|files| files.is_empty());
@@ -328,7 +339,10 @@ pub(super) mod tests {
 
         actual.add(test("t"), false, run("2027-02"));
         assert_eq!(actual.0, record(&["a t 2027-01 c1 500 2027-02 c2 60"]).0);
-        assert_eq!(actual.duration(&test("t")), Some(Duration::from_secs(500)));
+        assert_eq!(
+            actual.entry(&test("t")).duration(),
+            Some(Duration::from_secs(500))
+        );
 
         actual.add(test("t"), true, run("2027-03"));
         assert_eq!(actual.0, record(&["a t 2027-03 c2 60 - - -"]).0);

@@ -68,8 +68,12 @@ impl Results {
         self.finished.push((time, test));
     }
 
+    pub fn have_all_ended(&self) -> bool {
+        self.pending.is_empty()
+    }
+
     pub fn have_all_passed(&self) -> bool {
-        self.failed.is_empty() && self.pending.is_empty()
+        self.failed.is_empty() && self.have_all_ended()
     }
 
     /// Keeps the times for the next run's estimate.
@@ -85,6 +89,14 @@ impl Results {
         if !self.failed.is_empty() {
             text += &format!(", {} failed", self.failed.len());
         }
+        if self.pending.len() == 1
+            && let Some(test) = self.pending.keys().next()
+        {
+            // Omit the modules, which would fill the line.
+            let name = test.name.rsplit("::").next().unwrap_or_default();
+            return format!("{text}, running {name}");
+        }
+
         // The estimate starts by assuming one test per core. It shifts to the observed pace as tests finish.
         const PRIOR_SECONDS: f64 = 60.0;
         let pace = (elapsed.as_secs_f64() + PRIOR_SECONDS)
@@ -189,14 +201,15 @@ mod tests {
     #[test]
     fn the_estimate_uses_the_times_of_the_last_run() {
         let scratch = TempDir::new().unwrap();
-        let tests = tests(1);
+        let tests = tests(2);
         let history = scratch.path().join("times");
         let mut first = expecting(&tests, &history);
-        assert_eq!(first.status(Duration::ZERO), "0/1, about 0:00 left");
+        assert_eq!(first.status(Duration::ZERO), "0/2, about 0:00 left");
         let time = Duration::from_secs_f64(90.5 * crate::suite::cores() as f64);
         first.record(tests[0].clone(), true, time);
+        assert_eq!(first.status(time), "1/2, running t1");
         first.save_timings(&history).unwrap();
         let second = expecting(&tests, &history);
-        assert_eq!(second.status(Duration::ZERO), "0/1, about 1:30 left");
+        assert_eq!(second.status(Duration::ZERO), "0/2, about 1:30 left");
     }
 }
