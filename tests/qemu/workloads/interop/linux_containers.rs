@@ -19,6 +19,7 @@ mod network;
 mod options;
 mod postgres;
 mod project_files;
+mod readme;
 mod repair;
 mod resources;
 mod shares;
