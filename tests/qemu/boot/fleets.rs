@@ -131,6 +131,7 @@ mod interop {
     }
 
     #[test]
+    #[ignore = "the test of NoCloud disks is the short form"]
     fn libvirt_boots_a_node_and_uses_its_agent() {
         let lab = Lab::new().unwrap();
         let directory = lab.scratch_dir().path();

@@ -76,12 +76,13 @@ fn works_on(model: &str, vendor: &str, has_skewed_tsc: bool) -> Result<()> {
 }
 
 #[test]
+#[ignore = "the guest on the VT-x of Bochs is the short form"]
 fn two_intel_cores_use_a_usb_disk_and_the_network() -> Result<()> {
     works_on("corei7_haswell_4770", "GenuineIntel", false)
 }
 
 #[test]
-#[ignore = "the test of Intel cores is the short form"]
+#[ignore = "the guest on the VT-x of Bochs is the short form"]
 fn two_amd_cores_whose_counters_disagree_use_a_usb_disk_and_the_network() -> Result<()> {
     works_on("ryzen", "AuthenticAMD", true)
 }

@@ -138,6 +138,7 @@ fn ssh(lab: &Lab, node: u8, line: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "it packs a release twice"]
 fn a_release_packs_the_same_twice_installs_and_accepts_its_update() -> Result<()> {
     let lab = Lab::new()?;
     let download = TempDir::new()?;

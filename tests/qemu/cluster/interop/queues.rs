@@ -215,6 +215,7 @@ fn job_queues_lose_no_acknowledged_job_while_leaders_are_killed() -> anyhow::Res
 }
 
 #[test]
+#[ignore = "the comparison with Redis is the short form"]
 fn dramatiq_huey_rate_limiters_and_locks_work() -> anyhow::Result<()> {
     let plan = ClusterConfig::bootstrapped(1, &format!("store-password={PASSWORD}"));
     let mut cluster = Cluster::boot(&plan)?;

@@ -387,11 +387,13 @@ fn run_all(tests: Vec<TestFile<'_>>, short: &str) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "the interpreter's run of the suite is the short form"]
 fn the_core_tests_pass_compiled() -> anyhow::Result<()> {
     run_all(spec(SpecVersion::V2).collect(), "conversions.wast")
 }
 
 #[test]
+#[ignore = "the interpreter's run of the suite is the short form"]
 fn the_tests_of_simd_pass_compiled() -> anyhow::Result<()> {
     run_all(
         proposal(Proposal::Simd).collect(),

@@ -3,6 +3,7 @@
 use anyhow::{Context, anyhow, ensure};
 
 #[test]
+#[ignore = "the README's everyday jobs are the short form"]
 fn no_request_fails_while_the_cluster_updates_moves_and_drains() -> anyhow::Result<()> {
     xtask::process::find_program("wrk").context("wrk is missing; see cargo xtask doctor")?;
     let program = rayos_sim::programs::compile("cgi").map_err(|why| anyhow!(why))?;

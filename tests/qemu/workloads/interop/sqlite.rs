@@ -96,6 +96,7 @@ fn read_start(demo: &mut Demo, lost_node: Option<u8>) -> anyhow::Result<Option<S
 }
 
 #[test]
+#[ignore = "the failover of a Compose project is the short form"]
 fn a_database_keeps_its_committed_rows_when_its_node_is_killed() -> anyhow::Result<()> {
     let scratch = TempDir::new()?;
     // For two commits, optimising SQLite or compiling it to machine code would take longer than all the rest.
