@@ -132,6 +132,7 @@ fn free_memory(guest: &mut Guest) -> anyhow::Result<u64> {
 }
 
 #[test]
+#[ignore = "the reset and unplugging of every card is the short form"]
 fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
     let lab = Lab::new().unwrap();
     let device = lab.network_device();

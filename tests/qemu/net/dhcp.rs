@@ -298,6 +298,7 @@ mod interop {
     }
 
     #[test]
+    #[ignore = "the leases from dnsmasq are the short form"]
     fn udhcpd_gives_a_lease_that_is_renewed_at_t1_and_ends_without_the_server() {
         let lab = Lab::new().unwrap();
         let mut dhcp = DhcpServer::udhcpd(&lab, 6, "").unwrap();

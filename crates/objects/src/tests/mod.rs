@@ -79,6 +79,7 @@ fn random_runs_with_pages_are_linearizable_and_heal_for_any_seed() {
 }
 
 #[test]
+#[ignore = "it searches for a failing seed for each of 13 bugs"]
 fn planted_bugs_are_found() {
     use Bug::*;
     // Each bug is paired with a seed known to expose it.

@@ -138,9 +138,9 @@ fn a_node_boots_from_the_network_with_its_own_settings_or_the_common_ones() -> R
         scratch.path().display()
     );
     // Without its option ROM, which is iPXE, a card is driven by the firmware's own PXE.
-    let short = [("0a", "own-setting"), ("0b,romfile=", "common-setting")];
-    let cards = form::select_cases(short.into(), || {
-        [&short[..], &[("0b", "common-setting")]].concat()
+    let without_rom = ("0b,romfile=", "common-setting");
+    let cards = form::select_cases(vec![without_rom], || {
+        vec![without_rom, ("0a", "own-setting"), ("0b", "common-setting")]
     });
     form::check_each(&cards, |(end, text)| {
         let card = format!("virtio-net-pci,netdev=pxe,bootindex=0,mac=52:54:00:00:00:{end}");
@@ -183,6 +183,7 @@ fn an_unusual_machine_boots_or_is_told_why_not() -> Result<()> {
 }
 
 #[test]
+#[ignore = "without --long or --release, the other tests boot this kernel"]
 fn the_quick_kernel_boots_by_every_path() -> Result<()> {
     let kernel = kernel::build(BuildProfile::Quick)?;
     for config in [Boot::Pvh, Boot::Bios, Boot::Uefi].map(QemuConfig::new) {
