@@ -77,6 +77,11 @@ create_project() {
     head -c $large_bytes /dev/urandom > "$(source_of /named)/large"
 }
 
+move_in() {
+    move to
+    grep 'skipping web-1:/docker.sock: it is a shared path or the Docker socket' "$scratch/log"
+}
+
 # The connection ends after three quarters of the large file. The second attempt must not send them again.
 move_in_with_interruption() {
     mkdir "$scratch/cut"
@@ -88,9 +93,8 @@ END
     chmod +x "$scratch/cut/docker"
     PATH=$scratch/cut:$PATH refused 'failed at volume shop_data' to
 
-    move to
+    move_in
     grep '[0-9]% .*B/s' "$scratch/log"
-    grep 'skipping web-1:/docker.sock: it is a shared path or the Docker socket' "$scratch/log"
     sent_bytes=$(tr -d ,. < "$scratch/log" | awk '$1 == "sent" { sum += $2 } END { print sum }')
     ((0 < sent_bytes && sent_bytes < large_bytes))
 }

@@ -47,13 +47,8 @@ fn run_steps(node_count: u8, large_file_mib: u32, steps: &[&str]) -> Result<()> 
 }
 
 #[test]
-fn an_interrupted_move_resumes_and_all_files_come_back_with_their_attributes() -> Result<()> {
-    let steps = [
-        "move_in_with_interruption",
-        "run_on_cluster",
-        "move_out_to_a_blank_host",
-    ];
-    run_steps(1, 4, &steps)
+fn all_files_come_back_from_the_cluster_with_their_attributes() -> Result<()> {
+    run_steps(1, 1, &["move_in", "move_out_to_a_blank_host"])
 }
 
 #[test]
