@@ -64,24 +64,17 @@ fn build_init() -> Result<PathBuf> {
     let target_dir = workspace::target_dir().join("init");
     let mut cargo = workspace::cargo();
     cargo
-        .current_dir(workspace::root().join("crates/init"))
         .env(
             "RUSTFLAGS",
             "-Ctarget-feature=+crt-static -Crelocation-model=static",
         )
-        .args([
-            "build",
-            "--locked",
-            "--release",
-            "--target",
-            TARGET,
-            "--target-dir",
-        ])
+        .args(["build", "--locked", "--package=rayos-init", "--profile=init"])
+        .args(["--target", TARGET, "--target-dir"])
         .arg(&target_dir);
     progress::run(
         "building the init of Linux containers",
         &mut cargo,
         Deadline::after(BUILD_TIMEOUT),
     )?;
-    Ok(target_dir.join(TARGET).join("release/rayos-init"))
+    Ok(target_dir.join(TARGET).join("init/rayos-init"))
 }

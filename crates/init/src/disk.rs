@@ -452,3 +452,29 @@ fn wait_until(timeout: Duration, holds: impl Fn() -> bool) -> Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::fs::{MemfdFlags, memfd_create};
+
+    #[test]
+    fn a_volume_that_has_lost_its_start_is_not_blank() {
+        // The size of the volume, and the position of its only data.
+        for (size, offset) in [
+            (1 << 30, GROUP_BYTES),
+            (1 << 30, 3 * GROUP_BYTES),
+            (1 << 30, (1 << 30) - 1),
+            // This one is too small for a backup of the superblock.
+            (16 << 20, 9 << 20),
+        ] {
+            let volume = File::from(memfd_create("volume", MemfdFlags::CLOEXEC).unwrap());
+            volume.set_len(size).unwrap();
+            let last_offset = size - BLOCK_BYTES;
+            assert!(is_blank(&volume, last_offset).unwrap());
+
+            volume.write_all_at(&[1], offset).unwrap();
+            assert!(!is_blank(&volume, last_offset).unwrap(), "{offset}");
+        }
+    }
+}

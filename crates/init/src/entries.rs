@@ -1,6 +1,6 @@
 //! Reads the entries of a tar archive, and decides where they go.
 //!
-//! It touches no files, so that `crates/fuzz` can include it, and run its tests.
+//! It touches no files, so that `crates/fuzz` can include it.
 
 use std::cell::Cell;
 use std::io::{self, Read};
@@ -148,6 +148,17 @@ mod tests {
             io::copy(entry, &mut io::sink())?;
             Ok(())
         })
+    }
+
+    #[test]
+    fn no_name_leads_out_of_the_directory() {
+        let top = Path::new("/top");
+        for name in ["a/b", "/a/b", "./a//b/", "a/c/../b", "c/../a/b"] {
+            assert_eq!(below(top, Path::new(name)).unwrap(), top.join("a/b"));
+        }
+        for name in ["..", "/../a", "a/../../top/b"] {
+            assert!(below(top, Path::new(name)).is_err(), "{name}");
+        }
     }
 
     #[test]

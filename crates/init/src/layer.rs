@@ -268,3 +268,51 @@ impl<R: BufRead> Read for ZstdFrames<R> {
         decoder.read(buffer)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+
+    /// A frame that decoders must skip (RFC 8878, 3.1.2). Layers in zstd:chunked keep their index in one.
+    const SKIPPABLE_FRAME: &[u8] = b"\x50\x2a\x4d\x18\x05\0\0\0index";
+
+    fn gzip(data: &[u8]) -> Vec<u8> {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(data).unwrap();
+        encoder.finish().unwrap()
+    }
+
+    fn zstd(data: &[u8]) -> Vec<u8> {
+        compress_to_vec(data, CompressionLevel::Uncompressed)
+    }
+
+    fn read(layer: &[u8]) -> io::Result<String> {
+        io::read_to_string(decompress(layer).unwrap())
+    }
+
+    #[test]
+    fn all_members_and_frames_of_a_layer_are_read() {
+        let skipped = SKIPPABLE_FRAME.to_vec();
+        for layer in [
+            b"first, second".to_vec(),
+            [gzip(b"first, "), gzip(b"second")].concat(),
+            [zstd(b"first, "), zstd(b"second")].concat(),
+            [skipped.clone(), zstd(b"first, second"), skipped].concat(),
+        ] {
+            assert_eq!(read(&layer).unwrap(), "first, second");
+        }
+    }
+
+    #[test]
+    fn a_truncated_layer_is_an_error() {
+        const MAGIC_BYTES: usize = 4;
+        for layer in [gzip(b"some data"), zstd(b"some data")] {
+            for length in MAGIC_BYTES..layer.len() {
+                assert!(read(&layer[..length]).is_err(), "{length} of {layer:?}");
+            }
+        }
+    }
+}

@@ -29,12 +29,15 @@ pub fn run() -> Result<()> {
     let mut command = Command::new(&program);
     command.args(arguments);
     sys::block_signals_except_in(&mut command).context("cannot block signals")?;
-    let child = command.spawn().unwrap_or_else(|error| {
-        let text = spawn_error(&program.to_string_lossy(), &error);
-        eprintln!("{text}");
-        process::exit(start_failure_code(&text).into())
-    });
-    let child = Pid::from_child(&child);
+    let child = match command.spawn() {
+        Ok(child) => Pid::from_child(&child),
+        Err(error) => {
+            let text = spawn_error(&program.to_string_lossy(), &error);
+            eprintln!("{text}");
+            process::exit(start_failure_code(&text).into())
+        }
+    };
+
     let pidfd = pidfd_open(child, PidfdFlags::empty()).context("pidfd_open")?;
     loop {
         match sys::wait_for_signal() {

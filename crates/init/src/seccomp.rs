@@ -59,3 +59,52 @@ const fn statement(code: u32, k: u32) -> sock_filter {
         k,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const AUDIT_ARCH_I386: u32 = 0x4000_0003;
+
+    /// Runs the filter on one system call, as Linux does.
+    fn is_allowed(architecture: u32, number: i64, first_argument: i32) -> bool {
+        let code = filter();
+        let mut accumulator = 0;
+        let mut next = 0;
+        loop {
+            let instruction = code[next];
+            next += 1;
+            match (u32::from(instruction.code), instruction.k) {
+                (BPF_RET, action) => return action == libc::SECCOMP_RET_ALLOW,
+                (BPF_ABS, ARCHITECTURE) => accumulator = architecture,
+                (BPF_ABS, NUMBER) => accumulator = number as u32,
+                (BPF_ABS, FIRST_ARGUMENT) => accumulator = first_argument as u32,
+                (_, value) if value == accumulator => next += usize::from(instruction.jt),
+                _ => next += usize::from(instruction.jf),
+            }
+        }
+    }
+
+    #[test]
+    fn only_vsock_the_keyrings_and_io_uring_are_denied() {
+        let x86_64 = [
+            libc::SYS_add_key,
+            libc::SYS_request_key,
+            libc::SYS_keyctl,
+            libc::SYS_io_uring_setup,
+        ];
+        for (architecture, socket, always_denied) in [
+            (AUDIT_ARCH_X86_64, libc::SYS_socket, x86_64),
+            (AUDIT_ARCH_I386, 359, [286, 287, 288, 425]),
+        ] {
+            let denied = |family| {
+                Vec::from_iter((0..512).filter(|it| !is_allowed(architecture, *it, family)))
+            };
+            assert_eq!(denied(libc::AF_INET), always_denied);
+
+            let mut with_socket = [&always_denied[..], &[socket]].concat();
+            with_socket.sort_unstable();
+            assert_eq!(denied(libc::AF_VSOCK), with_socket);
+        }
+    }
+}

@@ -16,6 +16,7 @@ pub const QEMU_TESTS_PACKAGE: &str = "rayos-tests";
 /// The name and directory of each non-kernel package that has tests.
 const HOST_PACKAGES: &[(&str, &str)] = &[
     ("rayos-fuzz", "crates/fuzz"),
+    ("rayos-init", "crates/init"),
     ("rayos-loom", "tests/loom"),
     ("rayos-recover", "crates/recover"),
     ("rayos-sim", "crates/sim"),
