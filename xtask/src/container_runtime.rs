@@ -68,7 +68,12 @@ fn build_init() -> Result<PathBuf> {
             "RUSTFLAGS",
             "-Ctarget-feature=+crt-static -Crelocation-model=static",
         )
-        .args(["build", "--locked", "--package=rayos-init", "--profile=init"])
+        .args([
+            "build",
+            "--locked",
+            "--package=rayos-init",
+            "--profile=init",
+        ])
         .args(["--target", TARGET, "--target-dir"])
         .arg(&target_dir);
     progress::run(

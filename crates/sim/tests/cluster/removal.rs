@@ -69,7 +69,7 @@ fn assert_refused(world: &mut World, node: usize, line: &str, reasons: &[&str]) 
 fn a_cluster_shrinks_to_one_node_and_grows_again_with_its_service_and_data() {
     let mut world = cluster(3, 2, 3);
     world.exec_ok(0, "schedule run web.wasm --expose 80 --volume data:/data");
-    wait_for(&mut world, 0, "ps", "ready", 1);
+    wait_for(&mut world, 0, "ps | where state=ready", "ready", 1);
 
     // The first is the writer of the volume, and removes itself.
     for (console, number) in [(0, 1), (2, 2)] {
@@ -77,10 +77,11 @@ fn a_cluster_shrinks_to_one_node_and_grows_again_with_its_service_and_data() {
         wait_for(&mut world, 2, "cluster keys", "revoked", number);
         world.crash(number - 1);
         assert_has_data(&mut world, 2);
-        wait_for(&mut world, 2, "ps", "ready", 1);
+        wait_for(&mut world, 2, "ps | where state=ready", "ready", 1);
     }
     world.power_cycle(2);
-    wait_for(&mut world, 2, "ps | where node=3", "ready", 1);
+    let ready_there = "ps | where node=3 | where state=ready";
+    wait_for(&mut world, 2, ready_there, "ready", 1);
     world.exec_ok(2, "storage write shared 128K more");
     wait_for(&mut world, 2, "status problems", "warning", 0);
     let status = world.exec_ok(2, "status problems");
@@ -100,7 +101,7 @@ fn a_cluster_shrinks_to_one_node_and_grows_again_with_its_service_and_data() {
     world.crash(2);
     world.run_for(OUTAGE);
     assert_has_data(&mut world, 3);
-    wait_for(&mut world, 3, "ps", "ready", 1);
+    wait_for(&mut world, 3, "ps | where state=ready", "ready", 1);
 }
 
 #[test]
@@ -139,7 +140,7 @@ fn what_cannot_leave_a_node_is_named_and_force_still_moves_the_rest() {
     let mut world = cluster(2, 0, 1);
     world.exec_ok(0, "cluster drain 2");
     world.exec_ok(0, "schedule run web.wasm --name shop --expose 80");
-    wait_for(&mut world, 0, "ps", "ready", 1);
+    wait_for(&mut world, 0, "ps | where state=ready", "ready", 1);
     let answer = world.exec(1, "cluster remove 1");
     assert!(!answer.has_succeeded, "{}", answer.text);
     assert_contains(&answer.text, "no other node has room for service shop");

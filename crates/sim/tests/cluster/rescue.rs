@@ -106,13 +106,14 @@ fn the_survivor_serves_all_that_it_had_and_two_blank_nodes_make_it_whole() {
         1,
         "schedule run web.wasm --expose 80 --replicas 3 --memory 512K",
     );
-    wait_for(&mut world, 0, "ps", "ready", 3);
+    wait_for(&mut world, 0, "ps | where state=ready", "ready", 3);
     let confirm = lose(&mut world, &[1, 2], 0);
     assert_contains(&world.exec(0, "status").text, "cluster rescue");
     world.exec_ok(0, &confirm);
     assert_has_everything(&mut world, 0);
     world.exec_ok(0, "storage write shared 128K more");
-    wait_for(&mut world, 0, "ps | where node=1", "ready", 3);
+    let ready_there = "ps | where node=1 | where state=ready";
+    wait_for(&mut world, 0, ready_there, "ready", 3);
 
     for spare in [3, 4] {
         world.restart(spare);

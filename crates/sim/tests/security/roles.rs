@@ -235,7 +235,8 @@ fn a_limited_user_lists_only_the_containers_of_their_projects() {
         ));
     }
     lab.world.run_for(Duration::from_secs(5));
-    crate::assert_contains(&lab.run("schedule containers"), "ready");
+    let ready = lab.run("schedule containers | where state=ready");
+    crate::assert_contains(&ready, "ready");
     crate::assert_contains(&lab.run("cluster containers"), "blog-web");
     let token = create_user(lab, "alice", "--role reader --project shop", 1);
     let request = http(

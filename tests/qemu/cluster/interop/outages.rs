@@ -31,7 +31,7 @@ fn get(site: &Site, address: IpAddr, connect_timeout: Duration) -> Result<Instan
 fn take_holder(site: &Site, pcs: &mut Vec<Pc>) -> Result<Pc> {
     for pc in pcs.iter_mut() {
         pc.retry("kv set ready yes")?;
-        pc.wait_for_count("ps", "ready", 3)?;
+        pc.wait_for_count("ps | where state=ready", "ready", 3)?;
     }
     for address in ADDRESSES {
         retry("the page", || get(site, address, WITHIN))?;

@@ -169,7 +169,7 @@ fn three_pcs_are_updated_under_load_and_a_kernel_that_cannot_rejoin_goes_back() 
     site.ssh(&format!("mesh routes add web --host {HOST} --to web"))?;
     site.ssh("diststore start")?;
     site.ssh("diststore put notes/first kept")?;
-    pcs[0].wait_for_count("ps", "ready", 3)?;
+    pcs[0].wait_for_count("ps | where state=ready", "ready", 3)?;
 
     ensure!(update_under_load(&site, &bad)?.contains("did not rejoin"));
     // The other two have never tried it.

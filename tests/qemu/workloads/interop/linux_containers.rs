@@ -42,6 +42,8 @@ use xtask::serve_once::{request_once, serve_once};
 use xtask::workspace::TempDir;
 
 const WITHIN: Duration = Duration::from_secs(600);
+const PORT_PROBE: &str = "containers health | where probe=port";
+const HEALTHY_PORT_PROBE: &str = "containers health | where probe=port | where health=healthy";
 
 const COMPOSE: &str = "services:
   web:
@@ -480,7 +482,6 @@ fn a_volume_survives_a_power_cut_and_is_repaired_after_damage() -> Result<()> {
 #[test]
 #[ignore = "it exhausts a container's memory"]
 fn a_container_is_ready_when_it_listens_and_status_shows_its_failures() -> Result<()> {
-    const PORT_PROBE: &str = "containers health | where probe=port";
     let mut site = RegistrySite::boot(1, 512)?;
     let script = "httpd -p 127.0.0.1:81; until [ -e /tmp/go ]; do sleep 1; done; exec serve";
     site.run(&format!(
@@ -491,7 +492,7 @@ fn a_container_is_ready_when_it_listens_and_status_shows_its_failures() -> Resul
     site.wait_for("status", "busybox is unhealthy: exit code 1")?;
     site.expect(PORT_PROBE, true, "nothing listens")?;
     site.run("containers exec busybox mv /tmp/ill /tmp/go")?;
-    site.wait_for(PORT_PROBE, "healthy")?;
+    site.wait_for(HEALTHY_PORT_PROBE, "busybox")?;
     site.wait_until("status", |it| !it.contains("unhealthy"))?;
     site.expect(
         "containers exec busybox tail /dev/zero",

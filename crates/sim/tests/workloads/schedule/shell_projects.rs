@@ -209,7 +209,8 @@ fn an_exclusive_service_keeps_running_if_the_job_of_its_update_fails() {
     site.world.exec_ok(0, "schedule set shop-web --exclusive");
     site.wait(5000);
     let before = site.answer("schedule containers | match shop-web");
-    assert_contains(&before, "ready");
+    let ready = site.answer("schedule containers | where state=ready");
+    assert_contains(&ready, "shop-web");
 
     site.world
         .exec_ok(0, "schedule set shop-migrate --image trap.wasm");
@@ -316,7 +317,8 @@ fn a_stopped_project_keeps_its_replica_counts_and_its_owner() {
     lab.run("project start shop");
     assert!(is_charged(lab));
     lab.run("project stop shop; schedule set shop-a --env A=1; project start shop");
-    assert_eq!(lab.run("schedule containers").matches("ready").count(), 2);
+    let ready = lab.run("schedule containers | where state=ready");
+    assert_eq!(ready.matches("ready").count(), 2, "{ready}");
 }
 
 #[test]

@@ -7,13 +7,12 @@ use anyhow::{Context, Result};
 use rayos_tests::poll;
 use rayos_tests::report::Report;
 
-use super::{RegistrySite, WITHIN};
+use super::{HEALTHY_PORT_PROBE, PORT_PROBE, RegistrySite, WITHIN};
 
 /// It spans several reports of the init.
 const WINDOW_SECONDS: u64 = 30;
 /// Under emulation there are about four.
 const EXITS_PER_SECOND_MAX: u64 = 5;
-const PORT_PROBE: &str = "containers health | where probe=port";
 /// Sleeps until a client connects, so that the init is not involved in waking it. It then exceeds its limit.
 const SLEEPER: &str = "nc -l -p 80 -e true; tail /dev/zero; exec sleep 9999";
 
@@ -48,7 +47,7 @@ fn a_sleeping_container_causes_few_exits_and_is_noticed_when_it_wakes() -> Resul
         Ok((after - before <= allowed).then_some(()))
     })?;
 
-    site.expect(PORT_PROBE, true, "healthy")?;
+    site.expect(HEALTHY_PORT_PROBE, true, "busybox")?;
     let port = site.nodes.cluster.forward_port(1, 8081)?;
     let _client = TcpStream::connect(("127.0.0.1", port))?;
     site.wait_for(PORT_PROBE, "nothing listens")?;

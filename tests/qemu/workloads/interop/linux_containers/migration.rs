@@ -122,7 +122,7 @@ impl RegistrySite {
         }
 
         let before = self.stalls()?;
-        self.wait_for(&format!("cluster drain {source}"), "drain")?;
+        self.wait_for(&format!("cluster drain {source}"), "draining node")?;
         let stalled = poll::until("the stall", WITHIN, || {
             Ok(self.stalls()?.difference(&before).next().map(|it| it.0))
         })?;
@@ -153,11 +153,9 @@ impl RegistrySite {
         }
 
         self.wait_until_ready()?;
-        self.wait_for(
-            &format!("schedule containers | where node={source}"),
-            "none",
-        )?;
-        self.wait_for(&format!("cluster undrain {source}"), "node")?;
+        let on_source = format!("schedule containers | where node={source}");
+        self.wait_until(&on_source, |it| it.trim() == "none")?;
+        self.wait_for(&format!("cluster undrain {source}"), "is schedulable")?;
         self.wait_for("diststore volumes", "1,2,3")
     }
 
