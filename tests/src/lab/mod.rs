@@ -10,6 +10,7 @@ pub mod guest;
 pub mod host;
 pub mod pcs;
 pub mod server;
+pub mod transient;
 pub mod wire;
 
 use std::fmt::Display;

@@ -19,6 +19,7 @@ use xtask::qemu::{Boot, BootMedium, BootSource, Machine, QemuConfig};
 
 use super::dhcp_server::DhcpServer;
 use super::distribution::Distribution;
+use super::transient::{ensure_yet, is_transient};
 use super::{BRIDGE, Lab, shell};
 use crate::docker::DockerCli;
 use crate::report::Report;
@@ -225,12 +226,12 @@ impl Site {
         Ok(())
     }
 
-    /// Repeats a shell line on the client until it succeeds.
+    /// Runs a shell line on the client, and repeats it after a transient error.
     pub fn client(&self, line: &str) -> Result<String> {
         retry(line, || shell(&self.lab, line))
     }
 
-    /// Repeats a command at the floating address until it succeeds.
+    /// Runs a command at the floating address, and repeats it after a transient error.
     pub fn ssh(&self, command: &str) -> Result<String> {
         self.client(&format!("ssh {SSH_OPTIONS} {FLOATING} '{command}'"))
     }
@@ -275,7 +276,7 @@ impl Pc {
         Ok(())
     }
 
-    /// Repeats a command until it succeeds, because a slow host can cause an election at any moment.
+    /// Repeats a command after a transient error, because a slow host can cause an election at any moment.
     pub fn retry(&mut self, line: &str) -> Result<String> {
         retry(line, || self.run(line))
     }
@@ -283,10 +284,16 @@ impl Pc {
     /// Repeats a command until its answer has `part` exactly `count` times.
     pub fn wait_for_count(&mut self, line: &str, part: &str, count: usize) -> Result<()> {
         retry(line, || {
-            let text = self.try_run(line)?.text;
+            let answer = self.try_run(line)?;
+            let text = answer.text;
+            // Any error would pass for the absence of `part`.
+            ensure!(count > 0 || answer.has_succeeded, "{text}");
+
             let found = text.matches(part).count();
-            ensure!(found == count, "expected {count} times {part}: {text}");
-            Ok(())
+            ensure_yet(
+                found == count,
+                &format!("expected {count} times {part}: {text}"),
+            )
         })
     }
 
@@ -368,12 +375,19 @@ fn tap(number: u8) -> String {
     format!("pc{number}")
 }
 
-/// Repeats `attempt` until it succeeds. A timeout names the last error.
+/// Repeats `attempt` while its error is [transient](super::transient). A timeout names the last error.
 pub fn retry<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     let mut last_error = String::new();
-    let result = poll::rarely_until(what, WITHIN, || {
-        let result = attempt().inspect_err(|error| last_error = format!("{error:#}"));
-        Ok(result.ok())
+    let result = poll::rarely_until(what, WITHIN, || match attempt() {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if is_transient(&error) => {
+            last_error = format!("{error:#}");
+            Ok(None)
+        }
+        Err(error) => {
+            last_error = format!("{what}: the error is not one that passes by itself");
+            Err(error)
+        }
     });
     result.context(last_error)
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rayos_tests::book::Document;
 use rayos_tests::lab::pcs::{SSH_OPTIONS, WITHIN, retry};
+use rayos_tests::lab::transient::{NotYet, ensure_yet};
 use rayos_tests::lab::{Lab, shell};
 use rayos_tests::{poll, xtask_binary};
 use xtask::image::{Bundle, update};
@@ -106,7 +107,7 @@ impl Terminal {
             let plan = self.run(line, "\n")?;
             let (_, rest) = plan.split_once(&format!("{line} ")).unwrap_or_default();
             let code = rest.get(..CODE_LENGTH).map(str::to_string);
-            code.context(plan)
+            code.context(plan).context(NotYet)
         })?;
         self.run(&format!("{line} {code}"), success).map(drop)
     }
@@ -115,8 +116,7 @@ impl Terminal {
     fn run_until(&mut self, line: &str, part: &str) -> Result<()> {
         retry(line, || {
             let output = self.run(line, "\n")?;
-            ensure!(output.contains(part), "{output}");
-            Ok(())
+            ensure_yet(output.contains(part), &output)
         })
     }
 
@@ -124,17 +124,16 @@ impl Terminal {
         let key = shell(lab, "ssh-keygen -qN '' -t ed25519 -f key; cat key.pub")?;
         retry("a login", || {
             self.run(&format!("ssh add {}", key.trim()), "\n")?;
-            ssh(lab, 1, "version")
+            ssh(lab, 1, "version").map(drop)
         })
     }
 }
 
-fn ssh(lab: &Lab, node: u8, line: &str) -> Result<()> {
+fn ssh(lab: &Lab, node: u8, line: &str) -> Result<String> {
     shell(
         lab,
         &format!("ssh {SSH_OPTIONS} -p 222{node} 127.0.0.1 {line}"),
     )
-    .map(drop)
 }
 
 #[test]
@@ -159,7 +158,7 @@ fn a_release_packs_the_same_twice_installs_and_accepts_its_update() -> Result<()
         &lab,
         &format!("scp {SSH_OPTIONS} -P 2221 rayos.update 127.0.0.1:"),
     )?;
-    ssh(&lab, 1, "update install rayos.update")
+    ssh(&lab, 1, "update install rayos.update").map(drop)
 }
 
 #[test]
@@ -168,7 +167,9 @@ fn three_plain_qemus_form_a_cluster() -> Result<()> {
     let lab = Lab::new()?;
     pack(lab.scratch_dir().path())?;
     let _hub = Terminal::open(&lab, "-M none", 0)?;
-    retry("the key", || shell(&lab, "test -s cluster.key"))?;
+    retry("the key", || {
+        shell(&lab, "test -s cluster.key").context(NotYet)
+    })?;
     let mut nodes = Vec::new();
     for number in 1..=3 {
         let mut node = Terminal::open(&lab, "-kernel", number)?;
@@ -177,7 +178,9 @@ fn three_plain_qemus_form_a_cluster() -> Result<()> {
     }
     nodes[0].run_until("kv set greeting hello", "OK")?;
     nodes[0].add_ssh_key(&lab)?;
-    retry("a read", || ssh(&lab, 3, "kv get greeting | grep hello"))
+    let value = retry("a read", || ssh(&lab, 3, "kv get greeting"))?;
+    assert_eq!(value.trim(), "hello");
+    Ok(())
 }
 
 /// Runs `xtask release` in a checkout, and returns the checksums.

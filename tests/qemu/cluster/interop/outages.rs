@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rayos_tests::lab::pcs::{FLOATING, FLOATING_V6, Pc, Site, WITHIN, boot_files, find, retry};
+use rayos_tests::lab::transient::NotYet;
 use rayos_tests::poll;
 
 const ADDRESSES: [IpAddr; 2] = [FLOATING, FLOATING_V6];
@@ -34,7 +35,7 @@ fn take_holder(site: &Site, pcs: &mut Vec<Pc>) -> Result<Pc> {
         pc.wait_for_count("ps | where state=ready", "ready", 3)?;
     }
     for address in ADDRESSES {
-        retry("the page", || get(site, address, WITHIN))?;
+        retry("the page", || get(site, address, WITHIN).context(NotYet))?;
     }
     let holder = find(pcs, Pc::holds_address)?;
     let index = pcs.iter().position(|it| it.number == holder);

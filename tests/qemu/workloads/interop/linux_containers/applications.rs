@@ -20,6 +20,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use rayos_tests::lab::pcs::{self, FLOATING, Pc, SSH_OPTIONS, Site, WITHIN};
+use rayos_tests::lab::transient::{NotYet, ensure_yet};
 use rayos_tests::lab::{self, HOST};
 use rayos_tests::report::Report;
 use xtask::registry::{self, StockRegistry};
@@ -106,16 +107,19 @@ impl ApplicationSite {
         );
     }
 
-    /// Repeats `attempt` until it succeeds, and logs each new error.
+    /// Repeats `attempt` after any error, since an application that starts can make its client fail in any way. Logs
+    /// each new error.
     fn retry<T>(&self, what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let mut seen = BTreeSet::new();
         let value = pcs::retry(what, || {
-            attempt().inspect_err(|error| {
+            let result = attempt();
+            if let Err(error) = &result {
                 let text = format!("{what}: {error:#}");
                 if seen.insert(text.replace(char::is_numeric, "")) {
                     self.log(&text);
                 }
-            })
+            }
+            result.context(NotYet)
         })?;
         self.log(&format!("{what}: ok"));
         Ok(value)
@@ -236,9 +240,9 @@ pub(super) fn wait_for_redundancy(pcs: &mut [Pc]) -> Result<()> {
             let is_whole = in_sync
                 .iter()
                 .all(|it| it.split(',').count() == NODES.len());
-            ensure!(is_whole && !in_sync.is_empty(), "{volumes}");
+            ensure_yet(is_whole && !in_sync.is_empty(), &volumes)?;
             let images = pc.run("containers images")?;
-            ensure!(!images.contains("unknown"), "{images}");
+            ensure_yet(!images.contains("unknown"), &images)?;
         }
         Ok(())
     })

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rayos_tests::docker::DockerCli;
 use rayos_tests::lab::pcs::{Pc, Site, retry};
+use rayos_tests::lab::transient::NotYet;
 use rayos_tests::lab::{HOST, shell};
 use xtask::examples::{self, python_package_with_dependencies};
 use xtask::public_suite;
@@ -100,7 +101,8 @@ fn a_root_disk_outlasts_the_compose_of_a_limited_operator_and_a_power_cut() -> R
     drop(pc);
     let mut pc = site.boot(1)?;
     let docker = site.docker(leased_address(&mut pc)?)?;
-    let text = retry("the file", || docker.run("docker exec kept cat /file"))?;
+    let read = || docker.run("docker exec kept cat /file");
+    let text = retry("the container's start", || read().context(NotYet))?;
     ensure!(text == "written\n", "{text}");
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::pcs::{FLOATING, retry};
+use rayos_tests::lab::transient::NotYet;
 use rayos_tests::lab::{self, GUEST, HOST, Lab, host};
 use rayos_tests::poll;
 use xtask::compile::service;
@@ -70,7 +71,7 @@ impl AttackSite {
             guest.run(&format!("containers run busybox:1 --restart no {options}"))?;
         }
         let listens = exec_line(PEER, "nc 127.0.0.1 80 -e true");
-        retry(&listens, || guest.run(&listens))?;
+        retry(&listens, || guest.run(&listens).context(NotYet))?;
 
         Ok(Self {
             guest,
@@ -243,7 +244,9 @@ impl AttackSite {
     }
 
     fn attack(&mut self) -> Result<()> {
-        retry("the victim's page", || self.expect_victim_serves())?;
+        retry("the victim's page", || {
+            self.expect_victim_serves().context(NotYet)
+        })?;
         self.reach_other_networks()?;
         self.reach_the_node()?;
         self.forge_addresses()?;

@@ -13,8 +13,9 @@ use anyhow::{Context, Result, ensure};
 use rayos_base::prng::Prng;
 use rayos_base::seeds::{chosen_seed, short_or_long};
 use rayos_tests::docker::DockerCli;
-use rayos_tests::lab::pcs::{FLOATING, Pc, SSH_OPTIONS, find};
+use rayos_tests::lab::pcs::{FLOATING, Pc, SSH_OPTIONS, find, retry};
 use rayos_tests::lab::server::Server;
+use rayos_tests::lab::transient::NotYet;
 use rayos_tests::lab::{self, HOST};
 use rayos_tests::poll;
 use xtask::workspace;
@@ -231,7 +232,9 @@ impl Job<'_> {
             }
         })?;
         self.load.wait("update", UPDATED_WITHIN, || {
-            let status = site.client(&format!("timeout 60 {ssh} update status"))?;
+            // A session hangs if its node reboots, and `timeout` ends it without a message.
+            let line = format!("timeout 60 {ssh} update status");
+            let status = retry(&line, || lab::shell(&site.lab, &line).context(NotYet))?;
             ensure!(
                 !status.contains("reason"),
                 "the update has failed: {status}"
