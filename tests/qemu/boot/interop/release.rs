@@ -15,7 +15,7 @@ use rayos_tests::{poll, xtask_binary};
 use xtask::image::{Bundle, update};
 use xtask::kernel::{self, BuildProfile};
 use xtask::process::{self, KillOnDrop};
-use xtask::release::{self, CHECKSUMS_FILE, UpdateKey};
+use xtask::release::{self, CHECKSUMS_FILE, UpdateKey, VERSION};
 use xtask::workspace::{self, TempDir};
 
 const SECRET: [u8; 32] = [7; 32];
@@ -138,7 +138,7 @@ fn ssh(lab: &Lab, node: u8, line: &str) -> Result<String> {
 
 #[test]
 #[ignore = "it packs a release twice"]
-fn a_release_packs_the_same_twice_installs_and_accepts_its_update() -> Result<()> {
+fn a_release_packs_the_same_twice_installs_and_boots_its_update() -> Result<()> {
     let lab = Lab::new()?;
     let download = TempDir::new()?;
     let again = TempDir::new()?;
@@ -158,7 +158,16 @@ fn a_release_packs_the_same_twice_installs_and_accepts_its_update() -> Result<()
         &lab,
         &format!("scp {SSH_OPTIONS} -P 2221 rayos.update 127.0.0.1:"),
     )?;
-    ssh(&lab, 1, "update install rayos.update").map(drop)
+    ssh(&lab, 1, "update install rayos.update")?;
+
+    node.run("reboot", &format!("RayOS {VERSION} ("))?;
+    let status = format!("update status | where name={VERSION}");
+    retry(&status, || {
+        let kernel = node.run(&status, "\n")?;
+        // Only the loader begins a trial. The kernel ends it after some seconds.
+        let has_booted = kernel.contains("on trial") || kernel.contains("confirmed");
+        ensure_yet(has_booted, &kernel)
+    })
 }
 
 #[test]
