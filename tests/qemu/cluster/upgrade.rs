@@ -197,7 +197,8 @@ fn rewrite_released_disk() -> Result<()> {
 
 #[test]
 fn the_released_disk_keeps_its_data_and_settings() -> Result<()> {
-    if std::env::var_os("RAYOS_REWRITE").is_some() {
+    // `RAYOS_REWRITE` must not do this, because the kernel under test would then read only its own disk.
+    if std::env::var_os("RAYOS_REPLACE_RELEASED_DISK").is_some() {
         rewrite_released_disk()?;
     }
     let scratch = TempDir::new()?;
