@@ -262,7 +262,9 @@ fn the_new_holder_sends_no_request_to_a_replica_on_the_failed_one() {
         let old = site.holder();
         site.make_leader(old);
         site.world.crash(old);
+        let deadline = site.world.now() + Duration::from_secs(3);
         while holders(&mut site.world).iter().all(|it| *it == old) {
+            assert!(site.world.now() < deadline, "the address has not moved");
             site.wait(20);
         }
         site.wait(20);

@@ -43,6 +43,8 @@ fn take_holder(site: &Site, pcs: &mut Vec<Pc>) -> Result<Pc> {
 }
 
 /// Waits until both addresses are served again, and prints how long after the start of `fault` that was.
+///
+/// The times depend on the host. `crates/sim/tests/cluster/address.rs` bounds them in simulated time.
 fn measure_gaps(site: &Site, name: &str, fault: impl FnOnce() -> Result<()>) -> Result<()> {
     let start = Instant::now();
     fault()?;
