@@ -176,14 +176,37 @@ fn is_path(name: &str) -> bool {
     looks_like_one && name.chars().all(is_plain) && !is_elsewhere && !is_network && !is_rate
 }
 
+fn is_test_code(path: &Path) -> bool {
+    let test_crates = ["crates/fuzz", "crates/sim", "crates/testkit"];
+    let is_in_test_crate = test_crates.iter().any(|it| path.starts_with(it));
+    is_in_test_crate || path.iter().any(|it| it == "tests" || it == "tests.rs")
+}
+
+/// Reads a source file in Rust or for the shell.
+fn without_comments_and_tests(path: &Path) -> String {
+    let text = std::fs::read_to_string(path).unwrap();
+    let tests_at = text.find("#[cfg(test)]\nmod tests {");
+    let shipped = &text[..tests_at.unwrap_or(text.len())];
+
+    let mut code = String::new();
+    for line in shipped.lines().map(str::trim_start) {
+        if !line.starts_with("//") && !line.starts_with("# ") {
+            let comment_at = line.find(" // ");
+            code += &line[..comment_at.unwrap_or(line.len())];
+            code.push('\n');
+        }
+    }
+    code
+}
+
 #[test]
 fn the_messages_that_the_book_explains_are_in_the_source() {
     let root = workspace::root();
     let mut files = workspace::files_below(&root.join("crates"));
     files.retain(|it| it.extension().is_some_and(|ending| ending == "rs"));
-    files.retain(|it| !it.starts_with(root.join("crates/sim")));
+    files.retain(|it| !is_test_code(it.strip_prefix(&root).unwrap()));
     files.push(root.join("xtask/release/rayos-move"));
-    let source = String::from_iter(files.iter().map(|it| std::fs::read_to_string(it).unwrap()));
+    let source = String::from_iter(files.iter().map(|it| without_comments_and_tests(it)));
 
     let page = Document::read("docs/guide/troubleshooting.md").text;
     let section = page.lines().skip_while(|it| *it != "## Messages");
