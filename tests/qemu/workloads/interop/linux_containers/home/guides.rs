@@ -36,6 +36,17 @@ const RECOVERY_PAGE: &str = "recovery";
 const ADMISSION: &str = "cluster admit token=c3vn-8r1g-zp6a-j2fv";
 const S3_SECRET: &str = "wJalrXUtnFEMI";
 const CERTIFICATE_SECONDS: u32 = 90 * 86_400;
+/// On a slow host, the output of a command may begin with such lines.
+const PROGRESS_LINES: [&str; 8] = [
+    "waiting...",
+    "moving ... off node ...",
+    "migrating ... to node ...",
+    "sending to ...",
+    "reading image ...",
+    "read ... of the volume",
+    "...: ... of ... MiB",
+    "...B of ...B...",
+];
 
 /// The owner's terminal.
 struct Laptop {
@@ -136,11 +147,10 @@ impl Laptop {
 
         ensure!(result.success, "{output}");
 
-        // On a slow host, any command may begin with lines about its progress.
-        let expected = [&["...".to_string()], shown].concat();
+        let answer = Vec::from_iter(output.lines().skip_while(|it| is_progress(it)));
         let numbers_vary = block.has_option("varies");
-        let is_expected = shown::is_terminal_match(&expected, &output, numbers_vary);
-        ensure!(is_expected, "{output}");
+        let is_expected = shown::is_terminal_match(shown, &answer.join("\n"), numbers_vary);
+        ensure!(shown.is_empty() || is_expected, "{output}");
         Ok(())
     }
 
@@ -156,6 +166,12 @@ impl Laptop {
         pcs.push(blank);
         Ok(())
     }
+}
+
+fn is_progress(line: &str) -> bool {
+    PROGRESS_LINES
+        .iter()
+        .any(|pattern| shown::is_terminal_match(&[pattern.to_string()], line, false))
 }
 
 /// Stands in for the services that receive alerts and heartbeats.
