@@ -6,17 +6,53 @@ use anyhow::{Context, bail, ensure};
 use clap::{Args, FromArgMatches};
 use rayos_sim::scenario::is_match;
 use rayos_tests::book::{self, CodeBlock, Document};
-use rayos_tests::{shown, xtask_binary};
+use rayos_tests::{lab, report, shown, xtask_binary};
 use xtask::qemu_options::MachineOptions;
 use xtask::session::{Session, SessionError};
+use xtask::workspace::TempDir;
 
 use super::{COMMAND_WITHIN, assert_no_problems, blocks};
 
 const PANIC_WITHIN: Duration = Duration::from_secs(60);
 const PROMPT: &str = "rayos> ";
 const RUN: &str = "$ cargo xtask run";
-/// The number of systems in the README's table.
-const SYSTEM_COUNT: usize = 32;
+const DISK_MIB: u64 = 4096;
+/// The commands of the README's table of systems, each with a line of its answer on a new machine.
+#[rustfmt::skip]
+const SYSTEMS: [(&str, &str); 32] = [
+    ("device list", "<any>virtio-net<any>"),
+    ("monitor rules", "disk-slow <any> shipped <any>"),
+    ("dhcp leases", "<any> 10.0.2.15/24 10.0.2.2 <any>"),
+    ("profile status", "state stopped"),
+    ("tpm pcrs", "pcr sha256 description"),
+    ("raft status", "there is no replicated data: no disk is formatted <any>"),
+    ("optimize stats", "firewall <int> <int><any>"),
+    ("bft status", "there is no ledger: <any>"),
+    ("cap list", "grants <int>"),
+    ("mesh services", "none"),
+    ("scalability status", "machines 0"),
+    ("trace status", "spans live <int>"),
+    ("storage status", "disk0 4.0 GiB <any>"),
+    ("schedule status", "none"),
+    ("network status", "networks:"),
+    ("netio status", "data path:"),
+    ("containers list", "none"),
+    ("mem strategies", "first-fit linear <any>"),
+    ("security policies", "1 allow kernel * * <int>"),
+    ("rt status", "ordinary reserve <any> %"),
+    ("help diststore", "diststore: replicate volumes and objects <any>"),
+    ("io policy", "fcfs strictly in order of arrival<any>"),
+    ("audit verify", "result the chain is intact"),
+    ("net ping 127.0.0.1 --count 1", "received 1"),
+    ("lb status", "none"),
+    ("health status", "stability <any> <int>"),
+    ("compress status", "pages 0"),
+    ("recover strategies", "strategy automatic available <any>"),
+    ("predict resources", "tcp_connections <int> <any>"),
+    ("threat status", "packets blocked 0"),
+    ("dtxn status", "committed 0"),
+    ("observe rates", "name labels <any>"),
+];
 
 /// A command and its documented output.
 struct Exchange {
@@ -51,17 +87,26 @@ fn run_systems(session: &mut Session) -> Vec<String> {
     let from_table = section.skip_while(|line| !line.starts_with('|'));
     let table = from_table.take_while(|line| line.starts_with('|'));
     let lines = Vec::from_iter(table.flat_map(book::code_spans));
-    assert_eq!(lines.len(), SYSTEM_COUNT);
+    assert_eq!(lines, SYSTEMS.map(|(line, _)| line));
 
+    report::wait_for_lease(session).unwrap();
     let mut problems = Vec::new();
-    for line in lines {
+    for (line, expected) in SYSTEMS {
         match session.run(line) {
-            Ok(answer) if answer.ok && !answer.output.is_empty() => {}
-            Ok(answer) => problems.push(format!("README.md: {line}\n{}", answer.output)),
+            Ok(answer) if answer.ok && has_line(&answer.output, expected) => {}
+            Ok(answer) => problems.push(format!(
+                "README.md: {line}\nexpected: {expected}\nreal:\n{}",
+                answer.output
+            )),
             Err(error) => problems.push(format!("README.md: {line}: {error}")),
         }
     }
     problems
+}
+
+fn has_line(output: &str, pattern: &str) -> bool {
+    let expected = ["<any>", pattern, "<any>"].map(String::from);
+    is_match(&expected, &Vec::from_iter(output.lines()))
 }
 
 /// Returns the session, whose machine is in the state in which the block has left it.
@@ -87,8 +132,11 @@ fn repeat(block: &CodeBlock) -> anyhow::Result<Session> {
         check_greeting(options.context("a greeting follows a command")?, &greeting)?;
     }
 
-    let config = parse_options(options.unwrap_or(""))?.machine_with_devices()?;
-    let mut session = Session::boot(&config)?;
+    // The reader's disk is blank, whereas the default one has what earlier runs have left.
+    let scratch = TempDir::new()?;
+    let mut machine = parse_options(options.unwrap_or(""))?;
+    machine.disk = Some(lab::blank_image(&scratch, DISK_MIB)?);
+    let mut session = Session::boot(&machine.machine_with_devices()?)?;
     for exchange in &exchanges {
         let real = answer(&mut session, exchange)?;
         let real: Vec<&str> = real.trim_end().lines().collect();
