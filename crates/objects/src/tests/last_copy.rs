@@ -761,11 +761,19 @@ fn replicas_that_have_lost_neighbouring_blocks_repair_each_other() {
         if scrubs {
             cluster.sim.node(0).start_scrub();
             assert!(cluster.sim.run_until(10, Simulation::is_healthy));
+
+            cluster.sim.run_for(SETTLE_MILLIS);
+            cluster.sim.accept_copies();
+            assert_eq!(values.map(|it| cluster.holders(it)), [[0, 1], [0, 1]]);
         } else {
             let read = cluster
                 .sim
                 .run_on(0, async move |it| it.volumes().read(id, 0..2).await);
             assert_eq!(read.map(|it| first_word(&it[BLOCK_BYTES..])), Ok(values[1]));
+        }
+
+        for (block, value) in (0..).zip(values) {
+            assert_eq!(cluster.read(0, Address::Block(block)), Ok(value));
         }
     }
 }
