@@ -18,7 +18,7 @@ const SYNCING: &str = "distributed storage is syncing";
 /// The node repairs itself, but no simulated fault can get past the checksums and cause this.
 const DIVERGED: &str = "data has differed from that of other nodes";
 /// Parts of the warnings that recall an event, and outlast it by minutes or until the next attempt.
-const PAST_EVENTS: [&str; 12] = [
+const PAST_EVENTS: [&str; 13] = [
     DIVERGED,
     "a disk reports errors",
     ": limit of ",
@@ -28,6 +28,7 @@ const PAST_EVENTS: [&str; 12] = [
     "the snapshot of ",
     "snapshots were deleted to make room",
     "the node ran out of memory and killed processes",
+    ", and a process was killed",
     " is rolled back",
     "the last update was rolled back",
     "the cluster's update to ",

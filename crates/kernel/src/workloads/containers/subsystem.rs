@@ -490,10 +490,14 @@ impl Subsystem for Containers {
             let is_over = container.state == State::Stopped
                 || (container.settings.is_retained && !container.state.is_alive());
             if container.is_oom_killed && !is_over {
+                let (cause, remedy) = match container.settings.spec.resources.memory_bytes {
+                    Some(_) => ("has reached its memory limit", "raise"),
+                    None => ("could not get more memory", "reserve some with"),
+                };
                 visit(
                     "containers",
                     format_args!(
-                        "{name} has reached its memory limit, and a process was killed; raise mem_limit or --memory"
+                        "{name} {cause}, and a process was killed; {remedy} mem_limit or --memory"
                     ),
                 );
             }

@@ -48,7 +48,6 @@ impl Home {
     pub(super) async fn settle(&self, sim: &Sim) {
         let start = sim.now();
         let mut failure = (Rule::EverythingRuns, String::new());
-        // A container that is killed for memory has first run for a while, so one good look is not enough.
         let attempt = async || {
             let result = self.check_settled(sim, start).await;
             result
