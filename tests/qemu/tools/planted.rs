@@ -76,6 +76,65 @@ const DEFECTS: [(&str, &[Symptom]); 10] = [
     ("cron", &[symptom("jobs", "check", "but started as")]),
 ];
 
+/// A defect for each rule of a home, with the kinds of operations and faults that its runs have.
+const HOME_DEFECTS: [(&str, &str, &[Symptom]); 6] = [
+    (
+        "power-off",
+        "power-off",
+        &[symptom("home", "no record is lost", "")],
+    ),
+    (
+        "scheduler",
+        "wait,partition",
+        &[symptom("home", "nothing has two users", "")],
+    ),
+    (
+        "restore",
+        "backup",
+        &[symptom("home", "everything runs", "")],
+    ),
+    (
+        "timeline",
+        "power-off",
+        &[symptom("home", "restarts have causes", "")],
+    ),
+    (
+        "status",
+        "bad-update",
+        &[symptom("home", "status is true", "status is ok")],
+    ),
+    (
+        "placement",
+        "drain",
+        &[symptom("home", "no bystander is killed", "")],
+    ),
+];
+
+struct Search {
+    defect: &'static str,
+    /// The options of `sim chaos`.
+    options: Vec<&'static str>,
+    symptoms: &'static [Symptom],
+}
+
+fn searches_of_everything() -> Vec<Search> {
+    let search = |(defect, symptoms)| Search {
+        defect,
+        options: Vec::new(),
+        symptoms,
+    };
+    DEFECTS.map(search).into()
+}
+
+fn searches_of_a_home() -> Vec<Search> {
+    let search = |(defect, kinds, symptoms)| Search {
+        defect,
+        options: vec!["--home", "--span", "120", "--only", kinds],
+        symptoms,
+    };
+    HOME_DEFECTS.map(search).into()
+}
+
 struct Finding {
     symptom: &'static Symptom,
     simulated_secs: f64,
@@ -117,8 +176,8 @@ fn patched_files() -> Vec<(String, String)> {
 
 struct PatchedSimulator {
     target_dir: PathBuf,
-    /// Whether each seed has passed without a defect.
-    controls: BTreeMap<u64, bool>,
+    /// Whether each seed has passed with these options, and without a defect.
+    controls: BTreeMap<(u64, Vec<&'static str>), bool>,
 }
 
 impl PatchedSimulator {
@@ -137,24 +196,27 @@ impl PatchedSimulator {
         }
     }
 
-    fn command(&self, seed: u64) -> Command {
+    fn command(&self, seed: u64, search: &Search) -> Command {
         let mut command = process::bound_command(&self.target_dir.join("debug").join(SIM));
         command.args(["chaos", "--seed"]).arg(seed.to_string());
+        command.args(&search.options);
         // The traces of planted defects must not replace those of real ones.
         command.env("CARGO_TARGET_DIR", &self.target_dir);
         command.env_remove(SWITCH);
         command
     }
 
-    fn passes_without_defect(&mut self, seed: u64) -> bool {
-        let mut command = self.command(seed);
+    fn passes_without_defect(&mut self, seed: u64, search: &Search) -> bool {
+        let mut command = self.command(seed, search);
         let run = || command.status().unwrap().success();
-        *self.controls.entry(seed).or_insert_with(run)
+        let key = (seed, search.options.clone());
+        *self.controls.entry(key).or_insert_with(run)
     }
 
     /// Runs a seed with a defect, and ends it at the first symptom.
-    fn run(&self, seed: u64, defect: &str, symptoms: &'static [Symptom]) -> Option<Finding> {
-        let mut command = self.command(seed);
+    fn run(&self, seed: u64, search: &Search) -> Option<Finding> {
+        let defect = search.defect;
+        let mut command = self.command(seed, search);
         command.arg("--trace").env(SWITCH, defect);
         let mut child = KillOnDrop(command.stdout(Stdio::piped()).spawn().unwrap());
         for line in BufReader::new(child.0.stdout.as_mut().unwrap()).lines() {
@@ -163,7 +225,7 @@ impl PatchedSimulator {
                 continue;
             }
             println!("{defect}, seed {seed}: {line:.300}");
-            if let Some(finding) = symptoms.iter().find_map(|it| it.find_in(&line)) {
+            if let Some(finding) = search.symptoms.iter().find_map(|it| it.find_in(&line)) {
                 return Some(finding);
             }
         }
@@ -172,14 +234,15 @@ impl PatchedSimulator {
     }
 
     /// Returns the defect's row of the table, if a seed finds it.
-    fn search(&mut self, defect: &str, symptoms: &'static [Symptom]) -> Option<String> {
+    fn search(&mut self, search: &Search) -> Option<String> {
+        let defect = search.defect;
         let mut host_secs = 0.0_f64;
         for seed in 1..=SEEDS_MAX {
             let start = Instant::now();
-            let found = self.run(seed, defect, symptoms);
+            let found = self.run(seed, search);
             host_secs += start.elapsed().as_secs_f64();
             if let Some(finding) = found
-                && self.passes_without_defect(seed)
+                && self.passes_without_defect(seed, search)
             {
                 let Symptom { actor, check, .. } = finding.symptom;
                 let at = finding.simulated_secs;
@@ -195,7 +258,8 @@ impl PatchedSimulator {
 #[test]
 fn the_patch_applies_and_has_each_defect() {
     let files = patched_files();
-    for (defect, _) in DEFECTS {
+    let searches = searches_of_everything().into_iter();
+    for Search { defect, .. } in searches.chain(searches_of_a_home()) {
         let switch = format!("is_planted.rs\")(\"{defect}\")");
         let is_planted = files.iter().any(|(_, text)| text.contains(&switch));
         assert!(is_planted, "{PATCH} lacks the defect {defect}");
@@ -205,22 +269,31 @@ fn the_patch_applies_and_has_each_defect() {
 #[test]
 #[ignore = "builds the simulator again, and runs dozens of seeds"]
 fn the_simulation_finds_each_planted_defect() {
-    let mut defects = DEFECTS.to_vec();
+    assert_each_is_found(searches_of_everything(), "planted-defects.md");
+}
+
+#[test]
+#[ignore = "builds the simulator again, and runs dozens of seeds"]
+fn a_planted_violation_of_each_rule_of_a_home_is_found() {
+    assert_each_is_found(searches_of_a_home(), "planted-home-defects.md");
+}
+
+fn assert_each_is_found(mut searches: Vec<Search>, table_name: &str) {
     if let Ok(chosen) = env::var(SWITCH) {
-        defects.retain(|(name, _)| *name == chosen);
+        searches.retain(|it| it.defect == chosen);
     }
-    assert!(!defects.is_empty(), "{SWITCH} names no defect");
+    assert!(!searches.is_empty(), "{SWITCH} names no defect");
 
     let mut simulator = PatchedSimulator::build();
     let mut table = String::from(TABLE_HEAD);
     let mut missed = Vec::new();
-    for (defect, symptoms) in defects {
-        match simulator.search(defect, symptoms) {
+    for search in searches {
+        match simulator.search(&search) {
             Some(row) => table.push_str(&row),
-            None => missed.push(defect),
+            None => missed.push(search.defect),
         }
         // A search that is interrupted still leaves its figures.
-        fs::write(workspace::target_dir().join("planted-defects.md"), &table).unwrap();
+        fs::write(workspace::target_dir().join(table_name), &table).unwrap();
     }
     println!("{table}");
     assert!(
