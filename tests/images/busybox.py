@@ -131,6 +131,7 @@ application = tar(
     entry("bin/entrypoint", ENTRYPOINT),
     entry("bin/serve", SERVE),
     entry("bin/check-layers", CHECK),
+    entry("script", Path(__file__).with_name("script.sh").read_bytes()),
     directory("srv", uid=1000, gid=1000),
     entry("srv/index.html", b"hello from busybox\n"),
 )

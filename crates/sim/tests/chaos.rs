@@ -10,6 +10,13 @@ const SPAN_SECONDS: u64 = 20;
 const SHORT_SEED: u64 = 2;
 /// Every fault is a power cut, and no admin action takes long.
 const SHORT_KINDS: &str = "power-cut,power-cut-leader,power-cut-all,transfer,rotate-key,reports";
+const HOME_SPAN: Duration = Duration::from_secs(240);
+/// Each seed has the operations with which it once found a defect, and the seconds in which they may begin.
+const HOME_SEEDS: [(u64, &str, u64); 3] = [
+    (3, "power-off,power-cut", 60),
+    (2, "backup,partition", 60),
+    (6, "drain,update", 60),
+];
 
 fn default_options() -> Options {
     Options::new(Setting::Everything, Duration::from_secs(SPAN_SECONDS))
@@ -39,10 +46,45 @@ fn a_cluster_under_load_and_faults_loses_nothing_and_heals_for_any_seed() {
 }
 
 #[test]
+fn a_home_keeps_its_rules_through_its_owners_work_and_faults() {
+    for (seed, kinds, span_seconds) in HOME_SEEDS {
+        let mut options = Options::new(Setting::Home, Duration::from_secs(span_seconds));
+        options.set("--only", kinds).unwrap();
+        let outcome = chaos::run(seed, &options);
+        assert!(
+            outcome.has_passed(),
+            "{outcome}\nfor the trace: cargo xtask sim chaos --home --seed {seed} --span {span_seconds} --only {kinds}"
+        );
+    }
+}
+
+#[test]
+#[ignore = "runs a home for minutes"]
+fn a_home_keeps_its_rules_for_any_seed() {
+    for seed in seeds(1..2) {
+        let outcome = chaos::run(seed, &Options::new(Setting::Home, HOME_SPAN));
+        assert!(
+            outcome.has_passed(),
+            "{outcome}\nfor the trace: cargo xtask sim chaos --home --seed {seed}"
+        );
+    }
+}
+
+#[test]
 #[ignore = "runs a cluster under load twice"]
 fn a_seed_gives_the_same_run_again() {
-    let first = chaos::run(2, &default_options());
-    let second = chaos::run(2, &default_options());
+    assert_repeats(&default_options());
+}
+
+#[test]
+#[ignore = "runs a home twice"]
+fn a_seed_gives_the_same_home_again() {
+    assert_repeats(&Options::new(Setting::Home, HOME_SPAN));
+}
+
+fn assert_repeats(options: &Options) {
+    let first = chaos::run(2, options);
+    let second = chaos::run(2, options);
     for (expected, actual) in first.trace.lines().zip(second.trace.lines()) {
         assert_eq!(expected, actual);
     }

@@ -1,4 +1,4 @@
-//! The memory that Linux containers really use, which decides where they can move.
+//! The memory that Linux containers use, which decides where they can move.
 //!
 //! Most Linux containers reserve a few MiB and borrow hundreds. A node that runs out of memory kills its largest
 //! borrower, so a container that moves by its reservation alone can kill another one. Terms:

@@ -500,7 +500,7 @@ impl Container {
                 }
                 let records = file.records.clone();
                 process.files.push((location, number));
-                print_line(system, process, &records.len().to_string());
+                print_line(system, process, &format!("{} records", records.len()));
                 self.observe(
                     cpu,
                     system,

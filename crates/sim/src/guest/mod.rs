@@ -2,11 +2,12 @@
 //!
 //! The guest is a [`VirtualProcessor`](rayos_base::virtual_processor::VirtualProcessor) that executes Rust instead of
 //! x86 instructions. It drives the real virtio devices and speaks the init's protocol, so everything on the node's side
-//! is the code that ships. Its programs are [scripts](script), and its files are lists of *records* in raw blocks.
+//! is the code that ships. Its programs are scripts (see `script.rs`), and its files are lists of *records* in raw blocks.
 //!
 //! Invariant: between two steps, the guest's whole state is in guest memory. So the node clones, pauses and migrates it
 //! as it does Linux, and a page that a migration loses damages the guest.
 
+pub mod conformance;
 mod container;
 mod disk;
 mod init;

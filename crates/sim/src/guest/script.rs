@@ -1,4 +1,4 @@
-//! The programs of the simulated guest. `tests/applications/script` runs the same language in a real container.
+//! The programs of the simulated guest. `tests/images/script.sh` runs the same language in a real container.
 //!
 //! A script is one argument, with commands that are separated by semicolons:
 //!
@@ -25,7 +25,7 @@ pub(super) enum Command {
     Listen(u16, String),
     /// `need HOST PORT`: asks a listener and prints its word, or exits with 1.
     Need(String, u16),
-    /// `open DIRECTORY/NUMBER`: reads a file, and prints the number of its records.
+    /// `open DIRECTORY/NUMBER`: reads a file, and prints a line such as "3 records".
     Open(String, u8),
     /// `append`: adds a record to each open file.
     Append,

@@ -17,7 +17,7 @@ use std::ops::Range;
 
 const SECOND: Duration = Duration::from_secs(1);
 const OCTETS: [u8; 4] = [10, 77, 0, 50];
-pub(super) const IPV4: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 50));
+pub(crate) const IPV4: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 50));
 const IPV6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0x50));
 pub(super) const GET: &[u8] = b"GET / HTTP/1.1\r\nHost: web\r\n\r\n";
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
@@ -61,7 +61,7 @@ impl Host for Client {
     }
 }
 
-pub(super) struct Site {
+pub(crate) struct Site {
     pub world: World,
     pub lan: Segment,
     client: Client,
@@ -82,7 +82,7 @@ impl Site {
     }
 
     /// Gives a cluster its address and a client.
-    pub(super) fn around(mut world: World, lan: Segment, address: IpAddr) -> Self {
+    pub(crate) fn around(mut world: World, lan: Segment, address: IpAddr) -> Self {
         world.exec_ok(0, &format!("cluster address add {IPV4}"));
         world.exec_ok(0, &format!("cluster address add {IPV6}"));
         world.run_for(Duration::from_secs(2));
@@ -105,7 +105,7 @@ impl Site {
         }
     }
 
-    pub(super) fn wait(&mut self, milliseconds: u64) {
+    pub(crate) fn wait(&mut self, milliseconds: u64) {
         let span = Duration::from_millis(milliseconds);
         self.world
             .run_with_host(&mut self.client, span, |_, _| false);
@@ -135,7 +135,7 @@ impl Site {
     }
 
     /// Waits long enough for one retransmission of the SYN.
-    pub(super) fn dial(&mut self, port: u16) -> SocketHandle {
+    pub(crate) fn dial(&mut self, port: u16) -> SocketHandle {
         let socket = self.client.peer.dial((self.address, port), 4096);
         let span = Duration::from_millis(1500);
         self.world
@@ -145,7 +145,7 @@ impl Site {
         socket
     }
 
-    pub(super) fn exchange(&mut self, socket: SocketHandle, request: &[u8]) -> Vec<u8> {
+    pub(crate) fn exchange(&mut self, socket: SocketHandle, request: &[u8]) -> Vec<u8> {
         // A connection that has failed gives an empty answer.
         let _ = self.client.peer.socket(socket).send_slice(request);
         self.wait(100);
@@ -158,7 +158,7 @@ impl Site {
         self.client.peer.socket(socket).close();
     }
 
-    pub(super) fn fetch(&mut self, port: u16, request: &[u8]) -> String {
+    pub(crate) fn fetch(&mut self, port: u16, request: &[u8]) -> String {
         let socket = self.dial(port);
         let answer = self.exchange(socket, request);
         self.close(socket);

@@ -1,7 +1,7 @@
 //! Consensus and the replicated services.
 
 mod accounts;
-mod address;
+pub mod address;
 mod admission;
 mod chunk_links;
 mod cron;

@@ -223,7 +223,7 @@ fn planted_volume(owner: VolumeOwner) -> VolumeName {
     VolumeName::truncated(&format!("of-{owner}"))
 }
 
-/// Gives every owner a volume, because the simulator runs no Linux container, and backups and imports end.
+/// Gives every owner a volume, because this node runs no Linux container, and backups and imports end.
 fn plant(lab: &mut Lab) {
     for owner in kernel_owners() {
         let volume = planted_volume(owner);

@@ -32,6 +32,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use rayos_sim::guest::conformance::{self, Step};
 use rayos_tests::{form, poll};
 use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::compile::{self, service};
@@ -367,7 +368,18 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
         site.expect("containers logs busybox", true, text)?;
     }
 
-    home::a_container_gets_the_lan_a_device_and_a_shared_path(&mut site)
+    home::a_container_gets_the_lan_a_device_and_a_shared_path(&mut site)?;
+    the_simulated_guest_behaves_as_linux_does(&mut site)
+}
+
+fn the_simulated_guest_behaves_as_linux_does(site: &mut RegistrySite) -> Result<()> {
+    for step in conformance::steps() {
+        match step {
+            Step::Run(line) => site.run(&line)?,
+            Step::WaitFor { line, text } => site.wait_for(&line, text)?,
+        }
+    }
+    Ok(())
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Access to a guest's memory through its nested page tables, for a simulated vCPU in a host build.
+//! A guest's view of its memory, for a processor that is simulated.
 //!
 //! Like a processor, it faults on a page that is unmapped, compressed or write-protected. So copy-on-write, the dirty
 //! log of a migration, and the limits of elastic memory all apply to a simulated guest.

@@ -1,6 +1,6 @@
 //! A project keeps its data through updates, snapshots, backups and restores.
 //!
-//! The simulator runs no Linux. So no container starts, and the tests create and write their volumes.
+//! These nodes have no simulated guest. So no container starts, and the tests create and write their volumes.
 
 mod model;
 

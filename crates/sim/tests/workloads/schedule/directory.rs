@@ -9,7 +9,7 @@ use rayos_kernel::registry::Lookup;
 
 const SFTP_REMOVE: u8 = 13;
 const SFTP_STAT: u8 = 17;
-/// A simulated node has no Linux, so this is its answer to every request that it runs.
+/// This node has no Linux, so this is its answer to every request that it runs.
 const HAS_RUN: &str = "cannot run virtual machines";
 
 #[test]

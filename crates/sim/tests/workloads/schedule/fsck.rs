@@ -7,7 +7,7 @@ use rayos_sim::{World, programs};
 use super::kernels::empty_cluster;
 use crate::assert_contains;
 
-/// A simulated node has no Linux, so this is the answer to every job that it accepts.
+/// This node has no Linux, so this is the answer to every job that it accepts.
 const HAS_RUN: &str = "cannot run virtual machines";
 
 fn expect(world: &mut World, node: usize, line: &str, text: &str) {

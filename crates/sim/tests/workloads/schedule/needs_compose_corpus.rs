@@ -54,7 +54,7 @@ fn apply(directory: &Path, name: &str) -> Result<String, String> {
         }
     }
 
-    // The simulator has no Linux to serve /projects, and nothing on the exchange partition can be mounted. So each
+    // This node has no guest to serve /projects, and nothing on the exchange partition can be mounted. So each
     // source that the command refuses for that reason is left out of the next attempt.
     let text = replace_images(&text.replace("- .:", "- ./absent:"));
     let mut bound = Vec::new();

@@ -61,6 +61,7 @@ fn every_node_has_unpacked_a_large_image_before_the_first_failover() -> Result<(
     site.wait_until("status", |it| it.contains("3 of 3 up"))?;
     let second = time_failover(&mut site, standby)?;
 
+    // The times depend on the host's speed, so only the simulator bounds them.
     let ratio = first.as_secs_f64() / second.as_secs_f64();
     println!("first failover {first:.1?}, second {second:.1?}, ratio {ratio:.2}");
     Ok(())

@@ -1,4 +1,4 @@
-//! The order in which the machines of Linux containers shut down with their node.
+//! The order in which the machines of Linux containers shut down.
 
 use crate::workloads::containers::ContainerTable;
 use crate::workloads::containers::shared_paths::file_servers;

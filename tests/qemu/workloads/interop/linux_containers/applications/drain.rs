@@ -136,7 +136,7 @@ fn a_connection_to_a_database_lives_while_each_node_is_drained_and_rebooted() ->
             ensure!(after == before, "{before:?} have become {after:?}");
         }
 
-        // The pauses depend on the host's speed, so they are only printed.
+        // The pauses depend on the host's speed, so only the simulator bounds them.
         applications.log(&pcs[0].retry("schedule migration")?);
         applications.verify()
     })

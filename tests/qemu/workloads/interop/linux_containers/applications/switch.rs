@@ -87,7 +87,7 @@ fn no_process_restarts_or_moves_when_the_switch_is_off() -> Result<()> {
                 let stagger = Duration::from_secs(stagger_seconds);
                 switch_off(pcs, Duration::from_secs(seconds), stagger)?;
 
-                // The delays depend on the host's speed, so they are only printed.
+                // The delays depend on the host's speed, so only the simulator bounds them.
                 let delays = load.time_new_clients()?;
                 applications.log(&format!(
                     "off for {seconds} s: {APPLICATIONS:?} answer {delays:.1?} after the last link"

@@ -1,0 +1,48 @@
+#!/bin/sh -e
+# Runs a program of the simulated guest under BusyBox. crates/sim/src/guest/script.rs describes the language.
+
+run_command() {
+    case $1 in
+    print) echo "$2" ;;
+    sleep)
+        # Only a wait lets the shell handle a signal at once.
+        sleep "$2" &
+        wait $!
+        ;;
+    use) dd if=/dev/zero of=/dev/shm/ballast bs=1M count="$2" 2>/dev/null ;;
+    listen)
+        nc -ll -p "$2" -e sh -c "while read -r line; do echo $3; done" &
+        until netstat -ltn | grep -q ":$2 "; do sleep 0.1; done
+        ;;
+    need) echo | nc "$2" "$3" 2>/dev/null | grep . ;;
+    open)
+        touch "$2"
+        files="$files $2"
+        echo "$(wc -l <"$2") records"
+        ;;
+    append) for file in $files; do echo record >>"$file"; done ;;
+    sync) sync $files ;;
+    exit) exit "$2" ;;
+    *)
+        echo "invalid command $1" >&2
+        exit 127
+        ;;
+    esac
+}
+
+run_commands() {
+    IFS=';'
+    set -- $1
+    unset IFS
+    for command; do run_command $command; done
+}
+
+script=$1
+main=${script%%; trap;*}
+if [ "$main" != "$script" ]; then
+    trap 'run_commands "${script#*; trap;}"; exit 0' TERM
+fi
+
+once=${main%%; repeat;*}
+run_commands "$once"
+while [ "$once" != "$main" ]; do run_commands "${main#*; repeat;}"; done
