@@ -13,7 +13,7 @@
 
 use super::colocation::ColocationGroup;
 use super::placement::PlacementRequest;
-use super::state::{LinuxMemory, NodeNumber, Replica, ReplicaId, ScheduleState};
+use super::state::{LinuxMemory, NodeNumber, Plan, Replica, ReplicaId, ScheduleState};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use rayos_base::sort::IndirectSort;
@@ -27,8 +27,8 @@ const NEED_STEP_BYTES: u64 = 4 << 20;
 const ROOM_STEP_BYTES: u64 = 8 << 20;
 /// How long a need stays at its peak. A program that has just started takes a while to grow to its former size.
 const PEAK_DURATION: Duration = Duration::from_secs(120);
-/// While no replica moves, the plan follows only changes of a need by more than this part.
-const RECORD_DIVISOR: u64 = 4;
+/// While no replica moves, a smaller change of a need is not worth a new plan.
+const RECORD_STEP_BYTES: u64 = 32 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct MemoryReport {
@@ -68,29 +68,26 @@ impl MemoryMeter {
         available_bytes: u64,
     ) {
         let mut before = core::mem::take(&mut self.peaks);
-        let mut room_bytes = available_bytes;
         let expiry = now + PEAK_DURATION;
+        let has_run = |it: &&Replica| measured.contains_key(&it.id) || before.contains_key(&it.id);
+        let replicas = Vec::from_iter(state.plan.replicas_on(node).filter(has_run));
 
-        for replica in state.plan.replicas_on(node) {
-            let mut peak = match before.remove(&replica.id) {
-                Some(peak) => peak,
-                None if measured.contains_key(&replica.id) => Peak {
-                    bytes: state.replica_need(replica).unwrap_or(0),
-                    expiry,
-                },
-                None => continue,
-            };
+        for (replica, share_bytes) in share_machines(&state.plan, replicas, measured) {
+            let mut peak = before.remove(&replica.id).unwrap_or_else(|| Peak {
+                bytes: state.replica_need(replica).unwrap_or(0),
+                expiry,
+            });
 
-            let measured_bytes = measured.get(&replica.id).copied().unwrap_or(0);
-            room_bytes += measured_bytes;
-
-            let bytes = measured_bytes.next_multiple_of(NEED_STEP_BYTES);
-            if bytes >= peak.bytes || now >= peak.expiry {
+            // The last replica to leave a machine would count the memory of those that have left before it.
+            let bytes = share_bytes.next_multiple_of(NEED_STEP_BYTES);
+            if !replica.is_leaving() && (bytes >= peak.bytes || now >= peak.expiry) {
                 peak = Peak { bytes, expiry };
             }
             self.peaks.insert(replica.id, peak);
         }
 
+        let used_bytes: u64 = self.peaks.keys().filter_map(|id| measured.get(id)).sum();
+        let room_bytes = available_bytes + used_bytes;
         if room_bytes.abs_diff(self.room_bytes) >= ROOM_STEP_BYTES {
             self.room_bytes = room_bytes;
         }
@@ -103,6 +100,30 @@ impl MemoryMeter {
             needs: needs.collect(),
         }
     }
+}
+
+/// Divides each machine's memory among its replicas, including those that are between two runs. Each gets its
+/// reservation, because it counts with at least that, and an equal part of the rest.
+fn share_machines<'a>(
+    plan: &'a Plan,
+    mut replicas: Vec<&'a Replica>,
+    measured: &SortedMap<ReplicaId, u64>,
+) -> Vec<(&'a Replica, u64)> {
+    let reservation_of = |it: &Replica| it.needs.resources.memory_bytes;
+    let mut shares = Vec::new();
+    while let Some(first) = replicas.pop() {
+        let machine = ColocationGroup::with_dormant(plan, &[&first.needs]);
+        let mut members = Vec::from_iter(replicas.extract_if(.., |it| machine.contains(&it.needs)));
+        members.push(first);
+
+        let used_bytes: u64 = members.iter().filter_map(|it| measured.get(&it.id)).sum();
+        let reserved_bytes: u64 = members.iter().map(|it| reservation_of(it)).sum();
+        let part_bytes = used_bytes.saturating_sub(reserved_bytes) / members.len() as u64;
+        for member in members {
+            shares.push((member, reservation_of(member) + part_bytes));
+        }
+    }
+    shares
 }
 
 impl ScheduleState {
@@ -205,7 +226,8 @@ fn next_record(state: &ScheduleState, service: &str) -> Option<MemoryRecord> {
     let mut replicas = state.plan.replicas_of(service);
     let leaving = replicas.clone().find(|it| it.is_leaving());
     let is_moving = leaving.is_some() || replicas.any(|it| it.migration.is_some());
-    if is_moving || bytes.abs_diff(record.bytes) > record.bytes / RECORD_DIVISOR {
+    let is_typical = (record.bytes / 2..=record.bytes + record.bytes / 4).contains(&bytes);
+    if is_moving || (!is_typical && bytes.abs_diff(record.bytes) > RECORD_STEP_BYTES) {
         record.bytes = bytes;
     }
 
@@ -385,6 +407,7 @@ fn can_pack(mut sizes: Vec<u64>, mut available: Vec<u64>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::ReplicaPhase;
 
     const MIB: u64 = 1 << 20;
 
@@ -418,6 +441,59 @@ mod tests {
         assert_eq!(measure(meter, 500, 30, 370).needs[&7], 200 * MIB);
         assert_eq!(measure(meter, 600, 50, 350).needs[&7], 200 * MIB);
         assert_eq!(measure(meter, 620, 60, 340).needs[&7], 60 * MIB);
+    }
+
+    /// Adds replica 8 to the machine of replica 7, which reserves `reservation` and has no former need.
+    fn state_with_two_members(reservation: u64) -> ScheduleState {
+        let mut state = state();
+        state.plan.rollouts.clear();
+        let replicas = &mut state.plan.replicas;
+        replicas[0].needs.volumes.push("files".into());
+        replicas.push(Replica {
+            id: 8,
+            service: "web".into(),
+            ..replicas[0].clone()
+        });
+        replicas[0].needs.resources.memory_bytes = reservation * MIB;
+        state
+    }
+
+    fn needs(meter: &mut MemoryMeter, state: &ScheduleState, sizes: &[(u32, u64)]) -> Vec<u64> {
+        let measured = sizes.iter().map(|&(id, size)| (id, size * MIB));
+        meter.update(Instant::ZERO, 1, state, &measured.collect(), 0);
+        Vec::from_iter(meter.report().needs.values().map(|it| it / MIB))
+    }
+
+    #[test]
+    fn a_large_reservation_counts_only_for_its_own_replica() {
+        let meter = &mut MemoryMeter::default();
+        let state = state_with_two_members(800);
+        assert_eq!(needs(meter, &state, &[(7, 500), (8, 500)]), [900, 100]);
+    }
+
+    #[test]
+    fn a_machine_does_not_grow_when_its_members_end_one_after_another() {
+        let meter = &mut MemoryMeter::default();
+        let mut state = state_with_two_members(0);
+        assert_eq!(needs(meter, &state, &[(7, 500), (8, 500)]), [500, 500]);
+        assert_eq!(needs(meter, &state, &[(7, 1000)]), [500, 500]);
+
+        state.plan.replicas.pop();
+        state.plan.replicas[0].phase = ReplicaPhase::Leaving(1);
+        assert_eq!(needs(meter, &state, &[(7, 1000)]), [500]);
+    }
+
+    #[test]
+    fn the_plan_records_growth_and_a_large_fall_but_no_ordinary_swing() {
+        let recorded = |size: u64| {
+            let mut state = state();
+            let service = state.desired.services.entry("db".into()).or_default();
+            service.replicas = 1;
+            let report = state.reports.entry(1).or_default();
+            report.memory.needs.insert(7, size * MIB);
+            next_record(&state, "db").unwrap().bytes / MIB
+        };
+        assert_eq!([90, 120, 240, 260].map(recorded), [90, 200, 200, 260]);
     }
 
     #[test]
