@@ -457,6 +457,7 @@ impl Problems {
             let wanted = service.wanted;
             let severity = match service.state {
                 ServiceState::Running | ServiceState::Stopped | ServiceState::Completed => continue,
+                _ if service.has_crashed => Warning,
                 _ if service.is_blocked && ready == 0 => Critical,
                 _ if service.is_blocked => Warning,
                 ServiceState::RolledBack => Warning,
@@ -467,6 +468,9 @@ impl Problems {
             if let Some(bytes) = service.missing_bytes {
                 let mib = bytes >> 20;
                 text += &format!("; it needs {mib} MiB of memory, and no node has room");
+            }
+            if service.has_crashed {
+                text += "; it has exited with an error, so start it again, or remove it";
             }
             self.0.push(Problem {
                 cover: Some(Cover {

@@ -209,18 +209,24 @@ fn a_drain_delays_an_open_connection_by_less_than_a_second() {
 }
 
 #[test]
-fn status_warns_of_a_compose_service_that_has_crashed_until_it_is_removed() {
+fn status_warns_of_a_compose_service_that_has_crashed_until_its_project_is_stopped() {
     let mut home = Home::with_three_nodes();
     home.deploy("sleep 1; exit 3");
-    home.wait_for("schedule", "failing");
+    home.wait_for("schedule", "exited (3)");
     home.site.wait(10_000);
-    let problems = home.site.world.exec_ok(0, "status problems");
-    assert_contains(&problems, "shop-web-1");
+    let line = "status problems | match shop-web-1";
+    let problems = home.site.world.exec_ok(0, line);
+    assert_contains(&problems, "start it again, or remove it");
+    assert!(!problems.contains("critical"), "{problems}");
 
-    home.site.world.exec_ok(0, "project delete shop");
+    home.site.world.exec_ok(0, "project stop shop");
     home.site.wait(3000);
     let problems = home.site.world.exec_ok(0, "status problems");
     assert!(!problems.contains("shop-web-1"), "{problems}");
+
+    home.site.world.exec(0, "project start shop");
+    home.site.wait(10_000);
+    assert_eq!(home.count(&Action::Started), 2);
 }
 
 #[test]

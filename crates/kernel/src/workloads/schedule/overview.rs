@@ -75,6 +75,8 @@ pub(crate) struct ServiceSummary {
     pub is_blocked: bool,
     /// The memory that a replica needs in order to start or move, if no node has that much available.
     pub missing_bytes: Option<u64>,
+    /// Whether its program has failed, and its policy does not restart it.
+    pub has_crashed: bool,
 }
 
 named_enum! {
@@ -213,11 +215,9 @@ fn services(state: &ScheduleState) -> Vec<ServiceSummary> {
             state: service_state(state, name, service),
             wanted: state.wanted_running(name).max(has_crashed.into()),
             ready: state.ready_replicas(name).count(),
-            is_blocked: has_crashed
-                || is_unplaced
-                || missing_bytes.is_some()
-                || replicas.any(is_unwell),
+            is_blocked: is_unplaced || missing_bytes.is_some() || replicas.any(is_unwell),
             missing_bytes,
+            has_crashed,
         }
     });
     all.collect()

@@ -29,6 +29,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_config::Configuration;
 use rayos_monitoring::logs::LogSelector;
 use rayos_service::lifecycle::Dependency;
 use rayos_service::project::{ProjectName, is_directory_volume};
@@ -253,6 +254,16 @@ fn binding_of_unmounted(cx: &KernelContext, volume: &ProjectVolume) -> Binding {
     }
 }
 
+/// Makes a crashed service, which has no replica to stop, count as stopped on purpose. A new request does that.
+fn acknowledge_crash(config: &mut Configuration, state: &ScheduleState, name: &str) {
+    if let Some(mut service) = ServiceResource::get(config, Binding::Cluster, name)
+        && let Some(record) = &mut service.container
+    {
+        record.run = state.next_request(name, record.run);
+        service.put(config, Binding::Cluster, name);
+    }
+}
+
 /// Returns how many replicas `project start` gives a service, or `None` to leave it alone. An ordinary service starts
 /// only if it was stopped. A Docker container also starts if it has never run or has failed. A one-off container of
 /// `docker compose run` never starts.
@@ -388,6 +399,9 @@ impl Project {
                         record.stop = None;
                     }
                     service.put(config, binding, name);
+                }
+                if state.plan.has_crashed(name) {
+                    acknowledge_crash(config, state, name);
                 }
                 Ok(String::new())
             })
