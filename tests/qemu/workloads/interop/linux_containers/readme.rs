@@ -98,13 +98,16 @@ fn deploy_write_kill_and_read(site: &Site, pcs: &mut Vec<Pc>) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn a_compose_project_and_its_data_outlive_their_pc() -> Result<()> {
+/// Checks the promise on a new cluster, after these commands.
+fn check_promise(settings: &[&str]) -> Result<()> {
     let mut site = Site::for_linux_containers()?;
     site.memory_mib = 768;
     let registry = StockRegistry::start_in(site.lab.namespace())?;
     let mut pcs = site.cluster()?;
     site.ssh(&format!("containers registry set {HOST}:{}", registry.port))?;
+    for line in settings {
+        site.ssh(line)?;
+    }
 
     let result = deploy_write_kill_and_read(&site, &mut pcs);
     if let Err(error) = &result {
@@ -119,4 +122,17 @@ fn a_compose_project_and_its_data_outlive_their_pc() -> Result<()> {
         }
     }
     result
+}
+
+#[test]
+fn a_compose_project_and_its_data_outlive_their_pc() -> Result<()> {
+    check_promise(&[])
+}
+
+#[test]
+#[ignore = "it waits for replicas that never come"]
+fn the_check_of_the_promise_fails_when_volumes_are_not_replicated() {
+    let error = check_promise(&["diststore start --replicas 1"]).unwrap_err();
+    let text = format!("{error:#}");
+    assert!(text.contains("a replica of each volume"), "{text}");
 }
