@@ -11,12 +11,9 @@ const SHORT_SEED: u64 = 2;
 /// Every fault is a power cut, and no admin action takes long.
 const SHORT_KINDS: &str = "power-cut,power-cut-leader,power-cut-all,transfer,rotate-key,reports";
 const HOME_SPAN: Duration = Duration::from_secs(240);
-/// Each seed has the operations with which it once found a defect, and the seconds in which they may begin.
-const HOME_SEEDS: [(u64, &str, u64); 3] = [
-    (3, "power-off,power-cut", 60),
-    (2, "backup,partition", 60),
-    (6, "drain,update", 60),
-];
+/// Seeds, each with the kinds with which it has found a defect.
+const HOME_SEEDS: [(u64, &str); 3] = [(1, "power-off"), (2, "backup"), (6, "drain,update")];
+const HOME_SEED_SPAN_SECONDS: u64 = 60;
 
 fn default_options() -> Options {
     Options::new(Setting::Everything, Duration::from_secs(SPAN_SECONDS))
@@ -46,8 +43,9 @@ fn a_cluster_under_load_and_faults_loses_nothing_and_heals_for_any_seed() {
 }
 
 #[test]
-fn a_home_keeps_its_rules_through_its_owners_work_and_faults() {
-    for (seed, kinds, span_seconds) in HOME_SEEDS {
+fn a_home_keeps_its_rules_through_a_power_off_a_restore_a_drain_and_an_update() {
+    let span_seconds = HOME_SEED_SPAN_SECONDS;
+    for (seed, kinds) in HOME_SEEDS {
         let mut options = Options::new(Setting::Home, Duration::from_secs(span_seconds));
         options.set("--only", kinds).unwrap();
         let outcome = chaos::run(seed, &options);

@@ -84,8 +84,8 @@ const HOME_DEFECTS: [(&str, &str, &[Symptom]); 6] = [
         &[symptom("home", "no record is lost", "")],
     ),
     (
-        "scheduler",
-        "wait,partition",
+        "fence",
+        "wait,partition-long",
         &[symptom("home", "nothing has two users", "")],
     ),
     (

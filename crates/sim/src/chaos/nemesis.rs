@@ -162,13 +162,28 @@ pub(super) async fn damage_disk(sim: &Sim) {
     }
 }
 
-/// Cuts a member's power for so long that its containers settle on the other nodes.
-pub(super) async fn cut_power_for_long(sim: &Sim) {
-    const NAME: &str = "power-cut-long";
-    if sim.is_enabled(NAME) {
-        let fault: Fault = |sim, node| Box::pin(cut_power(sim, vec![node], LONG_OUTAGE));
-        strike(sim, NAME, fault).await;
+/// Takes a member away for so long that its containers settle on the other nodes.
+pub(super) async fn lose_node_for_long(sim: &Sim) {
+    let mut enabled: Vec<(&str, Fault)> = vec![
+        ("power-cut-long", |sim, node| {
+            Box::pin(cut_power(sim, vec![node], LONG_OUTAGE))
+        }),
+        ("partition-long", |sim, node| Box::pin(isolate(sim, node))),
+    ];
+    enabled.retain(|(name, _)| sim.is_enabled(name));
+    if !enabled.is_empty() {
+        let (name, fault) = sim.pick(&enabled);
+        strike(sim, name, fault).await;
     }
+}
+
+/// Cuts a node off from the other nodes for long, while the clients still reach it.
+async fn isolate(sim: &Sim, node: usize) {
+    let others = members_except(sim, &[node]);
+    cut(sim, &[node], &others);
+    cut(sim, &others, &[node]);
+    hold(sim, LONG_OUTAGE).await;
+    sim.lan().heal();
 }
 
 async fn strike<T>(sim: &Sim, name: &'static str, fault: Fault<T>) -> T {

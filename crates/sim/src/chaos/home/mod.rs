@@ -11,11 +11,13 @@
 //! 6. A drain or an update that is complete has killed no bystander.
 
 mod history;
+mod neighbour;
 mod owner;
 mod project;
 mod rules;
 
 use self::history::History;
+use self::neighbour::Neighbour;
 use self::project::Project;
 use super::backups::offsite::Offsite;
 use super::executor::with_background;
@@ -47,6 +49,7 @@ struct Home {
     history: RefCell<History>,
     saved: RefCell<Vec<owner::SavedProject>>,
     offsite: RefCell<Option<Offsite>>,
+    neighbour: RefCell<Option<Neighbour>>,
 }
 
 pub(super) fn workload() -> Box<dyn Workload> {
@@ -78,6 +81,11 @@ impl Workload for Home {
                 self.history.borrow_mut().add_volumes(&project);
                 self.projects.borrow_mut().push((project, Intent::Down));
             }
+
+            let projects = self.projects.borrow();
+            let addresses = projects.iter().flat_map(|it| it.0.lan_addresses());
+            let neighbour = Neighbour::new(sim.lan(), addresses.collect());
+            self.neighbour.replace(Some(neighbour));
             Ok(())
         })
     }
@@ -106,6 +114,9 @@ impl Workload for Home {
     fn watch(&self, sim: &Sim) {
         if let Some(offsite) = self.offsite.borrow_mut().as_mut() {
             offsite.catch_up(sim.now());
+        }
+        if let Some(neighbour) = self.neighbour.borrow_mut().as_mut() {
+            neighbour.poll(sim.now());
         }
         for observation in sim.witness.take() {
             self.history.borrow_mut().on_observation(sim, observation);
@@ -151,12 +162,12 @@ impl Home {
         const DELAY_MAX: Duration = Duration::from_secs(8);
         sim.sleep_up_to(DELAY_MAX).await;
         let strikes = async {
-            match sim.below(6) {
+            match sim.below(7) {
                 0 => {
                     self.history.borrow_mut().episode.has_disk_damage = true;
                     nemesis::damage_disk(sim).await;
                 }
-                1 => nemesis::cut_power_for_long(sim).await,
+                1 | 2 => nemesis::lose_node_for_long(sim).await,
                 _ => nemesis::burst(sim).await,
             }
         };

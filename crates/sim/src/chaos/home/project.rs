@@ -72,6 +72,11 @@ impl Project {
         file.to_string()
     }
 
+    pub fn lan_addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+        let on_lan = self.services.iter().filter(|it| it.is_on_lan());
+        on_lan.map(|it| *it.address.ip())
+    }
+
     /// What the service answers to a client.
     pub fn answer_of(&self, service: &Service) -> String {
         format!("{}:{}", service.name, self.version)
