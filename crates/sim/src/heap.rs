@@ -12,6 +12,8 @@ use std::mem::DropGuard;
 use std::ptr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
+/// A terabyte, for a machine whose guests never run.
+const PLENTY_OF_FRAMES: usize = 1 << 28;
 const UNLIMITED: usize = usize::MAX;
 
 thread_local! {
@@ -50,6 +52,7 @@ impl Default for Heap {
         set_free_frames_fn(|| CURRENT.get().map(Self::free_frames));
         Self(Box::leak(Box::new(Counters {
             limit_bytes: AtomicUsize::new(UNLIMITED),
+            free_frames: AtomicUsize::new(PLENTY_OF_FRAMES),
             ..Counters::default()
         })))
     }

@@ -186,9 +186,11 @@ impl SimMachine {
         let inputs = inputs(&boot, &settings);
 
         let heap = Heap::default();
-        let free_bytes = settings.memory_bytes - settings.memory_bytes / HEAP_DIVISOR;
-        heap.free_frames()
-            .store(free_bytes as usize / PAGE_BYTES, Relaxed);
+        if settings.witness.is_some() {
+            let free_bytes = settings.memory_bytes - settings.memory_bytes / HEAP_DIVISOR;
+            let frame_count = free_bytes as usize / PAGE_BYTES;
+            heap.free_frames().store(frame_count, Relaxed);
+        }
 
         Self {
             now: Instant::ZERO,
@@ -253,7 +255,7 @@ impl SimMachine {
     }
 
     /// The memory that is left for virtual machines.
-    pub fn free_bytes(&self) -> u64 {
+    fn free_bytes(&self) -> u64 {
         (self.heap.free_frames().load(Relaxed) * PAGE_BYTES) as u64
     }
 

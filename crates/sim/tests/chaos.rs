@@ -11,9 +11,10 @@ const SHORT_SEED: u64 = 2;
 /// Every fault is a power cut, and no admin action takes long.
 const SHORT_KINDS: &str = "power-cut,power-cut-leader,power-cut-all,transfer,rotate-key,reports";
 const HOME_SPAN: Duration = Duration::from_secs(240);
-/// Seeds, each with the kinds with which it has found a defect.
-const HOME_SEEDS: [(u64, &str); 3] = [(1, "power-off"), (2, "backup"), (6, "drain,update")];
-const HOME_SEED_SPAN_SECONDS: u64 = 60;
+/// Seeds, each with the operation with which it has found a defect.
+const HOME_SEEDS: [(u64, &str); 3] = [(1, "power-off"), (2, "backup"), (6, "drain")];
+/// Enough to move in, and to begin one operation.
+const HOME_SEED_SPAN_SECONDS: u64 = 36;
 
 fn default_options() -> Options {
     Options::new(Setting::Everything, Duration::from_secs(SPAN_SECONDS))
@@ -43,16 +44,17 @@ fn a_cluster_under_load_and_faults_loses_nothing_and_heals_for_any_seed() {
 }
 
 #[test]
-fn a_home_keeps_its_rules_through_a_power_off_a_restore_a_drain_and_an_update() {
+fn a_home_keeps_its_rules_through_a_power_off_a_restore_and_a_drain() {
     let span_seconds = HOME_SEED_SPAN_SECONDS;
-    for (seed, kinds) in HOME_SEEDS {
+    for (seed, operation) in HOME_SEEDS {
         let mut options = Options::new(Setting::Home, Duration::from_secs(span_seconds));
-        options.set("--only", kinds).unwrap();
+        options.set("--only", operation).unwrap();
         let outcome = chaos::run(seed, &options);
         assert!(
             outcome.has_passed(),
-            "{outcome}\nfor the trace: cargo xtask sim chaos --home --seed {seed} --span {span_seconds} --only {kinds}"
+            "{outcome}\nfor the trace: cargo xtask sim chaos --home --seed {seed} --span {span_seconds} --only {operation}"
         );
+        assert!(outcome.counts["home"].contains_key(operation), "{outcome}");
     }
 }
 

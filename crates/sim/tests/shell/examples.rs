@@ -64,7 +64,7 @@ fn every_command_has_examples_that_work() {
                     .any(|it| answer.text.contains(it)),
                 "install" => answer.text.contains("boot"),
                 "boot" => answer.text.contains("not installed"),
-                "vm" => example.contains("--image") && answer.text.contains("in the simulator"),
+                "vm" => example.contains("--image") && answer.text.contains("cannot run"),
                 _ => false,
             };
 
