@@ -76,7 +76,7 @@ const DEFECTS: [(&str, &[Symptom]); 10] = [
     ("cron", &[symptom("jobs", "check", "but started as")]),
 ];
 
-/// A defect for each rule of a home, with the kinds of operations and faults that its runs have.
+/// One defect for each rule of `sim chaos --home`: its name, the value of `--only`, and the expected finding.
 const HOME_DEFECTS: [(&str, &str, &[Symptom]); 6] = [
     (
         "power-off",

@@ -493,22 +493,7 @@ impl Container {
             }
             Command::Need(host, port) => return self.need(cpu, system, process, &host, port),
             Command::Open(directory, number) => {
-                let location = self.location_of(&directory);
-                let file = self.file(cpu, system, location, number);
-                if !file.is_loaded {
-                    return Progress::Blocked;
-                }
-                let records = file.records.clone();
-                process.files.push((location, number));
-                print_line(system, process, &format!("{} records", records.len()));
-                self.observe(
-                    cpu,
-                    system,
-                    Action::Opened {
-                        file: number,
-                        records,
-                    },
-                );
+                return self.open(cpu, system, process, &directory, number);
             }
             Command::Append => {
                 for &(location, file) in &process.files {
@@ -526,6 +511,31 @@ impl Container {
                 return Progress::Blocked;
             }
         }
+        Progress::Done
+    }
+
+    fn open(
+        &mut self,
+        cpu: &mut Cpu,
+        system: &mut System,
+        process: &mut Process,
+        directory: &str,
+        number: u8,
+    ) -> Progress {
+        let location = self.location_of(directory);
+        let file = self.file(cpu, system, location, number);
+        if !file.is_loaded {
+            return Progress::Blocked;
+        }
+        let records = file.records.clone();
+        process.files.push((location, number));
+
+        print_line(system, process, &format!("{} records", records.len()));
+        let opened = Action::Opened {
+            file: number,
+            records,
+        };
+        self.observe(cpu, system, opened);
         Progress::Done
     }
 

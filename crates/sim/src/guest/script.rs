@@ -37,7 +37,7 @@ pub(super) enum Command {
     Trap,
     /// `exit CODE`
     Exit(u8),
-    /// The program of the server of a shared path.
+    /// Exports a directory as a shared path. It stands in for the NFS server, and scripts cannot use it.
     Export(String),
 }
 

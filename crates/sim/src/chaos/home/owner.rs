@@ -403,8 +403,8 @@ async fn exec(sim: &Sim, line: &str) -> Outcome {
 async fn power_off(sim: &Sim) -> Outcome {
     // The node may be off before its answer has arrived.
     let _ = exec_once(sim, "poweroff --cluster").await;
-    let is_off = || sim.running().is_empty().then_some(());
-    sim.until(COMMAND_TIMEOUT, is_off).await;
+    let is_off = || sim.running().is_empty();
+    sim.until(COMMAND_TIMEOUT, || is_off().then_some(())).await;
 
     for machine in sim.members() {
         sim.sleep_up_to(BOOT_DELAY_MAX).await;

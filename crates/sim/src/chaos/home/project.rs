@@ -62,7 +62,7 @@ impl Project {
         }
     }
 
-    /// Returns the file, in the part of YAML that is JSON.
+    /// Returns the project's Compose file as JSON, which is a subset of YAML.
     pub fn compose_file(&self) -> String {
         let mut file = json!({"name": self.name});
         for service in &self.services {

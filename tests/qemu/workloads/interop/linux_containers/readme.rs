@@ -72,7 +72,8 @@ fn wait_for_replicas(pcs: &mut [Pc]) -> Result<()> {
         ensure!(!in_sync.is_empty(), "the project has no distributed volume");
 
         let mut counts = in_sync.iter().map(|nodes| nodes.split(',').count());
-        Ok(counts.all(|count| count == pc_count).then_some(()))
+        let is_replicated = counts.all(|count| count == pc_count);
+        Ok(is_replicated.then_some(()))
     })
 }
 
