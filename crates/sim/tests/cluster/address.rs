@@ -291,6 +291,21 @@ fn no_request_fails_in_a_drain() {
 }
 
 #[test]
+fn connections_outlast_a_pause_in_which_the_holder_loses_the_address() {
+    for is_leader in [true, false] {
+        let mut site = Site::cluster(IPV4);
+        let old = site.holder();
+        site.make_leader(if is_leader { old } else { (old + 1) % 3 });
+        let open = site.dial(6379);
+
+        site.world.pause(old, Duration::from_secs(2));
+        site.wait(4000);
+        assert_ne!(site.holder(), old);
+        assert_eq!(site.exchange(open, PING), b"+PONG\r\n");
+    }
+}
+
+#[test]
 fn a_shutdown_hands_the_address_over_first() {
     let mut site = Site::cluster(IPV4);
     let old = site.holder();

@@ -5,7 +5,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use rayos_tests::book::Document;
 use rayos_tests::lab::HOST;
-use rayos_tests::lab::pcs::{FLOATING, Pc, Site, WITHIN};
+use rayos_tests::lab::pcs::{FLOATING, Pc, Site, WITHIN, retry};
 use rayos_tests::poll;
 use xtask::registry::StockRegistry;
 
@@ -79,7 +79,10 @@ fn wait_for_replicas(pcs: &mut [Pc]) -> Result<()> {
 
 fn deploy_write_kill_and_read(site: &Site, pcs: &mut Vec<Pc>) -> Result<()> {
     let script = format!("cd tests/applications\n{}", readme_script()?);
-    site.docker(FLOATING)?.run(&script)?;
+    let docker = site.docker(FLOATING)?;
+    // If the host stalls the holder of the address for seconds, the cluster takes it for dead and resets its
+    // connections. Like a user, the test then types the commands again.
+    retry("the README's commands", || docker.run(&script))?;
     wait_for_container(pcs)?;
 
     let lines = Vec::from_iter((1..=1000).map(|number| format!("order {number}: tea")));
@@ -118,7 +121,7 @@ fn check_promise(settings: &[&str]) -> Result<()> {
                 "status problems",
                 "schedule containers",
                 "diststore volumes",
-                "log warn",
+                "log",
             ])?;
         }
     }

@@ -3,9 +3,10 @@
 //! Clients reach the cluster at one floating IP address, which must move when its node fails, but must never be on two
 //! nodes at once. A node *claims* the address by a conditional write to the replicated store, and becomes its *holder*.
 //! The holder has a *lease*: it may answer at the address for a limited time, and extends that time by reading the
-//! store. The leader deletes the claim of a holder that has gone silent. A node that has handed the address over is
-//! called the *predecessor* until its connections have ended. Connections to the published ports of Linux containers do
-//! not end at the node, but are flows of its container router, which the predecessor gives to the new holder.
+//! store. The leader deletes the claim of a holder that has gone silent. A node that has lost the address or has handed
+//! it over is called the *predecessor* until its connections have ended. Connections to the published ports of Linux
+//! containers do not end at the node, but are flows of its container router, which the predecessor gives to the new
+//! holder.
 //!
 //! `rayos_workloads::address` has the rules of the lease, and `rayos_ip::cluster_address` answers at the address.
 
@@ -17,6 +18,7 @@ use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, FieldCondition, SystemResult, TableUpdate};
 use crate::net::Network;
 use crate::subsystem::{ConfigDisk, KernelContext};
+use alloc::vec::Vec;
 pub(super) use commands::{AddressResource, COMMANDS, CONTROLLER};
 use core::net::IpAddr;
 use rayos_base::log::Level;
@@ -31,8 +33,10 @@ use rayos_workloads::state::{self, NodeNumber};
 
 const TABLE: &str = "cluster-address";
 const RECORD: &str = "record";
-/// The field of `TABLE` that has the predecessor's node number and MAC address. The field exists while the predecessor
-/// still has connections.
+/// The field of `TABLE` that has the node number and MAC address of the last node that has claimed the address.
+const CLAIMANT: &str = "claimant";
+/// The field of `TABLE` that has the same for the predecessor. The field exists while the predecessor still has
+/// connections.
 const PREDECESSOR: &str = "predecessor";
 
 const ROUND: Duration = Duration::from_millis(50);
@@ -181,16 +185,21 @@ impl AddressAgent {
         let is_link_new = self.unlinked_at.is_some_and(|at| now < at + LINK_GRACE);
         let is_silent =
             !is_link_new && self.watched.is_some_and(|(_, at)| now >= at + REVOKE_AFTER);
+        if is_silent {
+            return Some(revoke(cx));
+        }
+
         // This node has no current claim. If the store still names it as the holder, the record is left over from an
         // earlier boot or from a request that has timed out, so delete the record.
-        if is_silent || holder == Some(own) {
+        if holder == Some(own) {
             return Some(if_unchanged(RECORD, cx).delete(RECORD));
         }
 
-        if is_eligible && holder.is_none() {
+        if let Some(interface) = interface.filter(|_| is_eligible && holder.is_none()) {
             let id = u64::from_le_bytes(cx.random_bytes());
             let claim = self.claim.insert(AddressClaim::new(id, record(cx)));
-            return Some(if_unchanged(RECORD, cx).put(RECORD, state::encode(&claim.record(own))));
+            let update = if_unchanged(RECORD, cx).put(RECORD, state::encode(&claim.record(own)));
+            return Some(update.put(CLAIMANT, encode_own_identity(interface, cx)));
         }
 
         if is_predecessor(cx) && now >= self.linger_until {
@@ -212,9 +221,7 @@ impl AddressAgent {
     }
 
     fn update_network(&mut self, interface: Option<usize>, cx: &mut KernelContext) {
-        let predecessor = predecessor(cx)
-            .filter(|(former, _)| cx.get::<Cluster>().joined_nodes().contains(former))
-            .map(|(_, mac)| mac);
+        let predecessor = reachable_predecessor(cx);
         let now = cx.now();
         let expiry = self.claim.as_ref().and_then(|it| it.held_until(now));
         let lease = interface.zip(expiry);
@@ -309,8 +316,23 @@ fn release(claim: AddressClaim, interface: Option<usize>, cx: &KernelContext) ->
     let Some(interface) = interface else {
         return update;
     };
+    update.put(PREDECESSOR, encode_own_identity(interface, cx))
+}
+
+/// Deletes the claim of a silent holder. The holder may only have stalled, so it becomes the predecessor, unless
+/// another node still has connections.
+fn revoke(cx: &KernelContext) -> TableUpdate {
+    let update = if_unchanged(RECORD, cx).delete(RECORD);
+    let has_predecessor = is_predecessor(cx) || reachable_predecessor(cx).is_some();
+    match field(CLAIMANT, cx) {
+        Some(claimant) if !has_predecessor => update.put(PREDECESSOR, claimant),
+        _ => update,
+    }
+}
+
+fn encode_own_identity(interface: usize, cx: &KernelContext) -> Vec<u8> {
     let mac = cx.get::<Network>().stack().interfaces[interface].mac.0;
-    update.put(PREDECESSOR, state::encode(&(own, mac)))
+    state::encode(&(node(cx), mac))
 }
 
 fn is_store_available(cx: &KernelContext) -> bool {
@@ -347,6 +369,13 @@ fn holder(cx: &KernelContext) -> Option<NodeNumber> {
 
 fn predecessor(cx: &KernelContext) -> Option<(NodeNumber, [u8; 6])> {
     state::decode(field(PREDECESSOR, cx)?).map(|(predecessor, _)| predecessor)
+}
+
+/// Returns the MAC address of the predecessor, if that is another node that this node hears from.
+fn reachable_predecessor(cx: &KernelContext) -> Option<[u8; 6]> {
+    let (former, mac) = predecessor(cx)?;
+    let is_reachable = cx.get::<Cluster>().joined_nodes().contains(&former);
+    is_reachable.then_some(mac)
 }
 
 fn is_predecessor(cx: &KernelContext) -> bool {
