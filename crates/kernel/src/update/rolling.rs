@@ -12,7 +12,8 @@ use crate::encryption::sealing;
 use crate::storage::Storage;
 use crate::storage::limits::RAW_REQUEST_BYTES;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::schedule::{Scheduler, maintenance};
+use crate::workloads::schedule::Scheduler;
+use crate::workloads::schedule::maintenance::{self, DrainProgress};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -45,8 +46,7 @@ pub(super) struct RollingUpdate {
     table_version: u64,
     /// When the record has last changed, or this node's drain has last made progress.
     changed_at: Instant,
-    /// The number of the migration that this node's drain is waiting for.
-    migration: Option<u32>,
+    drain_progress: DrainProgress,
     /// When this node last completed a round, which takes a working store.
     pub synced_at: Instant,
     failed_steps: u32,
@@ -76,17 +76,17 @@ impl RollingUpdate {
         }
     }
 
-    /// Gives each migration of this node's drain the whole timeout. Migrations run one at a time, and each copies
-    /// gigabytes, so no fixed time is enough for all of them.
+    /// Gives each step of this node's drain the whole timeout. Machines leave one at a time, and each may copy
+    /// gigabytes or take minutes to stop, so no fixed time is enough for all of them.
     fn follow_drain(&mut self, cx: &KernelContext) {
         let stage = self.active().and_then(|it| it.stage_of(own_node(cx)));
         if stage != Some(TurnStage::Draining) {
             return;
         }
 
-        let migration = maintenance::current_migration(cx);
-        if migration != self.migration {
-            self.migration = migration;
+        let progress = maintenance::drain_progress(cx);
+        if progress != self.drain_progress {
+            self.drain_progress = progress;
             self.changed_at = cx.now();
         }
     }

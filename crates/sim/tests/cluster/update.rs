@@ -4,6 +4,7 @@ use super::address::{GET, IPV4, Site};
 use super::admission::{admit_line, damage_records, install, with_sticks_on};
 use crate::api::docker_client::DockerClient;
 use crate::assert_contains;
+use crate::workloads::linux::{self, TOKEN};
 use rayos_base::digest::Hex;
 use rayos_base::seeds::short_or_long;
 use rayos_base::time::Duration;
@@ -11,6 +12,7 @@ use rayos_boot::TrialState;
 use rayos_sim::boot::{
     UPDATE_KEY, UPDATED_CODE, boot_state, run_loader, update_file, update_key_setting,
 };
+use rayos_sim::guest::Witness;
 use rayos_sim::programs;
 use rayos_sim::segment::Segment;
 use serde_json::json;
@@ -35,7 +37,7 @@ impl Rig {
     fn new(count: usize) -> Self {
         let lan = Segment::new(0);
         lan.enable_switching();
-        let settings = format!("store=open {}", update_key_setting());
+        let settings = format!("store=open token={TOKEN} {}", update_key_setting());
         let mut world = with_sticks_on(&lan, count, &settings);
         (0..count).for_each(|machine| install(&mut world, machine));
         world.run_for(SETTLE);
@@ -57,6 +59,21 @@ impl Rig {
             connection: None,
             writes_acknowledged: 0,
         }
+    }
+
+    /// Boots the nodes again, with what they need to run Linux containers.
+    fn enable_linux(&mut self) {
+        let witness = Witness::default();
+        for machine in 0..self.site.world.node_count() {
+            self.site.world.crash(machine);
+            let settings = &mut self.site.world.machine(machine).settings;
+            settings.memory_bytes = linux::MEMORY_BYTES;
+            settings.witness = Some(witness.on_machine(machine));
+            self.boot(machine);
+        }
+
+        self.site.wait(10_000);
+        linux::upload_images(&mut self.site);
     }
 
     fn start_load(&mut self, options: &str) {
@@ -292,6 +309,31 @@ fn exclusive_pinned_and_local_services_do_not_hold_it_up() {
     rig.run_until(1, "complete");
     let services = rig.site.world.exec_ok(0, "schedule");
     assert_eq!(services.matches("running").count(), 3, "{services}");
+}
+
+#[test]
+#[ignore = "it simulates a quarter of an hour"]
+fn a_drain_may_take_long_while_containers_leave_one_after_another() {
+    let mut rig = Rig::new(3);
+    rig.enable_linux();
+
+    // Node 2 has the first turn. The containers cannot migrate, and ignore SIGTERM.
+    rig.site.world.exec_ok(0, "cluster drain 1");
+    rig.site.world.exec_ok(0, "cluster drain 3");
+    for name in ["one", "two"] {
+        let options = format!("--name {name} --pod {name} --exclusive --stop-timeout 8m");
+        let line = format!("schedule run busybox:1 {options} -- 'use 16; repeat; sleep 60'");
+        rig.site.world.exec_ok(0, &line);
+    }
+    rig.site.wait(30_000);
+    rig.site.world.exec_ok(0, "cluster undrain 1");
+    rig.site.world.exec_ok(0, "cluster undrain 3");
+
+    rig.expect(0, "cluster update new", "all nodes have");
+    rig.site.wait(930_000);
+    rig.expect(0, "update status", "has not left the node");
+    rig.run_until(0, "verifying");
+    assert_eq!(rig.reboots, [1]);
 }
 
 #[test]

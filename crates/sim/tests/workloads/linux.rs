@@ -10,8 +10,8 @@ use rayos_sim::guest::{self, Action, Observation, Witness};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};
 
-const TOKEN: &str = "linux-admin-token";
-const MEMORY_BYTES: u64 = 384 << 20;
+pub(crate) const TOKEN: &str = "linux-admin-token";
+pub(crate) const MEMORY_BYTES: u64 = 384 << 20;
 const HTTP_PORT: u16 = 80;
 const SHOP_PORT: u16 = 3000;
 const WITHIN: Duration = Duration::from_secs(60);
@@ -47,32 +47,13 @@ impl Home {
         }
 
         let world = World::with_formatted_disks(machines, Duration::from_secs(2));
-        let mut home = Self {
-            site: Site::around(world, lan, IPV4),
+        let mut site = Site::around(world, lan, IPV4);
+        upload_images(&mut site);
+        Self {
+            site,
             witness,
             observations: Vec::new(),
-        };
-        home.upload_image("linux-runtime", &guest::runtime_file());
-        home.upload_image("busybox:1", &guest::image_archive(1));
-        home
-    }
-
-    fn upload_image(&mut self, name: &str, file: &[u8]) {
-        let head = format!(
-            "PUT /images/{name} HTTP/1.1\r\nHost: home\r\nAuthorization: Bearer {TOKEN}\r\nContent-Length: {}\r\n\r\n",
-            file.len()
-        );
-        let socket = self.site.dial(HTTP_PORT);
-        let mut response = self.site.exchange(socket, head.as_bytes());
-        for chunk in file.chunks(2048) {
-            response.extend(self.site.exchange(socket, chunk));
         }
-
-        let deadline = self.now() + WITHIN;
-        while response.is_empty() && self.now() < deadline {
-            response = self.site.exchange(socket, b"");
-        }
-        assert_contains(&String::from_utf8_lossy(&response), "HTTP/1.1 20");
     }
 
     fn now(&self) -> Instant {
@@ -139,6 +120,30 @@ volumes:
         self.observations.extend(self.witness.take());
         self.observations.last().unwrap().machine
     }
+}
+
+/// Uploads the simulated guest, and `busybox:1`, whose argument is a script.
+pub(crate) fn upload_images(site: &mut Site) {
+    upload_image(site, "linux-runtime", &guest::runtime_file());
+    upload_image(site, "busybox:1", &guest::image_archive(1));
+}
+
+fn upload_image(site: &mut Site, name: &str, file: &[u8]) {
+    let head = format!(
+        "PUT /images/{name} HTTP/1.1\r\nHost: home\r\nAuthorization: Bearer {TOKEN}\r\nContent-Length: {}\r\n\r\n",
+        file.len()
+    );
+    let socket = site.dial(HTTP_PORT);
+    let mut response = site.exchange(socket, head.as_bytes());
+    for chunk in file.chunks(2048) {
+        response.extend(site.exchange(socket, chunk));
+    }
+
+    let deadline = site.world.now() + WITHIN;
+    while response.is_empty() && site.world.now() < deadline {
+        response = site.exchange(socket, b"");
+    }
+    assert_contains(&String::from_utf8_lossy(&response), "HTTP/1.1 20");
 }
 
 #[test]

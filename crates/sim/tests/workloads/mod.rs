@@ -10,7 +10,7 @@ mod grants;
 mod handler;
 mod hostile;
 mod layers;
-mod linux;
+pub mod linux;
 mod pods;
 mod project_data;
 mod projects;

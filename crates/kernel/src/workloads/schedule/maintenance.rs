@@ -57,11 +57,21 @@ pub(crate) fn running_job(cx: &KernelContext) -> Option<String> {
     table.jobs.keys().find(runs_here).cloned()
 }
 
-/// Returns the number of the first migration in this node's queue.
-pub(crate) fn current_migration(cx: &KernelContext) -> Option<u32> {
-    let replicas = cx.get::<Scheduler>().state.plan.replicas_on(node(cx));
-    let migrations = replicas.filter_map(|it| it.migration);
-    migrations.map(|it| it.number).min()
+/// Changes with each step of a drain.
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct DrainProgress {
+    replicas_left: usize,
+    /// The number of the first migration in the node's queue.
+    migration: Option<u32>,
+}
+
+pub(crate) fn drain_progress(cx: &KernelContext) -> DrainProgress {
+    let replicas = || cx.get::<Scheduler>().state.plan.replicas_on(node(cx));
+    let migrations = replicas().filter_map(|it| it.migration);
+    DrainProgress {
+        replicas_left: replicas().count(),
+        migration: migrations.map(|it| it.number).min(),
+    }
 }
 
 /// Fails while a replica of one of `services` has yet to leave this node, or its replacement is not ready.
