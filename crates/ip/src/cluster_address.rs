@@ -221,6 +221,8 @@ impl Rx<'_> {
     }
 
     /// Forwards a segment of an unknown connection to the former holder; returns whether it was consumed.
+    ///
+    /// `flow` comes from `continued_cluster_flow`, which has checked the segment's lengths.
     pub(super) fn maybe_forward_to_predecessor(
         &mut self,
         ingress: &Ingress,
@@ -234,6 +236,13 @@ impl Rx<'_> {
         if self.tcp.has_flow(flow) || self.is_hooked_flow(ingress, header, packet) {
             return false;
         }
+
+        let segment = &packet[header.payload_start..header.end];
+        let tcp_header = &segment[..TcpPacket::new_unchecked(segment).header_len().into()];
+        if self.tcp.acknowledges_cookie(self.tx.now, flow, tcp_header) {
+            return false;
+        }
+
         let path = TxPath {
             interface: ingress.interface,
             tenant: Tenant::KERNEL,

@@ -187,6 +187,15 @@ impl Tcp {
         self.replies.push(flow, syn_ack);
     }
 
+    /// Whether a segment with this header completes a handshake that was answered with a cookie.
+    pub fn acknowledges_cookie(&self, now: Instant, flow: Flow, header: &[u8]) -> bool {
+        let (Some(listener), Ok(header)) = (self.listeners.find(&flow), Header::parse(header))
+        else {
+            return false;
+        };
+        self.check_cookie(now, flow, listener, &header).is_some()
+    }
+
     /// Rebuilds the half-open state if the segment acknowledges a valid cookie.
     pub(crate) fn check_cookie(
         &self,

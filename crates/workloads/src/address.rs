@@ -15,7 +15,8 @@ pub const RENEW_INTERVAL: Duration = Duration::from_millis(200);
 pub const REVOKE_AFTER: Duration = Duration::from_millis(700);
 /// Long enough to outlast an election.
 const LEASE: Duration = Duration::from_secs(1);
-const TAKEOVER_DELAY: Duration = Duration::from_millis(1250);
+/// How long a claim waits for the end of a lease that was not released.
+pub const TAKEOVER_DELAY: Duration = Duration::from_millis(1250);
 
 /// What the store says about the address. Without a record, any node may still have a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

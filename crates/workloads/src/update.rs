@@ -88,7 +88,7 @@ pub struct UpdateView {
     pub node: NodeNumber,
     pub members: SortedSet<NodeNumber>,
     pub slot: SlotState,
-    /// The time since this node saw the update change, or a migration of its drain begin or end.
+    /// The time since this node saw the update change, or its drain make progress.
     pub waited: Duration,
     pub services: ReadyCounts,
     /// A job that has a run on this node.

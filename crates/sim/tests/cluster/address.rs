@@ -20,6 +20,8 @@ const OCTETS: [u8; 4] = [10, 77, 0, 50];
 pub(crate) const IPV4: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 50));
 const IPV6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0x50));
 pub(super) const GET: &[u8] = b"GET / HTTP/1.1\r\nHost: web\r\n\r\n";
+/// The client's port of the switch, after those of the three nodes.
+const CLIENT_PORT: usize = 3;
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 /// The EtherType and the fixed fields of ARP, without the last byte of the operation.
@@ -112,13 +114,13 @@ impl Site {
     }
 
     #[track_caller]
-    fn holder(&mut self) -> usize {
+    pub(crate) fn holder(&mut self) -> usize {
         let holders = holders(&mut self.world);
         assert_eq!(holders.len(), 1);
         holders[0]
     }
 
-    fn make_leader(&mut self, node: usize) {
+    pub(crate) fn make_leader(&mut self, node: usize) {
         if !self.world.kernel(node).cx().get::<Database>().is_leader() {
             self.world
                 .exec_ok(node, &format!("raft transfer {}", node + 1));
@@ -303,6 +305,57 @@ fn connections_outlast_a_pause_in_which_the_holder_loses_the_address() {
         assert_ne!(site.holder(), old);
         assert_eq!(site.exchange(open, PING), b"+PONG\r\n");
     }
+}
+
+#[test]
+fn an_old_connection_to_the_next_holder_does_not_cost_a_paused_one_its_own() {
+    let mut site = Site::cluster(IPV4);
+    let first = site.holder();
+    let old = site.dial(6379);
+    let drain = format!("cluster drain {}", first + 1);
+    site.world.exec_ok(first, &drain);
+    site.wait(2000);
+
+    // Only the first holder can take the address back.
+    let second = site.holder();
+    let third = 3 - first - second;
+    for line in [
+        format!("schedule undrain {}", first + 1),
+        format!("cluster drain {}", third + 1),
+    ] {
+        site.world.exec_ok(first, &line);
+    }
+    let new = site.dial(6379);
+
+    site.world.pause(second, Duration::from_secs(2));
+    site.wait(4000);
+    assert_eq!(site.holder(), first);
+    assert_eq!(site.exchange(old, PING), b"+PONG\r\n");
+    assert_eq!(site.exchange(new, PING), b"+PONG\r\n");
+}
+
+#[test]
+fn syn_cookies_work_while_a_former_holder_has_a_connection() {
+    let mut site = Site::cluster(IPV4);
+    let old = site.holder();
+    site.dial(6379);
+    let drain = format!("cluster drain {}", old + 1);
+    site.world.exec_ok(old, &drain);
+    site.wait(2000);
+    assert_contains(&site.fetch(6379, PING), "PONG");
+
+    // Handshakes that do not complete fill the table of half-open connections.
+    let holder = site.holder();
+    site.lan.cut(holder, CLIENT_PORT);
+    for _ in 0..300 {
+        site.client.peer.dial((IPV4, 6379), 256);
+        site.wait(1);
+    }
+    site.lan.heal();
+
+    assert_contains(&site.fetch(6379, PING), "PONG");
+    let network = site.world.kernel(holder).cx().get::<Network>();
+    assert_eq!(network.tcp().view().counters.cookies_accepted, 1);
 }
 
 #[test]

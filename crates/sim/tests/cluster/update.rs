@@ -37,7 +37,7 @@ impl Rig {
     fn new(count: usize) -> Self {
         let lan = Segment::new(0);
         lan.enable_switching();
-        let settings = format!("store=open token={TOKEN} {}", update_key_setting());
+        let settings = format!("store=open {}", update_key_setting());
         let mut world = with_sticks_on(&lan, count, &settings);
         (0..count).for_each(|machine| install(&mut world, machine));
         world.run_for(SETTLE);
@@ -67,6 +67,7 @@ impl Rig {
         for machine in 0..self.site.world.node_count() {
             self.site.world.crash(machine);
             let settings = &mut self.site.world.machine(machine).settings;
+            settings.command_line += &format!(" token={TOKEN}");
             settings.memory_bytes = linux::MEMORY_BYTES;
             settings.witness = Some(witness.on_machine(machine));
             self.boot(machine);

@@ -214,6 +214,22 @@ fn a_drain_delays_an_open_connection_by_less_than_a_second() {
 }
 
 #[test]
+fn a_connection_outlasts_a_pause_that_ends_before_the_next_holder_has_the_address() {
+    let mut home = Home::with_three_nodes();
+    home.deploy_shop();
+    let socket = home.site.dial(SHOP_PORT);
+
+    let holder = home.site.holder();
+    home.site.make_leader((holder + 1) % 3);
+    home.site.world.pause(holder, Duration::from_millis(800));
+    home.site.wait(800);
+    for _ in 0..30 {
+        assert_eq!(home.site.exchange(socket, b"\n"), b"hello\n");
+    }
+    assert_ne!(home.site.holder(), holder);
+}
+
+#[test]
 fn status_warns_of_a_compose_service_that_has_crashed_until_its_project_is_stopped() {
     let mut home = Home::with_three_nodes();
     home.deploy("sleep 1; exit 3");

@@ -28,7 +28,9 @@ use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::address::Prefix;
 use rayos_tcp::TcpState;
-use rayos_workloads::address::{AddressClaim, AddressRecord, RENEW_INTERVAL, REVOKE_AFTER};
+use rayos_workloads::address::{
+    AddressClaim, AddressRecord, RENEW_INTERVAL, REVOKE_AFTER, TAKEOVER_DELAY,
+};
 use rayos_workloads::state::{self, NodeNumber};
 
 const TABLE: &str = "cluster-address";
@@ -43,9 +45,9 @@ const ROUND: Duration = Duration::from_millis(50);
 /// How often the predecessor checks whether it still has connections. It also waits this long before the first check,
 /// so that pending TCP handshakes can complete.
 const LINGER_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a former holder keeps its flows after the new holder has received them. The new holder announces the
-/// address four times in this time.
-const FLOW_LINGER: Duration = Duration::from_secs(1);
+/// How long a former holder keeps its flows after the new holder has received them. The new holder may have to wait
+/// for the end of the old lease, and then announces the address four times within a second.
+const FLOW_LINGER: Duration = Duration::from_millis(TAKEOVER_DELAY.as_millis() + 1000);
 /// How long after the return of its own link the leader leaves a silent holder its claim. If the switch was off, the
 /// holder needs this time to find the leader, and it has the state of all open connections.
 const LINK_GRACE: Duration = Duration::from_secs(4);
@@ -185,21 +187,16 @@ impl AddressAgent {
         let is_link_new = self.unlinked_at.is_some_and(|at| now < at + LINK_GRACE);
         let is_silent =
             !is_link_new && self.watched.is_some_and(|(_, at)| now >= at + REVOKE_AFTER);
-        if is_silent {
-            return Some(revoke(cx));
-        }
-
         // This node has no current claim. If the store still names it as the holder, the record is left over from an
         // earlier boot or from a request that has timed out, so delete the record.
-        if holder == Some(own) {
+        if is_silent || holder == Some(own) {
             return Some(if_unchanged(RECORD, cx).delete(RECORD));
         }
 
         if let Some(interface) = interface.filter(|_| is_eligible && holder.is_none()) {
             let id = u64::from_le_bytes(cx.random_bytes());
             let claim = self.claim.insert(AddressClaim::new(id, record(cx)));
-            let update = if_unchanged(RECORD, cx).put(RECORD, state::encode(&claim.record(own)));
-            return Some(update.put(CLAIMANT, encode_own_identity(interface, cx)));
+            return Some(acquire(claim, interface, cx));
         }
 
         if is_predecessor(cx) && now >= self.linger_until {
@@ -319,15 +316,18 @@ fn release(claim: AddressClaim, interface: Option<usize>, cx: &KernelContext) ->
     update.put(PREDECESSOR, encode_own_identity(interface, cx))
 }
 
-/// Deletes the claim of a silent holder. The holder may only have stalled, so it becomes the predecessor, unless
-/// another node still has connections.
-fn revoke(cx: &KernelContext) -> TableUpdate {
-    let update = if_unchanged(RECORD, cx).delete(RECORD);
-    let has_predecessor = is_predecessor(cx) || reachable_predecessor(cx).is_some();
-    match field(CLAIMANT, cx) {
-        Some(claimant) if !has_predecessor => update.put(PREDECESSOR, claimant),
+/// Claims the address. The last holder may only have stalled, so it becomes the predecessor, unless a third node still
+/// has connections.
+fn acquire(claim: &AddressClaim, interface: usize, cx: &KernelContext) -> TableUpdate {
+    let identity = encode_own_identity(interface, cx);
+    let update = if_unchanged(RECORD, cx).put(RECORD, state::encode(&claim.record(node(cx))));
+    let update = match field(CLAIMANT, cx) {
+        Some(last) if last != identity && reachable_predecessor(cx).is_none() => {
+            update.put(PREDECESSOR, last)
+        }
         _ => update,
-    }
+    };
+    update.put(CLAIMANT, identity)
 }
 
 fn encode_own_identity(interface: usize, cx: &KernelContext) -> Vec<u8> {
