@@ -97,10 +97,10 @@ END
 
     has 'serves /srv/music to player-app-1' exits 1 ssh "$ADDRESS" schedule scale shared_srv_music-nfs 0
     docker pause shared_srv_music-nfs-1
-    eventually has 'a file server of player-app-1.* does not answer' ssh "$ADDRESS" status
+    eventually has 'a file server of player-app-1.* does not answer' ssh "$ADDRESS" status problems
     docker unpause shared_srv_music-nfs-1
     is song docker exec player-app-1 cat /music/a.mp3
-    eventually lacks 'does not answer' ssh "$ADDRESS" status
+    eventually lacks 'does not answer' ssh "$ADDRESS" status problems
     compose player down
 }
 

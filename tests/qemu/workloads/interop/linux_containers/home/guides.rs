@@ -79,7 +79,7 @@ impl Laptop {
 
         let examples = workspace::root().join("examples");
         home.site.client(&format!(
-            "cp -r '{}' . && echo 'a film' > export/film.txt && curl -fsk -o issuer.pem https://{HOST}:15000/roots/0 \
+            "cp -r '{}' . && echo 'a film' > export/film.txt && curl -fsSk -o issuer.pem https://{HOST}:15000/roots/0 \
             && ssh {SSH_OPTIONS} {FLOATING} tls trust pebble - < roots.pem",
             examples.display()
         ))?;
