@@ -129,7 +129,7 @@ impl Site {
     }
 
     /// Cuts a node off from the other nodes, but not from the client.
-    fn isolate(&self, node: usize) {
+    pub(crate) fn isolate(&self, node: usize) {
         for other in 0..3 {
             self.lan.cut(node, other);
             self.lan.cut(other, node);

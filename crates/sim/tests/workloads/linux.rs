@@ -230,6 +230,22 @@ fn a_connection_outlasts_a_pause_that_ends_before_the_next_holder_has_the_addres
 }
 
 #[test]
+fn a_node_that_is_cut_off_does_not_call_a_stopped_project_unchanged() {
+    let mut home = Home::with_three_nodes();
+    let machine = home.deploy_shop();
+
+    // The file is on machine 0.
+    let other = machine.max(1);
+    home.site.make_leader(other);
+    home.site.isolate(0);
+    home.site.wait(3000);
+    home.site.world.exec_ok(other, "project stop shop");
+
+    let answer = home.site.world.exec(0, "schedule apply shop.yml --detach");
+    assert!(!answer.has_succeeded, "{}", answer.text);
+}
+
+#[test]
 fn status_warns_of_a_compose_service_that_has_crashed_until_its_project_is_stopped() {
     let mut home = Home::with_three_nodes();
     home.deploy("sleep 1; exit 3");

@@ -100,6 +100,8 @@ async fn deploy(
     let mut services = Box::pin(prepare(cx, &client.project, requests.services)).await?;
     Box::pin(source.check_binds(cx, &client.project, &services)).await?;
     lifecycle::check_cluster(cx).await?;
+    // A node that is cut off must not report "unchanged" from what it knew before.
+    ConfigChange::catch_up(cx).await?;
     Box::pin(get_images(cx, client, &mut services)).await?;
     Box::pin(checks::check_volumes(cx, client, &services)).await?;
     Box::pin(checks::check_conflicts(cx, client, &services, inactive)).await?;
