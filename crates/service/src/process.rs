@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// Docker's default for the time between the stop signal and SIGKILL.
 const GRACE_SECONDS_DEFAULT: u64 = 10;
-/// The longest `--stop-timeout`. A rolling update of the cluster gives each node 15 minutes to move its containers
-/// away, and a container must be able to stop within that time.
+/// The longest `--stop-timeout`. A rolling update of the cluster waits 15 minutes for the next container to leave a
+/// node, and a container must be able to stop within that time.
 pub const GRACE_SECONDS_MAX: u64 = 600;
 
 /// How a container's program is run. If a field is `None` or empty, a Linux container uses the value from its image.
