@@ -4,20 +4,38 @@
 //! a former replica may have the last intact copy, however long ago it was replaced. It gives the members what they
 //! lack, as in Dynamo's hinted handoff.
 //!
+//! A member whose block map is damaged hands over all its shards in the same way. It then starts again without chunks.
+//!
 //! Invariant: a chunk that is in use is discarded only after the members have read their own copies of it.
 
-use crate::chunk::{BLOCK_BYTES, ChunkSpan, StampedBlocks};
+use crate::chunk::{BLOCK_BYTES, ChunkSpan, StampedBlocks, shard_of};
+use crate::error::ObjectStoreError;
 use crate::map::{PlacementMap, ShardMember, ShardSet};
 use crate::node::ObjectNode;
 use crate::peer::{ChunkContents, ChunkOperation};
 use crate::quorum::{QuorumRound, ROUND_TIMEOUT};
 use crate::repair::{BACKOFF_MAX, POLL_INTERVAL, ShardCursor};
+use crate::replica::ChunkMapState;
 use crate::space::Coverage;
 use alloc::vec::Vec;
 use core::ops::Range;
+use rayos_base::time::Duration;
 
 /// How often the delay doubles while the map stays the same, to about a minute. An attempt walks whole shards.
 const IDLE_BACKOFF_MAX: u32 = 8;
+/// How long a block map must be unreadable before its chunks are given up. The error may end, and the other nodes must
+/// have learnt that they cannot count on this one.
+const RELEASE_AFTER: Duration = Duration::from_secs(10);
+
+/// What this node's copy of a stripe is to the other members.
+#[derive(PartialEq)]
+enum StripeState {
+    Unwritten,
+    /// They have read their own copies.
+    Redundant,
+    /// They lacked a chunk.
+    Needed,
+}
 
 pub(crate) struct Handoff {
     pub(crate) node: ObjectNode,
@@ -42,7 +60,8 @@ impl Handoff {
             epoch = self.node.map().epoch;
             let is_done = self.drop_shards().await == Some(true);
             let is_checked = self.check_incomplete_shards().await;
-            failures = if is_done && is_checked {
+            let is_released = self.release_damaged_map().await.is_some();
+            failures = if is_done && is_checked && is_released {
                 0
             } else {
                 IDLE_BACKOFF_MAX.min(failures + 1)
@@ -103,6 +122,46 @@ impl Handoff {
         edit.await.ok()
     }
 
+    /// If the block map has been damaged for long enough, hands over all chunks. Returns `None` if that has failed.
+    async fn release_damaged_map(&self) -> Option<()> {
+        let before = self.node.state().replica.chunk_map;
+        if !matches!(before, ChunkMapState::Damaged { since } if self.node.now() >= since + RELEASE_AFTER)
+        {
+            return Some(());
+        }
+
+        let own = self.node.member()?;
+        self.node.catalog.refresh().await.ok()?;
+        let placement = self.node.map().shards.clone();
+        for shard in 0..placement.len() {
+            let mut cursor = ShardCursor::new(Coverage::Used, shard);
+            while let Some(stripe) = cursor.next(&self.node).await.ok()? {
+                let started_at = self.node.now();
+                if self.hand_over_stripe(own, stripe).await? == StripeState::Needed {
+                    return None;
+                }
+                self.node.yield_to_users(started_at).await;
+            }
+        }
+
+        // The marks outlast a reboot, and have this node's holes found and filled.
+        let edit = self.node.catalog.edit_map(move |map| {
+            if map.shards != placement {
+                return Err(ObjectStoreError::NoQuorum);
+            }
+            let shards = ShardSet::from_fn(|it| map.shards[it].members.contains(&own));
+            map.incomplete_shards.add(shards);
+            Ok(())
+        });
+        edit.await.ok()?;
+
+        let chunk_map = &mut self.node.state().replica.chunk_map;
+        if *chunk_map == before {
+            *chunk_map = ChunkMapState::Released;
+        }
+        Some(())
+    }
+
     /// Returns whether no archived shard is left.
     async fn drop_shards(&self) -> Option<bool> {
         let is_writable = self.node.state().own.disk.is_some_and(|it| it.is_writable);
@@ -142,6 +201,22 @@ impl Handoff {
 
     /// Discards `chunks` if the members have them, and otherwise hands them over. Returns whether they are gone.
     async fn drop_stripe(&self, own: ShardMember, chunks: Range<u64>) -> Option<bool> {
+        let map = self.node.map();
+        match self.hand_over_stripe(own, chunks.clone()).await? {
+            StripeState::Unwritten => return Some(true),
+            StripeState::Needed => return Some(false),
+            StripeState::Redundant => {}
+        }
+
+        // The shard may have come back to this node. Under a newer map, a member may have counted on this copy in turn.
+        let is_archived = !map.shards[shard_of(chunks.start)].has_replica_on(own.node);
+        let agrees = |current: &PlacementMap| is_archived && current.epoch == map.epoch;
+        self.node.replica().discard(chunks, &agrees).await?;
+        Some(true)
+    }
+
+    /// Has the other members read `chunks`, and sends them those that they lack.
+    async fn hand_over_stripe(&self, own: ShardMember, chunks: Range<u64>) -> Option<StripeState> {
         let digest = |checks_data| ChunkOperation::Digest {
             chunks: chunks.clone(),
             checks_data,
@@ -152,7 +227,7 @@ impl Handoff {
         round.collect(&|_| false).await;
         let digests = round.response_of(own)?.digests.clone();
         if digests.iter().all(|it| *it == unwritten) {
-            return Some(true);
+            return Some(StripeState::Unwritten);
         }
 
         let members = self.members(&round)?;
@@ -168,8 +243,16 @@ impl Handoff {
             for member in &members {
                 lacking.push((*member, *round.response_of(*member)?.digests.get(index)?));
             }
+            // A damaged block map also covers the chunks of a lease that nobody has written yet.
+            let is_unused = lacking.iter().all(|it| it.1 == unwritten)
+                && !self.node.catalog.space.borrow().may_be_object(chunk);
+            if digests[index].is_none() && is_unused {
+                continue;
+            }
+
             // If this node's copy is damaged, the members must agree on some data.
-            let wanted = digests[index].or(lacking.first()?.1.filter(|it| Some(*it) != unwritten));
+            let first = lacking.first()?.1.filter(|it| Some(*it) != unwritten);
+            let wanted = digests[index].or(first);
             lacking.retain(|it| wanted.is_none() || it.1 != wanted);
             if lacking.is_empty() {
                 continue;
@@ -180,23 +263,20 @@ impl Handoff {
                 self.hand_over(own, chunk, &lacking).await;
             }
         }
-        if is_needed {
-            return Some(false);
-        }
-
-        // Under a newer map, a member may have counted on this copy in turn.
-        let is_current = |map: &PlacementMap| map.epoch == round.map.epoch;
-        self.node.replica().discard(chunks, &is_current).await?;
-        Some(true)
+        Some(if is_needed {
+            StripeState::Needed
+        } else {
+            StripeState::Redundant
+        })
     }
 
-    /// The members that must confirm a chunk. `None` if one of them is down, or the shard has come back to this node.
+    /// The other members, which must confirm a chunk. `None` if one of them is down, or takes no writes.
     fn members(&self, round: &QuorumRound) -> Option<Vec<ShardMember>> {
-        let shard = round.shard();
-        let mut members = shard.members.clone();
-        members.retain(|it| !round.map.is_lost(*it));
-        let are_up = members.iter().all(|it| self.node.is_up(*it));
-        (are_up && !shard.has_replica_on(self.node.number)).then_some(members)
+        let mut members = round.shard().members.clone();
+        members.retain(|it| it.node != self.node.number && !round.map.is_lost(*it));
+        // A member that takes no writes may be about to give up its own copy.
+        let are_writable = members.iter().all(|it| self.node.is_writable(*it));
+        are_writable.then_some(members)
     }
 
     /// Whether this node's copy of a chunk is free, or that of a previous owner.

@@ -468,6 +468,7 @@ impl ObjectStoreEngine {
         node.spawn(async |node| Repairer { node }.repair_damage().await);
         node.spawn(async |node| Handoff { node }.run().await);
         node.spawn(async |node| node.volumes().supervise().await);
+        node.spawn(async |node| node.volumes().report_damage().await);
         node.spawn(async |node| node.volumes().abandon_snapshots().await);
         node.spawn(ObjectNode::confirm_objects);
         node.spawn(ObjectNode::scan_objects);

@@ -46,8 +46,31 @@ struct Lock {
     disk: u32,
 }
 
+/// The state of the block map of this node's chunks.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub enum ChunkMapState {
+    #[default]
+    Intact,
+    /// The engine's caller cannot read a page of it, and reports the disk as unwritable.
+    Damaged { since: Instant },
+    /// The other members have all that this node had. The caller must erase all chunks, and call `on_chunks_erased`.
+    Released,
+}
+
+impl ObjectNode {
+    /// Fetches all chunks again.
+    pub fn on_chunks_erased(&self) {
+        let state = &mut *self.state();
+        state.replica.chunk_map = ChunkMapState::Intact;
+        state.replica.damaged.clear();
+        state.own.stale = ShardSet::ALL;
+        state.own.unscrubbed = ShardSet::ALL;
+    }
+}
+
 #[derive(Default)]
 pub struct LocalReplicaState {
+    pub chunk_map: ChunkMapState,
     pub disk_requests: VecDeque<(ReplicaIo, ReplicaIoSender)>,
     pub damaged: BTreeMap<u64, DamagedChunk>,
     pub served: LocalSemaphore<DISTSTORE_SERVED_MAX>,

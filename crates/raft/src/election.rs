@@ -66,8 +66,10 @@ impl Raft {
         }
         let (_, members) = self.log.members();
         // Do not campaign with a log that the leader's snapshot is about to replace. Loading a file takes long, and
-        // a leader could serve nobody meanwhile.
-        if self.is_removed || self.replaces_log() || self.is_loading_file() {
+        // a leader could serve nobody meanwhile. A node that cannot read its file may be the only one whose log can
+        // win, so it campaigns, and its caller then transfers the leadership.
+        let is_loading = self.is_loading_file() && !self.has_unreadable_snapshot();
+        if self.is_removed || self.replaces_log() || is_loading {
             return;
         }
         let others = members.voters().filter(|member| *member != self.me);

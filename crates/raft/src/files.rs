@@ -47,6 +47,8 @@ struct Shared {
     inline_bytes: Cell<u64>,
     /// How often unflushed writes may have been lost.
     losses: Cell<u64>,
+    /// How often `request_rewrite` was called.
+    rewrites: Cell<u64>,
 }
 
 pub(crate) struct SnapshotFile {
@@ -120,6 +122,15 @@ impl SnapshotFiles {
     /// Fails all later flushes of the files that are open now.
     pub fn on_unflushed_writes_lost(&self) {
         self.0.losses.update(|it| it + 1);
+    }
+
+    /// Makes a snapshot due in every Raft group, because the disk may have damaged its snapshot or its WAL records.
+    pub fn request_rewrite(&self) {
+        self.0.rewrites.update(|it| it + 1);
+    }
+
+    pub(crate) fn rewrites(&self) -> u64 {
+        self.0.rewrites.get()
     }
 
     fn closed(&self) -> u128 {

@@ -75,7 +75,11 @@ impl Raft {
     fn snapshot_after(&self) -> Option<Index> {
         let saving = self.snapshots.saving.as_ref();
         let newest = saving.map_or(self.snapshot_index(), |it| it.snapshot.at.index);
-        self.requested_after().filter(|after| newest <= *after)
+        let unreadable = self
+            .has_unreadable_snapshot()
+            .then(|| self.snapshot_index());
+        let after = self.requested_after().max(unreadable);
+        after.filter(|after| newest <= *after)
     }
 
     fn needs_snapshot_at(&self, index: Index) -> bool {

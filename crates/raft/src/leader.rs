@@ -160,6 +160,13 @@ impl Raft {
         if matches!(&self.role, Role::Leader(leader) if now >= leader.next_heartbeat) {
             self.broadcast_heartbeat(now);
         }
+        if self.log.last().index == self.snapshot_index()
+            && self.needs_rewrite()
+            && self.leader().is_ok()
+        {
+            // Only a new entry makes a newer snapshot possible. If the log is full, the next step retries.
+            let _ = self.try_append(EntryPayload::Noop);
+        }
         self.step_reads(now);
     }
 

@@ -357,6 +357,11 @@ impl Raft {
         self.unapplied_snapshot().is_some_and(|it| !it.is_inline())
     }
 
+    /// Whether a read of that file has failed. The node then asks the leader for a snapshot, and still tries its own.
+    pub fn has_unreadable_snapshot(&self) -> bool {
+        self.unapplied_snapshot().is_some_and(|it| it.is_damaged())
+    }
+
     /// A committed entry that is still in the log, whether it was applied or not.
     pub fn peek_committed(&self, index: Index) -> Option<&EntryPayload> {
         let entry = self.log.entry(index).filter(|_| index <= self.commit)?;

@@ -248,12 +248,18 @@ impl Raft {
         let since = self.snapshot_index();
         let bytes = self.log.bytes_between(since, self.applied);
         let entries = self.applied.saturating_sub(since);
-        let latest = self.snapshots.latest.as_ref();
         self.snapshots.saving.is_none()
             && (bytes >= self.log_target_bytes() / 2
                 || entries >= RAFT_ENTRIES_MAX as u64 / 2
                 || self.owes_snapshot()
-                || entries > 0 && latest.is_some_and(|it| it.is_damaged()))
+                || entries > 0 && self.needs_rewrite())
+    }
+
+    /// Whether the latest snapshot or the WAL records may be damaged, until a newer snapshot replaces them.
+    pub fn needs_rewrite(&self) -> bool {
+        let latest = self.snapshots.latest.as_ref();
+        latest.map_or(0, |it| it.rewrites) != self.snapshots.files.rewrites()
+            || latest.is_some_and(|it| it.is_damaged())
     }
 
     /// The newest readable snapshot of the applied state, whether durable or still being saved.
@@ -308,6 +314,7 @@ impl Raft {
             chunks: 0,
             bytes: 0,
             data,
+            rewrites: files.rewrites(),
         };
         Some(SnapshotBuilder::new(now, snapshot, room))
     }
@@ -573,6 +580,7 @@ impl RaftRecovery {
                 chunks: end.chunks,
                 bytes,
                 data,
+                rewrites: 0,
             }));
         }
     }

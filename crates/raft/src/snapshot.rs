@@ -24,6 +24,8 @@ pub struct RaftSnapshot {
     pub chunks: u32,
     pub bytes: u64,
     pub(crate) data: SnapshotData,
+    /// `SnapshotFiles::rewrites` when the snapshot was begun.
+    pub(crate) rewrites: u64,
 }
 
 pub(crate) enum SnapshotData {

@@ -203,6 +203,13 @@ impl MapCache {
         }
     }
 
+    /// The bytes of a page as they should be on the disk.
+    pub(crate) fn clean_page(&self, pointer: BlockPointer) -> Option<&[u8]> {
+        let is_clean = |index: &usize| self.frames[*index].state == FrameState::Clean;
+        let index = self.frames_of(pointer).find(is_clean)?;
+        Some(self.bytes(index))
+    }
+
     pub(crate) fn is_uncached(&self, pointer: &BlockPointer) -> bool {
         self.frames_of(*pointer).next().is_none()
     }

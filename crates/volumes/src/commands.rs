@@ -586,6 +586,7 @@ impl core::fmt::Display for Done<'_> {
                 write!(f, "attached {volume} to tenant {tenant}")
             }
             VolumeChange::Detach { volume } => write!(f, "detached {volume}"),
+            VolumeChange::Erase { volume } => write!(f, "erased {volume}"),
             VolumeChange::Limit { volume, .. } => write!(f, "set the limits of {volume}"),
         }
     }

@@ -20,7 +20,7 @@ pub enum VolumeError {
     PoolFailed(PoolFailure),
     /// Pages of a block map and of the space map are lost, so it is not known which blocks are free.
     #[error(
-        "the pool is read-only because part of a block map is lost; delete the degraded volumes and snapshots"
+        "the pool is read-only because part of a block map cannot be read; delete the degraded volumes and snapshots"
     )]
     ReadOnly,
     #[error("no such volume; see storage volumes")]
@@ -135,6 +135,13 @@ pub enum DamageKind {
     Map(PageError),
 }
 
+impl DamageKind {
+    /// Whether the disk has failed to answer, so that the stored data may be intact.
+    pub(crate) const fn is_transient(self) -> bool {
+        matches!(self, Self::Unreadable(error) if !error.is_medium_error())
+    }
+}
+
 /// Why a pool has stopped accepting writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PoolFailure {
@@ -168,6 +175,13 @@ impl VolumeError {
             }
             _ => "no pool is in use; see storage status",
         }
+    }
+}
+
+impl VolumeDamage {
+    /// Whether it is in a page of the block map, which a write cannot repair.
+    pub const fn is_in_map(&self) -> bool {
+        self.blocks > 1
     }
 }
 

@@ -43,6 +43,7 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
+mod apply;
 mod cache;
 mod changes;
 pub mod commands;

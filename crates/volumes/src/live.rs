@@ -30,6 +30,7 @@ pub(crate) struct LiveVolume {
     /// The number of running requests.
     pub pending: usize,
     pub counters: VolumeCounters,
+    /// The latest damage since the mount. Damage to a data block does not replace damage to the block map.
     pub last_damage: Option<VolumeDamage>,
     /// Whether the damage has been reported in the kernel log.
     pub is_damage_logged: bool,
@@ -40,7 +41,11 @@ pub(crate) struct LiveVolume {
 impl LiveVolume {
     /// Whether it has damage that its owner repairs from other nodes.
     pub(crate) fn awaits_repair(&self) -> bool {
-        self.is_damaged && self.owner == VolumeOwner::Diststore
+        self.is_damaged && self.owner.repairs_damage()
+    }
+
+    pub(crate) fn has_damaged_map(&self) -> bool {
+        self.last_damage.is_some_and(|it| it.is_in_map())
     }
 
     /// Whether there is unrepaired damage.

@@ -33,6 +33,11 @@ impl VolumeOwner {
         matches!(self, Self::Backup | Self::Import)
     }
 
+    /// Whether it repairs its volumes from other copies, and itself reports what it cannot repair.
+    pub(crate) const fn repairs_damage(self) -> bool {
+        matches!(self, Self::Store | Self::Diststore | Self::Layers)
+    }
+
     /// Whether it may take the slots of `VOLUMES_RESERVED`. No user can make it need more than one volume at a time.
     pub(crate) const fn may_use_reserve(self) -> bool {
         matches!(self, Self::Store | Self::Backup | Self::History)

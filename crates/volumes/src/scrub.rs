@@ -398,6 +398,7 @@ impl ScrubRun {
         self.exclusive_blocks.insert(id, 0);
 
         let Some((tree, levels)) = pool.table.tree(root).filter(|it| !it.0.root.is_none()) else {
+            self.on_root_verified(pool, root, id);
             return true;
         };
         let top = PageCursor::new(tree.root, PagePosition::root(levels));
@@ -574,8 +575,7 @@ impl ScrubRun {
         member: usize,
         kind: DamageKind,
     ) {
-        let is_transient =
-            matches!(kind, DamageKind::Unreadable(error) if !error.is_medium_error());
+        let is_transient = kind.is_transient();
         if self.is_recheck {
             pool.needs_recheck |= is_transient;
             self.abandon_tree();
@@ -627,18 +627,19 @@ impl ScrubRun {
             }
         }
         self.tree = None;
-        if self.progress.mode == ScrubMode::Check && tree.is_intact {
-            Self::on_root_verified(pool, &tree);
+        if tree.is_intact {
+            self.on_root_verified(pool, tree.root, tree.id);
         }
         true
     }
 
     /// Clears a volume's damage after a clean scrub.
-    fn on_root_verified(pool: &mut BlockPool, tree: &ScrubTree) {
+    fn on_root_verified(&self, pool: &mut BlockPool, root: TreeRoot, id: u32) {
         let is_degraded = pool.is_degraded() || pool.lost_pages > 0;
-        if let TreeRoot::Volume(slot) = tree.root
+        if self.progress.mode == ScrubMode::Check
+            && let TreeRoot::Volume(slot) = root
             && let Some(live) = &mut pool.live[slot]
-            && live.id == tree.id
+            && live.id == id
             && live.is_damaged
             && !is_degraded
         {
@@ -702,6 +703,9 @@ impl ScrubRun {
                 pool.bounce_buffers.extend(completed.buffer);
                 if pool.members.healthy().any(|other| other != member) {
                     self.advance_job(pool, at, ScrubJobStage::Repairing(member));
+                } else if pool.repair_from_cache(job.pointer, member, damage) {
+                    self.progress.repaired += 1;
+                    self.jobs[at] = None;
                 } else {
                     self.jobs[at] = None;
                     self.on_lost(pool, blocks, job.pointer.block, member, damage);

@@ -230,6 +230,26 @@ impl BlockPool {
         self.transfers.start_on(spec, Some(buffer), member);
     }
 
+    /// Rewrites a damaged map page if the cache has it. Returns whether it has.
+    ///
+    /// Requests do not notice such damage, so they would not cause a repair until the page is evicted.
+    pub(crate) fn repair_from_cache(
+        &mut self,
+        pointer: BlockPointer,
+        member: usize,
+        damage: DamageKind,
+    ) -> bool {
+        if let Some(page) = self.cache.clean_page(pointer)
+            && !damage.is_transient()
+            && let Some(mut buffer) = self.bounce_buffers.pop()
+        {
+            buffer.bytes_mut()[..BLOCK_BYTES].copy_from_slice(page);
+            self.repair(pointer, member, buffer);
+            return true;
+        }
+        false
+    }
+
     pub(crate) fn on_repaired(&mut self, completed: CompletedTransfer) {
         self.counts.end_repair(completed.spec.block);
         self.bounce_buffers.extend(completed.buffer);
@@ -248,7 +268,9 @@ impl BlockPool {
     pub(crate) fn record_damage(&mut self, volume: usize, damage: VolumeDamage) {
         if let Some(live) = &mut self.live[volume] {
             live.counters.damaged += 1;
-            live.last_damage = Some(damage);
+            if !live.has_damaged_map() {
+                live.last_damage = Some(damage);
+            }
             live.transition(VolumeEvent::Damage);
             self.has_damage_news = true;
             if !live.is_damaged && self.lost_pages == 0 {

@@ -1,7 +1,7 @@
 //! State and counters of the pool and its volumes.
 
 use crate::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_DISTSTORE_MAX, VOLUMES_MAX};
-use crate::live::{VolumeCounters, VolumeState};
+use crate::live::{LiveVolume, VolumeCounters, VolumeState};
 use crate::members::PoolMember;
 use crate::page::BLOCK_BYTES;
 use crate::row::{VolumeKind, VolumeLimits, VolumeName};
@@ -46,6 +46,8 @@ pub struct VolumeView<'a> {
     pub name: &'a VolumeName,
     pub kind: Option<VolumeKind>,
     pub state: VolumeState,
+    /// Whether a read or a scrub has found a block that no disk of the pool has.
+    pub is_damaged: bool,
     pub size_bytes: u64,
     pub referenced_bytes: u64,
     /// The data and map pages that it holds and that were written since it was created, cloned, restored or mounted. If
@@ -73,8 +75,9 @@ pub struct SnapshotView<'a> {
     pub exclusive_bytes: Option<u64>,
 }
 
-const MAP_LOST: &str = "read-only, because part of a block map is lost; see storage status";
+const MAP_LOST: &str = "read-only, because part of a block map cannot be read; see storage status";
 const DATA_LOST: &str = "data of this volume is lost; see storage volumes";
+const COPY_DAMAGED: &str = "this node's copy is damaged, and waits for its repair";
 
 const fn bytes(blocks: u64) -> u64 {
     blocks.saturating_mul(BLOCK_BYTES as u64)
@@ -121,18 +124,23 @@ impl Volumes {
         if self.pool.lost_pages > 0 {
             visit("pool", MAP_LOST);
         }
-        for live in self
-            .pool
-            .live
-            .iter()
-            .flatten()
-            .filter(|live| live.has_damage())
-        {
+        for live in self.damaged().filter(|it| !it.owner.repairs_damage()) {
             visit(&live.name, DATA_LOST);
         }
     }
 
-    /// Writes each data loss to the kernel log once.
+    /// Reports the damaged volumes that their owners repair from other copies, for `status`.
+    pub fn visit_repairs(&self, visit: &mut dyn FnMut(&str, &'static str)) {
+        for live in self.damaged().filter(|it| it.owner.repairs_damage()) {
+            visit(&live.name, COPY_DAMAGED);
+        }
+    }
+
+    fn damaged(&self) -> impl Iterator<Item = &LiveVolume> {
+        self.pool.live.iter().flatten().filter(|it| it.has_damage())
+    }
+
+    /// Writes each damage, and its repair, to the kernel log once.
     pub fn log_events(&mut self, log: &mut LogFn<'_>) {
         if self.pool.lost_pages > 0 && !self.is_loss_logged {
             log(Level::Error, format_args!("pool: {MAP_LOST}"));
@@ -142,8 +150,13 @@ impl Volumes {
             return;
         }
         for live in self.pool.live.iter_mut().flatten() {
-            if live.has_damage() && !live.is_damage_logged {
-                log(Level::Error, format_args!("{}: {DATA_LOST}", live.name));
+            let (level, text) = match (live.has_damage(), live.owner.repairs_damage()) {
+                (true, true) => (Level::Warn, COPY_DAMAGED),
+                (true, false) => (Level::Error, DATA_LOST),
+                (false, _) => (Level::Info, "repaired"),
+            };
+            if live.has_damage() != live.is_damage_logged {
+                log(level, format_args!("{}: {text}", live.name));
             }
             live.is_damage_logged = live.has_damage();
         }
@@ -190,6 +203,7 @@ impl Volumes {
                 name: &live.name,
                 kind: row.map(|row| row.kind),
                 state: live.state,
+                is_damaged: live.has_damage(),
                 user: pool.user_of(live.id),
                 size_bytes: bytes(live.blocks),
                 referenced_bytes: bytes(live.tree.data_blocks + live.tree.map_pages),
@@ -213,6 +227,12 @@ impl Volumes {
     /// Whether a read or a scrub has found that the volume has lost data.
     pub fn is_damaged(&self, volume: VolumeId) -> bool {
         self.pool.live_of(volume).is_some_and(|it| it.has_damage())
+    }
+
+    /// Whether a page of the volume's block map was found to be unreadable since the mount.
+    pub fn has_damaged_map(&self, volume: VolumeId) -> bool {
+        let live = self.pool.live_of(volume);
+        live.is_some_and(LiveVolume::has_damaged_map)
     }
 
     pub fn visit_snapshots(&self, owner: VolumeOwner, visit: &mut dyn FnMut(&SnapshotView<'_>)) {

@@ -451,6 +451,12 @@ impl Log {
         self.superblock.lost_records
     }
 
+    /// Resets `lost_records`, once the log's user has dealt with the loss.
+    pub const fn forget_loss(&mut self) {
+        self.needs_seal |= self.superblock.lost_records > 0;
+        self.superblock.lost_records = 0;
+    }
+
     /// Deletes the damaged batch and all later ones. New records are appended in their place.
     pub fn accept_loss(&mut self) -> Result<(), LogError> {
         let stage = self.recovery.as_ref().map(|recovery| recovery.stage);

@@ -25,6 +25,7 @@ use rayos_monitoring::alert::rule::Severity::{self, Critical, Info, Warning};
 use rayos_objects::node::StorageHealth;
 use rayos_partition::{DiskContents, DiskState};
 use rayos_raft::MemberRole;
+use rayos_wal::LogArea;
 
 /// How long a full table or log buffer counts as a problem after it last refused something.
 const REJECTION_AGE_MAX: Duration = Duration::from_secs(300);
@@ -79,7 +80,7 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem
     let mut found = Problems(Vec::new());
     found.check_disks(cx);
     found.check_disk_health(cx);
-    found.check_pool(cx.get::<Storage>());
+    found.check_pool(cx);
     found.check_date(cx);
     found.check_fencing(cx);
     found.check_peer_versions(cx);
@@ -127,9 +128,13 @@ pub(super) fn visit_warnings(cx: &KernelContext, visit: &mut Visitor<'_>) {
     cx.visit_share_warnings(visit);
 }
 
-pub(super) fn visit_storage_faults(storage: &Storage, visit: &mut Visitor<'_>) {
+pub(super) fn visit_storage_faults(cx: &KernelContext, visit: &mut Visitor<'_>) {
+    let storage = cx.get::<Storage>();
     crate::storage::commands::logs::visit_problems(storage, &mut |what, reason| {
-        visit(what, reason)
+        // The store reports the repair of its log.
+        if what != LogArea::STORE.name || !cx.get::<Database>().is_replacing_log() {
+            visit(what, reason);
+        }
     });
     storage
         .volumes
@@ -239,9 +244,10 @@ impl Problems {
         }
     }
 
-    fn check_pool(&mut self, storage: &Storage) {
+    fn check_pool(&mut self, cx: &KernelContext) {
+        let storage = cx.get::<Storage>();
         let next = "storage status";
-        visit_storage_faults(storage, &mut |what, reason| {
+        visit_storage_faults(cx, &mut |what, reason| {
             self.add(Critical, format!("{what}: {reason}"), next);
         });
         if let Some(error) = storage.files.mount_error() {

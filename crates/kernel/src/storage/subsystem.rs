@@ -69,6 +69,9 @@ impl Subsystem for Storage {
             health.visit_warning(visit);
         }
         self.bundle.visit_warnings(visit);
+        self.volumes.visit_repairs(&mut |name, reason| {
+            visit("storage status", format_args!("{name}: {reason}"));
+        });
         for user in self.volumes.users_without_space() {
             let text = format_args!(
                 "user {} has no space left in their share of the pool",

@@ -204,12 +204,18 @@ impl SystemDisk {
         }
     }
 
-    /// Discards the lost records of a damaged log.
-    pub fn accept_loss(&mut self, name: &str) -> Result<(), &'static str> {
+    /// Discards the lost records of a damaged log, unless a mirror may have them.
+    pub fn accept_loss(&mut self, name: &str) -> Result<AcceptedLoss, &'static str> {
         let logs = self.logs_mut().ok_or(SubsystemLogs::NO_DISK_MESSAGE)?;
-        let found = logs.entries.iter_mut().find(|it| it.area.name == name);
-        let result = found.map_or(Err(LogError::NotDamaged), |it| it.log.accept_loss());
-        result.map_err(accept_loss_message)
+        let mut entries = logs.entries.iter_mut();
+        let found = entries.find(|it| it.area.name == name && it.log.damage().is_some());
+        let entry = found.ok_or(accept_loss_message(LogError::NotDamaged))?;
+        if logs.mirror.maybe_fail_over() {
+            return Ok(AcceptedLoss::FailedOver);
+        }
+
+        entry.log.accept_loss().map_err(accept_loss_message)?;
+        Ok(AcceptedLoss::Deleted)
     }
 
     /// Returns the logs even while they are being closed, because they still receive completions.
@@ -228,6 +234,12 @@ fn is_present(layout: &DiskLayout, layouts: &DiskLayouts) -> bool {
 fn bits(candidates: &[LogDisks]) -> u32 {
     let disks = candidates.iter().map(|it| it.system.log.disk);
     disks.fold(0, |bits, disk| bits | 1 << disk)
+}
+
+pub enum AcceptedLoss {
+    Deleted,
+    /// Nothing was deleted. The logs are read from another disk.
+    FailedOver,
 }
 
 pub struct SubsystemLogs {

@@ -826,6 +826,18 @@ fn a_replica_with_a_damaged_block_map_repairs_the_others_before_it_is_replaced()
 }
 
 #[test]
+fn a_read_that_repairs_the_head_has_the_snapshots_repaired_too() {
+    let mut cluster = Cluster::new(1, 3, 3);
+    let value = cluster.write(0, Address::Block(0)).unwrap();
+    let image = cluster.snapshot(0).unwrap();
+    cluster.damage(0, value);
+    assert_eq!(cluster.read(0, Address::Block(0)), Ok(value));
+
+    let is_repaired = |sim: &Simulation| !sim.hosts[0].pool.images[&image][&0].is_damaged;
+    assert!(cluster.sim.run_until(10, is_repaired));
+}
+
+#[test]
 fn a_scrub_ends_although_a_chunk_is_lost() {
     let mut cluster = Cluster::new(1, 2, 1);
     let value = cluster.write(0, Address::Object(0)).unwrap();

@@ -98,6 +98,13 @@ pub enum VolumeCall {
     Thaw(u64),
     /// Asks how long the disk with this ID takes for a small durable write.
     Probe(u32),
+    /// Like `Open`, but writes nothing, so it works on a read-only pool.
+    Fence(SessionToken),
+    /// Tells the primary that an image on this disk is damaged.
+    ReportDamage {
+        disk: u32,
+        is_writable: bool,
+    },
 }
 
 #[derive(Clone, Serialize, Deserialize)]

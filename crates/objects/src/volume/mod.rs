@@ -9,6 +9,7 @@
 //! - `session`: a primary's term, in which it sends each write to all replicas and evicts those that fail
 //! - `resync` and `copy`: how a session begins, and how replicas catch up
 //! - `slow`: when a replica with a slow disk is left out, and when it returns
+//! - `damage`: how a replica has its damaged images repaired
 //! - `salvage`: what happens to a block that no replica in sync can read
 //! - `replica`: the other side, which fences old primaries
 //!
@@ -19,6 +20,7 @@ mod admin;
 pub(crate) mod capacity;
 mod client;
 mod copy;
+mod damage;
 mod message;
 mod primary;
 mod range_lock;
@@ -100,6 +102,8 @@ pub struct VolumeNodeState {
     pub image_requests: VecDeque<(ImageIo, Sender<VolumeResponse>)>,
     /// The images in this node's pool, as the engine's caller last saw them.
     pub images: Vec<u64>,
+    /// Those of `images` in which the pool has found damage.
+    pub damaged_images: Vec<u64>,
     /// The number of images that this node has room for, once the engine's caller knows it.
     pub images_max: Option<usize>,
     /// The writes that were acknowledged, but have not reached the replicas.
@@ -163,7 +167,7 @@ impl VolumeNodeState {
     /// The number of volumes that this node has yet to scrub.
     pub(crate) fn unscrubbed_count(&self) -> u32 {
         let primaries = self.primaries.values();
-        primaries.filter(|it| it.state().wants_scrub).count() as u32
+        primaries.filter(|it| it.shared.wants_scrub.get()).count() as u32
     }
 }
 
@@ -231,7 +235,7 @@ impl<'a> VolumeClient<'a> {
     pub(crate) fn start_scrub(&self) {
         for record in self.list().values() {
             if record.primary == self.node.number && !record.is_lost() {
-                self.primary_of(record).state().wants_scrub = true;
+                self.primary_of(record).shared.wants_scrub.set(true);
             }
         }
     }
@@ -260,7 +264,8 @@ impl<'a> VolumeClient<'a> {
             let primaries = self.state().primaries.clone();
             for (id, primary) in &primaries {
                 match primary.record(self.node) {
-                    Ok(record) => primary.state().wants_scrub &= record.primary == self.node.number,
+                    Ok(record) if record.primary == self.node.number => {}
+                    Ok(_) => primary.shared.wants_scrub.set(false),
                     Err(_) => drop(self.state().primaries.remove(id)),
                 }
             }

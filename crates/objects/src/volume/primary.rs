@@ -82,7 +82,9 @@ impl SpaceShortage {
     fn before(node: &ObjectNode, repair: Repair) -> Option<Self> {
         let member = match repair {
             Repair::Join(member) | Repair::CopySnapshot(Link { member, .. }, _) => member,
-            Repair::ForgetImage(..) | Repair::Probe(_) | Repair::DropSurplus => return None,
+            Repair::ForgetImage(..) | Repair::Purge(_) | Repair::Probe(_) | Repair::DropSurplus => {
+                return None;
+            }
         };
         let disk = node.heartbeat_of(member.node)?.disk?;
         Some(Self {
@@ -110,7 +112,6 @@ pub(super) struct PrimaryState {
     pub has_lost_writes: bool,
     /// Why the last session could not begin.
     pub open_failure: Option<ObjectStoreError>,
-    pub wants_scrub: bool,
     /// The image of a snapshot, and the lock that holds back writes for it.
     pub frozen: Option<(u64, Rc<RangeTicket>)>,
     shortage: Option<SpaceShortage>,
@@ -125,7 +126,7 @@ pub(super) struct PrimaryState {
 pub(super) struct Primary {
     volume: u64,
     attachment: u64,
-    shared: Rc<SessionShared>,
+    pub shared: Rc<SessionShared>,
     state: RefCell<PrimaryState>,
 }
 
@@ -384,7 +385,7 @@ impl Primary {
         // A replica that is catching up would be left out. One that has missed a pending snapshot must build it first,
         // because a repair ends the sharing of blocks.
         let must_wait = is_repairing || record.pending_image.is_some();
-        if (self.state().wants_scrub || session.is_scrub_due(&record)) && !must_wait {
+        if (self.shared.wants_scrub.get() || session.is_scrub_due(&record)) && !must_wait {
             let scrub = async move |primary: &Rc<Self>, _| primary.scrub(session).await;
             self.maybe_start(node, |it| &mut it.scrubbing, REPAIR_BACKOFF_MAX, scrub);
         }
@@ -442,13 +443,13 @@ impl Primary {
     }
 
     async fn scrub(&self, session: Session) -> ObjectStoreResult<()> {
-        if !self.state().wants_scrub && session.is_still_unreadable().await? {
+        if !self.shared.wants_scrub.get() && session.is_still_unreadable().await? {
             return Ok(());
         }
-        self.state().wants_scrub = true;
+        self.shared.wants_scrub.set(true);
         let result = session.verify().await;
         if matches!(result, Ok(()) | Err(ObjectStoreError::Lost)) {
-            self.state().wants_scrub = false;
+            self.shared.wants_scrub.set(false);
         }
         // What the scrub has shown gets out of date, so a drop must not wait for the backoff of other repairs.
         if !session.state().redundant.is_empty() {

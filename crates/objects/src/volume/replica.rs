@@ -4,11 +4,12 @@
 //! lease from this replica. A boot or an unmount forgets the token, which tells the primary that unflushed writes may
 //! be lost.
 
-use super::record::{HeadContents, ReplicaRecord};
+use super::record::{HeadContents, ReplicaRecord, VolumeRecord};
 use super::{
     ImageIo, ImageOperation, SessionToken, VolumeCall, VolumeClient, VolumeFault, VolumeReply,
     VolumeRequest, VolumeResponse,
 };
+use crate::map::ShardMember;
 use crate::quorum::ROUND_TIMEOUT;
 use alloc::collections::BTreeSet;
 use alloc::rc::Rc;
@@ -67,6 +68,15 @@ impl VolumeClient<'_> {
             VolumeCall::Freeze(image) => Ok(self.freeze(volume, image).await?),
             VolumeCall::Thaw(image) => Ok(self.thaw(volume, image)?),
             VolumeCall::Probe(disk) => self.probe_disk(disk).await,
+            VolumeCall::Fence(token) => {
+                self.raise_fence(from, volume, token).await?;
+                Ok(VolumeReply::default())
+            }
+            VolumeCall::ReportDamage { disk, is_writable } => {
+                let member = ShardMember { node: from, disk };
+                self.acting_primary(volume)?.on_damage(member, is_writable);
+                Ok(VolumeReply::default())
+            }
         }
     }
 
@@ -81,7 +91,13 @@ impl VolumeClient<'_> {
         self.node.tasks.notify();
     }
 
-    async fn open_replica(&self, from: u8, volume: u64, token: SessionToken) -> VolumeResponse {
+    /// Makes `token` the only one that is served. Returns the volume's record, and the previous token.
+    async fn raise_fence(
+        &self,
+        from: u8,
+        volume: u64,
+        token: SessionToken,
+    ) -> Result<(Rc<VolumeRecord>, SessionToken), VolumeFault> {
         self.node.catalog.refresh().await?;
         let record = self.find(volume)?;
 
@@ -109,7 +125,11 @@ impl VolumeClient<'_> {
         let is_drained = || (running.strong_count() <= 1).then_some(());
         let drained = tasks.timeout(ROUND_TIMEOUT, is_drained).await;
         drained.ok_or(VolumeFault::Unavailable)?;
+        Ok((record, previous))
+    }
 
+    async fn open_replica(&self, from: u8, volume: u64, token: SessionToken) -> VolumeResponse {
+        let (record, previous) = self.raise_fence(from, volume, token).await?;
         let _running = self.admit(from, volume, token)?;
         let run = |operation| self.image_io(token.disk, record.head, operation, Rc::default());
         let mut committed = run(ImageOperation::Commit).await;

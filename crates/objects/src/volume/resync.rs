@@ -27,6 +27,8 @@ use rayos_base::time::Instant;
 pub(super) enum Repair {
     /// Takes a replica off the holders of a snapshot.
     ForgetImage(Link, u64),
+    /// Deletes the images with damaged block maps from a replica's read-only pool.
+    Purge(ShardMember),
     Join(ShardMember),
     /// Finds out whether a slow replica may join.
     Probe(ShardMember),
@@ -96,6 +98,21 @@ impl Session {
         link.member.node.wrapping_sub(self.node.number)
     }
 
+    /// A link with a new token, which the replica has yet to accept.
+    pub(super) fn new_link(&self, member: ShardMember, is_in_sync: bool) -> Link {
+        let token = SessionToken {
+            term: self.data.term,
+            serial: self.node.state().next_serial(),
+            disk: member.disk,
+        };
+        Link {
+            member,
+            token,
+            boot: self.node.heartbeat_of(member.node).unwrap_or_default().boot,
+            is_in_sync,
+        }
+    }
+
     async fn open_links(
         &self,
         members: Vec<ShardMember>,
@@ -104,21 +121,11 @@ impl Session {
         let mut links = Vec::new();
         let mut calls = Vec::new();
         for member in members.into_iter().filter(|it| self.node.is_up(*it)) {
-            let token = SessionToken {
-                term: self.data.term,
-                serial: self.node.state().next_serial(),
-                disk: member.disk,
-            };
-            let boot = self.node.heartbeat_of(member.node).unwrap_or_default().boot;
-            links.push(Link {
-                member,
-                token,
-                boot,
-                is_in_sync,
-            });
+            let link = self.new_link(member, is_in_sync);
+            links.push(link);
             calls.push((
                 member.node,
-                VolumeRequest::new(self.data.volume, VolumeCall::Open(token)),
+                VolumeRequest::new(self.data.volume, VolumeCall::Open(link.token)),
             ));
         }
         let responses = self.node.volumes().call_all(&calls).await;
@@ -185,7 +192,8 @@ impl Session {
         }
 
         let links = self.links();
-        let mut repairs = Vec::new();
+        let unpurged = self.data.shared.unpurged.borrow();
+        let mut repairs = Vec::from_iter(unpurged.iter().copied().map(Repair::Purge));
         for &(member, image) in self.data.shared.bad_images.borrow().iter() {
             // No replica could build the snapshot anew.
             if self.is_bad_on_all_holders(image) {
@@ -224,6 +232,7 @@ impl Session {
     pub(super) async fn repair(&self, repair: Repair) -> ObjectStoreResult<()> {
         match repair {
             Repair::ForgetImage(link, image) => self.forget_image(link, image).await,
+            Repair::Purge(member) => self.purge(member).await,
             Repair::Join(member) => {
                 self.join(member).await?;
                 self.data.shared.unreadable.take();

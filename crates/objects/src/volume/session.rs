@@ -76,6 +76,9 @@ pub(super) struct SessionShared {
     pub lock: RangeLock,
     /// The images that replicas have reported as missing or beyond repair.
     pub bad_images: RefCell<Vec<(ShardMember, u64)>>,
+    pub wants_scrub: Cell<bool>,
+    /// The replicas that have reported damage while their disks took no writes.
+    pub unpurged: RefCell<Vec<ShardMember>>,
     /// The first block that the last scrub could not read. Only a change there is worth another scrub.
     pub unreadable: Cell<Option<UnreadableBlock>>,
     pub lateness: RefCell<SortedMap<ShardMember, Lateness>>,
@@ -397,6 +400,11 @@ impl Session {
         for &source in sources {
             match self.run_on(source, image, operation.clone()).await {
                 Ok(reply) => {
+                    // Snapshots may share the damaged blocks.
+                    if !damaged.is_empty() && !self.record()?.snapshots.is_empty() {
+                        self.data.shared.wants_scrub.set(true);
+                    }
+
                     // A repair would end the sharing, so it is left to a scrub, which repairs the snapshots first.
                     damaged.retain(|it| self.snapshots_for(*it, source).is_empty());
                     let write = ImageOperation::Write(operation.blocks(), WriteKind::Data);

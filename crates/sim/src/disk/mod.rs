@@ -217,8 +217,18 @@ impl SimDisk {
 
     /// Decides whether a request fails, and returns the sector to blame.
     fn failing_sector(&mut self, request: &DiskRequest) -> Option<u64> {
-        let faults = &self.faults;
+        let faults = &mut self.faults;
         let sectors = request.sector..request.sector + request.sectors;
+        if is_write(request.operation) {
+            faults.pending_sectors.retain(|it| !sectors.contains(it));
+        }
+        let mut pending = faults.pending_sectors.iter();
+        if request.operation == DiskOperation::Read
+            && let Some(sector) = pending.find(|it| sectors.contains(it))
+        {
+            return Some(*sector);
+        }
+
         let bad = faults.bad_sectors.iter().find(|bad| sectors.contains(bad));
         if bad.is_some() && request.operation != DiskOperation::Flush {
             return bad.copied();
@@ -332,6 +342,8 @@ pub struct DiskFaults {
     pub rotten_write_one_in: u64,
     /// Requests that touch these sectors fail.
     pub bad_sectors: Vec<u64>,
+    /// Reads of these sectors fail until they are written, as with the pending sectors of S.M.A.R.T.
+    pub pending_sectors: Vec<u64>,
     /// Requests that touch these sectors are delayed by `slower_by`.
     pub slow_sectors: Vec<Range<u64>>,
     pub slower_by: Duration,

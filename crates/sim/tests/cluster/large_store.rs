@@ -22,7 +22,7 @@ pub(super) fn cluster(nodes: usize, disk_mebibytes: u64, settings: &str) -> Worl
 }
 
 /// Creates keys of 256 KiB that end in their number, with short log entries.
-fn fill(world: &mut World, node: usize, keys: usize) {
+pub(super) fn fill(world: &mut World, node: usize, keys: usize) {
     for key in 0..keys {
         let line = format!("SETRANGE key{key} 262140 {key:04}");
         assert_eq!(redis(world, node, &line), ":262144");
@@ -30,7 +30,7 @@ fn fill(world: &mut World, node: usize, keys: usize) {
 }
 
 #[track_caller]
-fn assert_filled(world: &mut World, node: usize, keys: usize) {
+pub(super) fn assert_filled(world: &mut World, node: usize, keys: usize) {
     let is_loaded = |it: &mut World| database(it, node).unavailable_reason().is_none();
     wait(world, 2);
     assert!(world.run_until(Duration::from_secs(60), is_loaded));
@@ -45,7 +45,7 @@ fn long_write() -> String {
 }
 
 /// Writes this much to the log, without adding data.
-fn churn(world: &mut World, node: usize, bytes: u64) {
+pub(super) fn churn(world: &mut World, node: usize, bytes: u64) {
     for _ in 0..bytes / 15_000 {
         assert_eq!(redis(world, node, &long_write()), "+OK");
     }
@@ -208,7 +208,7 @@ fn a_full_pool_lowers_the_quota_but_stops_no_snapshot() {
 }
 
 #[test]
-fn a_node_whose_snapshot_is_gone_says_so_and_serves_nothing() {
+fn a_lone_node_writes_a_deleted_snapshot_anew_and_serves_nothing_from_a_damaged_one() {
     let mut world = cluster(1, 64, "");
     fill(&mut world, 0, 3);
     churn(&mut world, 0, MIB / 8);
@@ -218,7 +218,11 @@ fn a_node_whose_snapshot_is_gone_says_so_and_serves_nothing() {
         0,
         format!("storage system delete store {name} --force\n").as_bytes(),
     );
-    wait(&mut world, 1);
+    wait(&mut world, 3);
+    world.power_cycle(0);
+    assert_filled(&mut world, 0, 3);
+
+    super::admission::damage_records(&mut world, 0, b"key0");
     world.power_cycle(0);
     wait(&mut world, 3);
     assert_contains(&world.exec(0, "status all").text, "snapshot cannot be read");

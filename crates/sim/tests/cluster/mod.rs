@@ -14,6 +14,7 @@ mod large_store;
 mod limits;
 mod pause;
 mod removal;
+mod repair;
 mod rescue;
 pub mod s3;
 mod scripts;

@@ -417,10 +417,7 @@ fn a_log_without_superblocks_is_replaced_only_after_its_loss_is_accepted() {
 }
 
 #[test]
-fn status_names_a_snapshot_volume_that_is_gone_or_throttled() {
-    let delete = |site: &mut Site| {
-        site.change_store_volume(|name| VolumeChange::Delete { name });
-    };
+fn status_names_a_snapshot_volume_that_is_throttled() {
     let throttle = |site: &mut Site| {
         site.change_store_volume(|volume| VolumeChange::Limit {
             volume,
@@ -431,14 +428,11 @@ fn status_names_a_snapshot_volume_that_is_gone_or_throttled() {
         });
         site.cause_snapshot();
     };
-    let cases = [
-        Case("deleted", delete, "the store's snapshot is gone"),
-        Case(
-            "throttled",
-            throttle,
-            "requests to the store's snapshots stall",
-        ),
-    ];
+    let cases = [Case(
+        "throttled",
+        throttle,
+        "requests to the store's snapshots stall",
+    )];
     assert_all_are_named(Site::large_store, &cases);
 }
 

@@ -107,6 +107,17 @@ fn a_lost_map_page_affects_only_its_owner_and_its_blocks_are_freed_with_it() {
 }
 
 #[test]
+fn a_scrub_repairs_a_map_page_from_the_cache() {
+    let mut rig = populated(1);
+    pool_block_of(&mut rig, 247);
+    let root = rig.live(0).tree.root;
+    rig.corrupt(0, root.block);
+    let progress = scrub(&mut rig);
+    assert_eq!((progress.lost, progress.repaired), (0, 1));
+    assert_eq!(scrub(&mut rig.cut()).lost, 0);
+}
+
+#[test]
 fn a_lost_block_that_a_snapshot_shares_degrades_the_volume() {
     let mut rig = populated(1);
     let block = pool_block_of(&mut rig, 247);
@@ -425,6 +436,7 @@ fn with_forks(members: usize) -> Rig {
 fn problem_count(rig: &Rig) -> usize {
     let mut count = 0;
     rig.volumes.visit_problems(&mut |_, _| count += 1);
+    rig.volumes.visit_repairs(&mut |_, _| count += 1);
     count
 }
 

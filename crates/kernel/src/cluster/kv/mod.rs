@@ -20,6 +20,7 @@ mod join;
 mod keys;
 mod kv_commands;
 mod loading;
+mod log_repair;
 pub mod message;
 mod progress;
 mod reads;
@@ -115,6 +116,8 @@ pub struct Database {
     read_through: Lsn,
     /// The bytes that have been read from the log, while it is being replayed.
     replayed_bytes: Option<u64>,
+    /// The leader that this node hears while its log is damaged.
+    heard_leader: Option<log_repair::HeardLeader>,
     health: RequestHealth,
     snapshot_health: RequestHealth,
     clients: RedisClients,
@@ -253,6 +256,9 @@ impl Database {
         if matches!(self.stage, Stage::Orphaned) {
             return Some(ORPHANED);
         }
+        if self.is_replacing_log() {
+            return Some("its log is damaged, and will be copied from the leader");
+        }
         let RunningStore {
             replica, sharding, ..
         } = self.running().ok()?;
@@ -263,7 +269,11 @@ impl Database {
             return Some("it is loading its data; see raft status");
         }
         if replica.raft.is_loading_file() && replica.error.is_none() {
-            return Some("its snapshot cannot be read from the pool; see storage status");
+            return Some(if replica.has_other_copies() {
+                "its snapshot is damaged, and is being copied from the leader"
+            } else {
+                "its snapshot cannot be read from the pool; see storage status"
+            });
         }
         let is_stuck = !replica.raft.is_log_empty() && replica.raft.leader_node().is_none();
         if is_stuck {

@@ -27,7 +27,7 @@ use rayos_redis::state::{EntryOutcome, RestoreError, StoreState};
 /// How often a stopped replica gives up leadership. If all replicas have stopped, one of them must lead for long enough
 /// to accept `raft skip`.
 const STEP_DOWN_PERIOD: Duration = Duration::from_secs(60);
-/// The same for a corrupt replica, which only another leader can rebuild, and after a transfer that has failed.
+/// The same for a replica that needs another leader's snapshot, and after a transfer that has failed.
 const STEP_DOWN_RETRY: Duration = Duration::from_secs(1);
 /// The longest wait between two slices of a script.
 const SCRIPT_REST_MAX: Duration = Duration::from_millis(5);
@@ -126,6 +126,14 @@ impl Replica {
     /// Whether `state` reflects the applied entries, and more can follow.
     pub fn is_serving(&self) -> bool {
         self.error.is_none() && !self.raft.is_loading_file() && !self.state.is_restoring()
+    }
+
+    /// Whether another node has the committed entries, and a majority is up.
+    pub(super) fn has_other_copies(&self) -> bool {
+        if self.is_leader() {
+            return self.raft.membership().voters().count() > 1;
+        }
+        self.raft.leader_node().is_some()
     }
 
     /// Whether committed entries wait for the processor, for example behind a script.
@@ -308,13 +316,14 @@ impl Replica {
     /// Transfers leadership if this replica has stopped. Leadership passes from voter to voter in order, so it
     /// eventually reaches a healthy one.
     pub fn step_down_if_stopped(&mut self, now: Instant) {
-        if self.error.is_none() || !self.is_leader() {
+        let needs_snapshot = self.raft.has_unreadable_snapshot()
+            || matches!(self.error, Some(ApplyError::Corrupt(_)));
+        if self.error.is_none() && !needs_snapshot || !self.is_leader() {
             return;
         }
         if let Some((at, term)) = self.last_step_down {
-            let is_corrupt = matches!(self.error, Some(ApplyError::Corrupt(_)));
             let has_failed = term == self.raft.term();
-            let period = if is_corrupt || has_failed {
+            let period = if needs_snapshot || has_failed {
                 STEP_DOWN_RETRY
             } else {
                 STEP_DOWN_PERIOD

@@ -1,11 +1,16 @@
 //! Keeps the store's snapshot files in a volume of the pool.
 //!
 //! The volume is sparse, and each file has a fixed range of it. It is created when the store outgrows its log.
+//!
+//! Damaged blocks are discarded with their file, once a newer snapshot has replaced it. A damaged block map takes no
+//! writes, so the whole volume is replaced.
 
 use super::capacity::PoolSpace;
+use super::running::RunningStore;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
 use alloc::vec::Vec;
+use core::fmt;
 use rayos_base::buffer::Buffer;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
@@ -23,6 +28,8 @@ const CHUNK_BLOCKS: u64 = (STORED_CHUNK_BYTES / BLOCK_BYTES) as u64;
 const FILE_BLOCKS: u64 = FILE_CHUNKS_MAX as u64 * CHUNK_BLOCKS;
 /// The pool keeps a part of its blocks for their maps.
 const MAPS_DIVISOR: u64 = 32;
+/// The name of a volume that has been replaced.
+const REPLACED_NAME: &str = "rayos.store.damaged";
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The interval at which requests are offered to a pool that is busy or being mounted.
 const POLL_PERIOD: Duration = Duration::from_millis(10);
@@ -32,7 +39,7 @@ pub(super) struct SnapshotVolume {
     name: VolumeName,
     /// The bytes that the volume uses, as of the last `space`.
     seen: Option<u64>,
-    /// The change that creates the volume.
+    /// The change that creates, renames or deletes a volume.
     change: Option<ChangeId>,
     /// Why the volume could not be created, and when to try again.
     change_failure: Option<(VolumeError, Instant)>,
@@ -48,11 +55,13 @@ pub(super) struct SnapshotVolume {
     /// Set before power-off, so that the pool can come to rest.
     pub is_stopped: bool,
     /// The last error, until a snapshot has been read or flushed again.
-    pub error: Option<VolumeError>,
-    /// Whether the volume has held a snapshot since the store started.
-    has_snapshot: bool,
-    /// Whether the volume has vanished with a snapshot in it, and no other has been written since.
-    pub is_lost: bool,
+    error: Option<VolumeError>,
+    /// Whether the volume existed when it was last opened.
+    has_existed: bool,
+    /// When the last scrub of the pool ended.
+    scrubbed_at: Option<Instant>,
+    /// Whether the block map is damaged, and the volume is kept because it may have the only copy.
+    is_beyond_repair: bool,
     /// `Volumes::unmounts` at the last `submit`.
     unmounts: u64,
 }
@@ -69,8 +78,65 @@ impl SnapshotVolume {
         self.error = None;
         self.is_wanted = false;
         self.first_tag = self.next_tag;
-        self.has_snapshot = false;
-        self.is_lost = false;
+        self.has_existed = false;
+    }
+
+    /// Has the snapshots written anew if they may be damaged, and replaces a volume whose block map is.
+    pub(super) fn repair(&mut self, store: &RunningStore, volumes: &mut Volumes) {
+        // A scrub does not read the write-ahead log. A new snapshot makes its records obsolete instead.
+        let pool = volumes.view();
+        let scrubbed_at = pool.scrubbed.and_then(|it| it.ended_at);
+        if scrubbed_at > self.scrubbed_at {
+            self.scrubbed_at = scrubbed_at;
+            store.sharding.files.request_rewrite();
+        }
+
+        let volume = volumes.volume_named(VolumeOwner::Store, &self.name);
+        let is_damaged = volume.is_ok_and(|it| volumes.has_damaged_map(it));
+        let mut replicas = store.replicas();
+        self.is_beyond_repair = is_damaged && !replicas.all(|(_, it)| it.has_other_copies());
+        if self.change.is_some() || self.is_beyond_repair {
+            return;
+        }
+
+        // Deleting a damaged map makes the pool count its blocks, and another damaged map then makes it read-only. So
+        // the old volume stays until the new snapshots have been written.
+        let is_read_only = pool.lost_pages > 0;
+        let is_rewritten = || store.replicas().all(|(_, it)| !it.raft.needs_rewrite());
+        let replaced = VolumeName::truncated(REPLACED_NAME);
+        let has_replaced = volumes.volume_named(VolumeOwner::Store, &replaced).is_ok();
+        let name = self.name.clone();
+        let change = if has_replaced && (is_read_only || is_damaged || is_rewritten()) {
+            VolumeChange::Delete { name: replaced }
+        } else if is_damaged && is_read_only {
+            VolumeChange::Delete { name }
+        } else if is_damaged {
+            VolumeChange::Rename {
+                volume: name,
+                name: replaced,
+            }
+        } else {
+            return;
+        };
+        self.change = volumes.submit_change(VolumeOwner::Store, change).ok();
+    }
+
+    pub(super) fn visit_warning(&self, visit: &mut dyn FnMut(&str, fmt::Arguments<'_>)) {
+        match &self.error {
+            _ if self.is_beyond_repair => {
+                let name = &self.name;
+                let text = format_args!(
+                    "the store's snapshot is damaged, and no other node has it; while the store answers, storage system delete store {name} --force writes it anew"
+                );
+                visit("storage status", text);
+            }
+            // The pool reports that the volume waits for its repair.
+            None | Some(VolumeError::Damaged { .. }) => {}
+            Some(error) => {
+                let text = format_args!("the store cannot use the pool for its snapshots: {error}");
+                visit("storage status", text);
+            }
+        }
     }
 
     /// Returns how much space the snapshots could have.
@@ -133,14 +199,6 @@ impl SnapshotVolume {
             (_, FileOperation::Delete) | (Ok(_), FileOperation::Write(..)) => {}
             _ => self.error = result.clone().err(),
         }
-        match (&result, &request.operation) {
-            (Ok(_), FileOperation::Read(_)) => self.has_snapshot = true,
-            (Ok(_), FileOperation::Flush) => {
-                self.has_snapshot = true;
-                self.is_lost = false;
-            }
-            _ => {}
-        }
         request.complete(result.map_err(|_| SnapshotError));
     }
 
@@ -159,10 +217,6 @@ impl SnapshotVolume {
         let is_needed = self.is_wanted || files.has_open_files();
         if !is_needed {
             self.error = None;
-        }
-        if !files.has_open_files() {
-            self.has_snapshot = false;
-            self.is_lost = false;
         }
 
         let has_work = is_needed || files.has_requests() || self.change.is_some();
@@ -230,9 +284,13 @@ impl SnapshotVolume {
 
         let found = volumes.volume_named(VolumeOwner::Store, &self.name);
         if found != Err(VolumeError::NoVolume) {
+            self.has_existed |= found.is_ok();
             return Some(found);
         }
-        self.is_lost |= self.has_snapshot;
+        if core::mem::take(&mut self.has_existed) {
+            files.on_unflushed_writes_lost();
+            files.request_rewrite();
+        }
         if !is_needed {
             files.assume_empty();
             return None;

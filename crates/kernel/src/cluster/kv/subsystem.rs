@@ -107,6 +107,7 @@ impl Database {
             keys: Default::default(),
             read_through: Lsn(0),
             replayed_bytes: None,
+            heard_leader: None,
             health: RequestHealth::new("the store", "raft status"),
             snapshot_health: RequestHealth::new("the store's snapshots", "storage status"),
             clients: RedisClients::new(0),
@@ -149,6 +150,7 @@ impl Database {
         if !running.capacity.is_update_due(now) {
             return;
         }
+        self.volume.repair(running, &mut storage.volumes);
         let usage = running.usage();
         let pool = self.volume.space(storage);
         let clients = self.clients.buffers.free_bytes() as u64;
@@ -215,7 +217,7 @@ impl Database {
             && is_number_known
             && !self.info.is_standalone
             && !matches!(self.stage, Stage::Running(_))
-            && log.view().counters.losses_accepted > 0
+            && log.lost_records() > 0
             && !self.has_only_copy(cx)
         {
             if !is_loaded {
@@ -224,7 +226,7 @@ impl Database {
             }
             // This node may have lost a vote or an acknowledged entry, so it rejoins as a new node.
             let text =
-                format_args!("records were lost; this node will resynchronise from the leader");
+                format_args!("the log was damaged; this node will resynchronise from the leader");
             cx.write_log(Level::Warn, "raft", text);
             self.stage = Stage::Recovering(RecoveredReplicas::default());
             if let Some(credential) = &mut self.credential {
@@ -259,6 +261,7 @@ impl Database {
             info.configured_bytes,
         );
 
+        log.forget_loss();
         self.volume.set_owner(log.identity());
         self.stage = match RunningStore::new(info, recovery, capacity, log, prng) {
             Ok(running) => Stage::Running(Box::new(running)),
@@ -450,6 +453,7 @@ impl Subsystem for Database {
                 self.follow_enrollment(cx, is_enrollable);
             }
 
+            self.maybe_replace_log(storage, cx);
             let mut log = storage.step_log(&LOG, now, &mut |lsn, record| self.replay(lsn, record));
             let is_loaded = cx.config.disk == ConfigDisk::Loaded;
             self.update_stage(log.as_deref_mut(), is_enrollable, cx);
@@ -510,15 +514,7 @@ impl Subsystem for Database {
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         self.snapshot_health.visit_warning(visit);
         self.health.visit_warning(visit);
-        if self.volume.is_lost {
-            let text =
-                format_args!("the store's snapshot is gone; back up the store before a reboot");
-            visit("help backup", text);
-        }
-        if let Some(error) = &self.volume.error {
-            let text = format_args!("the store cannot use the pool for its snapshots: {error}");
-            visit("storage status", text);
-        }
+        self.volume.visit_warning(visit);
 
         let replicas = self.running().into_iter().flat_map(RunningStore::replicas);
         for (shard, _) in replicas.filter(|(_, it)| it.checks.is_disputed) {

@@ -339,9 +339,9 @@ impl Running {
         if is_broken && !was_broken {
             let name = self.engine.node.map().chunks_volume_name();
             cx.write_log(
-                Level::Error,
+                Level::Warn,
                 "diststore",
-                format_args!("a block map cannot be read; if that lasts, storage system delete diststore {name} --force refills this node"),
+                format_args!("a block map cannot be read; repairing it once other nodes have read their copies; if none has one, storage system delete diststore {name} --force gives up this node's replicas"),
             );
         } else if damaged > damaged_before && !is_broken {
             cx.write_log(

@@ -7,7 +7,7 @@ use crate::subsystem::Machine;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use core::mem::take;
+use core::mem::{replace, take};
 use core::ops::Range;
 use rayos_base::buffer::Buffer;
 use rayos_base::oneshot::Sender;
@@ -15,10 +15,10 @@ use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 use rayos_block::retry::DiskBackoff;
 use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
-use rayos_objects::map::ShardMember;
+use rayos_objects::map::{ShardMember, ShardSet};
 use rayos_objects::node::{ObjectNode, ReplicaIo, ReplicaIoKind, ReplicaIoSender};
 use rayos_objects::peer::{ChunkError, ReplicaDiskStatus};
-use rayos_objects::replica::CHUNK_LOCKS_MAX;
+use rayos_objects::replica::{CHUNK_LOCKS_MAX, ChunkMapState};
 use rayos_objects::volume::{
     ChangeBase, ChangeList, ImageIo, ImageOperation, VOLUME_BYTES_MAX, VolumeFault, VolumeReply,
     VolumeResponse, WriteKind,
@@ -26,8 +26,8 @@ use rayos_objects::volume::{
 use rayos_objects::{PlacementMap, StampedBlocks};
 use rayos_volumes::limits::VOLUME_CHANGES_MAX;
 use rayos_volumes::{
-    ChangeId, DamageKind, VolumeCaller, VolumeChange, VolumeCompletion, VolumeError, VolumeId,
-    VolumeKind, VolumeName, VolumeOperation, VolumeOwner, VolumeRequest, VolumeState, Volumes,
+    ChangeId, VolumeCaller, VolumeChange, VolumeCompletion, VolumeError, VolumeId, VolumeKind,
+    VolumeName, VolumeOperation, VolumeOwner, VolumeRequest, VolumeState, Volumes,
 };
 
 const OWNER: VolumeOwner = VolumeOwner::Diststore;
@@ -64,6 +64,8 @@ struct ImageChange {
 struct ReplicaScan {
     /// Whether the volume of the chunks is durable.
     is_durable: bool,
+    /// Whether the pool has found damage in that volume.
+    has_damaged_chunks: bool,
     referenced_bytes: u64,
     repeat_at: Instant,
 }
@@ -74,6 +76,8 @@ pub(super) struct PoolReplicas {
     volume: Option<(VolumeId, u32)>,
     /// A damaged page of that volume's block map. The disk is unwritable while this is set.
     damaged_page: Option<DamagedMapPage>,
+    /// The change that erases that volume.
+    erasure: Option<ChangeId>,
     scan: ReplicaScan,
     /// The I/O buffers, which are allocated on first use and then reused.
     buffers: Vec<Buffer>,
@@ -194,18 +198,23 @@ impl ReplicaScan {
         let name = node.map().chunks_volume_name();
         let mut scan = Self::default();
         let mut images = Vec::new();
+        let mut damaged_images = Vec::new();
         volumes.visit_volumes(OWNER, &mut |it| {
             let is_usable = !matches!(it.state, VolumeState::Created | VolumeState::Deleted);
             if is_usable && let Some(suffix) = it.name.strip_prefix(name.as_str()) {
                 scan.is_durable |= suffix.is_empty();
+                scan.has_damaged_chunks |= suffix.is_empty() && it.is_damaged;
                 scan.referenced_bytes += it.referenced_bytes;
-                images.extend(suffix.trim_start_matches('-').parse::<u64>());
+                let image = suffix.trim_start_matches('-').parse::<u64>().ok();
+                images.extend(image);
+                damaged_images.extend(image.filter(|_| it.is_damaged));
             }
         });
 
         // A pause for each image keeps the cost of the scans level, however many snapshots there are.
         scan.repeat_at = now + Duration::from_millis(images.len() as u64);
         node.state().volumes.images = images;
+        node.state().volumes.damaged_images = damaged_images;
         scan
     }
 }
@@ -229,30 +238,77 @@ impl PoolReplicas {
         let found =
             found.map(|(volume, pool)| (volume, ShardMember::disk_id(pool, volume.number())));
         if self.volume != found || !self.scan.is_durable || now >= self.scan.repeat_at {
-            self.scan = ReplicaScan::run(node, volumes, now);
+            let before = replace(&mut self.scan, ReplicaScan::run(node, volumes, now));
+            let own = &mut node.state().own;
+            if self.scan.has_damaged_chunks
+                && !before.has_damaged_chunks
+                && own.unscrubbed.count() == 0
+            {
+                // The pool does not say which chunks are damaged.
+                own.unscrubbed = ShardSet::ALL;
+            }
         }
 
-        let mut state = node.state();
         if self.volume != found {
             self.volume = found;
             self.damaged_page = None;
-            state.replica.damaged.clear();
+            node.state().replica.damaged.clear();
+            node.state().replica.chunk_map = ChunkMapState::Intact;
         }
         if let Some((volume, _)) = found {
-            self.damaged_page
-                .take_if(|page| page.has_recovered(volumes, volume, now));
+            self.repair_chunk_map(node, volumes, volume, now);
         }
 
+        let mut state = node.state();
+        let is_intact = state.replica.chunk_map == ChunkMapState::Intact;
         state.own.disk = found
             .filter(|_| self.scan.is_durable)
             .map(|(_, id)| ReplicaDiskStatus {
                 id,
-                is_writable: pool.lost_pages == 0 && self.damaged_page.is_none(),
+                is_writable: pool.lost_pages == 0 && is_intact,
                 // Snapshots share most of what they reference.
                 used_bytes: pool.used_bytes.min(self.scan.referenced_bytes),
                 free_bytes: pool.free_bytes,
                 pool_bytes: pool.size_bytes,
             });
+    }
+
+    /// Tells the engine whether the block map of the chunks is damaged, and erases them once it has released them.
+    fn repair_chunk_map(
+        &mut self,
+        node: &ObjectNode,
+        volumes: &mut Volumes,
+        volume: VolumeId,
+        now: Instant,
+    ) {
+        if let Some(id) = self.erasure {
+            let Some(result) = volumes.poll_change(id) else {
+                return;
+            };
+            self.erasure = None;
+            if result.is_ok() {
+                self.damaged_page = None;
+                node.on_chunks_erased();
+            }
+        }
+
+        self.damaged_page
+            .take_if(|page| page.has_recovered(volumes, volume, now));
+        // In a read-only pool, no request may come upon the page.
+        let is_damaged = self.damaged_page.is_some()
+            || volumes.view().lost_pages > 0 && volumes.has_damaged_map(volume);
+
+        let chunk_map = &mut node.state().replica.chunk_map;
+        match *chunk_map {
+            _ if !is_damaged => *chunk_map = ChunkMapState::Intact,
+            ChunkMapState::Intact => *chunk_map = ChunkMapState::Damaged { since: now },
+            ChunkMapState::Damaged { .. } => {}
+            ChunkMapState::Released => {
+                let volume = node.map().chunks_volume_name();
+                let erase = VolumeChange::Erase { volume };
+                self.erasure = volumes.submit_change(OWNER, erase).ok();
+            }
+        }
     }
 
     /// Starts and advances the engine's requests. Returns whether any has begun or ended.
@@ -460,12 +516,11 @@ impl PoolReplicas {
         match (&done.result, read_bytes(&done.request)) {
             (Ok(()), Some(stored)) => StampedBlocks::parse(stored).ok_or(ChunkError::Damaged),
             (Ok(()), None) => Ok(StampedBlocks::default()),
-            (Err(VolumeError::Damaged { damage }), read) => {
-                let is_in_map = matches!(damage.kind, DamageKind::Map(_)) || read.is_none();
+            (Err(VolumeError::Damaged { damage }), _) => {
                 let is_current = self
                     .volume
                     .is_some_and(|(volume, _)| volume == done.request.volume);
-                if is_in_map && is_current {
+                if damage.is_in_map() && is_current {
                     self.damaged_page = Some(DamagedMapPage {
                         block: damage.block,
                         backoff: DiskBackoff::default(),

@@ -1,6 +1,7 @@
 //! `storage logs` and `storage accept-loss`.
 
 use super::pool::PoolProblem;
+use crate::storage::system_disk::AcceptedLoss;
 use crate::storage::{Lookup, Storage, SubsystemLogs};
 use crate::subsystem::*;
 use alloc::vec::Vec;
@@ -138,24 +139,17 @@ fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
         // `accept_loss` returns an error if the log is not damaged.
         _ => {
             let storage = cx.get_mut::<Storage>();
-            if code.is_some()
-                && name != VOLUMES
-                && let Some(logs) = storage.system_disk.logs_mut()
-                && logs.mirror.maybe_fail_over()
-            {
-                report.text("").line(format_args!(
+            let accepted = match name {
+                VOLUMES => storage.pool.accept_loss().map(|()| AcceptedLoss::Deleted),
+                _ => storage.system_disk.accept_loss(name),
+            };
+            let text = match accepted? {
+                AcceptedLoss::Deleted => format_args!("deleted the lost records of the {name} log"),
+                AcceptedLoss::FailedOver => format_args!(
                     "deleted nothing; reading the {name} log from the mirror; see storage logs, then run storage scrub"
-                ));
-                return Ok(CommandOutcome::Done);
-            }
-
-            match name {
-                VOLUMES => storage.pool.accept_loss()?,
-                _ => storage.system_disk.accept_loss(name)?,
-            }
-            report
-                .text("")
-                .line(format_args!("deleted the lost records of the {name} log"));
+                ),
+            };
+            report.text("").line(text);
             Ok(CommandOutcome::Done)
         }
     }

@@ -156,7 +156,7 @@ fn add_missing(cx: &KernelContext, report: &mut Report) {
     let add: &mut Visitor<'_> = &mut |what, reason| {
         table.row(cells! { what, reason });
     };
-    visit_storage_faults(cx.get::<Storage>(), add);
+    visit_storage_faults(cx, add);
     visit_store_faults(cx, add);
     visit_device_faults(cx, add);
 }

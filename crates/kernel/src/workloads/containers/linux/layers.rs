@@ -13,6 +13,7 @@
 //! Invariant: a volume gets a layer's name only once it is durable, and that name is computed from what was written.
 
 use super::image::LinuxImage;
+use crate::cluster::Cluster;
 use crate::storage::Storage;
 use crate::storage::volume_client::{self, CHUNK_BYTES};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
@@ -334,7 +335,8 @@ pub(crate) async fn collect(cx: &mut TaskContext, retention: Duration) {
         return;
     }
     read_programs(cx).await;
-    while let Some(name) = cx.with(|cx, _| next_unused(cx, retention)) {
+    while let Some(name) = cx.with(|cx, _| next_blocking(cx).or_else(|| next_unused(cx, retention)))
+    {
         let _lock = lock(cx, &name).await;
         let name = VolumeName::truncated(&name);
         if change_layers(cx, VolumeChange::Delete { name })
@@ -345,6 +347,18 @@ pub(crate) async fn collect(cx: &mut TaskContext, retention: Duration) {
             return;
         }
     }
+}
+
+/// A layer that keeps the pool read-only, so that its replacement cannot be fetched from another node.
+fn next_blocking(cx: &KernelContext) -> Option<String> {
+    let volumes = &cx.get::<Storage>().volumes;
+    if volumes.view().lost_pages == 0 || cx.get::<Cluster>().joined_nodes().is_empty() {
+        return None;
+    }
+    volume_names(cx).into_iter().find(|name| {
+        let volume = volumes.volume_named(OWNER, name);
+        volume.is_ok_and(|it| volumes.has_damaged_map(it))
+    })
 }
 
 fn next_unused(cx: &mut KernelContext, retention: Duration) -> Option<String> {
