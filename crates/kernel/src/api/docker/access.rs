@@ -7,7 +7,9 @@
 //! audit trail apply as in the shell, even if a handler forgets a check.
 
 use super::{Docker, Lookup};
+use crate::security::users::Scope;
 use crate::subsystem::{Failure, KernelContext, Permit};
+use crate::workloads::schedule::inventory::{self, ContainerKind};
 use alloc::format;
 use rayos_base::subject::Subject;
 use rayos_docker::{
@@ -89,6 +91,22 @@ pub(super) const fn command_for(route: &Route) -> (&'static str, OnDisconnect) {
             NetworkRoute::Delete(_) | NetworkRoute::Prune => ("network delete", Finish),
             NetworkRoute::Connect(_) | NetworkRoute::Disconnect(_) => ("schedule set", Finish),
         },
+    }
+}
+
+/// Whether a request must fail if this node cannot catch up with the cluster. A change that finds nothing to do writes
+/// nothing, so a node that is cut off would otherwise report success.
+pub(super) fn needs_quorum(cx: &KernelContext, scope: &Scope, route: &Route) -> bool {
+    use LifecycleRoute::{Delete, Restart, Start, Stop};
+    match route {
+        // The container's own node carries these out, and answers them.
+        Route::Stream(_) | Route::Archive(_) => false,
+        Route::Lifecycle(Start(name) | Stop(name) | Restart(name) | Delete(name)) => {
+            let found = inventory::lookup(cx, name, &|it| scope.sees(it.project.as_deref()));
+            let node = Some(cx.config.current().node());
+            !found.is_some_and(|it| it.kind == ContainerKind::Bound && it.node == node)
+        }
+        _ => command_for(route).1 == OnDisconnect::Finish,
     }
 }
 

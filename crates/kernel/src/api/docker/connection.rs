@@ -6,6 +6,7 @@ use super::{Docker, Lookup};
 use super::{archive, containers, images, lifecycle, networks, streams, system, volumes};
 use crate::security::users::{Authenticator, Scope};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, SharedPipe, TaskContext};
+use crate::workloads::schedule::inventory;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use core::cell::Cell;
@@ -101,7 +102,7 @@ impl Connection {
         let change = cx.with(|cx, _| ConfigChange::by_subject(self.caller.subject, command, cx));
         exchange.caller.change = Some(change);
         self.on_disconnect.set(on_disconnect);
-        let result = dispatch(cx, exchange, route).await;
+        let result = handle(cx, exchange, route).await;
         self.on_disconnect.set(OnDisconnect::Cancel);
         if let Err(error) = &result {
             cx.with(|cx, _| access::on_failed(cx, &permit, error));
@@ -125,6 +126,17 @@ fn take_request(input: &mut VecDeque<u8>) -> Result<Option<Request>, ApiError> {
     };
     input.drain(..length);
     Ok(Some(request))
+}
+
+async fn handle(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    route: Route,
+) -> Result<(), ApiError> {
+    if cx.with(|kernel, _| access::needs_quorum(kernel, exchange.caller.scope(), &route)) {
+        inventory::catch_up_for_change(cx).await?;
+    }
+    dispatch(cx, exchange, route).await
 }
 
 fn dispatch<'a>(

@@ -13,7 +13,8 @@ pub(crate) use super::view::{ContainerKind, ContainerView};
 use super::{Lookup, Scheduler};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
-use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
+use crate::storage::commands::files::is_storage_ready;
+use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::service::record::{key_of, service_name};
 use crate::workloads::containers::{ContainerSettings, Containers};
@@ -200,6 +201,18 @@ pub(crate) async fn catch_up(cx: &mut TaskContext) {
     cx.with(|kernel, _| refresh(kernel));
 }
 
+/// Like `catch_up`, but fails without a quorum. Call this before deciding what a change has to do, because outdated
+/// state may show nothing to do, or lack what the change must keep.
+pub(crate) async fn catch_up_for_change(cx: &mut TaskContext) -> Result<(), Failure> {
+    cx.wait_until(is_storage_ready).await;
+    if cx.with(|kernel, _| kernel.config.is_shared) {
+        cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
+        ConfigChange::catch_up(cx).await?;
+        cx.with(|kernel, _| refresh(kernel));
+    }
+    Ok(())
+}
+
 /// Updates the inventory with what this node has learned since the scheduler's last round.
 pub(crate) fn refresh(cx: &mut KernelContext) {
     cx.with(Scheduler::round);
@@ -210,13 +223,23 @@ pub(crate) async fn list(cx: &mut TaskContext) -> Vec<ContainerView> {
     cx.with(|kernel, _| containers(kernel).cloned().collect())
 }
 
-/// Finds a container by its ID, its name, or an unambiguous prefix of its ID. Only the containers for which
-/// `is_visible` is true are considered.
+/// Catches up with the cluster, and then finds a container as `lookup` does.
 pub(crate) async fn find(
     cx: &mut TaskContext,
     reference: &str,
     is_visible: &dyn Fn(&ContainerView) -> bool,
 ) -> Option<ContainerView> {
+    catch_up(cx).await;
+    cx.with(|kernel, _| lookup(kernel, reference, is_visible).cloned())
+}
+
+/// Finds a container by its ID, its name, or an unambiguous prefix of its ID. Only the containers for which
+/// `is_visible` is true are considered.
+pub(crate) fn lookup<'a>(
+    cx: &'a KernelContext,
+    reference: &str,
+    is_visible: &dyn Fn(&ContainerView) -> bool,
+) -> Option<&'a ContainerView> {
     let name = reference.trim_prefix('/');
     let tests: [&dyn Fn(&ContainerView) -> bool; 4] = [
         &|it| it.id == reference,
@@ -224,16 +247,13 @@ pub(crate) async fn find(
         &|it| it.name == name,
         &|it| !reference.is_empty() && it.id.starts_with(reference),
     ];
-    catch_up(cx).await;
-    cx.with(|kernel, _| {
-        for test in tests {
-            let mut found = containers(kernel).filter(|it| is_visible(it) && test(it));
-            if let Some(first) = found.next() {
-                return found.next().is_none().then(|| first.clone());
-            }
+    for test in tests {
+        let mut found = containers(cx).filter(|it| is_visible(it) && test(it));
+        if let Some(first) = found.next() {
+            return found.next().is_none().then_some(first);
         }
-        None
-    })
+    }
+    None
 }
 
 /// Identifies a container of Docker Compose for the cluster's timeline of events. `name` is the container's name

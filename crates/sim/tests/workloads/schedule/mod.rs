@@ -4,6 +4,7 @@ mod application;
 mod compose;
 mod compose_ports;
 mod compose_updates;
+mod cut_off;
 mod directory;
 mod docker_networks;
 mod docker_volumes;
