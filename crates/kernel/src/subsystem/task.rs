@@ -8,7 +8,7 @@
 //! Limits: callers must bound the number of their background tasks, whose reports are discarded.
 
 use super::context::KernelContext;
-use super::{CommandSlot, SharedPipe};
+use super::{Call, CommandResult, CommandSlot, HandlerFn, SharedPipe};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::string::String;
@@ -71,6 +71,9 @@ pub struct TerminalOutput {
 
 pub type DeferredAction = Box<dyn FnOnce(&mut KernelContext)>;
 
+/// A command's handler together with its arguments.
+type DeferredHandler = Box<dyn FnOnce(&mut KernelContext, &mut Report) -> CommandResult>;
+
 /// How the output of a task is used.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TaskPurpose {
@@ -97,6 +100,8 @@ pub struct Task {
     shared: Rc<Shared>,
     wake_flag: Arc<WakeFlag>,
     work: LocalBoxFuture<'static, Result<(), Failure>>,
+    /// Runs once `work` has succeeded.
+    handler: Option<DeferredHandler>,
 }
 
 /// A task's handle to the kernel context and the report, which are lent to the task during each poll.
@@ -149,6 +154,38 @@ impl CommandOutcome {
     {
         Self::Wait(Task::new(timeout, TaskPurpose::Show, work))
     }
+
+    /// Like `wait`, and passes `call` to `handler` if `work` succeeds. The handler must return `Done` or `Wait`.
+    pub(crate) fn wait_before<W>(
+        call: &Call,
+        handler: HandlerFn,
+        timeout: Duration,
+        work: W,
+    ) -> Self
+    where
+        W: AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
+    {
+        let Call {
+            command,
+            action,
+            subject,
+            ..
+        } = *call;
+        let words = Vec::from_iter(call.arguments.iter().copied().map(String::from));
+
+        let mut task = Task::new(timeout, TaskPurpose::Show, work);
+        task.handler = Some(Box::new(move |cx, report| {
+            let arguments = Vec::from_iter(words.iter().map(String::as_str));
+            let call = Call {
+                command,
+                action,
+                arguments: &arguments,
+                subject,
+            };
+            handler(&call, cx, report)
+        }));
+        Self::Wait(task)
+    }
 }
 
 impl Task {
@@ -185,6 +222,7 @@ impl Task {
             shared,
             wake_flag: Arc::new(WakeFlag(AtomicBool::new(true))),
             work: Box::pin(async move { work(cx).await }),
+            handler: None,
         }
     }
 
@@ -223,13 +261,35 @@ impl Task {
             self.swap(cx, report);
             cx.user_commands.current = None;
             if let Poll::Ready(result) = polled {
-                return Some(result);
+                return match self.handler.take() {
+                    Some(handler) if result.is_ok() => self.continue_with(handler, cx, report),
+                    _ => Some(result),
+                };
             }
         }
 
         let timeout = self.timeout;
         let failure = || Failure::new(format_args!("timed out after {timeout}; try again"));
         (now >= deadline).then(|| Err(failure()))
+    }
+
+    /// Runs `handler`. If that starts a task, the new task takes the place of this one.
+    fn continue_with(
+        &mut self,
+        handler: DeferredHandler,
+        cx: &mut ContextOwner,
+        report: &mut Box<Report>,
+    ) -> Option<Result<(), Failure>> {
+        let mut next = match handler(cx, report) {
+            Ok(CommandOutcome::Wait(next)) => next,
+            outcome => return Some(outcome.map(drop)),
+        };
+
+        next.slot = self.slot.take();
+        next.set_stdin(self.shared.stdin.take());
+        next.set_caller(self.shared.caller.get());
+        *self = next;
+        self.advance(cx, report)
     }
 
     pub(crate) fn progress_deadline(&self) -> Option<Instant> {

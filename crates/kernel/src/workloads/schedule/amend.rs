@@ -1,7 +1,9 @@
 //! Commands that show or change single options of a service.
 
 use super::Lookup;
-use super::changes::{commit, deploy, ensure_diststore, revise_and_describe, run_options};
+use super::changes::{
+    after_catch_up, commit, deploy, ensure_diststore, revise_and_describe, run_options,
+};
 use super::commands::{NO_SERVICE, SERVICE, binding_of};
 use super::inventory::{self, ContainerKind, ContainerView};
 use super::lifecycle::{self, LifecycleError};
@@ -21,13 +23,15 @@ use rayos_base::report::Report;
 use rayos_service::ServiceSpec;
 use rayos_service::options::{CommandLine, OptionSet};
 use rayos_workloads::run::StopOptions;
+use rayos_workloads::state::Binding;
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
     actions! {
         "set" [SERVICE, options_of!(set_options())] "update a service's image or some options, and keep the others",
-            ADMINISTER_FROM_FILE, mutating(|call, cx, _| set(call, cx, &call.arguments[1..]));
-        "restart" [SERVICE] "replace a service's replicas, one at a time", ADMINISTER, mutating(restart);
+            ADMINISTER_FROM_FILE, mutating(|call, cx, report| on_service(call, cx, report, set));
+        "restart" [SERVICE] "replace a service's replicas, one at a time",
+            ADMINISTER, mutating(|call, cx, report| on_service(call, cx, report, restart));
         "options" [SERVICE] "show a service's image and options", AUDIT, read_only(options);
     },
 )];
@@ -39,6 +43,19 @@ const IMAGE: &[OptionSpec<Option<String>>] = choices! { it, word;
 fn set_options() -> Vec<OptionSpec<()>> {
     let others = run_options().into_iter().filter(|it| it.name != "--name");
     IMAGE.iter().map(OptionSpec::erased).chain(others).collect()
+}
+
+/// Runs a handler that changes a service. Only a service that is bound to this node needs no quorum.
+fn on_service(
+    call: &Call,
+    cx: &mut KernelContext,
+    report: &mut Report,
+    handler: HandlerFn,
+) -> CommandResult {
+    match binding_of(call, cx) {
+        Binding::Node => handler(call, cx, report),
+        Binding::Cluster => after_catch_up(call, handler),
+    }
 }
 
 /// Returns the service that a command names, and its specification as it is stored, without the image's defaults.
@@ -67,7 +84,11 @@ fn rollback_warning(name: &str, cx: &KernelContext) -> Option<String> {
     ))
 }
 
-fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
+fn set(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    amend(call, cx, &call.arguments[1..])
+}
+
+fn amend(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     if changes.is_empty() {
         return Err(call.missing_argument(1));
     }
@@ -157,7 +178,7 @@ fn restart(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
     }
 
     let marker = format!("RAYOS_RESTART={}", Hex(&cx.random_bytes::<4>()));
-    set(call, cx, &["--env", &marker])
+    amend(call, cx, &["--env", &marker])
 }
 
 fn options(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

@@ -6,7 +6,7 @@
 
 use super::commands::{NO_SERVICE, SERVICE, binding_of};
 use super::resource::SchedulerResource;
-use super::{Lookup, Scheduler, confinement, shared_paths};
+use super::{Lookup, Scheduler, confinement, inventory, shared_paths};
 use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::cluster::objects::{DEFAULT_REPLICAS, has_placement_map, start_storage};
 use crate::storage::Storage;
@@ -89,6 +89,18 @@ pub(super) fn store_and_report(request: TableUpdate, done: String) -> CommandRes
         cx.print_line(format_args!("{done}"));
         Ok(())
     })
+}
+
+/// Runs `handler` once this node has caught up with the cluster, and fails without a quorum. A handler needs this if it
+/// decides what to do before its `commit`, which repeats only the edit.
+pub(crate) fn after_catch_up(call: &Call, handler: HandlerFn) -> CommandResult {
+    let catch_up = async |mut cx: TaskContext| inventory::catch_up_for_change(&mut cx).await;
+    Ok(CommandOutcome::wait_before(
+        call,
+        handler,
+        CONFIGURE_TIMEOUT,
+        catch_up,
+    ))
 }
 
 /// A callback that edits the configuration, and returns the text that the command prints.

@@ -6,7 +6,7 @@
 //! Invariant: a command that was interrupted can be repeated. So `project delete` deletes the services last, because
 //! their settings tell which volumes the project has.
 
-use super::changes::commit;
+use super::changes::{after_catch_up, commit};
 use super::commands::{service_state, warn};
 use super::overview::ServiceState;
 use super::rollout::{wait_for, wait_for_run};
@@ -51,10 +51,12 @@ pub(super) const COMMANDS: CommandTable = &[command(
     "schedule apply creates and updates a project. A service stops before those that it depends on. Volumes that have snapshots are deleted only with --force.",
     actions! {
         "list" [] "list the projects of the cluster and of this node", READ_ONLY, read_only(list);
-        "stop" [PROJECT] "stop a project's services", ADMINISTER, mutating(stop);
-        "start" [PROJECT] "start the services that project stop has stopped", ADMINISTER, mutating(start);
+        "stop" [PROJECT] "stop a project's services",
+            ADMINISTER, mutating(|call, cx, report| on_project(call, cx, report, stop));
+        "start" [PROJECT] "start the services that project stop has stopped",
+            ADMINISTER, mutating(|call, cx, report| on_project(call, cx, report, start));
         "delete" [PROJECT, VOLUMES, FORCE] "delete a project's services, and with --volumes its data and logs",
-            ADMINISTER_TO_FILE, mutating(delete);
+            ADMINISTER_TO_FILE, mutating(|call, cx, report| on_project(call, cx, report, delete));
     },
 ).with_examples(&["schedule apply shop.yml", "project show shop", "project logs shop --since 8h --grep error", "project stop shop", "project start shop", "project delete shop --volumes"])];
 
@@ -138,6 +140,19 @@ fn published_ports(state: &ScheduleState, project: &str) -> String {
         }
     }
     all.join(" ")
+}
+
+/// Runs a handler that changes a project. Only a project of this node alone needs no quorum.
+fn on_project(
+    call: &Call,
+    cx: &mut KernelContext,
+    report: &mut Report,
+    handler: HandlerFn,
+) -> CommandResult {
+    if Project::find(call, cx).is_ok_and(|it| it.binding == Binding::Node) {
+        return handler(call, cx, report);
+    }
+    after_catch_up(call, handler)
 }
 
 fn stop(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {

@@ -18,6 +18,7 @@ use crate::storage::volume_client::{change_distributed, is_distributed};
 use crate::subsystem::*;
 use crate::workloads::containers::service::running_services;
 use crate::workloads::containers::{KeptVersions, ProjectVersion, storage_names};
+use crate::workloads::schedule::changes::after_catch_up;
 use crate::workloads::schedule::directory::sync::sync_volumes;
 use crate::workloads::schedule::volumes::release_volumes;
 use crate::workloads::vm::Guests;
@@ -230,6 +231,12 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
             snapshot: name_argument(call, SNAPSHOT)?,
         });
     }
+    // Another node may just have started a service that uses the volumes.
+    after_catch_up(call, restore_distributed)
+}
+
+fn restore_distributed(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let target = call.text(VOLUME).unwrap_or_default();
     let word = call.text(SNAPSHOT).unwrap_or_default();
     let name = String::from(word.trim_prefix(&format!("{target}@")));
     let SnapshotCoverage {

@@ -84,3 +84,38 @@ fn a_node_that_is_cut_off_refuses_changes_by_docker_except_to_its_own_containers
     docker(world, CUT_OFF, "POST /containers/own/stop", "", 204);
     docker(world, CUT_OFF, "POST /containers/own/stop", "", 304);
 }
+
+#[test]
+fn a_command_builds_on_the_changes_that_its_node_has_just_missed() {
+    let lan = Segment::new(0);
+    let world = &mut cluster(&lan);
+    create(world, "db");
+
+    for (command, variable) in [
+        ("schedule set plain --env OWN=1", "FIRST=1"),
+        ("schedule restart plain", "SECOND=1"),
+    ] {
+        world.run_for(Duration::from_secs(2));
+        cut_off(&lan);
+        world.exec_ok(LEADER, &format!("schedule set plain --env {variable}"));
+        lan.heal();
+        world.exec_ok(CUT_OFF, command);
+        assert_contains(&world.exec_ok(CUT_OFF, "schedule options plain"), variable);
+    }
+
+    world.run_for(Duration::from_secs(2));
+    cut_off(&lan);
+    create(world, "web");
+    lan.heal();
+    world.exec_ok(CUT_OFF, "project delete shop");
+    let projects = world.exec_ok(CUT_OFF, "project list");
+    assert!(!projects.contains("shop"), "{projects}");
+
+    // What belongs to the node needs no quorum.
+    world.exec_ok(CUT_OFF, "containers run app --name blog-own --project blog");
+    cut_off(&lan);
+    world.run_for(Duration::from_secs(3));
+    world.exec_ok(CUT_OFF, "schedule set blog-own --env A=1");
+    world.exec_ok(CUT_OFF, "project stop blog");
+    assert_contains(&world.exec(CUT_OFF, "project stop new").text, NO_QUORUM);
+}
