@@ -163,7 +163,7 @@ impl DistributedVolumes {
         match (request.operation, request.caller) {
             (_, VolumeCaller::Objects | VolumeCaller::Tenant(_)) => Err(VolumeError::NotLocal),
             _ if self.requests.len() == VOLUME_REQUESTS_MAX => Err(VolumeError::Busy),
-            (VolumeOperation::Flush, _) => Ok(()),
+            (VolumeOperation::Flush | VolumeOperation::Commit, _) => Ok(()),
             _ if request.blocks == 0 || request.block.saturating_add(request.blocks) > blocks => {
                 Err(VolumeError::OutOfRange { blocks })
             }

@@ -72,6 +72,8 @@ pub enum VolumeOperation {
     Flush,
     /// Like `Flush`, but commits the maps. All changes completed before it were born in `Volumes::durable_generation` or
     /// earlier, and all that are submitted after its completion are born later.
+    ///
+    /// A distributed volume reports lost writes to each `Commit`, but only to the first `Flush`.
     Commit,
     /// Unmaps the range, which then reads as zeroes.
     Discard,

@@ -5,6 +5,7 @@ use super::simulation::Simulation;
 use super::{create, read, sim_with_volume, write};
 use crate::chunk::BLOCK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::map::Consistency;
 use crate::peer::ChunkOperation;
 use std::ops::Range;
 
@@ -129,6 +130,31 @@ fn a_primary_outside_the_map_scrubs_its_volume_and_finishes() {
     });
     assert!(sim.run_until(60, |it| !it.node(3).is_scrubbing()));
     assert!(!sim.hosts[1].pool.images[&id][&0].is_damaged);
+}
+
+#[test]
+fn a_commit_leaves_the_report_of_a_lost_write_for_the_writer() {
+    let (mut sim, id) = sim_with_volume(3);
+    sim.run_on(0, async |it| {
+        it.volumes()
+            .set_consistency("disk".into(), Consistency::Eventual)
+            .await
+    })
+    .unwrap();
+    sim.hosts[1].is_full = true;
+    sim.hosts[2].is_full = true;
+    write(&mut sim, 0, id, 7).unwrap();
+
+    let results = sim.run_on(0, async move |it| {
+        let volumes = it.volumes();
+        [
+            volumes.commit(id).await,
+            volumes.flush(id).await,
+            volumes.commit(id).await,
+        ]
+    });
+    let lost = Err(ObjectStoreError::Lost);
+    assert_eq!(results, [lost, lost, Ok(())]);
 }
 
 #[test]

@@ -230,8 +230,25 @@ impl VolumeClient<'_> {
         Ok(())
     }
 
-    /// Waits until all acknowledged writes are durable on a majority.
+    /// Waits until all acknowledged writes are durable on a majority. Like `fsync`, it reports lost writes only once.
     pub async fn flush(&self, id: u64) -> ObjectStoreResult<()> {
+        let primary = self.flushed_primary(id).await?;
+        if take(&mut primary.state().has_lost_writes) {
+            return Err(ObjectStoreError::Lost);
+        }
+        Ok(())
+    }
+
+    /// Like `flush`, for a caller other than the writer. Lost writes are reported again, until the writer has flushed.
+    pub async fn commit(&self, id: u64) -> ObjectStoreResult<()> {
+        let primary = self.flushed_primary(id).await?;
+        if primary.state().has_lost_writes {
+            return Err(ObjectStoreError::Lost);
+        }
+        Ok(())
+    }
+
+    async fn flushed_primary(&self, id: u64) -> ObjectStoreResult<Rc<Primary>> {
         let (primary, _) = self.writer_of(id)?;
         if self.state().early_writes.used_permits() > 0 {
             primary
@@ -239,10 +256,7 @@ impl VolumeClient<'_> {
                 .await?;
         }
         primary.flush(self.node).await?;
-        if take(&mut primary.state().has_lost_writes) {
-            return Err(ObjectStoreError::Lost);
-        }
-        Ok(())
+        Ok(primary)
     }
 }
 

@@ -590,7 +590,8 @@ fn start_request(
         match operation {
             VolumeOperation::Read => return volumes.read(id, blocks).await,
             VolumeOperation::Discard => volumes.discard(id, blocks).await?,
-            VolumeOperation::Flush | VolumeOperation::Commit => volumes.flush(id).await?,
+            VolumeOperation::Flush => volumes.flush(id).await?,
+            VolumeOperation::Commit => volumes.commit(id).await?,
             VolumeOperation::Write { is_synced } => {
                 // Unlike a pool, replicas may keep any subset of the unflushed writes. A log must not precede its data.
                 if kind == WriteKind::Log {

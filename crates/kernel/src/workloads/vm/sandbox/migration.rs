@@ -30,10 +30,10 @@ use rayos_base::digest::Digest;
 use rayos_base::subject::UserId;
 use rayos_peer::bulk::BulkService;
 use rayos_platform::memory::guest::{BYTES_MAX, GuestMemory, NO_MEMORY, PAGE_BYTES};
+use rayos_vmm::STATE_DAMAGED;
 use rayos_vmm::devices::vsock::{SavedVsock, VsockStream};
 use rayos_vmm::devices::{DISK_SLOTS, DiskAddress};
-use rayos_vmm::{STATE_DAMAGED, SliceOutcome};
-use rayos_volumes::{BLOCK_BYTES, VolumeError, VolumeOwner};
+use rayos_volumes::{BLOCK_BYTES, VolumeOperation, VolumeOwner};
 use serde::{Deserialize, Serialize};
 
 /// The first record of the stream.
@@ -136,31 +136,18 @@ impl OutgoingSandbox {
             let disks = claim.running(guests)?.disks.iter();
             Ok::<_, Failure>(Vec::from_iter(disks.map(|it| it.volume.id)))
         })?;
-        let mut flushes = Vec::new();
+        let mut commits = Vec::new();
         for volume in volumes.into_iter().filter(|it| it.is_distributed()) {
-            flushes.push(submit_transfer(cx, VolumeTransfer::flush(volume), &[]).await?);
+            // A flush would take the report of lost writes, which the guest needs if it goes on here.
+            let commit = VolumeTransfer::new(volume, VolumeOperation::Commit, &(0..0));
+            commits.push(submit_transfer(cx, commit, &[]).await?);
         }
 
-        // Wait for every flush even after a failure, because each may report lost writes.
-        let mut result = self.migration.send_round(cx).await;
-        for flush in flushes {
-            if let Err(error) = flush.await? {
-                with_guests(cx, |guests, _| self.on_flush_failed(guests, &error));
-                result = Err(error.into());
-            }
+        self.migration.send_round(cx).await?;
+        for commit in commits {
+            commit.await??;
         }
-        result
-    }
-
-    /// A volume reports lost writes only once. The guest would never learn of them now, so it must not go on.
-    fn on_flush_failed(&self, guests: &mut Guests, error: &VolumeError) {
-        let is_transient = matches!(
-            error,
-            VolumeError::Busy | VolumeError::Mounting | VolumeError::Unreachable(_)
-        );
-        if !is_transient && let Ok(running) = self.migration.claim.running(guests) {
-            running.stop_reason = Some(SliceOutcome::Failed("a volume has failed"));
-        }
+        Ok(())
     }
 
     /// Queues the state of the stopped sandbox, with that of its `containers`. The vsock streams `kept` go on at the
