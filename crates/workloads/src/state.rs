@@ -855,8 +855,8 @@ pub struct ScheduleReader {
 }
 
 impl ScheduleReader {
-    /// Reads the state, and returns whether anything but heartbeats has changed. If a value has an unknown format,
-    /// returns `None` and renews no lease.
+    /// Reads the state, and returns whether anything but heartbeats has changed. If the plan or a request has an
+    /// unknown format, returns `None` and renews no lease.
     pub fn read<'a>(
         &mut self,
         now: Instant,
@@ -896,11 +896,17 @@ impl ScheduleReader {
             self.superseded = plans.first().map(|(number, _)| *number);
         }
 
-        let reports = reports
-            .into_iter()
-            .flatten()
-            .map(|(_, value)| decode::<(NodeNumber, u64, NodeReport)>(value));
-        for ((node, heartbeat, report), _) in reports.collect::<Option<Vec<_>>>()? {
+        for (field, value) in reports.into_iter().flatten() {
+            let Some(((node, heartbeat, report), _)) =
+                decode::<(NodeNumber, u64, NodeReport)>(value)
+            else {
+                // A node that writes another format cannot read the plan, so it has no lease. A heartbeat that never
+                // changes makes it count as gone.
+                if let Some(node) = str::from_utf8(field).ok().and_then(|it| it.parse().ok()) {
+                    leases.on_heartbeat_seen(now, node, 0);
+                }
+                continue;
+            };
             leases.on_heartbeat_seen(now, node, heartbeat);
             has_changed |= state.reports.get(&node) != Some(&report);
             state.reports.insert(node, report);

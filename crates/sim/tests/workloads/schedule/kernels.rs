@@ -1,6 +1,7 @@
 //! Tests an exclusive container whose node is cut off or loses power.
 
 use rayos_base::time::Duration;
+use rayos_kernel::cluster::kv::{Database, TableUpdate};
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::workloads::containers::Containers;
 use rayos_sim::segment::Segment;
@@ -109,6 +110,24 @@ fn an_exclusive_container_is_replaced_within_5_s_and_never_runs_twice() {
         }
         assert_eq!(watch(&mut world, None), host);
     }
+}
+
+#[test]
+fn a_report_in_an_unknown_format_costs_only_its_own_node_the_lease() {
+    let mut world = cluster(&Segment::new(0));
+    let lost = watch(&mut world, None);
+    let other = (lost + 1) % 3;
+
+    // This is all that the others see of a node that has booted another version.
+    world.crash(lost);
+    let report = TableUpdate::new("schedule:reports").put(&(lost + 1).to_string(), vec![0xff]);
+    let database = world.kernel(other).cx().get_mut::<Database>();
+    let written = database.update_table(report);
+    world.wake(other);
+    world.run_for(Duration::from_secs(4));
+    assert!(matches!(written.try_recv(), Some(Ok(Ok(true)))));
+
+    assert_ne!(watch(&mut world, Some(lost)), lost);
 }
 
 #[test]
