@@ -304,10 +304,11 @@ impl<'a> PlacementRequest<'a> {
         nodes.iter().find_map(CandidateNode::needed_bytes)
     }
 
-    /// Whether a node other than `node` could take the replica, with those that must be beside it.
+    /// Whether a node other than `node` could take the replica, with those that must be beside it, once the replicas
+    /// that are leaving have stopped.
     pub fn fits_elsewhere(self, state: &ScheduleState, node: NodeNumber) -> bool {
         let group = ColocationGroup::of(&state.plan, self.needs);
-        let nodes = self.candidates(state, &|it| group.contains(&it.needs));
+        let nodes = self.candidates(state, &|it| it.is_leaving() || group.contains(&it.needs));
         nodes
             .iter()
             .any(|it| it.node != node && it.rejection.is_none())

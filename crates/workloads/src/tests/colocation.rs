@@ -2,6 +2,7 @@
 
 use super::model::CAPACITY;
 use crate::dependency::awaited_job;
+use crate::placement::PlacementRequest;
 use crate::planner::next_plan;
 use crate::state::*;
 use rayos_service::lifecycle::{Dependency, DependencyCondition};
@@ -49,6 +50,24 @@ pub(super) fn settle(state: &mut ScheduleState) -> Vec<NodeNumber> {
         state.plan = plan;
     }
     state.plan.replicas.iter().map(|it| it.node).collect()
+}
+
+#[test]
+fn a_replica_fits_into_the_room_that_a_stopping_one_frees() {
+    let state = &mut cluster();
+    for name in ["a", "b", "c"] {
+        deploy(state, name, 60);
+    }
+    assert_eq!(settle(state), [1, 2, 3]);
+    let fits_elsewhere = |state: &ScheduleState| {
+        PlacementRequest::for_replica(&state.plan.replicas[0]).fits_elsewhere(state, 1)
+    };
+    assert!(!fits_elsewhere(state));
+
+    state.desired.services.remove("c");
+    state.plan = next_plan(state).unwrap();
+    assert!(state.plan.replicas[2].is_leaving());
+    assert!(fits_elsewhere(state));
 }
 
 #[test]
