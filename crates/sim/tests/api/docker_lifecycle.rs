@@ -277,6 +277,22 @@ fn a_restore_starts_what_ran_at_the_backup() {
 }
 
 #[test]
+fn the_first_start_of_a_restored_container_is_no_restart() {
+    let world = &mut cluster("sleep");
+    compose_up(world, "db", "app", "");
+    world.exec_ok(2, "backup target add local backups");
+    world.exec_ok(2, "backup create local");
+    world.exec_ok(2, "project delete shop");
+    world.run_for(SECOND);
+
+    world.exec_ok(2, "backup restore local --force");
+    world.run_for(Duration::from_secs(5));
+    let shown = call(world, "GET /containers/db/json", "", 200);
+    assert_eq!(shown["State"]["Status"], "running");
+    assert_eq!(shown["RestartCount"], 0);
+}
+
+#[test]
 fn a_restore_follows_depends_on_and_repeats_a_failed_start() {
     let set_memory = |world: &mut World, bytes: u32| {
         let body = json!({ "Memory": bytes }).to_string();

@@ -48,7 +48,8 @@ impl Container {
             starts: planned.starts,
             ..RunHistory::default()
         };
-        self.restarts = if is_restart {
+        // A container that a restore has created has never started, although the cluster starts it.
+        self.restarts = if is_restart && planned.starts > 0 {
             planned.restarts.saturating_add(1)
         } else {
             0
