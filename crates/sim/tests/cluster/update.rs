@@ -351,6 +351,12 @@ fn after_a_power_cut_a_drain_does_not_wait_for_a_service_that_needs_the_drained_
         rig.site.world.exec_ok(0, &line);
         rig.site.wait(8000);
     }
+
+    // The database is not ready when the turn begins, so another service has to keep the drain busy.
+    let line = "schedule run busybox:1 --name other --node 2 -- 'repeat; sleep 60'";
+    rig.site.world.exec_ok(0, line);
+    rig.site.world.exec_ok(0, "schedule scale db 0");
+    rig.site.wait(15_000);
     rig.expect(0, "cluster update new", "all nodes have");
     let is_draining = |rig: &mut Rig| {
         rig.site.wait(20);
@@ -359,6 +365,8 @@ fn after_a_power_cut_a_drain_does_not_wait_for_a_service_that_needs_the_drained_
     };
     assert!((0..100).any(|_| is_draining(&mut rig)));
 
+    let line = "schedule scale db 1; schedule delete other";
+    rig.site.world.exec_ok(0, line);
     rig.site.wait(100);
     (0..3).for_each(|machine| rig.site.world.crash(machine));
     (0..3).for_each(|machine| rig.boot(machine));

@@ -77,7 +77,7 @@ pub(crate) fn drain_progress(cx: &KernelContext) -> DrainProgress {
 
 /// Fails while a replica of one of `services` has yet to leave this node, or its replacement is not ready.
 ///
-/// While one of `services` is stranded, replacements are not waited for.
+/// While one of `services`, or a service that is pinned to this node, is stranded, replacements are not waited for.
 pub(crate) fn check_drained(services: &ReadyCounts, cx: &KernelContext) -> Result<(), String> {
     let state = &cx.get::<Scheduler>().state;
     let is_stopping = |it: &&Replica| it.is_leaving() || state.stops_for_reboot(it);
@@ -95,7 +95,10 @@ pub(crate) fn check_drained(services: &ReadyCounts, cx: &KernelContext) -> Resul
     }
 
     // A service that is down and fits on no other node returns only after the reboot, and so do those that need it.
-    if services.keys().any(|it| is_stranded(state, it)) {
+    let rollouts = state.plan.rollouts.iter();
+    let pinned = rollouts.filter(|(_, it)| it.target.needs.node == Some(node(cx)));
+    let mut returning = services.keys().chain(pinned.map(|(name, _)| name));
+    if returning.any(|it| is_stranded(state, it)) {
         return Ok(());
     }
 
