@@ -26,6 +26,9 @@ use crate::rootfs::{self, make_directory, remove, set_time};
 const BUFFER_BYTES: usize = 128 << 10;
 /// How much is decompressed after the end of an archive. That is more than any padding, so gzip's checksum is verified.
 const TRAILER_BYTES_MAX: u64 = 1 << 20;
+/// The decoder keeps a whole window in memory, and half as much again while its buffer grows. The machine that unpacks
+/// layers has 128 MiB. `zstd` stays within 8 MiB unless it gets `--long` or `--ultra`.
+const ZSTD_WINDOW_BYTES_MAX: u64 = 32 << 20;
 
 /// What the current layer has added.
 struct Changeset<'a> {
@@ -77,10 +80,11 @@ pub fn decompress<'a>(mut layer: impl Read + 'a) -> Result<Box<dyn Read + 'a>> {
         BufReader::with_capacity(BUFFER_BYTES, io::Cursor::new(magic.clone()).chain(layer));
     Ok(match magic[..] {
         [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(source)),
-        [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => Box::new(ZstdFrames {
-            source,
-            decoder: FrameDecoder::new(),
-        }),
+        [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => {
+            let mut decoder = FrameDecoder::new();
+            decoder.set_max_window_size(ZSTD_WINDOW_BYTES_MAX);
+            Box::new(ZstdFrames { source, decoder })
+        }
         _ => Box::new(source),
     })
 }
@@ -261,6 +265,14 @@ impl<R: BufRead> Read for ZstdFrames<R> {
                 })) => {
                     io::copy(&mut source.take(length.into()), &mut io::sink())?;
                 }
+                Err(FrameDecoderError::WindowSizeTooBig { requested, max }) => {
+                    let text = format!(
+                        "its zstd window of {} MiB exceeds {} MiB; compress it without --long or --ultra",
+                        requested.div_ceil(1 << 20),
+                        max >> 20
+                    );
+                    return Err(io::Error::new(ErrorKind::InvalidData, text));
+                }
                 result => result
                     .map_err(|error| io::Error::new(ErrorKind::InvalidData, error.to_string()))?,
             }
@@ -304,6 +316,18 @@ mod tests {
         ] {
             assert_eq!(read(&layer).unwrap(), "first, second");
         }
+    }
+
+    #[test]
+    fn a_window_that_would_not_fit_into_the_machine_is_refused() {
+        // One raw block with one byte. The window descriptor has the exponent in its upper five bits (RFC 8878, 3.1.1).
+        let frame = |window_log: u8| {
+            let descriptor = (window_log - 10) << 3;
+            [0x28, 0xb5, 0x2f, 0xfd, 0, descriptor, 0x09, 0, 0, b'a']
+        };
+        assert_eq!(read(&frame(25)).unwrap(), "a");
+        let error = read(&frame(27)).unwrap_err().to_string();
+        assert!(error.contains("window of 128 MiB"), "{error}");
     }
 
     #[test]
