@@ -43,11 +43,23 @@ pub(crate) struct DirectoryEntries {
 pub(crate) struct KnownProjects {
     /// Those that have a service, a volume or a network.
     pub all: SortedSet<String>,
-    /// Those in which a user with limits has chosen a name or an address.
+    /// Those in which a user with limits has chosen a name, an address or a port.
     pub confined: SortedMap<String, AddressBlock>,
+    /// Those whose containers a user with limits may enter.
+    pub with_limited_operator: SortedSet<String>,
 }
 
 impl KnownProjects {
+    /// Whether a project shares `localhost` with the others, in either direction.
+    ///
+    /// The ports there include those on 127.0.0.1, which no host of the LAN reaches. So a user with limits must neither
+    /// connect to them, nor receive what other projects send to them.
+    pub(crate) fn shares_localhost(&self, project: Option<&str>) -> bool {
+        project.is_none_or(|it| {
+            !self.confined.contains_key(it) && !self.with_limited_operator.contains(it)
+        })
+    }
+
     /// The virtual address that a name in this project stands for.
     pub(crate) fn address(&self, project: Option<&str>, name: &str) -> Ipv4Addr {
         match project.and_then(|it| self.confined.get(it)) {

@@ -2,6 +2,8 @@
 //!
 //! The limits are in simulated time, so they do not depend on the host. The guest's boot takes 2.2 s of it.
 
+mod reach;
+
 use crate::cluster::address::{IPV4, Site};
 use crate::{assert_contains, lan_node};
 use rayos_base::time::{Duration, Instant};

@@ -12,6 +12,6 @@ pub use roles::{is_public_key, is_url};
 pub use scope::Scope;
 pub(crate) use scope::outside_limits;
 pub use table::{Authenticator, UserTable};
-pub(crate) use user::limited_operators;
 pub use user::{ConsoleSettings, Role, SecretHash, SshKey, User};
 pub(crate) use user::{NEVER, S3Key};
+pub(crate) use user::{limited_operators, projects_of_limited_operators};

@@ -5,8 +5,8 @@
 //! `check`, which looks at the final settings of each changed service. `ConfigChange::commit` does this, so commands
 //! and API endpoints need not call `check` themselves.
 //!
-//! A project is *confined* once such a user has chosen a host name or an address in it. The project then gets an
-//! `AddressBlock`: a range of virtual IP addresses to which only this project's host names resolve.
+//! A project is *confined* once such a user has chosen a host name, an address or a port in it. The project then gets
+//! an `AddressBlock`: a range of virtual IP addresses to which only this project's host names resolve.
 
 use super::networks::HOST_NETWORK;
 use super::ports::{self, container_names};
@@ -37,6 +37,7 @@ use rayos_base::tenant::Tenant;
 use rayos_config::{Configuration, Resource, ResourceKey};
 use rayos_oci::NetworkFileSystem;
 use rayos_service::ServiceSpec;
+use rayos_service::network::PublishedPort;
 use rayos_service::project::ProjectName;
 use rayos_workloads::peers::PeerScope;
 use rayos_workloads::state::Binding;
@@ -95,8 +96,9 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Marks a project as confined if a user with limits changes its host names, addresses or networks in `draft`. Changing
-/// only an image marks no project.
+/// Marks the projects in which a user with limits has chosen how they are reached.
+///
+/// That is a change of host names, addresses, networks or ports in `draft`. Changing only an image marks no project.
 pub(super) fn mark_projects(
     current: &Configuration,
     draft: &mut Configuration,
@@ -112,7 +114,10 @@ pub(super) fn mark_projects(
         };
         let has_new_names = peer_scope_at(current, key)?.as_ref() != Some(&scope)
             || container_name(current, key) != container_name(draft, key);
-        if has_new_names
+        let old_ports = published_ports(current, key)?;
+        let new_ports = published_ports(draft, key)?;
+        let has_new_port = new_ports.iter().any(|it| !old_ports.contains(it));
+        if (has_new_names || has_new_port)
             && let Some(project) = &scope.project
             && !draft.contains::<ConfinedProject>(project)
         {
@@ -204,6 +209,15 @@ fn host_names(config: &Configuration) -> SortedMap<String, SortedSet<String>> {
 
 fn peer_scope_at(config: &Configuration, key: &ResourceKey) -> Result<Option<PeerScope>, Failure> {
     Ok(definition_at(config, key)?.and_then(|it| it.settings.peer_scope()))
+}
+
+/// Returns a service's published ports, including those on 127.0.0.1.
+fn published_ports(
+    config: &Configuration,
+    key: &ResourceKey,
+) -> Result<Vec<PublishedPort>, Failure> {
+    let network = definition_at(config, key)?.map(|it| it.settings.spec.network);
+    Ok(network.map_or_default(|it| [it.ports, it.loopback_ports].concat()))
 }
 
 fn container_name(config: &Configuration, key: &ResourceKey) -> Option<String> {

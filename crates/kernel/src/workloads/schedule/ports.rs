@@ -407,12 +407,7 @@ fn container_routes(
         }
         let replicas = serving_linux_replicas(state, suspected, name);
 
-        // A limited user must not receive what other projects send to their `localhost`.
-        let project = template
-            .peer_scope
-            .as_ref()
-            .and_then(|it| it.project.as_ref());
-        let is_trusted = project.is_none_or(|it| !entries.projects.confined.contains_key(it));
+        let is_trusted = entries.projects.shares_localhost(project_of(template));
         let network = &template.spec.network;
         for port in network
             .loopback_ports

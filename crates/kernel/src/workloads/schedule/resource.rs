@@ -15,7 +15,7 @@ use super::networks::ContainerNetworkResource;
 use super::ports::{NamesByService, compose_containers};
 use super::{Lookup, Scheduler};
 use crate::net::directory::KnownProjects;
-use crate::security::users::User;
+use crate::security::users::{User, projects_of_limited_operators};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::containers::network::peers::ConfinedProject;
 use crate::workloads::containers::service::record::{ContainerRecord, is_one_off, key_of};
@@ -384,7 +384,11 @@ fn known_projects(config: &Configuration, services: &[ConfiguredService]) -> Kno
     all.extend(volumes.filter_map(|(_, it)| it.project));
     let networks = config.all::<ContainerNetworkResource>();
     all.extend(networks.filter_map(|(_, it)| it.project));
-    KnownProjects { all, confined }
+    KnownProjects {
+        all,
+        confined,
+        with_limited_operator: projects_of_limited_operators(config),
+    }
 }
 
 fn read_jobs(

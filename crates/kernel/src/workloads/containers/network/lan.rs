@@ -1,7 +1,6 @@
 //! A container's address on the LAN: Docker's `--network host` and macvlan.
 
 use crate::net::network::Network;
-use crate::security::users::limited_operators;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::{ContainerSettings, Lookup};
 use alloc::format;
@@ -10,6 +9,7 @@ use core::net::IpAddr;
 use rayos_fabric::router::ipv4;
 use rayos_oci::{FixedAddress, LanSpec};
 use rayos_service::network::{LanMode, MacAddress};
+use rayos_service::project::ProjectName;
 
 impl ContainerSettings {
     /// The MAC address of the container's link on the LAN, if it has one. It is the same on every node.
@@ -24,18 +24,11 @@ impl ContainerSettings {
         )
     }
 
-    /// Whether the container has the published ports of other projects at its `localhost`. They include those on 127.0.0.1,
-    /// which no host of the LAN reaches, so no limited user gets them.
+    /// Whether the container has the published ports of other projects at its `localhost`.
     pub(crate) fn has_host_ports(&self, cx: &KernelContext) -> bool {
-        let confined = &cx.get::<Network>().directory.entries().projects.confined;
-        let is_trusted = |project: &str| {
-            !confined.contains_key(project)
-                && limited_operators(cx.config.current(), project)
-                    .next()
-                    .is_none()
-        };
+        let projects = &cx.get::<Network>().directory.entries().projects;
         self.spec.network.lan == Some(LanMode::Host)
-            && self.project().is_none_or(|it| is_trusted(it.as_str()))
+            && projects.shares_localhost(self.project().map(ProjectName::as_str))
     }
 
     /// Describes the link on the LAN for the init. A fixed address gets the subnet and the router of the node.

@@ -39,8 +39,8 @@ pub(crate) const BRIDGE_NETWORK: &str = "bridge";
 /// Docker's network `none`. The containers that join it do not reach each other.
 pub(crate) const NO_NETWORK: &str = "none";
 
-/// Marks a project in which a limited user has chosen a name or an address. The mark stays when that user is deleted,
-/// because the names and addresses stay too.
+/// Marks a project in which a limited user has chosen a name, an address or a port. The mark stays when that user is
+/// deleted, because those choices stay too.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct ConfinedProject(pub AddressBlock);

@@ -1,0 +1,57 @@
+//! What reaches beyond a project: the `localhost` of others, shared paths and the LAN.
+
+use super::Home;
+use rayos_kernel::net::network::Network;
+use rayos_kernel::registry::Lookup;
+
+const IDLE: &str = "-- 'repeat; sleep 1'";
+
+impl Home {
+    /// Creates a user, and returns a token of that user.
+    fn create_user_with_token(&mut self, name: &str, options: &str) -> String {
+        let world = &mut self.site.world;
+        world.exec_ok(0, &format!("user create {name} {options}"));
+        world.exec_ok(0, &format!("user token create {name} --expires never"))[..32].into()
+    }
+
+    /// Creates or updates a service, and waits until it has a ready replica.
+    fn run_idle_service(&mut self, name: &str, options: &str) {
+        let line = format!("schedule run busybox:1 --name {name} {options} {IDLE}");
+        self.site.world.exec_ok(0, &line);
+        self.wait_for("ps | where state=ready", name);
+    }
+
+    /// The ports that containers with the host's network have at `localhost`.
+    fn localhost_ports(&mut self) -> Vec<u16> {
+        self.site.wait(1000);
+        let cx = self.site.world.kernel(0).cx();
+        let router = cx.get::<Network>().container_router.borrow();
+        router.host_ports().map(|(_, port)| port).collect()
+    }
+}
+
+#[test]
+fn a_limited_user_gets_nothing_that_other_projects_send_to_localhost() {
+    let mut home = Home::with_one_node();
+    let options = "--project shop --memory 32M --loopback-port 5432:80";
+    home.run_idle_service("shop-web", options);
+    assert_eq!(home.localhost_ports(), [5432]);
+
+    // The user has changed nothing yet, but may enter the container.
+    let root = home.create_user_with_token("root", "--role admin");
+    let ann = home.create_user_with_token("ann", "--role operator --project shop");
+    assert_eq!(home.localhost_ports(), [0_u16; 0]);
+
+    // A port that the user has chosen gains nothing when the user goes.
+    for line in [
+        "user console-login on",
+        &ann,
+        "schedule set shop-web --loopback-port 6379:80",
+        "exit",
+        &root,
+        "user delete ann",
+    ] {
+        home.site.world.exec_ok(0, line);
+    }
+    assert_eq!(home.localhost_ports(), [0_u16; 0]);
+}
