@@ -38,6 +38,7 @@
 mod behaviour;
 mod commands;
 pub(crate) mod container;
+pub(crate) mod grants;
 pub mod images;
 pub mod linux;
 mod logs;

@@ -5,12 +5,12 @@
 //! tenant: it gets an unused one, with the capabilities that the pod's options need. The tenant is released when the
 //! pod's last container is removed.
 //!
-//! Rights are checked at each start, and again when the policy or the tenant's capabilities change. Traffic is checked
-//! separately, where a container's connections are served.
+//! Rights are checked at each start, and again when the policy, the tenant's capabilities or an admin's grants change.
+//! Traffic is checked separately, where a container's connections are served.
 
-use super::Lookup;
 use super::container::{Container, InstanceSlot, State};
 use super::wasm::program::ProgramError;
+use super::{Lookup, grants};
 use crate::handlers::Resource;
 use crate::security::Security;
 use crate::subsystem::KernelContext;
@@ -28,9 +28,15 @@ use rayos_socket::packet::Endpoint;
 /// a reference to it.
 pub(super) type TenantLease = Arc<Tenant>;
 
-/// What a check of a container's rights was based on: the version of the security policy, and the capabilities of the
-/// container's tenant. When either changes, the check must be repeated.
-pub(super) type RightsSnapshot = (u64, CapabilitySet);
+/// What a check of a container's rights was based on. When it changes, the check must be repeated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct RightsSnapshot {
+    policy_epoch: u64,
+    /// The capabilities of the container's tenant.
+    pub(super) held: CapabilitySet,
+    /// `None` if the container needs no grant, so that most containers ignore a change of the configuration.
+    config_generation: Option<u64>,
+}
 
 impl Container {
     /// The tenant that the container acts as.
@@ -64,6 +70,8 @@ impl Container {
     pub fn check_rights(&mut self, cx: &mut KernelContext) -> Result<(), ProgramError> {
         self.checked = Some(self.rights(cx));
         let settings = &self.settings;
+        grants::check(cx.config.current(), &settings.spec)?;
+
         let published = settings.spec.network.ports.iter().map(|it| it.node);
         for port in published.chain(settings.mesh_port) {
             let held = self.check_capability(cx, Capability::Net, Some(port));
@@ -133,7 +141,12 @@ impl Container {
             .handlers
             .grants()
             .held_capabilities(Subject::Tenant(self.tenant()));
-        (cx.get::<Security>().policy.epoch(), held)
+        let may_need_grant = grants::may_need_grant(&self.settings.spec);
+        RightsSnapshot {
+            policy_epoch: cx.get::<Security>().policy.epoch(),
+            held,
+            config_generation: may_need_grant.then_some(cx.config.generation),
+        }
     }
 
     fn check_capability(

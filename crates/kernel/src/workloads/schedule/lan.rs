@@ -4,7 +4,7 @@
 
 use super::Lookup;
 use super::subsystem::Scheduler;
-use crate::security::users::{User, limited_operators};
+use crate::security::users::User;
 use crate::subsystem::*;
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::service::ServiceResource;
@@ -63,7 +63,7 @@ fn set_grant(call: &Call, cx: &mut KernelContext, may_use_lan: bool) -> CommandR
     })
 }
 
-/// Checks that no two links have the same address, and that no user reaches the LAN by entering another's container.
+/// Checks that no two links have the same address.
 pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     let mut earlier = Vec::<ContainerSettings>::new();
     for binding in [Binding::Cluster, Binding::Node] {
@@ -76,10 +76,10 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
             };
             let service = definition.settings;
 
-            let mut why = ungranted_user(config, &service);
+            let mut why = None;
             if resource.replicas > 1 {
                 why = Some("a service with an address on the LAN has at most one replica".into());
-            } else if why.is_none() && !resource.is_dormant() {
+            } else if !resource.is_dormant() {
                 why = earlier.iter().find_map(|it| conflict(it, &service));
                 earlier.push(service);
             }
@@ -92,14 +92,6 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
         }
     }
     Ok(())
-}
-
-fn ungranted_user(config: &Configuration, service: &ContainerSettings) -> Option<String> {
-    let project = service.project()?;
-    let (name, _) = limited_operators(config, project.as_str()).find(|(_, it)| !it.may_use_lan)?;
-    Some(format!(
-        "{name} may enter the containers of {project}, but has no right to the LAN; an admin grants it with: user lan grant {name}"
-    ))
 }
 
 fn conflict(first: &ContainerSettings, second: &ContainerSettings) -> Option<String> {

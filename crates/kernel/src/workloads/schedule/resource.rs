@@ -23,7 +23,7 @@ use crate::workloads::containers::service::{ServiceDefinition, ServiceResource, 
 use crate::workloads::containers::shared_paths::{SharedPath, file_servers};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
-    ContainerSettings, ContainerTable, Containers, HttpPortResource, ImageResource,
+    ContainerSettings, ContainerTable, Containers, HttpPortResource, ImageResource, grants,
 };
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -127,6 +127,7 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
         check_replicas(&definition, &definitions)
             .map_err(|why| error(why.into()).at("replicas"))?;
         check_sharing(&definition, &definitions, &volume_users).map_err(|why| error(why.into()))?;
+        grants::check(config, &resource.spec).map_err(|why| error(why.into()))?;
         table
             .add(Instant::ZERO, definition.settings.clone())
             .map_err(error)?;

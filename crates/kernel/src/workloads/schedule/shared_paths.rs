@@ -2,7 +2,6 @@
 
 use super::changes::{self, edit_schedule};
 use super::{Lookup, Scheduler};
-use crate::security::users::limited_operators;
 use crate::subsystem::*;
 use crate::workloads::containers::images::canonical_name;
 use crate::workloads::containers::linux::image::LinuxImage;
@@ -19,8 +18,7 @@ use rayos_base::report::Report;
 use rayos_base::sorted::SortedSet;
 use rayos_compose::project_path;
 use rayos_config::{Configuration, ResourceError};
-use rayos_oci::{NFS_PORT, NetworkFileSystem, SERVE_NFS_OPTION};
-use rayos_service::ServiceSpec;
+use rayos_oci::{NFS_PORT, SERVE_NFS_OPTION};
 use rayos_service::TextForm;
 use rayos_service::mounts::{is_absolute_path, relative_to};
 use rayos_service::project::{DEFAULT_PROJECT, ProjectName, directory_volume, is_directory_volume};
@@ -76,40 +74,7 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
         };
         return Err(config.error::<SharedPath>(path, why));
     }
-
-    for binding in [Binding::Cluster, Binding::Node] {
-        for (name, resource) in ServiceResource::all(config, binding) {
-            if let Some(why) = ungranted_mount(config, &resource.spec) {
-                return Err(ResourceError::new(
-                    ServiceResource::key(config, binding, name),
-                    why,
-                ));
-            }
-        }
-    }
     Ok(())
-}
-
-/// Returns an error if a limited user could reach a share by entering a container that somebody else has deployed.
-fn ungranted_mount(config: &Configuration, spec: &ServiceSpec) -> Option<String> {
-    let project = spec.project.as_ref()?.as_str();
-    let mut shared = spec
-        .mounts
-        .shared
-        .iter()
-        .filter_map(|it| SharedPath::containing(config, &it.source));
-    let mut shares = spec.mounts.network_mounts.iter();
-    let remedy = match shared.find(|(_, it)| !it.projects.contains(project)) {
-        Some((path, _)) => format!("project shared grant {path} {project}"),
-        None if shares.any(|it| it.file_system != NetworkFileSystem::Cifs) => {
-            "project shared add, in place of the NFS volume".into()
-        }
-        None => return None,
-    };
-    let (name, _) = limited_operators(config, project).next()?;
-    Some(format!(
-        "{name} may enter the containers of {project}, but has no right to a share that they mount; see {remedy}"
-    ))
 }
 
 /// Refuses a change that stops or deletes the server of a shared path while it has clients. They would hang, and lose

@@ -3,6 +3,7 @@
 use super::Home;
 use rayos_kernel::net::network::Network;
 use rayos_kernel::registry::Lookup;
+use rayos_sim::guest::Action;
 
 const IDLE: &str = "-- 'repeat; sleep 1'";
 
@@ -54,4 +55,43 @@ fn a_limited_user_gets_nothing_that_other_projects_send_to_localhost() {
         home.site.world.exec_ok(0, line);
     }
     assert_eq!(home.localhost_ports(), [0_u16; 0]);
+}
+
+#[test]
+fn a_version_that_was_rolled_back_to_ends_when_its_grant_is_revoked() {
+    const GRANTS: [(&str, &str); 2] = [
+        ("user lan grant ann", "has no right to the LAN"),
+        (
+            "project shared grant /mnt/media shop",
+            "has no right to a share",
+        ),
+    ];
+    let mut home = Home::with_one_node();
+    home.create_user_with_token("ann", "--role operator --project shop");
+    home.site.world.exec_ok(0, "project shared add /mnt/media");
+    for (grant, _) in GRANTS {
+        home.site.world.exec_ok(0, grant);
+    }
+    let options = "--project shop --lan macvlan --lan-ip 10.77.0.70 --shared /mnt/media:/media";
+    home.run_idle_service("shop-web", options);
+    home.site.wait(1000);
+
+    // After this, the configuration has a version that needs no grant.
+    let update = "schedule run busybox:1 --name shop-web --project shop --restart no -- 'exit 3'";
+    home.site.world.exec_ok(0, update);
+    home.wait_for("schedule", "rolled back");
+
+    for (grant, reason) in GRANTS {
+        let revocation = grant.replace("grant", "revoke");
+        home.site.world.exec_ok(0, &revocation);
+        home.wait_for("schedule show shop-web", reason);
+
+        // Its restart policy does not bring it back.
+        let started_count = home.count(&Action::Started);
+        home.site.wait(4000);
+        assert_eq!(home.count(&Action::Started), started_count, "{revocation}");
+
+        home.site.world.exec_ok(0, grant);
+        home.wait_for("ps | where state=ready", "shop-web");
+    }
 }

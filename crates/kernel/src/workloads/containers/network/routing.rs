@@ -145,7 +145,7 @@ impl Container {
             endpoint.is_ready = self.is_accepting();
             endpoint.is_allowed = self
                 .checked
-                .is_some_and(|(_, held)| held.contains(Capability::Net));
+                .is_some_and(|it| it.held.contains(Capability::Net));
             endpoint.set_bandwidth(self.settings.spec.resources.network_bytes_per_s);
             self.links.meter.bytes += core::mem::take(&mut endpoint.bytes);
             let uploads = core::mem::take(&mut endpoint.uploads);
