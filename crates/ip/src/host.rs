@@ -10,7 +10,7 @@ use core::net::IpAddr;
 use rayos_base::fixed::Vec;
 use rayos_base::tenant::Tenant;
 use rayos_dhcp::{Lease, LeaseAddresses};
-use rayos_socket::address::{Prefix, is_link_local};
+use rayos_socket::address::{Prefix, is_link_local, link_local_address};
 use rayos_socket::packet::protocol;
 
 const NOT_OPENED: &str = "the port cannot be opened; see net sockets and firewall list";
@@ -45,6 +45,12 @@ impl Stack {
                 .map(IpAddr::V6);
             iface.ipv4.iter().map(|own| own.address).chain(ipv6)
         })
+    }
+
+    /// The IPv6 link-local address of each interface on a network port, even if the interface does not use it now.
+    pub fn link_local_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let on_ports = self.interfaces().filter(|(_, it)| it.port().is_some());
+        on_ports.map(|(_, it)| link_local_address(it.mac.0))
     }
 
     /// Whether the address belongs to this machine.

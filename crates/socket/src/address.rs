@@ -114,6 +114,12 @@ pub const fn eui64_address(prefix: Ipv6Addr, mac: EthernetAddress) -> Ipv6Addr {
     Ipv6Addr::from_bits(network | identifier as u128)
 }
 
+/// The link-local address that a node gives to the card with this MAC address.
+pub const fn link_local_address(mac: [u8; 6]) -> IpAddr {
+    let prefix = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
+    IpAddr::V6(eui64_address(prefix, EthernetAddress(mac)))
+}
+
 pub const fn is_link_local(address: Ipv6Addr) -> bool {
     address.is_unicast_link_local()
 }

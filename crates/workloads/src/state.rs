@@ -540,7 +540,8 @@ pub struct NodeReport {
     pub memory: MemoryReport,
     /// Digest prefixes of the Linux images that the node has unpacked.
     pub unpacked: SortedSet<u64>,
-    /// The addresses of all its cards, which containers must not reach.
+    /// The addresses of all its cards, which containers must neither reach nor claim. The IPv6 link-local ones follow
+    /// from the cards' MAC addresses, and so stand for those too.
     pub card_addresses: Vec<IpAddr>,
     /// The addresses that its containers have on the LAN, by their MAC addresses.
     pub lan_addresses: SortedMap<[u8; 6], core::net::Ipv4Addr>,

@@ -11,6 +11,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_ip::forwarding::is_on_container_network;
 use rayos_ip::stack::Stack;
 use rayos_ip::vm_nics::VlanLink;
+use rayos_socket::address::link_local_address;
 use rayos_socket::packet::protocol::{TCP, UDP};
 
 const ARP: u16 = 0x0806;
@@ -94,7 +95,10 @@ impl ContainerRouter {
         };
         let claimed = claimed_addresses(&frame)?;
         let mut endpoint = endpoint.borrow_mut();
+        // A node whose MAC address the container has may have reported only after the container's start.
+        let has_mac_of_node = is_of_other_node(link_local_address(endpoint.lan?.mac));
         if frame.len() > FRAME_BYTES_MAX
+            || has_mac_of_node
             || claimed.iter().flatten().any(is_protected)
             || !endpoint.maybe_charge(now, frame.len())
         {

@@ -31,7 +31,7 @@ pub(crate) struct DirectoryEntries {
     pub cluster_addresses: SortedSet<IpAddr>,
     /// The addresses of the nodes that have stopped reporting.
     pub lost_addresses: SortedSet<IpAddr>,
-    /// All IPv4 addresses that nodes have reported.
+    /// The `card_addresses` that all nodes have reported.
     pub node_addresses: SortedSet<IpAddr>,
     /// The ready replicas of each Linux service, or all if none is ready. A Compose service has an entry too.
     pub linux_replicas: SortedMap<String, Vec<Ipv4Addr>>,

@@ -544,6 +544,8 @@ impl Scheduler {
         let plan = &self.state.plan;
         replicas.extend(self.machines.step(node, plan, &self.leases, cx));
         let config = &cx.boot_view().config;
+        let stack = cx.get::<Network>().stack();
+        let card_addresses = Vec::from_iter(stack.addresses().chain(stack.link_local_addresses()));
 
         NodeReport {
             plan: plan.number,
@@ -573,7 +575,7 @@ impl Scheduler {
             linux_memory: linux_memory(cx),
             memory: self.gauge.memory.report(),
             unpacked: reported_unpacked(cx),
-            card_addresses: cx.get::<Network>().stack().addresses().collect(),
+            card_addresses,
             lan_addresses: cx
                 .get::<Network>()
                 .container_router

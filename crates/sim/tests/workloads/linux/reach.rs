@@ -1,13 +1,27 @@
 //! What reaches beyond a project: the `localhost` of others, shared paths and the LAN.
 
-use super::Home;
+use super::{Home, TOKEN};
+use crate::lan_node;
 use rayos_kernel::net::network::Network;
 use rayos_kernel::registry::Lookup;
+use rayos_sim::DiskSettings;
 use rayos_sim::guest::Action;
+use rayos_sim::segment::Segment;
 
 const IDLE: &str = "-- 'repeat; sleep 1'";
 
 impl Home {
+    /// Each node has one card, as a PC does. That of node 2 has the address 52:54:00:77:00:02.
+    fn with_three_nodes_on_the_lan() -> Self {
+        let lan = Segment::new(0);
+        let key = "a-cluster-key-0123456789abcdef0123";
+        let nodes = [1, 2, 3].map(|node| {
+            let settings = format!("node={node} founders=3 cluster-key={key} token={TOKEN}");
+            lan_node(&lan, node, DiskSettings::default(), &settings)
+        });
+        Self::new(nodes.into(), lan)
+    }
+
     /// Creates a user, and returns a token of that user.
     fn create_user_with_token(&mut self, name: &str, options: &str) -> String {
         let world = &mut self.site.world;
@@ -94,4 +108,28 @@ fn a_version_that_was_rolled_back_to_ends_when_its_grant_is_revoked() {
         home.site.world.exec_ok(0, grant);
         home.wait_for("ps | where state=ready", "shop-web");
     }
+}
+
+#[test]
+fn a_container_gets_no_address_of_another_node() {
+    let mut home = Home::with_three_nodes_on_the_lan();
+    // Nodes report their addresses once the cluster has a service.
+    let first = "schedule run busybox:1 --name first --replicas 0";
+    home.site.world.exec_ok(0, first);
+    home.site.wait(2000);
+
+    for (name, addresses, reason) in [
+        (
+            "mac",
+            "10.77.0.70 --mac-address 52:54:00:77:00:02",
+            "its MAC address is that of a node",
+        ),
+        ("ip", "10.77.0.2", "10.77.0.2 belongs to a node"),
+    ] {
+        let options = format!("--name {name} --node 1 --lan macvlan --lan-ip {addresses}");
+        let line = format!("schedule run busybox:1 {options} {IDLE}");
+        home.site.world.exec_ok(0, &line);
+        home.wait_for(&format!("schedule show {name}"), reason);
+    }
+    assert_eq!(home.count(&Action::ClaimedAddress), 0);
 }

@@ -10,6 +10,7 @@ use rayos_fabric::router::ipv4;
 use rayos_oci::{FixedAddress, LanSpec};
 use rayos_service::network::{LanMode, MacAddress};
 use rayos_service::project::ProjectName;
+use rayos_socket::address::link_local_address;
 
 impl ContainerSettings {
     /// The MAC address of the container's link on the LAN, if it has one. It is the same on every node.
@@ -41,8 +42,10 @@ impl ContainerSettings {
             .uplink_interface()
             .ok_or("this node has no card on the LAN")?;
         let card = &stack.interfaces[index];
-        if stack.interfaces().any(|(_, it)| it.mac.0 == mac) {
-            return Err("its MAC address is that of the node; choose another".into());
+        let of_nodes = &network.directory.entries().node_addresses;
+        let is_of_this_node = stack.interfaces().any(|(_, it)| it.mac.0 == mac);
+        if is_of_this_node || of_nodes.contains(&link_local_address(mac)) {
+            return Err("its MAC address is that of a node; choose another".into());
         }
 
         let mut fixed = None;
@@ -52,9 +55,10 @@ impl ContainerSettings {
                 .ok_or_else(|| format!("{address} is not in the subnet of this node's LAN"))?;
             if stack.is_local_address(address.into())
                 || stack.cluster.configured().contains(&address.into())
+                || of_nodes.contains(&IpAddr::V4(address))
             {
                 return Err(format!(
-                    "{address} belongs to the node or the cluster; choose another"
+                    "{address} belongs to a node or the cluster; choose another"
                 ));
             }
             let mut routes = stack.routes().filter(|it| it.interface == index);
