@@ -26,6 +26,7 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 const HISTORY_MAX: usize = 16;
 /// If a replica must leave its node, it is replaced after this many failed migrations.
 const TRIES_MAX: u8 = 2;
+const SHARES_MACHINE: &str = "it shares a machine with a container that cannot migrate";
 
 /// Computes the next plan, or returns `None` if the current plan needs no change.
 pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
@@ -143,7 +144,7 @@ pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'s
     others.retain(|it| it.id != replica.id);
     let is_blocked = |it: &&Replica| it.migration.is_some() || own_blocker(state, it).is_some();
     if others.iter().any(is_blocked) {
-        return Some("it shares a machine with a container that cannot migrate");
+        return Some(SHARES_MACHINE);
     }
     None
 }
@@ -161,6 +162,8 @@ fn own_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str>
         "it is a job"
     } else if replica.needs.pod.is_some() {
         "it is part of a pod"
+    } else if rollout.is_some_and(|it| it.target.spec.network.lan.is_some()) {
+        "it has an address on the LAN"
     } else if rollout.is_none_or(|it| it.target.revision != replica.revision)
         || state.desired.moves.contains_key(&replica.id)
     {
@@ -177,6 +180,34 @@ fn own_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str>
         "it has --volume or --network, or its program cannot be saved; see cargo xtask migratable"
     };
     Some(reason)
+}
+
+/// Returns the Linux services that a drain restarts although they run well, each with the reason.
+pub fn restarted_by_drain(state: &ScheduleState) -> SortedMap<&str, &'static str> {
+    let mut services = SortedMap::new();
+    if state.reports.len() < 2 {
+        return services;
+    }
+
+    for replica in &state.plan.replicas {
+        let is_job = state.desired.jobs.contains(&replica.service);
+        let is_moved = replica.needs.can_change_node() && !is_job;
+        let is_settled =
+            state.is_ready(replica) && state.is_current(replica) && replica.migration.is_none();
+        if state.is_linux(replica.revision)
+            && is_moved
+            && is_settled
+            && let Some(why) = own_blocker(state, replica)
+        {
+            // The search is costly, and one for each machine is enough.
+            if !services.contains_key(replica.service.as_str()) {
+                let group = migration_group(state, replica);
+                services.extend(group.iter().map(|it| (it.service.as_str(), SHARES_MACHINE)));
+            }
+            services.insert(replica.service.as_str(), why);
+        }
+    }
+    services
 }
 
 /// Whether the replica's address can follow it to the node `to`. That of a Linux container is routed to any node.

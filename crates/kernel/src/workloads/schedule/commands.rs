@@ -16,6 +16,7 @@ use rayos_base::report::{Report, Value};
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_workloads::placement::{CandidateNode, PlacementRequest};
+use rayos_workloads::planner::restarted_by_drain;
 use rayos_workloads::retained::project_of;
 use rayos_workloads::run::{RunState, RunStatus};
 use rayos_workloads::state::{
@@ -467,6 +468,9 @@ fn why(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .value("priority", needs.priority)
         .text("strategy", state.desired.policy.strategy.name());
 
+    if let Some(why) = restarted_by_drain(state).get(name.as_str()) {
+        fields.text("drain", &format!("restarts it, because {why}"));
+    }
     if let Some(rejected) = rollout.and_then(|it| it.rejected.as_ref()) {
         fields.text(
             "rolled_back",

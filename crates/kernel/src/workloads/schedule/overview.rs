@@ -19,6 +19,7 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_peer::PeerState;
 use rayos_raft::MemberRole;
+use rayos_workloads::planner;
 use rayos_workloads::state::{NodeNumber, ReplicaStatus, Resources, ScheduleState};
 
 /// These commands need no special rights, so even users who are limited to certain projects can run them. The commands
@@ -163,6 +164,12 @@ pub(crate) fn allocatable(cx: &KernelContext) -> Vec<Resources> {
 /// See `ScheduleState::node_without_spare_room`.
 pub(crate) fn node_without_spare_room(cx: &KernelContext) -> Option<NodeNumber> {
     cx.get::<Scheduler>().state.node_without_spare_room()
+}
+
+/// Returns the names of the Linux services that cannot migrate, and that a drain therefore restarts.
+pub(crate) fn restarted_by_drain(cx: &KernelContext) -> Vec<&str> {
+    let services = planner::restarted_by_drain(&cx.get::<Scheduler>().state);
+    services.into_keys().collect()
 }
 
 fn nodes(cx: &KernelContext, own: NodeNumber) -> Vec<NodeSummary> {

@@ -1,7 +1,7 @@
 //! What reaches beyond a project: the `localhost` of others, shared paths and the LAN.
 
 use super::{Home, TOKEN};
-use crate::lan_node;
+use crate::{assert_contains, lan_node};
 use rayos_kernel::net::network::Network;
 use rayos_kernel::registry::Lookup;
 use rayos_sim::DiskSettings;
@@ -132,4 +132,21 @@ fn a_container_gets_no_address_of_another_node() {
         home.wait_for(&format!("schedule show {name}"), reason);
     }
     assert_eq!(home.count(&Action::ClaimedAddress), 0);
+}
+
+#[test]
+fn status_and_a_drain_say_that_a_container_on_the_lan_restarts() {
+    let mut home = Home::with_three_nodes_on_the_lan();
+    home.run_idle_service("hub", "--lan macvlan --lan-ip 10.77.0.70");
+    let drain = format!("cluster drain {}", home.machine() + 1);
+    home.run_idle_service("web", "");
+
+    let world = &mut home.site.world;
+    let note = world.exec_ok(0, "status problems | match migrate");
+    assert_contains(&note, "a drain or an update restarts these");
+    assert!(note.contains("hub") && !note.contains("web"), "{note}");
+
+    let why = "it has an address on the LAN";
+    assert_contains(&world.exec_ok(0, "schedule show hub"), why);
+    assert_contains(&world.exec_ok(0, &drain), why);
 }

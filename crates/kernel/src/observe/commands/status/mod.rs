@@ -11,7 +11,7 @@ use crate::observe::monitor::firing_alerts;
 use crate::observe::problems::{self, Problem};
 use crate::storage::Storage;
 use crate::subsystem::*;
-use crate::workloads::schedule::overview::{ClusterOverview, WorkloadKind};
+use crate::workloads::schedule::overview::{ClusterOverview, WorkloadKind, restarted_by_drain};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -57,6 +57,8 @@ fn run(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         lacking.push(lack.name);
         problems.push(lack.note);
     }
+    // This note may be there for good, so it must not hide the others from the summary.
+    problems.extend(drain_note(cx));
 
     if call.text(0) == Some("problems") {
         add_problems(&problems, report.table("problems", PROBLEM_COLUMNS));
@@ -66,6 +68,14 @@ fn run(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         add_problems(&problems, report.data_table("problems", PROBLEM_COLUMNS));
     }
     Ok(())
+}
+
+fn drain_note(cx: &KernelContext) -> Option<Problem> {
+    let services = restarted_by_drain(cx);
+    let next = format!("schedule show {}", services.first()?);
+    let names = services.join(", ");
+    let text = format!("a drain or an update restarts these, because they cannot migrate: {names}");
+    Some(Problem::new(Severity::Info, text, &next))
 }
 
 fn add_summary(
