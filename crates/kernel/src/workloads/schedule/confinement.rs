@@ -31,6 +31,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cell::LazyCell;
 use core::fmt::Display;
+use core::net::IpAddr;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
@@ -87,6 +88,7 @@ pub(super) fn check(
         if key.kind == ServiceResource::KIND.name {
             check_service(cx, user, draft, key, &may_run)?;
             check_container_name(cx, user, draft, key)?;
+            check_fixed_addresses(cx, user, draft, key)?;
         } else if key.kind == ImageResource::KIND.name && !owns_image(&key.name) {
             return Err(outside_limits("image", &key.name));
         } else if key.kind == Secret::KIND.name && !user.owns(&key.name) {
@@ -249,6 +251,60 @@ fn check_container_name(
         Some(owner) if !user.has_project(&owner) => Err(outside_limits("container name", &name)),
         _ => Ok(()),
     }
+}
+
+/// Refuses to occupy a fixed address that a container of somebody else's project has.
+///
+/// A stopped container does not occupy its addresses, so the user could otherwise keep it from starting.
+fn check_fixed_addresses(
+    cx: &KernelContext,
+    user: &User,
+    draft: &Configuration,
+    key: &ResourceKey,
+) -> Result<(), Failure> {
+    let Some(new) = with_occupied_addresses(draft, key)? else {
+        return Ok(());
+    };
+    let old = with_occupied_addresses(cx.config.current(), key)?;
+
+    let is_own = |it: &ContainerSettings| project_name(it).is_some_and(|it| user.has_project(&it));
+    let all = all_services(draft).chain(all_containers(draft));
+    for other in all.filter(|it| !is_own(it)) {
+        let held = old.as_ref().and_then(|it| common_address(it, &other));
+        if let Some(address) = common_address(&new, &other)
+            && held != Some(address)
+        {
+            return Err(outside_limits("address", &address.to_string()));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the settings of a service that has a fixed address, unless it is a stopped Docker container.
+fn with_occupied_addresses(
+    config: &Configuration,
+    key: &ResourceKey,
+) -> Result<Option<ContainerSettings>, Failure> {
+    let resource = ServiceResource::get(config, Binding::Cluster, &key.name);
+    let occupies_address = resource.is_some_and(|it| {
+        let network = &it.spec.network;
+        let mut joined = network.memberships.iter();
+        let has_address = network.lan_ip.is_some() || joined.any(|it| !it.addresses.is_empty());
+        has_address && !it.is_dormant()
+    });
+    if !occupies_address {
+        return Ok(None);
+    }
+    Ok(definition_at(config, key)?.map(|it| it.settings))
+}
+
+/// Returns a fixed address that both containers have, on the LAN or in one network.
+fn common_address(first: &ContainerSettings, second: &ContainerSettings) -> Option<IpAddr> {
+    let on_lan = first.spec.network.lan_ip;
+    if on_lan.is_some() && on_lan == second.spec.network.lan_ip {
+        return on_lan;
+    }
+    first.peer_scope()?.common_address(&second.peer_scope()?)
 }
 
 fn check_service(

@@ -379,6 +379,27 @@ fn a_limited_user_takes_over_no_address_of_a_host() {
 }
 
 #[test]
+fn a_limited_user_takes_no_address_of_a_stopped_container_of_others() {
+    let mut site = Site::with_proxy();
+    let mut shop = site.run_as_user("shop", SHOP, &["app"]);
+    let endpoint = json!({ "IPAMConfig": { "IPv4Address": "10.77.0.98" } });
+    site.create_plain("gateway", json!({}), 201);
+    let body = json!({ "Container": "gateway", "EndpointConfig": endpoint });
+    site.docker("POST /networks/shop_lan/connect", &body.to_string(), 200);
+
+    let body = json!({
+        "Image": "web",
+        "HostConfig": { "Memory": 256 << 10, "NetworkMode": "shop_lan" },
+        "NetworkingConfig": { "EndpointsConfig": { "shop_lan": endpoint } },
+    });
+    let create = "POST /containers/create?name=shop-thief";
+    shop.expect(&mut site.world, create, &body.to_string(), 201);
+    let start = "POST /containers/shop-thief/start";
+    shop.expect(&mut site.world, start, "", 403);
+    site.start_web("gateway");
+}
+
+#[test]
 fn a_name_with_the_checksum_of_another_neither_blocks_it_nor_takes_it_over() {
     let mut site = Site::with_proxy();
     site.run_as_user("wiki", WIKI, &["app"]);
