@@ -160,7 +160,7 @@ impl ScheduleState {
         need_bytes.max(replica.needs.resources.memory_bytes)
     }
 
-    pub(crate) fn is_short(&self, service: &str) -> bool {
+    pub fn is_short(&self, service: &str) -> bool {
         let staying = self.plan.staying_replicas(service);
         let running = staying.filter(|it| !self.is_completed(it));
         running.count() < self.wanted_running(service)

@@ -171,10 +171,9 @@ fn own_progress(state: &ScheduleState, name: &str) -> RolloutProgress {
         {
             return RolloutProgress::Awaiting(job.into());
         }
-        return placement(
-            state,
-            PlacementRequest::for_template(name, &service.template),
-        );
+        let request = PlacementRequest::for_template(name, &service.template);
+        let problem = placement_problem(state, request);
+        return problem.map_or(RolloutProgress::Underway, RolloutProgress::Stalled);
     }
     if staying.count() > service.replicas {
         return RolloutProgress::Underway;
@@ -182,15 +181,14 @@ fn own_progress(state: &ScheduleState, name: &str) -> RolloutProgress {
     RolloutProgress::Done
 }
 
-fn placement(state: &ScheduleState, request: PlacementRequest<'_>) -> RolloutProgress {
+/// If no node can take a replica, returns the reason of each.
+pub fn placement_problem(state: &ScheduleState, request: PlacementRequest<'_>) -> Option<String> {
     let mut reasons = Vec::new();
     for candidate in request.candidates(state, &Replica::is_leaving) {
-        let Some(reason) = candidate.rejection else {
-            return RolloutProgress::Underway;
-        };
+        let reason = candidate.rejection?;
         reasons.push(format!("node {}: {reason}", candidate.node));
     }
-    RolloutProgress::Stalled(format!("it fits on no node ({})", reasons.join("; ")))
+    Some(format!("it fits on no node ({})", reasons.join("; ")))
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_workloads::placement::{CandidateNode, PlacementRequest};
 use rayos_workloads::planner::restarted_by_drain;
+use rayos_workloads::progress::placement_problem;
 use rayos_workloads::retained::project_of;
 use rayos_workloads::run::{RunState, RunStatus};
 use rayos_workloads::state::{
@@ -279,12 +280,39 @@ fn list(state: &ScheduleState, service: Option<&str>, report: &mut Report) {
         table
             .row(cells! { replica.name().as_str(), replica.node, image, status, problem.as_str() });
     }
+
+    // Evaluating the nodes for all services would take too long.
+    let misfit = service.and_then(|name| misfit(state, name));
     for it in idle_containers(state) {
         if is_listed(it.service) {
-            table
-                .row(cells! { it.name.as_str(), it.node, it.image, it.state.as_str(), it.problem });
+            let problem = match &misfit {
+                Some(why) if it.problem.is_empty() => why.as_str(),
+                _ => it.problem,
+            };
+            table.row(cells! { it.name.as_str(), it.node, it.image, it.state.as_str(), problem });
         }
     }
+    if let Some((name, why)) = service.zip(misfit)
+        && !state.plan.retained.contains_key(name)
+    {
+        let image = state
+            .plan
+            .rollouts
+            .get(name)
+            .map(|it| it.target.image.as_str());
+        table.row(cells! { name, None::<NodeNumber>, image, "pending", why.as_str() });
+    }
+}
+
+/// If a service lacks a replica, and no node could take it, returns why.
+///
+/// A stopped Docker container counts too, because a start that fails leaves it stopped.
+fn misfit(state: &ScheduleState, name: &str) -> Option<String> {
+    if !state.is_short(name) && !state.plan.is_dormant(name) {
+        return None;
+    }
+    let target = &state.plan.rollouts.get(name)?.target;
+    placement_problem(state, PlacementRequest::for_template(name, target))
 }
 
 fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {

@@ -166,6 +166,20 @@ fn the_name_of_a_compose_service_leads_to_its_first_container() {
 }
 
 #[test]
+fn schedule_show_says_that_a_container_fits_on_no_node() {
+    let mut site = Site::with_shop();
+    site.world.exec_ok(0, "cluster drain 1");
+    site.create_plain("solo", json!({}), 201);
+    site.deploy("web --name pending");
+    for name in ["solo", "pending"] {
+        assert_contains(
+            &site.world.exec_ok(0, &format!("schedule show {name}")),
+            "it fits on no node (node 1: the node is drained)",
+        );
+    }
+}
+
+#[test]
 fn a_route_outlasts_a_container_without_a_project() {
     let mut site = Site::with_shop();
     site.create_plain("solo", json!({}), 201);
