@@ -225,6 +225,8 @@ pub trait Subsystem: Any {
     }
 
     /// Adds to `draft` what the subsystem allocates for it, whoever its author is.
+    ///
+    /// It may also refuse the change because of what runs now, which the `check` of a `Controller` does not see.
     fn complete_change(
         &self,
         _cx: &KernelContext,

@@ -185,3 +185,17 @@ fn the_server_of_a_shared_path_stops_only_after_its_clients() {
     );
     world.exec_ok(0, "schedule scale shared_mnt_media-nfs 0");
 }
+
+#[test]
+fn neither_a_file_nor_a_rollback_takes_a_shared_path_from_its_clients() {
+    let (world, hub) = &mut boot_with_image();
+    hub.run_command(world, "project shared add /mnt/media");
+    world.exec_ok(0, "schedule scale shared_mnt_media-nfs 0");
+    world.exec_ok(0, "config save stopped.toml");
+    run(world, hub, "films", "--shared /mnt/media/tv:/tv");
+    world.exec_ok(0, "schedule scale shared_mnt_media-nfs 1");
+
+    for line in ["config rollback", "config apply stopped.toml"] {
+        assert_contains(&world.exec(0, line).text, "serves /mnt/media to films-app;");
+    }
+}

@@ -6,7 +6,7 @@
 
 use super::commands::{NO_SERVICE, SERVICE, binding_of};
 use super::resource::SchedulerResource;
-use super::{Lookup, Scheduler, confinement, inventory, shared_paths};
+use super::{Lookup, Scheduler, confinement, inventory};
 use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::cluster::objects::{DEFAULT_REPLICAS, has_placement_map, start_storage};
 use crate::storage::Storage;
@@ -120,12 +120,9 @@ pub(crate) async fn commit(
         Binding::Cluster => store(cx, TableUpdate::new(DESIRED_STATE)).await?,
         Binding::Node => change.is_local = true,
     }
-    let mut edit =
-        |config: &mut Configuration, kernel: &KernelContext| -> Result<String, Failure> {
-            let answer = edit(config, &Scheduler::view(kernel, binding))?;
-            shared_paths::check_servers_stay(kernel, config)?;
-            Ok(answer)
-        };
+    let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
+        edit(config, &Scheduler::view(kernel, binding))
+    };
     change.commit(cx, &mut edit).await?;
     cx.with(|kernel, _| kernel.with(Scheduler::round));
     Ok(())

@@ -1,7 +1,6 @@
 //! `project shared`: declares shared paths, and starts their servers.
 
 use super::changes::{self, edit_schedule};
-use super::{Lookup, Scheduler};
 use crate::subsystem::*;
 use crate::workloads::containers::images::canonical_name;
 use crate::workloads::containers::linux::image::LinuxImage;
@@ -79,11 +78,13 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
 
 /// Refuses a change that stops or deletes the server of a shared path while it has clients. They would hang, and lose
 /// what they have yet to write. No option overrides this, because the clients can always be stopped first.
-pub(super) fn check_servers_stay(cx: &KernelContext, draft: &Configuration) -> Result<(), Failure> {
-    let current = cx.config.current();
-    let state = &cx.get::<Scheduler>().state;
+pub(super) fn check_servers_stay(
+    state: &ScheduleState,
+    current: &Configuration,
+    draft: &Configuration,
+) -> Result<(), Failure> {
     for (path, server) in &state.desired.file_servers.0 {
-        if !is_enabled(current, server) || is_enabled(draft, server) {
+        if is_served(draft, path, server) || !is_served(current, path, server) {
             continue;
         }
 
@@ -99,8 +100,11 @@ pub(super) fn check_servers_stay(cx: &KernelContext, draft: &Configuration) -> R
     Ok(())
 }
 
-fn is_enabled(config: &Configuration, service: &str) -> bool {
-    ServiceResource::get(config, Binding::Cluster, service).is_some_and(|it| it.replicas > 0)
+/// Clients reach a server only while its path is declared.
+fn is_served(config: &Configuration, path: &str, server: &str) -> bool {
+    let shared = config.get::<SharedPath>(path);
+    let service = ServiceResource::get(config, Binding::Cluster, server);
+    shared.is_some_and(|it| it.from.is_none()) && service.is_some_and(|it| it.replicas > 0)
 }
 
 /// Returns the clients of `server` that are bound to a node, and run there.

@@ -859,6 +859,7 @@ impl Subsystem for Scheduler {
         cx: &KernelContext,
         draft: &mut Configuration,
     ) -> Result<(), Failure> {
+        super::shared_paths::check_servers_stay(&self.state, cx.config.current(), draft)?;
         confinement::assign_addresses(cx.config.current(), draft)
     }
 
