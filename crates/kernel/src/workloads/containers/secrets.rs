@@ -4,11 +4,12 @@
 //!
 //! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
 
-use super::Lookup;
-use super::images::{ImageResource, command_task};
+use super::images::{ImageResource, command_task, image_with_digest};
+use super::linux::layers;
 use super::service::resource::remove_everywhere;
 use super::service::{all_containers, all_services};
 use super::wasm::program::ProgramError;
+use super::{Containers, Lookup};
 use crate::security::users::{Scope, outside_limits};
 use crate::storage::Storage;
 use crate::storage::commands::files;
@@ -117,7 +118,11 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
 }
 
 /// Returns, for each secret, the kind and the name of every container, service and image in the cluster that uses it.
-fn users(config: &Configuration) -> SortedMap<String, Vec<(&'static str, Name)>> {
+fn users(
+    config: &Configuration,
+    cx: &KernelContext,
+) -> SortedMap<String, Vec<(&'static str, Name)>> {
+    let pull_secrets = &cx.get::<Containers>().layers.pull_secrets;
     let containers = all_containers(config)
         .into_iter()
         .map(|it| ("container", it));
@@ -128,6 +133,13 @@ fn users(config: &Configuration) -> SortedMap<String, Vec<(&'static str, Name)>>
                 .entry(secret.name.as_str().into())
                 .or_default()
                 .push((kind, user.name.clone()));
+        }
+        // A service keeps its image when the image's name is removed, or is given to a newer image.
+        if let Some(secret) = pull_secrets.get(&user.digest)
+            && image_with_digest(config, user.digest).is_none()
+        {
+            let known = users.entry(secret.clone()).or_default();
+            known.push(("image of", user.name.clone()));
         }
     }
     for (name, image) in config.all::<ImageResource>() {
@@ -144,11 +156,16 @@ fn users(config: &Configuration) -> SortedMap<String, Vec<(&'static str, Name)>>
 /// Checks that the secret `name` may be overwritten by an account that is limited to certain projects. `members` are
 /// the names of the services in those projects. Overwriting is allowed if nothing uses the secret, or if at least one
 /// of those services does.
-fn check_replaces(config: &Configuration, name: &str, members: &[String]) -> Result<(), Failure> {
+fn check_replaces(
+    config: &Configuration,
+    cx: &KernelContext,
+    name: &str,
+    members: &[String],
+) -> Result<(), Failure> {
     let is_member = |(kind, user): &(&str, Name)| {
         *kind != "image" && members.iter().any(|it| it == user.as_str())
     };
-    let users = users(config);
+    let users = users(config, cx);
     if let Some(users) = users.get(name)
         && let Some((kind, user)) = users.first()
         && !users.iter().any(is_member)
@@ -161,7 +178,7 @@ fn check_replaces(config: &Configuration, name: &str, members: &[String]) -> Res
 }
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let users = users(cx.config.current());
+    let users = users(cx.config.current(), cx);
     let mut table = report.table("secrets", columns![secret encrypted used_by]);
     let is_encrypted = cx.get::<Storage>().is_encrypted();
     for name in cx.config.current().of_kind(Secret::KIND).into_keys() {
@@ -206,7 +223,7 @@ fn create(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRes
         cx.wait_until(files::is_storage_ready).await;
         let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
             if scope.user_with_projects().is_some() {
-                check_replaces(config, &name, &visible_services(config, &scope))?;
+                check_replaces(config, kernel, &name, &visible_services(config, &scope))?;
             }
             put(config, &name, &value);
             Ok(describe_stored(kernel, &name))
@@ -239,12 +256,22 @@ fn describe_stored(cx: &KernelContext, name: &str) -> String {
 
 fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name_of(call, cx)?;
-    configure(call, cx, move |config, _| {
-        value(config, &name)?;
-        if let Some((kind, user)) = users(config).get(name.as_str()).and_then(|it| it.first()) {
-            return Err(format!("{name} is used by the {kind} {user}; remove that first").into());
-        }
-        config.remove::<Secret>(&name);
-        Ok(format!("removed secret {name}"))
+    let change = ConfigChange::by_caller(call, cx);
+    command_task(async move |mut cx| {
+        // Only an image's file names its secret for certain.
+        layers::read_programs(&mut cx).await;
+
+        let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
+            value(config, &name)?;
+            let users = users(config, kernel);
+            if let Some((kind, user)) = users.get(name.as_str()).and_then(|it| it.first()) {
+                return Err(
+                    format!("{name} is used by the {kind} {user}; remove that first").into(),
+                );
+            }
+            config.remove::<Secret>(&name);
+            Ok(format!("removed secret {name}"))
+        };
+        Ok(change.commit(&mut cx, &mut edit).await?)
     })
 }

@@ -149,3 +149,18 @@ fn apply_pulls_again_only_on_request_or_from_another_host() {
         "cannot pull",
     );
 }
+
+#[test]
+fn a_pull_secret_stays_while_a_service_has_an_image_that_has_lost_its_name() {
+    let (world, hub) = &mut boot(1);
+    hub.push("1", &[b"good"]);
+    assert_contains(&hub.pull(world, "1"), "stored");
+    world.exec_ok(0, "schedule run app:1 --name db --replicas 0");
+    let client = &mut DockerClient::connect(world, 0);
+    client.expect(world, "DELETE /images/app:1?force=1", "", 200);
+
+    let answer = world.exec(0, "containers secrets delete hub").text;
+    assert_contains(&answer, "hub is used by the image of db");
+    world.exec_ok(0, "schedule delete db");
+    world.exec_ok(0, "containers secrets delete hub");
+}

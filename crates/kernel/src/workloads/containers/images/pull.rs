@@ -132,6 +132,13 @@ pub enum RegistrySecret {
     Login(String),
 }
 
+impl RegistrySecret {
+    pub(crate) fn name(&self) -> &str {
+        let (Self::Token(name) | Self::Login(name)) = self;
+        name
+    }
+}
+
 /// Fetches the parts of one image.
 #[derive(Clone)]
 pub(crate) struct RegistryClient {

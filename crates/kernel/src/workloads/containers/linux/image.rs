@@ -381,10 +381,7 @@ impl LinuxImage {
     }
 
     pub(crate) fn resource(&self, manifest: Option<Digest>) -> ImageResource {
-        let secret = match &self.secret {
-            Some(RegistrySecret::Token(name) | RegistrySecret::Login(name)) => Some(name.clone()),
-            None => None,
-        };
+        let secret = self.secret.as_ref().map(|it| it.name().into());
         ImageResource {
             memory_mib: NonZeroU32::new((MEMORY_BYTES_DEFAULT >> 20) as u32),
             is_linux: true,

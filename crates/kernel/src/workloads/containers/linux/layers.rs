@@ -45,6 +45,8 @@ pub(crate) struct LayerStore {
     pub(super) of_program: BTreeMap<Digest, Vec<Blob>>,
     /// Docker's image ID for each Linux image in `of_program`, by the digest of the image's file.
     pub(crate) ids: BTreeMap<Digest, Digest>,
+    /// The name of the secret with which nodes log in to the registry, for the images in `of_program` that have one.
+    pub(crate) pull_secrets: BTreeMap<Digest, String>,
     /// The volumes of layers that must not be deleted, although no stored image may refer to them yet.
     pins: HeldNames,
     /// Volumes and snapshots that a task is creating or deleting.
@@ -287,9 +289,9 @@ fn unread_programs(cx: &KernelContext) -> Vec<Digest> {
         .collect()
 }
 
-/// Reads the program files that are new on this node, and caches each image's list of layers and its ID. Drops the
-/// cached entries of files that are gone.
-pub(super) async fn read_programs(cx: &mut TaskContext) {
+/// Reads the program files that are new on this node, and caches each image's list of layers, its ID and the name
+/// of its secret. Drops the cached entries of files that are gone.
+pub(crate) async fn read_programs(cx: &mut TaskContext) {
     for digest in cx.with(|cx, _| unread_programs(cx)) {
         let Ok(file) = program_files::read(cx, &digest, LinuxImage::FILE_BYTES_MAX as usize).await
         else {
@@ -299,6 +301,10 @@ pub(super) async fn read_programs(cx: &mut TaskContext) {
         let intact = image.filter(|it| it.digest() == digest);
         if let Some(image) = &intact {
             with_store(cx, |store| store.ids.insert(digest, image.id()));
+            if let Some(secret) = &image.secret {
+                let name = String::from(secret.name());
+                with_store(cx, |store| store.pull_secrets.insert(digest, name));
+            }
         }
         let layers = intact.map(|it| it.layers).unwrap_or_default();
         with_store(cx, |store| store.of_program.insert(digest, layers));
@@ -309,6 +315,7 @@ pub(super) async fn read_programs(cx: &mut TaskContext) {
         } = cx.get_mut::<Containers>();
         layers.of_program.retain(|it, _| programs.contains(it));
         layers.ids.retain(|it, _| programs.contains(it));
+        layers.pull_secrets.retain(|it, _| programs.contains(it));
     });
 }
 

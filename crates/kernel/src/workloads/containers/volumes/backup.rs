@@ -5,7 +5,6 @@ use super::initial_files::InitialFiles;
 use super::mount::storage_names;
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::ProjectCatalog;
-use crate::workloads::containers::images::pull::RegistrySecret;
 use crate::workloads::containers::images::{self, ImageResource};
 use crate::workloads::containers::linux::image::LinuxImage;
 use crate::workloads::containers::network::peers::ConfinedProject;
@@ -153,8 +152,7 @@ impl ProjectParts {
 /// image's name may by now describe a different image.
 pub(crate) fn pull_secret_key(config: &Configuration, program: &[u8]) -> Option<ResourceKey> {
     let secret = LinuxImage::decode(program)?.secret?;
-    let (RegistrySecret::Token(name) | RegistrySecret::Login(name)) = secret;
-    Some(config.key(Secret::KIND, &name))
+    Some(config.key(Secret::KIND, secret.name()))
 }
 
 /// Returns the new name of the volume `key` when the project `old` is restored as `new`, such as `test-data` for
