@@ -14,6 +14,9 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_socket::address::network_of;
 
+/// The most scans and floods that can be accepted for good.
+const EXEMPTIONS_MAX: usize = 64;
+
 const TARGET: Argument = required("TARGET", ArgumentKind::Text);
 const RESPONSE: Argument = required("RESPONSE", ArgumentKind::Keyword(&ThreatResponse::NAMES));
 const NUMBER: Argument = required(
@@ -81,6 +84,11 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         table.row(cells! {
             action.number, response.as_str(), format_args!("{}", action.suspect), ends.as_str()
         });
+    }
+
+    for exemption in &threats.exemptions {
+        let mut table = report.continue_table("accepted", columns![activity]);
+        table.row(cells! { exemption.as_str() });
     }
     Ok(())
 }
@@ -195,20 +203,52 @@ fn undo(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
 
 fn accept(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let suspect = target(call, 0)?;
-    cx.get_mut::<ThreatMonitor>().accept_as_normal(&suspect);
-    report.text("").line(format_args!("accepted {suspect}"));
-    Ok(CommandOutcome::Done)
+    let threats = cx.get_mut::<ThreatMonitor>();
+    threats.accept_as_normal(&suspect);
+
+    // Counts and baselines end with the boot. Scans and floods have neither, so accepting them is a setting.
+    let events = threats.events().filter(|it| it.suspect == suspect);
+    let exemptions = Vec::from_iter(events.filter_map(|it| it.exemption.clone()));
+    let answer = format!("accepted {suspect}");
+    if exemptions.is_empty() {
+        report.text("").line(answer.as_str());
+        return Ok(CommandOutcome::Done);
+    }
+    change_setting(call, cx, answer, move |it: &mut ThreatConfig| {
+        let accepted = it.accepted.get_or_insert_default();
+        accepted.extend(exemptions);
+        accepted.sort_unstable();
+        accepted.dedup();
+    })
 }
 
 settings! {
     pub(super) struct ThreatConfig: "threat" {
         mode: String => ThreatMode::parse,
+        accepted: Vec<String> => parse_exemptions,
     }
-    apply: apply_mode
+    apply: apply_settings
 }
 
-fn apply_mode(cx: &mut KernelContext, mode: Option<ThreatMode>) {
-    cx.get_mut::<ThreatMonitor>().mode = mode.unwrap_or(cx.boot_view().config.threat);
+fn parse_exemptions(entries: &[String]) -> Result<Vec<String>, Failure> {
+    if entries.len() > EXEMPTIONS_MAX {
+        return Err(format!(
+            "too many accepted scans and floods (at most {EXEMPTIONS_MAX}); remove some from [threat] with config apply"
+        )
+        .into());
+    }
+    Ok(entries.into())
+}
+
+fn apply_settings(
+    cx: &mut KernelContext,
+    mode: Option<ThreatMode>,
+    exemptions: Option<Vec<String>>,
+) {
+    let mode = mode.unwrap_or(cx.boot_view().config.threat);
+    let threats = cx.get_mut::<ThreatMonitor>();
+    threats.mode = mode;
+    threats.exemptions = exemptions.unwrap_or_default();
 }
 
 fn mode(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {

@@ -20,6 +20,8 @@ use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_anomaly::threat::{
@@ -92,6 +94,8 @@ pub struct ThreatEvent {
     pub latency: Duration,
     /// Whether an operator has accepted the suspect's behaviour since.
     is_accepted: bool,
+    /// For a scan or a flood, the entry that `threat accept` would store.
+    exemption: Option<String>,
 }
 
 /// An address from which an operator has logged in.
@@ -104,6 +108,8 @@ struct Operator {
 
 pub struct ThreatMonitor {
     mode: ThreatMode,
+    /// The scans and floods that `threat accept` has stored in the configuration, such as `outgoing-scan vm:nas`.
+    exemptions: Vec<String>,
     /// The violation counts of each suspect. Table 0 holds evidence from connections and programs. Table 1 holds
     /// evidence that could be forged.
     tallies: [SuspectTallies; 2],
@@ -130,6 +136,7 @@ impl ThreatMonitor {
     fn new(cx: &KernelContext) -> Self {
         Self {
             mode: cx.boot_view().config.threat,
+            exemptions: Vec::new(),
             tallies: Default::default(),
             watches: Vec::new(),
             sampled_at: cx.now(),
@@ -259,9 +266,7 @@ impl ThreatMonitor {
         amount: u64,
     ) {
         // A scanner or a load generator does this on purpose, and its sign has no baseline that could learn that.
-        let accepts =
-            |it: &ThreatEvent| it.is_accepted && it.sign == Some(sign) && it.suspect == suspect;
-        if sign.is_outgoing_attack() && self.events.iter().any(accepts) {
+        if exemption(cx, sign, &suspect).is_some_and(|it| self.exemptions.contains(&it)) {
             return;
         }
 
@@ -336,10 +341,12 @@ impl ThreatMonitor {
         if self.events.len() == THREAT_EVENTS_MAX {
             self.events.pop_front();
         }
+        let sign = request.finding.map(|(sign, _)| sign);
         self.events.push_back(ThreatEvent {
             number,
             at: request.at,
-            sign: request.finding.map(|(sign, _)| sign),
+            sign,
+            exemption: sign.and_then(|it| exemption(cx, it, &request.suspect)),
             suspect: request.suspect,
             amount: request.finding.map_or(0, |(_, amount)| amount),
             response,
@@ -348,6 +355,22 @@ impl ThreatMonitor {
             is_accepted: false,
         });
     }
+}
+
+/// Returns the text under which a scan or a flood of this suspect is accepted, or `None` for any other sign.
+///
+/// A container gets another name whenever it is replaced, so its service stands for it.
+fn exemption(cx: &KernelContext, sign: Sign, suspect: &Suspect) -> Option<String> {
+    if !sign.is_outgoing_attack() {
+        return None;
+    }
+    let mut suspect = suspect.clone();
+    if let Suspect::Container(name) = &mut suspect
+        && let Some(container) = cx.get::<Containers>().table.get(name)
+    {
+        *name = container.lasting_name(cx.config.current());
+    }
+    Some(format!("{} {suspect}", sign.name()))
 }
 
 impl Subsystem for ThreatMonitor {

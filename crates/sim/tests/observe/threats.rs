@@ -9,7 +9,9 @@ use rayos_sim::attacks::{
     ATTACKS, AttackRig, BENIGN_CASES, SYN, TCP, TOKEN, host_address, script_call, script_repeat,
 };
 use rayos_sim::segment::Segment;
-use rayos_sim::{Settings, World};
+use rayos_sim::{DiskSettings, Settings, World};
+
+use crate::lan_node;
 
 #[track_caller]
 fn expect(stage: &mut AttackRig, line: &str, part: &str) {
@@ -235,4 +237,28 @@ fn a_workload_that_scans_is_named_until_that_is_accepted() {
     );
     expect(&mut stage, "threat accept vm:nas", "accepted");
     assert_eq!(scan(&mut stage), 2);
+}
+
+#[test]
+fn an_accepted_scanner_stays_accepted_after_a_power_cut() {
+    let node = lan_node(&Segment::new(0), 1, DiskSettings::ssd(64), "");
+    let mut world = World::with_formatted_disks(vec![node], Duration::from_secs(3));
+    let is_reported = |world: &mut World, action, sign: &str| {
+        let cx = world.kernel(0).cx();
+        let now = cx.now();
+        let suspect = Suspect::Machine(Text::truncated("nas"));
+        cx.evidence.push(now, suspect, action);
+        // The monitor takes the evidence at the end of a tick.
+        world.exec_ok(0, "uptime");
+        world.exec_ok(0, "threat events").contains(sign)
+    };
+    let scan = SuspectAction::Scan(200);
+    assert!(is_reported(&mut world, scan, "outgoing-scan"));
+    world.exec_ok(0, "threat accept vm:nas");
+
+    world.power_cycle(0);
+    world.run_for(Duration::from_secs(3));
+    assert!(!is_reported(&mut world, scan, "outgoing-scan"));
+    let flood = SuspectAction::Flood(30_000);
+    assert!(is_reported(&mut world, flood, "outgoing-flood"));
 }

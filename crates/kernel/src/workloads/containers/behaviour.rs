@@ -5,11 +5,13 @@
 
 use super::ContainerTable;
 use super::container::{Container, SliceResult, State};
+use super::service::ServiceResource;
 use super::wasm::program::{SLICE, SliceOutcome};
 use crate::workloads::name::Name;
 use rayos_base::digest::Digest;
 use rayos_base::evidence::{EvidenceQueue, Suspect, SuspectAction};
 use rayos_base::time::{Duration, Instant};
+use rayos_config::Configuration;
 
 /// A container's behaviour counters. They are not reset when the container restarts.
 #[derive(Default)]
@@ -33,6 +35,15 @@ pub struct ContainerBehaviour<'a> {
 }
 
 impl Container {
+    /// Returns the name of the container's Compose service, or else of its service. Its successors have the same.
+    pub(crate) fn lasting_name(&self, config: &Configuration) -> Name {
+        let settings = &self.settings;
+        let resource = ServiceResource::get(config, settings.binding(), settings.service());
+        let record = resource.and_then(|it| it.container);
+        let of_compose = record.and_then(|it| settings.compose_service(&it.labels));
+        of_compose.unwrap_or_else(|| settings.service().clone())
+    }
+
     /// Whether the container may accept connections. This is always true for a Linux container, because other
     /// containers in its network can reach all of its ports, even those that it has not declared.
     pub(super) fn may_have_clients(&self) -> bool {
