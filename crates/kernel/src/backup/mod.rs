@@ -188,8 +188,11 @@ async fn object_node(task: &mut TaskContext) -> Result<Option<ObjectNode>> {
     Ok(Some(task.with(|cx, _| node(cx)).ok_or_else(stopped)?))
 }
 
+/// This avoids the term *local volume*, because Docker calls the driver of every volume `local`.
 fn other_nodes_note(node: u8) -> String {
-    format!("local volumes of nodes other than {node}; each node backs up its own")
+    format!(
+        "any volumes pinned to nodes other than {node}, which back up their own; Compose pins none without rayos.node"
+    )
 }
 
 fn describe(what: &str, number: u64, manifest: &Manifest) -> String {

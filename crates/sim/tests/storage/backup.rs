@@ -121,7 +121,7 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     run(world, 1, "backup create far");
     assert_contains(
         &run(world, 0, "backup create far"),
-        "left out: local volumes of nodes other than 1",
+        "left out: any volumes pinned to nodes other than 1",
     );
     run(world, 0, "backup create far");
     assert_eq!(ids(world, "far | where added_bytes>600000"), [2]);

@@ -83,6 +83,21 @@ fn a_limited_user_cannot_enter_a_container_that_has_what_the_user_lacks() {
 }
 
 #[test]
+fn a_conflict_on_the_lan_names_the_address_and_a_remedy() {
+    let (world, hub) = &mut boot_with_image();
+    let ip = "--lan macvlan --lan-ip 10.77.0.70";
+    let mac = "--lan macvlan --mac-address 02:00:00:00:00:70";
+    run(world, hub, "dns", ip);
+    run(world, hub, "tv", mac);
+    for (options, error) in [
+        (ip, "the address 10.77.0.70 on the LAN; stop"),
+        (mac, "the MAC address 02:00:00:00:00:70; stop"),
+    ] {
+        assert_contains(&run(world, hub, "hub", options), error);
+    }
+}
+
+#[test]
 fn a_socket_has_only_its_project_until_an_admin_grants_more() {
     let (world, hub) = &mut boot_with_image();
     for project in ["shop", "proxy"] {

@@ -102,8 +102,17 @@ fn conflict(first: &ContainerSettings, second: &ContainerSettings) -> Option<Str
         let why = "it shares its network with a container that has another address; give both the same rayos.lan-ip";
         return (!has_same_mac || first_ip != second_ip).then(|| why.into());
     }
-    let has_same_ip = first_ip.is_some() && first_ip == second_ip;
-    (has_same_mac || has_same_ip).then(|| "its address on the LAN is already in use".into())
+
+    // The other container may be in somebody else's project, so it is not named.
+    if let Some(ip) = first_ip.filter(|_| first_ip == second_ip) {
+        return Some(format!(
+            "another container has the address {ip} on the LAN; stop that one, or choose another with ipv4_address or the label rayos.lan-ip"
+        ));
+    }
+    let mac = first.lan_mac().filter(|_| has_same_mac)?;
+    Some(format!(
+        "another container has the MAC address {mac}; stop that one, or choose another with mac_address"
+    ))
 }
 
 /// Returns the IPv4 address that a running container has on the LAN.

@@ -73,6 +73,11 @@ const PEERS_MAX: usize = 1024;
 const LINUX_BACKLOG: usize = 128;
 const REPLACED_ANSWERS_MAX: usize = 32;
 
+/// A Compose file has no `--connect`, so the label comes first.
+fn denial_message(to: Endpoint) -> String {
+    format!("connection denied; allow it with the label rayos.connect={to}, or --connect")
+}
+
 type LookupReceiver = Receiver<Result<IpAddr, rayos_dns::DnsError>>;
 
 #[derive(Default)]
@@ -691,7 +696,7 @@ impl ContainerNetwork {
         } else if is_listed || own_address.is_some() {
             from.check_destination(cx, to)
         } else {
-            Err(format!("connection denied; allow it with --connect {to}"))
+            Err(denial_message(to))
         };
         if let Err(why) = allowed {
             return Err(Self::deny(from, counters, to, &why, cx));

@@ -574,7 +574,7 @@ impl ContainerNetwork {
             counters.connections_denied += 1;
             if from.outgoing.hint_count < HINTS_MAX {
                 from.outgoing.hint_count += 1;
-                let hint = format!("rayos: connection denied; allow it with --connect {to}\n");
+                let hint = format!("rayos: {}\n", super::denial_message(to));
                 from.stdout
                     .record(OutputStream::Stderr, log_time_ns(cx), hint.as_bytes());
             }
