@@ -95,13 +95,15 @@ impl Configuration {
     /// Charges `user` for the resources that are new or larger than in `old`. Fails if they take more of a table than
     /// the user's share. The caller checks the size, because that also depends on its disk.
     ///
-    /// `machine_claims` returns the claims that depend on machines, and not only on a resource.
+    /// `machine_claims` returns the claims that depend on machines, and not only on a resource. `is_exempt` selects the
+    /// resources for which the user is not charged.
     pub fn charge_to(
         &mut self,
         user: &str,
         old: &Self,
         schemas: &[Schema],
         machine_claims: &dyn Fn(&Self) -> Claims,
+        is_exempt: &dyn Fn(&Self, &ResourceKey) -> bool,
     ) -> Result<(), Failure> {
         let changes = old.changes_to(self);
         let is_changed = |schema: &&Schema| {
@@ -122,6 +124,10 @@ impl Configuration {
         for change in &changes {
             let key = &change.key;
             let Some(new) = &change.new else { continue };
+            if is_exempt(self, key) {
+                continue;
+            }
+
             let mut has_grown = new.len() > change.old.as_ref().map_or(0, String::len);
             for claim in after.get(key).into_iter().flatten() {
                 if claim.table.sum(after.get(key)) > claim.table.sum(before.get(key)) {

@@ -55,10 +55,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 fn issue_certificate(node: &Node, directory: &Path) -> anyhow::Result<()> {
     let users = node.run("user/list", &[])?;
     if !users.rows("users").any(|it| it["name"] == USER) {
-        node.run(
-            "user/create",
-            &[USER, "--role", "operator", "--share", "unlimited"],
-        )?;
+        node.run("user/create", &[USER, "--role", "operator"])?;
     }
     let report = node.run("user/certificate/create", &[USER])?;
     DirBuilder::new()

@@ -21,7 +21,7 @@ use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit, emit_counters};
 use rayos_base::metric::Usage;
 use rayos_base::share::share_is_busy;
-use rayos_base::subject::Subject;
+use rayos_base::subject::{Subject, UserId};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token::Secret;
@@ -359,6 +359,10 @@ impl Subsystem for Security {
         self.users
             .user(subject)
             .is_some_and(|it| it.unlimited_share)
+    }
+
+    fn project_account(&self, subject: Subject) -> Option<UserId> {
+        self.users.user(subject)?.project_account()
     }
 
     fn on_line(&mut self, cx: &mut KernelContext, console: Subject, by: Subject, line: &str) {

@@ -195,8 +195,8 @@ impl ConfigState {
         Ok(())
     }
 
-    /// A revision that adds no bytes always fits.
-    fn check_size(&self, revision: &PendingRevision, has_quota: bool) -> Result<(), Failure> {
+    /// A revision that adds no bytes always fits. `payer` is whose share it must also fit, if anybody's.
+    fn check_size(&self, revision: &PendingRevision, payer: Option<&str>) -> Result<(), Failure> {
         let mut next = self.replica.clone();
         next.push_pending(revision.clone());
         let bytes = next.current().size_bytes();
@@ -205,13 +205,13 @@ impl ConfigState {
         }
 
         let saved_bytes = (self.disk == ConfigDisk::Loaded).then(|| next.encode().len());
-        if has_quota {
+        if let Some(payer) = payer {
             let sizes = next.current().bytes_by_owner();
             let in_store = ShareUsage {
                 what: "bytes of the configuration",
                 capacity: CONFIG_BYTES_MAX as u64,
                 total: bytes as u64,
-                own: sizes.get(&revision.info.author).copied().unwrap_or(0) as u64,
+                own: sizes.get(payer).copied().unwrap_or(0) as u64,
             };
             in_store.check()?;
             if let Some(total) = saved_bytes {
@@ -409,6 +409,8 @@ pub struct ConfigChange {
     confined: Option<Subject>,
     author: String,
     command: String,
+    /// Whose share the author uses. See `KernelContext::charged_user`.
+    payer: String,
     /// Whether the author is charged for resources, and limited to a share.
     pub(crate) has_quota: bool,
     /// Whether the change takes effect on this node without waiting for the cluster.
@@ -426,6 +428,7 @@ impl ConfigChange {
     }
 
     pub(crate) fn by_subject(subject: Subject, command: &str, cx: &KernelContext) -> Self {
+        let payer = cx.charged_user(subject).map_or(subject, Subject::User);
         Self {
             confined: cx
                 .subsystems()
@@ -433,6 +436,7 @@ impl ConfigChange {
                 .then_some(subject),
             author: subject.to_string(),
             command: command.into(),
+            payer: payer.to_string(),
             has_quota: cx.has_quota(subject),
             is_local: false,
             keeps_errors: false,
@@ -444,10 +448,20 @@ impl ConfigChange {
             confined: None,
             author: "kernel".into(),
             command: reason.into(),
+            payer: "kernel".into(),
             has_quota: false,
             is_local: false,
             keeps_errors: false,
         }
+    }
+
+    /// Whether the author is charged for Linux containers, which then need a memory limit.
+    ///
+    /// An operator without projects manages all applications, and may remove any container. If such an operator were
+    /// charged, an updater with that operator's rights would shrink each application that it recreates, or fail to
+    /// recreate it.
+    pub(crate) const fn has_linux_quota(&self) -> bool {
+        self.has_quota && self.confined.is_some()
     }
 
     /// Names the admin whose command the kernel finishes, perhaps after a reboot.
@@ -644,7 +658,8 @@ impl ConfigChange {
             claims
         })?;
         let revision = self.revision(cx, &draft);
-        cx.config.check_size(&revision, self.has_quota)?;
+        let payer = self.has_quota.then_some(self.payer.as_str());
+        cx.config.check_size(&revision, payer)?;
         Ok(revision)
     }
 
@@ -658,7 +673,11 @@ impl ConfigChange {
             return Ok(());
         }
         let old = cx.config.current();
-        draft.charge_to(&self.author, old, cx.config.schemas(), machine_claims)
+        let schemas = cx.config.schemas();
+        let is_exempt = |config: &Configuration, key: &ResourceKey| {
+            !self.has_linux_quota() && cx.subsystems().any(|it| it.is_linux_service(config, key))
+        };
+        draft.charge_to(&self.payer, old, schemas, machine_claims, &is_exempt)
     }
 
     pub(crate) fn revision(

@@ -64,9 +64,9 @@ use rayos_base::console::Console;
 use rayos_base::limits::Limit;
 use rayos_base::measurement::{Measurement, MeasurementVisitor};
 use rayos_base::metric::Usage;
-use rayos_base::subject::Subject;
+use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::{Duration, Instant};
-use rayos_config::{Claims, Configuration};
+use rayos_config::{Claims, Configuration, ResourceKey};
 use rayos_wal::LogArea;
 
 /// An HTTP path that serves the output of a command.
@@ -242,6 +242,16 @@ pub trait Subsystem: Any {
 
     /// Whether an admin has exempted this subject from shares.
     fn has_unlimited_share(&self, _subject: Subject) -> bool {
+        false
+    }
+
+    /// The account that is charged in place of this subject, if the subject is limited to one project.
+    fn project_account(&self, _subject: Subject) -> Option<UserId> {
+        None
+    }
+
+    /// Whether this resource is a service of Linux containers. Only users with projects are charged for those.
+    fn is_linux_service(&self, _config: &Configuration, _key: &ResourceKey) -> bool {
         false
     }
 

@@ -33,9 +33,11 @@ impl KernelContext {
             && !self.subsystems().any(|it| it.has_unlimited_share(subject))
     }
 
-    /// The user to charge for the space that a command takes.
+    /// The user to charge for the space that a command takes. The users of one project are charged as one.
     pub fn charged_user(&self, caller: Subject) -> Option<UserId> {
-        caller.user().filter(|_| self.has_quota(caller))
+        let user = caller.user().filter(|_| self.has_quota(caller))?;
+        let of_project = self.subsystems().find_map(|it| it.project_account(caller));
+        Some(of_project.unwrap_or(user))
     }
 
     /// Remembers a failed request for `status`, if a share has refused it. The shell reports all commands.

@@ -83,10 +83,13 @@ fn operators_leave_room(mut lab: Lab) {
     let mut web = Operator::create(lab, "web", "--project web", 1);
     let mut db = Operator::create(lab, "db", "--project db", 2);
     let mut ops = Operator::create(lab, "ops", "", 3);
+    let mut colleague = Operator::create(lab, "web-2", "--project web", 4);
     let refusal = web.fill(lab);
+    // The share belongs to the project.
+    assert_contains(&colleague.put_secret(lab, 0, 1000).unwrap_err(), REFUSAL);
     db.put_secret(lab, 0, 1000).unwrap();
     assert_contains(&refusal, REFUSAL);
-    assert_contains(&lab.run("config status"), "user-web");
+    assert_contains(&lab.run("config status"), "user-proj-web");
     db.fill(lab);
     ops.fill(lab);
     lab.run("user create late --role admin");

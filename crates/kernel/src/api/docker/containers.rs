@@ -104,7 +104,12 @@ pub(super) async fn plan(
     devices.extend_from_slice(&mounts.devices);
     new.record.requested.mounts = RequestedMounts::parse(body)?;
     let subject = cx.caller();
+    let has_default_memory = new.settings.memory_bytes().is_none();
     limit_to_author(cx, subject, &change, &mut new.settings).await?;
+    if new.image.is_linux && change.has_linux_quota() {
+        let warnings = new.settings.quota_warnings(has_default_memory);
+        new.warnings.extend(warnings);
+    }
 
     let is_pinned = new.settings.spec.placement.node.is_some();
     if is_pinned && !new.settings.spec.mounts.volumes.is_empty() {

@@ -1,12 +1,15 @@
 //! The resources that describe users and how they log in.
 
 use crate::subsystem::parse_time;
+use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
+use rayos_base::crc32::crc32;
 use rayos_base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex, sha256};
 use rayos_base::failure::{Failure, excerpt};
 use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_base::subject::UserId;
 use rayos_base::wall_time::WallTime;
 use rayos_config::{Configuration, Kind, Resource};
 use rayos_ssh::Fingerprint;
@@ -97,6 +100,14 @@ impl User {
         self.role != Role::Admin && !self.unlimited_share
     }
 
+    /// The account of the user's only project. A user with several projects has one share for all of them.
+    pub(crate) fn project_account(&self) -> Option<UserId> {
+        match &self.projects[..] {
+            [project] => UserId::named(&name_after_project("proj-", project)),
+            _ => None,
+        }
+    }
+
     pub fn find(config: &Configuration, name: &str) -> Result<Self, Failure> {
         config
             .get(name)
@@ -145,6 +156,15 @@ impl User {
         let is_other = is_person || self.sockets.iter().any(|it| it != project);
         is_other && self.role == Role::Operator && self.has_project(project)
     }
+}
+
+/// Returns a user name that is made of `prefix` and the project's name, or its checksum if that name is too long.
+pub(crate) fn name_after_project(prefix: &str, project: &str) -> String {
+    let name = format!("{prefix}{project}");
+    if UserId::named(&name).is_some() {
+        return name;
+    }
+    format!("{prefix}{:08x}", crc32(project.as_bytes()))
 }
 
 /// Returns the limited users who may enter the containers of a project.

@@ -232,7 +232,7 @@ pub(crate) async fn resolve_image(
 /// already be resolved to a digest.
 ///
 /// A new volume can be filled from the node's directory of the same name. That is turned off if the user may not read
-/// the directory. Also, if the user has a quota and has set no memory limit, the container gets a default limit.
+/// the directory. Also, if the user is charged for the container and has set no memory limit, it gets a default limit.
 pub(crate) async fn limit_to_author(
     cx: &mut TaskContext,
     subject: Subject,
@@ -241,8 +241,12 @@ pub(crate) async fn limit_to_author(
 ) -> Result<(), Failure> {
     let author = cx.with(|kernel, _| files::owner_for(kernel, subject));
     settings.restrict_imports(author, None);
-    if settings.memory_bytes().is_none() && change.has_quota {
-        let image = defaults::read(cx, settings.digest).await?;
+    if settings.memory_bytes().is_some() || !change.has_quota {
+        return Ok(());
+    }
+
+    let image = defaults::read(cx, settings.digest).await?;
+    if !image.is_linux || change.has_linux_quota() {
         let bytes = cx.with(|kernel, _| default_memory_of_user(kernel, &image));
         settings.spec.resources.memory_bytes = Some(bytes as u64);
     }

@@ -197,7 +197,7 @@ impl Containers {
 
     /// Applies a changed memory limit to each running Linux container. If the node cannot reserve the memory for the
     /// new limit, a later call tries again.
-    fn update_memory_limits(&mut self, cx: &KernelContext) {
+    fn update_memory_limits(&mut self) {
         for index in 0..self.table.all.len() {
             if !self.table.all[index].has_outdated_limit {
                 continue;
@@ -206,7 +206,7 @@ impl Containers {
             let container = &mut self.table.all[index];
             let bytes = container.settings.linux_reserved_bytes();
             let fits = bytes <= free + container.reserved_bytes;
-            if fits && container.linux.maybe_limit_memory(&container.settings, cx) {
+            if fits && container.linux.maybe_limit_memory(&container.settings) {
                 container.reserved_bytes = bytes;
                 container.has_outdated_limit = false;
             }
@@ -563,7 +563,7 @@ impl Subsystem for Containers {
 
         self.open_logs(cx);
         self.update_waiting(cx);
-        self.update_memory_limits(cx);
+        self.update_memory_limits();
 
         let table = &mut self.table;
         table.apply_fences(cx);

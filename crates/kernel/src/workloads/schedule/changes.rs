@@ -200,7 +200,7 @@ pub(super) async fn prepare(
         return Ok(None);
     }
 
-    definition.has_quota = change.has_quota;
+    definition.has_quota = change.has_linux_quota();
     let settings = &mut definition.settings;
     cx.set_progress(format!("waiting for image {}", settings.image));
     if let Err(failure) = containers::resolve_image(cx, subject, change, settings).await {
@@ -221,6 +221,12 @@ pub(super) async fn prepare(
     let image = containers::images::defaults::read(cx, definition.settings.digest).await?;
     containers::volumes::anonymous::mount_or_warn(cx, definition, &image)?;
     definition.adopt_defaults_of(Some(&image));
+    if definition.is_linux && definition.has_quota {
+        let settings = &definition.settings;
+        for warning in settings.quota_warnings(definition.has_default_memory) {
+            cx.print_line(format_args!("note: {warning}"));
+        }
+    }
     if definition.has_distributed_volumes() {
         ensure_diststore(cx).await?;
     }

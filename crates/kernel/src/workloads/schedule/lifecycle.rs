@@ -105,7 +105,7 @@ pub(crate) async fn create(
         name_service(config, &record, &mut settings)?;
         edit(config, &mut settings, &mut record)?;
         let mut definition = ServiceDefinition::new(Binding::Cluster, settings)?;
-        definition.has_quota = change.has_quota;
+        definition.has_quota = change.has_linux_quota();
         definition.adopt_defaults_of(Some(&image));
         Ok(put(config, &definition, 0, record)?)
     })
@@ -127,7 +127,7 @@ pub(crate) async fn update(
         let had_limit = old.settings.memory_bytes().is_some();
         edit(config, &mut old.settings, &mut record)?;
         let mut definition = ServiceDefinition::new(Binding::Cluster, old.settings)?;
-        definition.has_quota = change.has_quota && had_limit;
+        definition.has_quota = change.has_linux_quota() && had_limit;
         definition.adopt_image_defaults(config);
         Ok(put(config, &definition, resource.replicas, record)?)
     })

@@ -56,7 +56,7 @@ use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::sorted::SortedSet;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
-use rayos_config::{Claims, Configuration};
+use rayos_config::{Claims, Configuration, ResourceKey};
 use rayos_timeline::{PlanObserver, ProblemObserver, TimelineEvent};
 use rayos_workloads::lease::{HEARTBEAT_INTERVAL, NodeLeases};
 use rayos_workloads::migrator::{Migrator, Movers};
@@ -861,6 +861,10 @@ impl Subsystem for Scheduler {
     ) -> Result<(), Failure> {
         super::shared_paths::check_servers_stay(&self.state, cx.config.current(), draft)?;
         confinement::assign_addresses(cx.config.current(), draft)
+    }
+
+    fn is_linux_service(&self, config: &Configuration, key: &ResourceKey) -> bool {
+        confinement::is_linux_service(config, key)
     }
 
     fn project_of_service(&self, cx: &KernelContext, service: &str) -> Option<String> {

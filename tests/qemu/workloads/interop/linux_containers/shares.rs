@@ -25,7 +25,8 @@ fn docker_cp_fails_if_its_data_does_not_reach_the_disk() -> Result<()> {
         &site.scratch,
         "ssh-keygen -qN '' -t ed25519 -f alice; cat alice.pub",
     )?;
-    site.run("user create alice --role operator")?;
+    // Only a user with projects is charged for a root disk. With two projects, the share is her own.
+    site.run("user create alice --role operator --project box --project other")?;
     site.run(&format!("user key add alice {}", key.trim()))?;
     let port = site.nodes.cluster.forward_port(1, 22)?;
     let ssh = format!("ssh -p {port} alice@127.0.0.1");
@@ -34,10 +35,12 @@ fn docker_cp_fails_if_its_data_does_not_reach_the_disk() -> Result<()> {
 
     // This root disk has no journal, whose failure would end the machine before the copy does.
     site.run("containers pull busybox:1")?;
-    docker.run(&format!(
-        "{ssh} schedule run busybox:1 --name box --memory 128M -- sleep 9999"
-    ))?;
+    site.run(
+        "schedule run busybox:1 --name box-app --project box --replicas 0 --memory 128M -- sleep 9999",
+    )?;
+    docker.run(&format!("{ssh} schedule scale box-app 1"))?;
     site.wait_for("containers list", "running")?;
+    site.run("user set alice --no-limits")?;
     let copy = |name: &str| docker.run(&format!("docker cp Cargo.lock $(docker ps -q):/{name}"));
     copy("first")?;
 

@@ -134,7 +134,7 @@ async fn store_with_image(
         join_implicitly(&client.project, &mut settings);
 
         let mut definition = definition_of(service, settings, job.clone())?;
-        definition.has_quota = author.has_quota;
+        definition.has_quota = author.has_linux_quota();
         definition.adopt_defaults_of(Some(&image));
         change = revise(config, state, &definition)?;
         Ok(String::new())

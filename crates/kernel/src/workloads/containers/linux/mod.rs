@@ -517,11 +517,7 @@ impl LinuxState {
         Ok(())
     }
 
-    pub(super) fn maybe_limit_memory(
-        &self,
-        settings: &ContainerSettings,
-        cx: &KernelContext,
-    ) -> bool {
+    pub(super) fn maybe_limit_memory(&self, settings: &ContainerSettings) -> bool {
         let Self::Running(process) = self else {
             return false;
         };
@@ -529,7 +525,7 @@ impl LinuxState {
         if limit_bytes.is_some_and(|it| it < resources::MEMORY_BYTES_MIN) {
             return false;
         }
-        let resources = settings.linux_resources(cx);
+        let resources = settings.linux_resources();
         process.member.limits.set(SandboxLimits {
             memory_reservation_bytes: resources.memory_reservation_bytes as usize,
             memory_limit_bytes: resources.memory_limit_bytes.map(|it| it as usize),
@@ -619,7 +615,7 @@ impl ContainerTable {
         let endpoint = self.add_endpoint(index, cx)?;
         let container = &mut self.all[index];
         let wasi = instance.wasi_mut();
-        let resources = settings.linux_resources(cx);
+        let resources = settings.linux_resources();
         let mut spec = image.process.clone().into_spec(&settings);
         spec.environment.append(&mut wasi.environment);
         spec.secrets = take(&mut wasi.secrets);
@@ -780,7 +776,7 @@ impl Container {
     }
 
     fn initial_limits(&self, cx: &KernelContext) -> SandboxLimits {
-        let resources = self.settings.linux_resources(cx);
+        let resources = self.settings.linux_resources();
         SandboxLimits {
             cpu_percent: self.cpu_share(0, cx),
             is_paused: false,

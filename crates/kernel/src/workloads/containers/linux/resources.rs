@@ -1,12 +1,14 @@
 //! What a Linux container reserves, and what it may use.
 
-use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::State;
-use crate::workloads::containers::{ContainerSettings, ContainerTable, volumes};
+use crate::workloads::containers::{ContainerSettings, ContainerTable};
 use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
 use crate::workloads::vm::sandbox::with_overhead;
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::report::ByteSize;
 use rayos_base::sorted::SortedMap;
 use rayos_oci::ContainerResources;
 use rayos_service::resources::CpuReservation;
@@ -15,7 +17,7 @@ use rayos_workloads::state::ReplicaId;
 /// The smallest memory limit, as in Docker.
 pub(super) const MEMORY_BYTES_MIN: usize = 6 << 20;
 const RESERVATION_BYTES_MIN: usize = 8 << 20;
-/// The memory limit of a Linux container that has no `--memory`, if a user with a quota defines its service.
+/// The memory limit of a Linux container that has no `--memory`, if a user with projects defines its service.
 pub(super) const MEMORY_BYTES_DEFAULT: usize = 256 << 20;
 
 impl ContainerSettings {
@@ -40,18 +42,27 @@ impl ContainerSettings {
         reservation.get_or_insert(RESERVATION_BYTES_MIN as u64);
     }
 
-    pub(crate) fn linux_resources(&self, cx: &KernelContext) -> ContainerResources {
+    /// Names the limits that a charged container has, although its author has not asked for them.
+    pub(crate) fn quota_warnings(&self, has_default_memory: bool) -> Vec<String> {
         let resources = &self.spec.resources;
-        let memory_reservation_bytes = self.reservation_bytes() as u64;
-        let memory_limit_bytes = match resources.memory_bytes {
-            // The container has no `--memory`. If it counts towards a user's quota, limit it to its reservation,
-            // because the quota is charged only for the reserved memory. Otherwise it has no limit.
-            None => volumes::user_of(cx, self).map(|_| memory_reservation_bytes),
-            limit => limit,
-        };
+        let mut warnings = Vec::new();
+        if has_default_memory && let Some(bytes) = resources.memory_bytes {
+            warnings.push(format!(
+                "your quota limits a container to {} of memory by default; choose a limit with mem_limit or --memory",
+                ByteSize(bytes)
+            ));
+        }
+        if resources.disk_bytes.is_none() && !self.spec.mounts.volumes.is_empty() {
+            warnings.push("new volumes grow as they fill, but only within your quota".into());
+        }
+        warnings
+    }
+
+    pub(crate) fn linux_resources(&self) -> ContainerResources {
+        let resources = &self.spec.resources;
         ContainerResources {
-            memory_limit_bytes,
-            memory_reservation_bytes,
+            memory_limit_bytes: resources.memory_bytes,
+            memory_reservation_bytes: self.reservation_bytes() as u64,
             cpu_percent: resources.cpu_percent(),
             pids_limit: resources.pids_limit,
         }

@@ -440,10 +440,10 @@ pub(crate) struct ServiceDefinition {
     /// For a service of virtual machines, the options of `vm create`. Of `settings`, such a service uses only the name,
     /// the image and the placement.
     vm_options: Vec<String>,
-    has_default_memory: bool,
+    pub has_default_memory: bool,
     pub is_linux: bool,
-    /// Whether the user who defines the service has a quota. By default a Linux container has no memory limit, but the
-    /// containers of such a user get one.
+    /// Whether the user who defines the service is charged for Linux containers. By default those have no memory limit,
+    /// but the containers of such a user get one.
     pub has_quota: bool,
     pub job: Option<JobSettings>,
 }

@@ -13,6 +13,7 @@ use crate::cluster::Cluster;
 use crate::cluster::kv::TableUpdate;
 use crate::cluster::objects::has_placement_map;
 use crate::cluster::streams::NodeStream;
+use crate::security::users::User;
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
@@ -337,7 +338,14 @@ async fn lease(
         Err(error) => return Err(Failure::from(error).into()),
     }
 
-    let user = request.user.as_deref().and_then(UserId::named);
+    // The directory holds the bind mounts of Linux containers, for which an operator without limits is not charged.
+    let is_charged = |name: &&str| {
+        let user = cx.with(|kernel, _| kernel.config.current().get::<User>(name));
+        user.is_none_or(|it| it.is_limited())
+    };
+    let payer = request.user.as_deref().filter(is_charged);
+    let user = payer.and_then(UserId::named);
+
     // If the volume is attached here now but gone when it is opened, a service on another node has taken it. Opening
     // must then fail instead of taking the volume back.
     let must_be_attached = is_distributed && cx.with(|kernel, _| is_still_here(kernel, project));

@@ -95,7 +95,7 @@ impl Compose<'_> {
     fn switch_to_tls(&mut self) -> Result<()> {
         self.docker.host = None;
         let script = format!(
-            "ssh {FLOATING} user create deployer --role operator --share unlimited
+            "ssh {FLOATING} user create deployer --role operator
             ssh {FLOATING} user certificate create deployer | docker context import rayos -
             docker context use rayos"
         );
