@@ -8,6 +8,7 @@ extract dnsmasq-base,rclone,fuse3,wireguard-tools,wireguard-go,nftables,samba,rp
 
 begin nobody
 cc -static -Os -s -o root/bin/stand-in "$here/../programs/stand_in.c"
+install "$here/script.sh" root/script
 finish stand-in --config.entrypoint stand-in
 
 begin nobody usr/sbin/dnsmasq

@@ -15,6 +15,13 @@ run_command() {
         until netstat -ltn | grep -q ":$2 "; do sleep 0.1; done
         ;;
     need) echo | nc "$2" "$3" 2>/dev/null | grep . ;;
+    # BusyBox has no client for Unix sockets, so these two need the image stand-in.
+    docker)
+        line="$2 $3"
+        shift 3
+        stand-in --request /var/run/docker.sock "$line" "$*"
+        ;;
+    follow) stand-in --follow /var/run/docker.sock "$2" "GET $3" ;;
     open)
         touch "$2"
         files="$files $2"

@@ -175,6 +175,43 @@ END
     for name in bank intruder; do compose $name down; done
 }
 
+step_updater_and_viewer() {
+    fill='use 1024; print filled; repeat; sleep 60'
+    docker run -d --name big --shm-size 1100m --entrypoint /script stand-in:1 "$fill"
+    eventually has filled docker logs big
+    old=$(docker inspect -f '{{.Id}}' big)
+    for name in updater viewer; do
+        project $name <<END
+command: $name
+volumes: [/var/run/docker.sock:/var/run/docker.sock]
+END
+        compose $name up -d
+    done
+    ssh "$ADDRESS" user create bob --role operator
+    ssh "$ADDRESS" user socket grant updater bob
+    ssh "$ADDRESS" user socket grant viewer --view
+
+    # A semicolon would end the command of the updater's own script.
+    command=$(sed 's/;/\\u003b/g' <<< "$fill")
+    body='{"Image":"stand-in:1","Entrypoint":["/script"],"Cmd":["'$command'"],"HostConfig":{"ShmSize":1153433600}}'
+    updater='docker exec updater-app-1 /script'
+    is 'status 204' $updater 'docker DELETE /containers/big?force=1'
+    is 'status 201' $updater "docker POST /containers/create?name=big $body"
+    is 'status 204' $updater 'docker POST /containers/big/start'
+    lacks "$old" docker inspect -f '{{.Id}}' big
+    eventually has filled docker logs big
+
+    viewer='docker exec viewer-app-1 /script'
+    is '50 of 50 streams' $viewer 'follow 50 /containers/big/logs?stdout=1&follow=1'
+    is '50 of 50 streams' $viewer 'follow 50 /containers/big/stats'
+    # The socket's share is 336 connections, so the first 100 are still open. The other users keep theirs.
+    is '236 of 250 streams' $viewer 'follow 250 /_ping'
+    is 'status 200' $updater 'docker GET /containers/big/json'
+
+    for name in viewer updater; do compose $name down; done
+    docker rm -f big
+}
+
 step_limited_user() {
     ssh "$ADDRESS" user create alice --role operator --project garden
     ssh-keygen -qN '' -t ed25519 -f alice
@@ -196,6 +233,8 @@ step_limited_user() {
     $alice create
 
     project garden <<< 'volumes: [/var/run/docker.sock:/var/run/docker.sock]'
+    has 'outside your limits' exits 1 $alice create
+    ssh "$ADDRESS" user socket grant garden alice
     $alice create
     has 'alice could use the Docker socket' exits 1 ssh "$ADDRESS" user socket grant garden --view
     $alice down

@@ -3,7 +3,7 @@
 //! Invariant: no change is accepted after which no console, and not the API either, would have an administrator.
 
 use super::parse::{parse_capabilities, parse_subject};
-use super::users::{ConsoleSettings, User, UserTable};
+use super::users::{ClosedSocket, ConsoleSettings, User, UserTable};
 use super::{Lookup, Security};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use alloc::rc::Rc;
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 pub(super) const CONTROLLER: Controller = Controller {
     kinds: &[
         Schema::of::<User>(),
+        Schema::of::<ClosedSocket>(),
         Schema::of::<ConsoleSettings>(),
         Schema::of::<PolicyResource>(),
         Schema::of::<StandingCapabilities>(),
@@ -123,9 +124,9 @@ pub(super) const fn is_leased(subject: Subject) -> bool {
 fn check(config: &Configuration) -> Result<(), ResourceError> {
     let (users, errors) = UserTable::default().updated(config);
     errors.into_iter().next().map_or(Ok(()), Err)?;
-    users
-        .check_sockets()
-        .map_err(|why| config.error::<User>("", why))?;
+    if let Some((_, why)) = users.refused_sockets(config).into_iter().next() {
+        return Err(config.error::<User>("", why));
+    }
     let mut policy = PolicyResource::load(config)?;
     policy.set_users(users.subjects().collect());
     let cap_error = |name, failure| config.error::<StandingCapabilities>(name, failure);

@@ -1,6 +1,7 @@
 //! Containers and their processes. This follows `crates/init/src/container.rs`.
 
 use super::disk::File;
+use super::docker_socket::{DockerSocket, STATUS_OK};
 use super::init::System;
 use super::memory::{CHUNK_BYTES, Chunk, OutOfMemory};
 use super::network::{Namespace, SocketId};
@@ -72,6 +73,8 @@ struct Process {
     next: usize,
     wait: Option<Wait>,
     files: Vec<(Location, u8)>,
+    /// The connections to the Docker socket that the current command has opened.
+    clients: Vec<StreamId>,
     is_signalled: bool,
 }
 
@@ -94,6 +97,7 @@ pub(super) struct Container {
     mounts: BTreeMap<String, Location>,
     share: Option<ShareClient>,
     network: Namespace,
+    pub socket: DockerSocket,
     /// The word with which each port answers.
     answers: BTreeMap<u16, String>,
     resources: ContainerResources,
@@ -111,6 +115,7 @@ impl Process {
             next: 0,
             wait: None,
             files: Vec::new(),
+            clients: Vec::new(),
             is_signalled: false,
         })
     }
@@ -177,6 +182,7 @@ impl Container {
             mounts,
             share,
             network: Namespace::new(spec.network, system.random()),
+            socket: DockerSocket::default(),
             answers: BTreeMap::new(),
             resources: spec.resources,
             memory: Vec::new(),
@@ -282,6 +288,7 @@ impl Container {
             system.vsock.finish(process.stream, &killed);
         }
         system.memory.free(&mut self.memory);
+        self.socket.close(&mut system.vsock);
         self.network.listeners.clear();
 
         let is_oom_killed = self.is_oom_killed;
@@ -302,6 +309,8 @@ impl Container {
         if let Some(share) = &mut self.share {
             share.receive(cpu, &mut self.network);
         }
+
+        self.socket.discard_responses(&mut system.vsock);
 
         let is_abandoned = self.take_commands(cpu, system);
         if self.has_processes() && self.kill_at.is_some_and(|at| cpu.is_due(at)) {
@@ -492,6 +501,10 @@ impl Container {
                 self.answers.insert(port, word);
             }
             Command::Need(host, port) => return self.need(cpu, system, process, &host, port),
+            Command::Docker(request) => return self.docker(system, process, &request),
+            Command::Follow(count, request) => {
+                return self.follow(system, process, count, &request);
+            }
             Command::Open(directory, number) => {
                 return self.open(cpu, system, process, &directory, number);
             }
@@ -511,6 +524,38 @@ impl Container {
                 return Progress::Blocked;
             }
         }
+        Progress::Done
+    }
+
+    fn docker(&mut self, system: &mut System, process: &mut Process, request: &str) -> Progress {
+        let vsock = &mut system.vsock;
+        let Some(statuses) = self.socket.request(vsock, &mut process.clients, 1, request) else {
+            return Progress::Blocked;
+        };
+        process.clients.drain(..).for_each(|id| vsock.close(id));
+
+        print_line(system, process, &format!("status {}", statuses[0]));
+        Progress::Done
+    }
+
+    fn follow(
+        &mut self,
+        system: &mut System,
+        process: &mut Process,
+        count: usize,
+        request: &str,
+    ) -> Progress {
+        let clients = &mut process.clients;
+        let Some(statuses) = self
+            .socket
+            .request(&mut system.vsock, clients, count, request)
+        else {
+            return Progress::Blocked;
+        };
+        self.socket.follow(&std::mem::take(clients));
+
+        let served = statuses.iter().filter(|it| **it == STATUS_OK).count();
+        print_line(system, process, &format!("{served} of {count} streams"));
         Progress::Done
     }
 

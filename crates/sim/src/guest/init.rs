@@ -271,6 +271,11 @@ impl Init {
                 system.vsock.finish(id, &Event::Usage(usage));
                 None
             }
+            HostRequest::AcceptDockerClient { container } => {
+                let container = self.containers.get_mut(&container);
+                container.ok_or("the container has ended")?.socket.acceptor = Some(id);
+                None
+            }
             HostRequest::Mount { slot } => {
                 if system.volume(slot).is_err() {
                     system.plug(cpu, slot).is_volume = true;

@@ -10,6 +10,7 @@
 pub mod conformance;
 mod container;
 mod disk;
+mod docker_socket;
 mod init;
 mod memory;
 mod network;

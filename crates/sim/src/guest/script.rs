@@ -6,6 +6,7 @@
 //! need db 80; open /data/1; listen 80 hello; repeat; append; sync; sleep 1; trap; sleep 3; append
 //! ```
 
+use super::docker_socket::request_text;
 use super::{FILES_MAX, Record};
 use rayos_oci::{NO_SUCH_FILE, SERVE_NFS_OPTION};
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,11 @@ pub(super) enum Command {
     Listen(u16, String),
     /// `need HOST PORT`: asks a listener and prints its word, or exits with 1.
     Need(String, u16),
+    /// `docker METHOD PATH [BODY]`: sends a request to the Docker socket, and prints a line such as "status 201".
+    Docker(String),
+    /// `follow COUNT PATH`: gets the path on that many connections to the Docker socket, and keeps them open. Prints
+    /// how many of them deliver data, as in "9 of 10 streams".
+    Follow(usize, String),
     /// `open DIRECTORY/NUMBER`: reads a file, and prints a line such as "3 records".
     Open(String, u8),
     /// `append`: adds a record to each open file.
@@ -64,6 +70,13 @@ fn parse_command(text: &str) -> Option<Command> {
         ["use", mebibytes] => Command::Use(mebibytes.parse().ok()?),
         ["listen", port, word] => Command::Listen(port.parse().ok()?, word.into()),
         ["need", host, port] => Command::Need(host.into(), port.parse().ok()?),
+        ["docker", method, path, ref body @ ..] => {
+            Command::Docker(request_text(&format!("{method} {path}"), &body.join(" ")))
+        }
+        ["follow", count, path] => {
+            let request = request_text(&format!("GET {path}"), "");
+            Command::Follow(count.parse().ok()?, request)
+        }
         ["open", path] => {
             let (directory, name) = path.rsplit_once('/')?;
             let number = name.parse().ok().filter(|it| (1..FILES_MAX).contains(it))?;

@@ -25,6 +25,17 @@ const SHUTDOWN_BOTH: u32 = 3;
 /// The node's port of a stream. The guest's is always `PORT`.
 pub(super) type StreamId = u32;
 
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+enum Reader {
+    /// It has no use for a stream that was reset.
+    #[default]
+    Init,
+    /// A client of the Docker socket.
+    Client,
+    /// As in Linux, such a client can still read what has arrived before a reset.
+    ResetClient,
+}
+
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Stream {
     pub received: Vec<u8>,
@@ -32,6 +43,7 @@ pub(super) struct Stream {
     /// The packet that opens or accepts the stream, until it is sent.
     handshake: Option<u32>,
     is_closing: bool,
+    reader: Reader,
     sent_count: u32,
     /// The value that `sent_count` may reach.
     credit_limit: u32,
@@ -40,6 +52,10 @@ pub(super) struct Stream {
 impl Stream {
     pub fn receive<T: DeserializeOwned>(&mut self) -> Option<T> {
         take_message(&mut self.received)
+    }
+
+    pub fn is_reset(&self) -> bool {
+        self.reader == Reader::ResetClient
     }
 
     /// Returns the operation and the data of the next packet.
@@ -103,6 +119,14 @@ impl Vsock {
         }
     }
 
+    /// Hands the stream to a client of the Docker socket, and sends that client's bytes.
+    pub fn relay(&mut self, id: StreamId, bytes: &[u8]) {
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.reader = Reader::Client;
+            stream.unsent.extend(bytes);
+        }
+    }
+
     /// Sends a last message.
     pub fn finish(&mut self, id: StreamId, message: &impl Serialize) {
         self.send(id, message);
@@ -125,7 +149,13 @@ impl Vsock {
             let word = |index: usize| u32::from_le_bytes(words[index]);
             let id = word(4);
             match word(7) >> 16 {
-                OP_RST => drop(self.streams.remove(&id)),
+                OP_RST => match self.streams.get_mut(&id) {
+                    Some(stream) if stream.reader != Reader::Init => {
+                        stream.reader = Reader::ResetClient;
+                        stream.unsent.clear();
+                    }
+                    _ => drop(self.streams.remove(&id)),
+                },
                 OP_REQUEST => {
                     self.streams.entry(id).or_default().handshake = Some(OP_RESPONSE);
                     opened.push(id);

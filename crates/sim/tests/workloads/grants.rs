@@ -100,7 +100,7 @@ fn a_conflict_on_the_lan_names_the_address_and_a_remedy() {
 #[test]
 fn a_socket_has_only_its_project_until_an_admin_grants_more() {
     let (world, hub) = &mut boot_with_image();
-    for project in ["shop", "proxy"] {
+    for project in ["shop", "proxy", "blog"] {
         run(world, hub, project, "--docker-socket /var/run/docker.sock");
     }
     assert_contains(
@@ -136,8 +136,9 @@ fn a_socket_has_only_its_project_until_an_admin_grants_more() {
         assert_contains(&world.exec(0, line).text, error);
     }
 
-    world.exec_ok(0, "schedule delete shop-app");
-    assert!(!world.exec(0, "user list").text.contains("sock-shop"));
+    assert_contains(&world.exec(0, "user list").text, "sock-blog");
+    world.exec_ok(0, "schedule delete blog-app");
+    assert!(!world.exec(0, "user list").text.contains("sock-blog"));
 }
 
 #[test]

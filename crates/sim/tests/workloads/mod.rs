@@ -4,6 +4,7 @@ mod attach;
 mod component_queue;
 mod core_suite;
 mod docker_create;
+mod docker_socket;
 mod footprint;
 mod full_tables;
 mod grants;

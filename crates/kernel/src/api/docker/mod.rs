@@ -96,6 +96,7 @@ pub struct Docker {
     counters: DockerCounters,
     port: DockerPort,
     sockets: Vec<socket::SocketRelay>,
+    socket_warning: Option<socket::SocketWarning>,
     /// The users who have begun a request in this tick (one pass of the control loop). Each user may begin only one.
     requesters: Vec<Subject>,
 }
@@ -226,7 +227,8 @@ impl Subsystem for Docker {
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         let needs_tick = self.port.has_changed || !self.requesters.is_empty();
-        needs_tick.then(|| cx.now())
+        let warning_ends = self.socket_warning.as_ref().map(|it| it.until);
+        needs_tick.then(|| cx.now()).or(warning_ends)
     }
 
     /// The subsystem is busy only while it has TLS clients or containers as clients, because it moves their bytes
@@ -250,6 +252,9 @@ impl Subsystem for Docker {
                 "net sockets",
                 format_args!("cannot open port {} for Docker: {reason}", tls::PORT),
             );
+        }
+        if let Some(warning) = &self.socket_warning {
+            visit("user socket list", format_args!("{}", warning.text));
         }
     }
 

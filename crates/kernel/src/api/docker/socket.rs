@@ -2,9 +2,12 @@
 //!
 //! A project's socket is a credential, like an SSH key: it logs in as the user who lists that project in `sockets`. By
 //! default that is the project's *own user*, an operator who is limited to the project, and who comes and goes with it.
+//! `security/users/socket.rs` says why a project with a limited operator has no such user.
 
 use super::{Docker, Lookup};
-use crate::security::users::{Authenticator, Role, User};
+use crate::security::users::{
+    Authenticator, ClosedSocket, Role, User, is_limited_operator, own_user_name, socket_holder,
+};
 use crate::subsystem::*;
 use crate::workloads::containers::Containers;
 use crate::workloads::containers::linux::socket::SocketClient;
@@ -12,16 +15,16 @@ use crate::workloads::containers::service::{ServiceResource, all_containers, all
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::crc32::crc32;
 use rayos_base::report::Report;
 use rayos_base::sorted::SortedSet;
-use rayos_base::subject::UserId;
+use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, Resource};
 use rayos_docker::system::refusal;
 use rayos_service::project::{DEFAULT_PROJECT, ProjectName};
 use rayos_vmm::devices::vsock::VsockStream;
 
-const OWN_USER_PREFIX: &str = "sock-";
+/// How long `status` warns after a client was refused because its socket has no user.
+const WARNING_TIME: Duration = Duration::from_secs(300);
 const INPUT_BYTES_MAX: usize = 64 << 10;
 const PROJECT: Argument = required("PROJECT", ArgumentKind::Text);
 const USER: Argument = optional("USER", ArgumentKind::Text);
@@ -43,18 +46,22 @@ pub(super) struct SocketRelay {
     pipe: SharedPipe,
 }
 
+/// Why a project's socket has most recently refused a client, for `status`.
+pub(super) struct SocketWarning {
+    pub text: String,
+    pub until: Instant,
+}
+
 impl Docker {
     /// Accepts the new clients of containers, and moves the bytes of all. Returns whether any has moved.
     pub(super) fn maybe_relay_sockets(&mut self, cx: &mut KernelContext) -> bool {
+        self.socket_warning.take_if(|it| it.until <= cx.now());
+
         let mut has_changed = false;
         while !cx.get::<Containers>().table.socket_clients.is_empty() {
             let client = cx.get_mut::<Containers>().table.socket_clients.remove(0);
             let pipe = SharedPipe::default();
-            let accepted = match Authenticator::new(cx).users.by_socket(&client.project) {
-                Some(caller) => self.accept(cx, pipe.clone(), caller),
-                None => Err("no user has this project's socket; see user socket list".into()),
-            };
-            if let Err(failure) = accepted {
+            if let Err(failure) = self.accept_socket_client(cx, &client.project, pipe.clone()) {
                 let mut pipe = pipe.borrow_mut();
                 pipe.output
                     .extend(refusal("503 Service Unavailable", &failure.text).as_bytes());
@@ -77,6 +84,23 @@ impl Docker {
         });
         has_changed
     }
+
+    fn accept_socket_client(
+        &mut self,
+        cx: &mut KernelContext,
+        project: &str,
+        pipe: SharedPipe,
+    ) -> Result<(), Failure> {
+        let Some(caller) = Authenticator::new(cx).users.by_socket(project) else {
+            let text = why_without_user(cx.config.current(), project);
+            self.socket_warning = Some(SocketWarning {
+                text: text.clone(),
+                until: cx.now() + WARNING_TIME,
+            });
+            return Err(text.into());
+        };
+        self.accept(cx, pipe, caller)
+    }
 }
 
 fn maybe_transfer(stream: &VsockStream, pipe: &mut Pipe) -> bool {
@@ -95,14 +119,6 @@ fn maybe_transfer(stream: &VsockStream, pipe: &mut Pipe) -> bool {
     received > 0 || sent > 0 || has_just_ended
 }
 
-fn own_user_name(project: &str) -> String {
-    let name = format!("{OWN_USER_PREFIX}{project}");
-    if UserId::named(&name).is_some() {
-        return name;
-    }
-    format!("{OWN_USER_PREFIX}{:08x}", crc32(project.as_bytes()))
-}
-
 fn own_user(project: &str) -> User {
     User {
         role: Role::Operator,
@@ -112,20 +128,45 @@ fn own_user(project: &str) -> User {
     }
 }
 
+fn limited_operator<'a>(config: &'a Configuration, project: &str) -> Option<&'a str> {
+    let mut users = config.all::<User>();
+    let (name, _) = users.find(|(name, user)| is_limited_operator(name, user, project))?;
+    Some(name)
+}
+
+fn why_without_user(config: &Configuration, project: &str) -> String {
+    if let Some(closed) = config.get::<ClosedSocket>(project) {
+        return closed.reason(project);
+    }
+    match limited_operator(config, project) {
+        Some(name) => format!(
+            "{name} may enter the containers of {project}, so its Docker socket needs a grant; an admin runs: user socket grant {project} {name}"
+        ),
+        None => format!("no user has the Docker socket of {project}; see user socket list"),
+    }
+}
+
 /// Returns a warning if a project's socket has no grant. A proxy or an updater would then miss other projects silently.
 pub(super) fn advice(config: &Configuration, project: &str) -> Option<String> {
-    let user = config.get::<User>(&own_user_name(project))?;
+    let Some((_, user)) = socket_holder(config, project) else {
+        return Some(why_without_user(config, project));
+    };
     (user == own_user(project)).then(|| {
         format!("the Docker socket shows only the project {project}; for a reverse proxy, run: user socket grant {project} --view; to let it manage all: user socket grant {project} USER")
     })
 }
 
-/// Gives each project that has begun to mount the socket its own user, and removes that of a project that is gone.
+/// Gives each project that has begun to mount the socket its own user, unless its socket is closed or needs a grant.
+/// Removes the own users that are no longer wanted.
 pub(super) fn update_own_users(
     current: &Configuration,
     draft: &mut Configuration,
 ) -> Result<(), Failure> {
-    let kinds = [ServiceResource::KIND.name, User::KIND.name];
+    let kinds = [
+        ServiceResource::KIND.name,
+        User::KIND.name,
+        ClosedSocket::KIND.name,
+    ];
     if !current
         .changes_to(draft)
         .iter()
@@ -146,15 +187,22 @@ pub(super) fn update_own_users(
         mounting.extend(settings.spec.socket_project().map(String::from));
     }
 
+    update_closed_sockets(current, draft, &projects);
+
+    let users = Vec::from_iter(draft.all::<User>());
+    let needs_grant = |project: &str| {
+        let mut users = users.iter();
+        users.any(|(name, user)| is_limited_operator(name, user, project))
+    };
+    mounting.retain(|it| !needs_grant(it) && !draft.contains::<ClosedSocket>(it));
+
     let mut unused = Vec::new();
-    for (name, user) in draft.all::<User>() {
+    for (name, user) in &users {
         for project in &user.sockets {
             mounting.remove(project);
-            if !projects.contains(project)
-                && name == own_user_name(project)
-                && user == own_user(project)
-            {
-                unused.push(String::from(name));
+            let is_own_user = *name == own_user_name(project) && *user == own_user(project);
+            if is_own_user && (!projects.contains(project) || needs_grant(project)) {
+                unused.push(String::from(*name));
             }
         }
     }
@@ -164,6 +212,37 @@ pub(super) fn update_own_users(
     mounting
         .iter()
         .try_for_each(|project| put_own_user(draft, project, &own_user(project)))
+}
+
+/// Closes the socket of each project that a limited operator loses, and opens it again once the project is gone.
+///
+/// `projects` are those with containers. Their settings need not mount the socket, because an earlier version may run.
+fn update_closed_sockets(
+    current: &Configuration,
+    draft: &mut Configuration,
+    projects: &SortedSet<String>,
+) {
+    for (name, old) in current.all::<User>() {
+        for project in &old.projects {
+            if !projects.contains(project) || !is_limited_operator(name, &old, project) {
+                continue;
+            }
+            let may_still_enter = draft.get::<User>(name).is_some_and(|new| {
+                new.role >= Role::Operator && (!new.is_limited() || new.has_project(project))
+            });
+            if !may_still_enter {
+                withdraw(draft, project);
+                draft.put(project, &ClosedSocket { user: name.into() });
+            }
+        }
+    }
+
+    let closed = draft.all::<ClosedSocket>().map(|(it, _)| String::from(it));
+    for project in Vec::from_iter(closed) {
+        if !projects.contains(&project) {
+            draft.remove::<ClosedSocket>(&project);
+        }
+    }
 }
 
 fn put_own_user(config: &mut Configuration, project: &str, user: &User) -> Result<(), Failure> {
@@ -180,12 +259,9 @@ fn put_own_user(config: &mut Configuration, project: &str, user: &User) -> Resul
 
 /// Takes a project's socket from whoever has it.
 fn withdraw(config: &mut Configuration, project: &str) {
-    let mut users = config.all::<User>();
-    let holder = users.find(|(_, user)| user.sockets.iter().any(|it| it == project));
-    let Some((name, mut user)) = holder.map(|(name, user)| (String::from(name), user)) else {
+    let Some((name, mut user)) = socket_holder(config, project) else {
         return;
     };
-    drop(users);
 
     if name == own_user_name(project) {
         config.remove::<User>(&name);
@@ -260,6 +336,9 @@ fn revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let project = project_argument(call)?;
     configure(call, cx, move |config, _| {
         withdraw(config, project.as_str());
+        if limited_operator(config, project.as_str()).is_some() {
+            return Ok(format!("the socket of {project} has no rights"));
+        }
         Ok(format!(
             "the socket of {project} is limited to that project"
         ))

@@ -3,6 +3,7 @@
 mod revocation;
 mod roles;
 mod scope;
+mod socket;
 mod table;
 mod user;
 
@@ -11,6 +12,7 @@ pub use revocation::{describe_revived, exclude_revoked};
 pub use roles::{is_public_key, is_url};
 pub use scope::Scope;
 pub(crate) use scope::outside_limits;
+pub(crate) use socket::{ClosedSocket, is_limited_operator, own_user_name, socket_holder};
 pub use table::{Authenticator, UserTable};
 pub use user::{ConsoleSettings, Role, SecretHash, SshKey, User};
 pub(crate) use user::{NEVER, S3Key};

@@ -4,7 +4,10 @@
 //! Invariant: numbers are never reused, and a change of role or limits gives all of a user's credentials new ones.
 
 use super::user::parse_expiry;
-use super::{ConsoleSettings, Role, SecretHash, SshKey, User};
+use super::{
+    ClosedSocket, ConsoleSettings, Role, SecretHash, SshKey, User, is_limited_operator,
+    own_user_name,
+};
 use crate::security::limits::USER_CREDENTIALS_MAX;
 use crate::security::{Lookup, Security};
 use crate::subsystem::{Failure, KernelContext};
@@ -68,6 +71,12 @@ impl UserTable {
             let failure = subject.and_then(|it| table.add(it, user, self)).err()?;
             Some(config.error::<User>(name, failure))
         }));
+
+        // A change that grants such a socket is refused, but changes of two nodes can merge into one.
+        for (project, _) in table.refused_sockets(config) {
+            let refused = Verifier::Socket(SecretHash::of(project.as_bytes()));
+            table.credentials.retain(|it| it.verifier != refused);
+        }
         (table, errors)
     }
 
@@ -203,30 +212,44 @@ impl UserTable {
         user.is_some_and(|user| !user.is_limited() || other.is_some_and(|it| user.has_project(it)))
     }
 
-    /// Fails if a limited user could gain rights by entering or changing a container that has the Docker socket.
-    pub(crate) fn check_sockets(&self) -> Result<(), String> {
-        for (holder, rights) in self.users.iter().filter(|(_, it)| !it.sockets.is_empty()) {
-            if rights.role == Role::Admin {
-                return Err(format!(
-                    "{holder} is an admin, whose rights no container gets; name an operator"
-                ));
-            }
-
-            let operators = self
-                .users
-                .iter()
-                .filter(|(_, it)| it.role == Role::Operator);
-            for (subject, user) in operators {
-                let is_wider = !user.has_rights_of(rights);
-                if let Some(project) = rights
-                    .sockets
-                    .iter()
-                    .find(|it| is_wider && user.has_project(it))
-                {
-                    return Err(format!(
-                        "{subject} could use the Docker socket of {project} to act as {holder}; take that project from the user, or see user socket revoke"
-                    ));
+    /// Returns each project whose socket would give rights to a limited user, with the reason.
+    pub(crate) fn refused_sockets(&self, config: &Configuration) -> Vec<(String, String)> {
+        let mut refused = Vec::new();
+        for (holder, rights) in &self.users {
+            for project in &rights.sockets {
+                if let Err(why) = self.check_socket(config, project, *holder, rights) {
+                    refused.push((project.clone(), why));
                 }
+            }
+        }
+        refused
+    }
+
+    fn check_socket(
+        &self,
+        config: &Configuration,
+        project: &str,
+        holder: Subject,
+        rights: &User,
+    ) -> Result<(), String> {
+        if rights.role == Role::Admin {
+            return Err(format!(
+                "{holder} is an admin, whose rights no container gets; name an operator"
+            ));
+        }
+        if let Some(closed) = config.get::<ClosedSocket>(project) {
+            return Err(closed.reason(project));
+        }
+
+        let is_own_user = holder.user() == UserId::named(&own_user_name(project));
+        for (subject, user) in &self.users {
+            if let Subject::User(id) = subject
+                && is_limited_operator(id.name(), user, project)
+                && (is_own_user || !user.has_rights_of(rights))
+            {
+                return Err(format!(
+                    "{subject} could use the Docker socket of {project} to act as {holder}; take that project from the user, or see user socket revoke"
+                ));
             }
         }
         Ok(())

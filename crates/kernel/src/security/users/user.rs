@@ -159,7 +159,7 @@ impl User {
 }
 
 /// Returns a user name that is made of `prefix` and the project's name, or its checksum if that name is too long.
-pub(crate) fn name_after_project(prefix: &str, project: &str) -> String {
+pub(super) fn name_after_project(prefix: &str, project: &str) -> String {
     let name = format!("{prefix}{project}");
     if UserId::named(&name).is_some() {
         return name;

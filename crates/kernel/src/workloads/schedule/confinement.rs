@@ -13,7 +13,7 @@ use super::ports::{self, container_names};
 use super::udp_ports;
 use super::{Lookup, Scheduler};
 use crate::net::directory::KnownProjects;
-use crate::security::users::{Scope, User, outside_limits};
+use crate::security::users::{Scope, User, outside_limits, socket_holder};
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::images::catalog::{ImageCatalog, namespace_of};
 use crate::workloads::containers::images::image_name::NameParts;
@@ -457,6 +457,10 @@ fn excess_options(
             .zip(project_name(settings))
             .is_some_and(|((_, it), project)| it.projects.contains(&project));
         require(is_granted, "--shared", mount);
+    }
+    if let Some(project) = settings.spec.socket_project() {
+        let is_granted = socket_holder(config, project).is_some();
+        require(is_granted, "--docker-socket", &"without a grant");
     }
     for secret in &mounts.secrets {
         require(owns(&secret.name), "--secret", &secret.name);

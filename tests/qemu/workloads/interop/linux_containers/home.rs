@@ -31,7 +31,9 @@ struct Home {
 
 impl Home {
     fn with_one_pc() -> Result<Self> {
-        let site = Site::for_linux_containers()?;
+        let mut site = Site::for_linux_containers()?;
+        // One container uses 1 GiB.
+        site.memory_mib = 3072;
         let mut pc = site.install(1..=1)?.remove(0);
         pc.retry("cluster create")?;
         site.add_ssh_key(&mut pc)?;
