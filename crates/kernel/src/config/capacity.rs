@@ -65,7 +65,8 @@ impl Capacity {
             Self::TenantFlows => memory / (4 * MIB),
             Self::RoutedConnections => memory / (64 * KIB),
             Self::S3Requests => memory / (32 * MIB),
-            Self::DockerConnections => memory / (8 * MIB),
+            // A log viewer keeps two streams for each container, within its user's share.
+            Self::DockerConnections => memory / (4 * MIB),
         }
     }
 

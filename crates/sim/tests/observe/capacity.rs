@@ -129,7 +129,7 @@ fn capacities_follow_memory_and_can_be_set_as_far_as_it_allows() {
     let set = "limit=TCP_CONNECTIONS_MAX:49152 limit=TLS_BYTES_MAX:5M limit=FLOWS_MAX:2000 \
         limit=FLOWS_TENANT_MAX:300 limit=ROUTED_CONNECTIONS_MAX:9000 limit=S3_REQUESTS_MAX:0";
     for (memory_mib, settings, values) in [
-        (512, "", [7680, 30 << 20, 16_384, 128, 8192, 16, 96]),
+        (512, "", [7680, 30 << 20, 16_384, 128, 8192, 16, 128]),
         (
             16_384,
             "",

@@ -67,6 +67,8 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::with_constructor(|_| Box::<Docker>::default())
 };
 
+/// What a share counts, in its errors.
+const CONNECTIONS: &str = "Docker connections";
 /// The heap that must be free for one request: for its buffers, and for its parsed JSON.
 const REQUEST_BYTES: usize = 1 << 20;
 /// The timeout of a connection's task. It is practically infinite, because a stream such as `docker logs --follow` may
@@ -123,8 +125,7 @@ impl Docker {
         caller: Caller,
     ) -> Result<(), Failure> {
         if let Err(failure) = self.check_room(cx, caller.subject) {
-            self.counters.refused += 1;
-            cx.on_request_failed(caller.subject, &failure);
+            self.on_connection_refused(cx, caller.subject, &failure);
             return Err(failure);
         }
         self.counters.connections += 1;
@@ -144,6 +145,16 @@ impl Docker {
             deadline: None,
         });
         Ok(())
+    }
+
+    fn on_connection_refused(
+        &mut self,
+        cx: &mut KernelContext,
+        subject: Subject,
+        failure: &Failure,
+    ) {
+        self.counters.refused += 1;
+        cx.on_request_failed(subject, failure);
     }
 
     fn serve(&mut self, cx: &mut KernelContext) {
@@ -177,7 +188,7 @@ impl Docker {
             .users
             .may_take(subject, capacity, holders)
         {
-            return Err(share_is_busy("Docker connections"));
+            return Err(share_is_busy(CONNECTIONS));
         }
         self.check_memory(cx)
     }

@@ -4,7 +4,8 @@
 //! default that is the project's *own user*, an operator who is limited to the project, and who comes and goes with it.
 //! `security/users/socket.rs` says why a project with a limited operator has no such user.
 
-use super::{Docker, Lookup};
+use super::{CONNECTIONS, Docker, Lookup};
+use crate::config::capacity::Capacity;
 use crate::security::users::{
     Authenticator, ClosedSocket, Role, User, is_limited_operator, own_user_name, socket_holder,
 };
@@ -16,6 +17,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
+use rayos_base::share::{has_share_left, share_is_busy};
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, Resource};
@@ -59,13 +61,16 @@ impl Docker {
 
         let mut has_changed = false;
         while !cx.get::<Containers>().table.socket_clients.is_empty() {
-            let client = cx.get_mut::<Containers>().table.socket_clients.remove(0);
+            let mut client = cx.get_mut::<Containers>().table.socket_clients.remove(0);
             let pipe = SharedPipe::default();
-            if let Err(failure) = self.accept_socket_client(cx, &client.project, pipe.clone()) {
-                let mut pipe = pipe.borrow_mut();
-                pipe.output
-                    .extend(refusal("503 Service Unavailable", &failure.text).as_bytes());
-                pipe.verdict = Some(failure.verdict);
+            match self.accept_socket_client(cx, &client.project, pipe.clone()) {
+                Ok(()) => client.admit(),
+                Err(failure) => {
+                    let response = refusal("503 Service Unavailable", &failure.text);
+                    let mut pipe = pipe.borrow_mut();
+                    pipe.output.extend(response.as_bytes());
+                    pipe.verdict = Some(failure.verdict);
+                }
             }
             self.sockets.push(SocketRelay { client, pipe });
         }
@@ -99,6 +104,16 @@ impl Docker {
             });
             return Err(text.into());
         };
+
+        // The project has a share too, because its user may have none, and because a relay outlasts its connection's
+        // task until the init has taken the last bytes.
+        let capacity = cx.capacity(Capacity::DockerConnections);
+        let holders = self.sockets.iter().map(|it| it.client.project.as_str());
+        if !has_share_left(capacity, holders, &project) {
+            let failure = share_is_busy(CONNECTIONS);
+            self.on_connection_refused(cx, caller.subject, &failure);
+            return Err(failure);
+        }
         self.accept(cx, pipe, caller)
     }
 }

@@ -9,14 +9,21 @@ use rayos_base::time::{Duration, Instant};
 use rayos_oci::{Event, HostRequest};
 use rayos_vmm::devices::vsock::VsockStream;
 
-/// Further clients of a container wait in the socket's backlog.
-const CLIENTS_MAX: usize = 16;
+/// The most clients of a container that the API has not admitted. A refused client counts until the init has taken its
+/// error, which only a hostile init delays. The API bounds the clients that it admits.
+const UNADMITTED_CLIENTS_MAX: usize = 16;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct SocketClient {
     pub project: String,
     pub stream: VsockStream,
-    _slot: Rc<()>,
+    slot: Option<Rc<()>>,
+}
+
+impl SocketClient {
+    pub(crate) fn admit(&mut self) {
+        self.slot = None;
+    }
 }
 
 #[derive(Default)]
@@ -24,7 +31,7 @@ pub(super) struct SocketAcceptor {
     /// The stream of the pending `AcceptDockerClient`.
     waiting: Option<VsockStream>,
     retry_at: Instant,
-    /// Each client holds a clone.
+    /// Each client holds a clone until it is admitted.
     slots: Rc<()>,
 }
 
@@ -43,7 +50,7 @@ impl SocketAcceptor {
                 client = self.waiting.take().map(|stream| SocketClient {
                     project: project.into(),
                     stream,
-                    _slot: self.slots.clone(),
+                    slot: Some(self.slots.clone()),
                 });
             }
             // The init is short of memory, or the machine has migrated.
@@ -53,7 +60,7 @@ impl SocketAcceptor {
             }
         }
 
-        let has_room = Rc::strong_count(&self.slots) <= CLIENTS_MAX;
+        let has_room = Rc::strong_count(&self.slots) <= UNADMITTED_CLIENTS_MAX;
         if self.waiting.is_none() && has_room && now >= self.retry_at {
             self.waiting = Some(init.request(&HostRequest::AcceptDockerClient { container }));
         }
