@@ -195,7 +195,9 @@ impl ConfigState {
         Ok(())
     }
 
-    /// A revision that adds no bytes always fits. `payer` is whose share it must also fit, if anybody's.
+    /// A revision that adds no bytes always fits.
+    ///
+    /// Any other must also fit the share of `payer`, if there is one.
     fn check_size(&self, revision: &PendingRevision, payer: Option<&str>) -> Result<(), Failure> {
         let mut next = self.replica.clone();
         next.push_pending(revision.clone());
@@ -455,7 +457,7 @@ impl ConfigChange {
         }
     }
 
-    /// Whether the author is charged for Linux containers, which then need a memory limit.
+    /// Whether the author is charged for Linux containers.
     ///
     /// An operator without projects manages all applications, and may remove any container. If such an operator were
     /// charged, an updater with that operator's rights would shrink each application that it recreates, or fail to

@@ -245,12 +245,14 @@ pub trait Subsystem: Any {
         false
     }
 
-    /// The account that is charged in place of this subject, if the subject is limited to one project.
+    /// The account that is charged for a subject with exactly one project.
     fn project_account(&self, _subject: Subject) -> Option<UserId> {
         None
     }
 
-    /// Whether this resource is a service of Linux containers. Only users with projects are charged for those.
+    /// Whether this resource is a service of Linux containers.
+    ///
+    /// Only users with projects are charged for those.
     fn is_linux_service(&self, _config: &Configuration, _key: &ResourceKey) -> bool {
         false
     }

@@ -25,7 +25,7 @@ use rayos_docker::system::refusal;
 use rayos_service::project::{DEFAULT_PROJECT, ProjectName};
 use rayos_vmm::devices::vsock::VsockStream;
 
-/// How long `status` warns after a client was refused because its socket has no user.
+/// How long `status` warns of a socket that has no user.
 const WARNING_TIME: Duration = Duration::from_secs(300);
 const INPUT_BYTES_MAX: usize = 64 << 10;
 const PROJECT: Argument = required("PROJECT", ArgumentKind::Text);
@@ -229,9 +229,10 @@ pub(super) fn update_own_users(
         .try_for_each(|project| put_own_user(draft, project, &own_user(project)))
 }
 
-/// Closes the socket of each project that a limited operator loses, and opens it again once the project is gone.
+/// Closes the socket of each project that a limited operator loses.
 ///
-/// `projects` are those with containers. Their settings need not mount the socket, because an earlier version may run.
+/// The socket opens again once the project is gone. `projects` are those with containers. Their settings need not
+/// mount the socket, because an earlier version may run.
 fn update_closed_sockets(
     current: &Configuration,
     draft: &mut Configuration,

@@ -1,9 +1,9 @@
 //! Who may be behind the Docker socket of a project.
 //!
-//! A *limited operator* of a project can enter its containers, and so can use their socket. The project's own user would
-//! be a second identity for such an operator, without the operator's policy rules. So a project with a limited operator
-//! has a socket only by an admin's grant. What that operator has started outlives the operator's rights, so the socket
-//! is then *closed* until the project's containers are gone.
+//! A *limited operator* of a project can enter its containers, and so can use their socket. The project's own user
+//! would be a second identity for such an operator, without the operator's policy rules. So a project with a limited
+//! operator has a socket only by an admin's grant. What that operator has started outlives the operator's rights, so
+//! the socket is then *closed* until the project's containers are gone.
 
 use super::user::name_after_project;
 use super::{Role, User};
@@ -32,12 +32,12 @@ impl ClosedSocket {
     }
 }
 
-/// The name of the user as whom a project's socket logs in, unless an admin has granted it another user's rights.
+/// The name of the user as whom a project's socket logs in without a grant.
 pub(crate) fn own_user_name(project: &str) -> String {
     name_after_project("sock-", project)
 }
 
-/// Whether the user `name` is a limited operator of the project. The project's own user does not count.
+/// Whether `name` is a limited operator of the project, but not its own user.
 pub(crate) fn is_limited_operator(name: &str, user: &User, project: &str) -> bool {
     user.role == Role::Operator && user.has_project(project) && name != own_user_name(project)
 }

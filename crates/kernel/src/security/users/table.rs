@@ -212,7 +212,7 @@ impl UserTable {
         user.is_some_and(|user| !user.is_limited() || other.is_some_and(|it| user.has_project(it)))
     }
 
-    /// Returns each project whose socket would give rights to a limited user, with the reason.
+    /// Returns each project whose socket must not be used, with the reason.
     pub(crate) fn refused_sockets(&self, config: &Configuration) -> Vec<(String, String)> {
         let mut refused = Vec::new();
         for (holder, rights) in &self.users {

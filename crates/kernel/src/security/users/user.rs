@@ -100,7 +100,9 @@ impl User {
         self.role != Role::Admin && !self.unlimited_share
     }
 
-    /// The account of the user's only project. A user with several projects has one share for all of them.
+    /// The account of the user's only project.
+    ///
+    /// A user with several projects has one share for all of them.
     pub(crate) fn project_account(&self) -> Option<UserId> {
         match &self.projects[..] {
             [project] => UserId::named(&name_after_project("proj-", project)),
@@ -158,7 +160,9 @@ impl User {
     }
 }
 
-/// Returns a user name that is made of `prefix` and the project's name, or its checksum if that name is too long.
+/// Returns a user name that is made of `prefix` and the project's name.
+///
+/// A checksum stands in for a name that is too long.
 pub(super) fn name_after_project(prefix: &str, project: &str) -> String {
     let name = format!("{prefix}{project}");
     if UserId::named(&name).is_some() {

@@ -42,7 +42,7 @@ impl ContainerSettings {
         reservation.get_or_insert(RESERVATION_BYTES_MIN as u64);
     }
 
-    /// Names the limits that a charged container has, although its author has not asked for them.
+    /// Names the limits that a quota adds to those that the author has set.
     pub(crate) fn quota_warnings(&self, has_default_memory: bool) -> Vec<String> {
         let resources = &self.spec.resources;
         let mut warnings = Vec::new();

@@ -9,8 +9,10 @@ use rayos_base::time::{Duration, Instant};
 use rayos_oci::{Event, HostRequest};
 use rayos_vmm::devices::vsock::VsockStream;
 
-/// The most clients of a container that the API has not admitted. A refused client counts until the init has taken its
-/// error, which only a hostile init delays. The API bounds the clients that it admits.
+/// The most clients of a container that the API has not admitted.
+///
+/// A refused client counts until the init has taken its error, which only a hostile init delays. The API bounds the
+/// clients that it admits.
 const UNADMITTED_CLIENTS_MAX: usize = 16;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
