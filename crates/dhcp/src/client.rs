@@ -3,8 +3,8 @@
 //! Event handlers are never inlined. They take states by value, so their combined frames would fill a third of a kernel
 //! stack.
 //!
-//! Invariants: renew <= rebind <= expire; a new address is used only after a probe found no conflict; no address is
-//! used beyond its lease; the transaction id stays the same from the first DISCOVER to the ACK.
+//! Invariants: renew <= rebind <= expire; a new address is used only after a probe found no conflict; only an
+//! unconfirmed lease is used beyond its end; the transaction id stays the same from the first DISCOVER to the ACK.
 
 use super::timing::*;
 use crate::clients::DhcpCommand;
@@ -14,6 +14,7 @@ use crate::link_local::{LinkLocal, LinkLocalAction};
 use crate::replies::DhcpErrorCounts;
 use crate::state::{ActiveLease, DhcpEventKind, DhcpHistory, Exchange, Offer, State, earlier};
 use crate::timing::{DECLINE_WAIT, FAILURE_WAIT, FAILURES_MAX, INFORMS_MAX};
+use crate::unconfirmed::UnconfirmedLease;
 use crate::wire::{DhcpMessage, DhcpMessageType};
 use crate::{DhcpIdentity, DhcpInput, DhcpOutput, DhcpOutputs, put};
 use core::net::Ipv4Addr;
@@ -31,8 +32,8 @@ pub struct DhcpClient {
     /// The address to request again.
     pub(crate) previous_address: Option<Ipv4Addr>,
     /// A lease that stays in use while `state` looks for another; see `unconfirmed`. It is `None` while `state` has a
-    /// lease in use, and while there is a link-local address.
-    pub(crate) unconfirmed: Option<ActiveLease>,
+    /// lease in use, and it is not in use while there is a link-local address.
+    pub(crate) unconfirmed: Option<UnconfirmedLease>,
     /// The last server that made an offer and then either sent a NAK or did not reply.
     pub(crate) failed_server: Option<Ipv4Addr>,
     /// The number of consecutive NAKs and address conflicts.
@@ -76,7 +77,7 @@ impl DhcpClient {
     }
 
     pub fn step(&mut self, now: Instant, input: DhcpInput<'_>, out: &mut DhcpOutputs) {
-        // Expire the lease first, so that no input acts on an expired address.
+        // Expire the lease first, so that no input takes an expired lease for a valid one.
         self.maybe_expire(now, out);
         self.maybe_expire_unconfirmed(now, out);
 
@@ -117,16 +118,16 @@ impl DhcpClient {
     /// When `DhcpInput::Timer` is next due.
     pub fn next_deadline(&self) -> Option<Instant> {
         let held = self.lease_in_use();
-        let defence =
-            held.and_then(|held| earlier(held.defence.next_deadline(), held.lease.times.expire));
+        let defence = held.and_then(|held| held.defence.next_deadline());
         let inform = self.inform.map(|inform| inform.exchange.next_at);
-        let others = earlier(defence, inform);
+        let others = earlier(earlier(defence, inform), self.unconfirmed_deadline());
         let own = earlier(self.state.next_deadline(), self.link_local.next_deadline());
         earlier(own, others)
     }
 
     fn lease_in_use(&self) -> Option<&ActiveLease> {
-        self.state.active_lease().or(self.unconfirmed.as_ref())
+        let unconfirmed = self.unconfirmed.as_ref().and_then(UnconfirmedLease::in_use);
+        self.state.active_lease().or(unconfirmed)
     }
 
     pub fn view(&self) -> DhcpClientView<'_> {
@@ -138,6 +139,7 @@ impl DhcpClient {
                 _ => None,
             },
             lease: self.lease_in_use().map(|held| &held.lease),
+            is_lease_expired: matches!(self.unconfirmed, Some(UnconfirmedLease::Expired(_))),
             link_local: self.link_local.address(),
             transaction: self.state.exchange().map(|exchange| exchange.transaction),
             next_at: self.next_deadline(),
@@ -170,7 +172,12 @@ impl DhcpClient {
     #[inline(never)]
     fn on_timer(&mut self, now: Instant, out: &mut DhcpOutputs) {
         self.transition(|client, state| client.on_state_timer(state, now, out));
-        if let Some(held) = self.state.active_lease_mut().or(self.unconfirmed.as_mut())
+        self.probe_saved(now, out);
+        let unconfirmed = self
+            .unconfirmed
+            .as_mut()
+            .and_then(UnconfirmedLease::in_use_mut);
+        if let Some(held) = self.state.active_lease_mut().or(unconfirmed)
             && held.defence.on_timer(now)
         {
             let address = held.lease.address;
@@ -253,10 +260,10 @@ impl DhcpClient {
         self.discover(exchange, now, out)
     }
 
-    /// Looks for a link-local address, unless an unconfirmed lease is in use. `state` must have no lease in use.
+    /// Looks for a link-local address, unless there is an unconfirmed lease. `state` must have no lease in use.
     ///
-    /// A client whose lease has expired does this at once, because its server has been silent for long enough, and the
-    /// nodes of a cluster need an address to reach each other.
+    /// A client that has had to give up its unconfirmed lease does this at once, because the nodes of a cluster need an
+    /// address to reach each other.
     pub(crate) fn fall_back_to_link_local(&mut self, now: Instant) {
         if self.is_link_up && self.unconfirmed.is_none() && self.link_local.is_off() {
             self.link_local.begin(now);
@@ -395,7 +402,7 @@ impl DhcpClient {
         State::Rebinding { held, exchange }
     }
 
-    /// Drops an expired lease and restarts discovery.
+    /// Restarts discovery once the lease has expired. A lease that is in use becomes unconfirmed.
     #[inline(never)]
     fn maybe_expire(&mut self, now: Instant, out: &mut DhcpOutputs) {
         let lease = match &self.state {
@@ -405,14 +412,15 @@ impl DhcpClient {
         let Some(lease) = lease.filter(|lease| lease.times.is_expired(now)) else {
             return;
         };
-        let address = lease.address;
-        let server = lease.server;
-        if self.state.active_lease().is_some() {
-            put(out, DhcpOutput::Deconfigure { address });
-            self.fall_back_to_link_local(now);
+
+        if let Some(held) = self.state.active_lease() {
+            self.unconfirmed = Some(UnconfirmedLease::Current(held.clone()));
+            self.maybe_expire_unconfirmed(now, out);
+        } else {
+            let address = Some(lease.address);
+            let server = Some(lease.server);
+            self.record(now, DhcpEventKind::Expired, address, server);
         }
-        let kind = DhcpEventKind::Expired;
-        self.record(now, kind, Some(address), Some(server));
         self.state = self.begin_selecting(now, out);
     }
 
@@ -445,15 +453,8 @@ impl DhcpClient {
         self.is_link_up = true;
         self.record(now, DhcpEventKind::LinkUp, None, None);
         self.link_local.on_link_up(now);
-        if let Some(held) = &mut self.unconfirmed {
-            held.defence = Defence::begin(now);
-        }
+        self.recheck_unconfirmed(now, out);
         self.begin(now, out);
-
-        // The lease of the previous address may have expired while the link was down.
-        if matches!(self.state, State::InitReboot { .. }) {
-            self.fall_back_to_link_local(now);
-        }
     }
 
     /// Ends all exchanges. The address stays, so that connections outlast the outage.
@@ -468,7 +469,7 @@ impl DhcpClient {
                 return state;
             }
             if let Some(held) = state.active_lease() {
-                client.unconfirmed = Some(held.clone());
+                client.unconfirmed = Some(UnconfirmedLease::Current(held.clone()));
             }
             State::Init { wake_at: None }
         });
@@ -503,8 +504,9 @@ impl DhcpClient {
         self.end_link_local(out);
         self.inform = None;
         let unconfirmed = self.unconfirmed.take();
+        let unconfirmed = unconfirmed.as_ref().and_then(UnconfirmedLease::in_use);
         self.transition(|client, state| {
-            let Some(held) = state.active_lease().or(unconfirmed.as_ref()) else {
+            let Some(held) = state.active_lease().or(unconfirmed) else {
                 return State::Released;
             };
             let address = held.lease.address;
@@ -731,6 +733,8 @@ pub struct DhcpClientView<'a> {
     pub error: Option<&'static str>,
     /// The lease whose address is in use.
     pub lease: Option<&'a Lease>,
+    /// Whether `lease` has expired, and stays in use only because no server answers.
+    pub is_lease_expired: bool,
     pub link_local: Option<Ipv4Addr>,
     pub transaction: Option<u32>,
     /// The client's next timer deadline.

@@ -1,7 +1,8 @@
 //! DHCP client: obtains, renews and releases an IPv4 address.
 //!
 //! The client implements RFC 2131 and 2132, with address conflict detection (RFC 5227), client identifiers (RFC 4361)
-//! and classless routes (RFC 3442). While no server answers, it uses a link-local address (RFC 3927).
+//! and classless routes (RFC 3442). While no server answers, it keeps its last lease, or else uses a link-local
+//! address (RFC 3927).
 //!
 //! [`DhcpClient`] serves one interface and does no I/O: each step turns a [`DhcpInput`] into [`DhcpOutput`]s for the
 //! caller to carry out. [`DhcpClients`] holds the clients of all interfaces.
@@ -158,7 +159,7 @@ pub enum DhcpOutput {
     ArpAnnounce { address: Ipv4Addr },
     /// Replace the interface's address and parameters with those of the lease.
     Configure(Lease),
-    /// The lease in use ends at another time now, so a saved copy is out of date.
+    /// The lease in use has just expired, or ends at another time now.
     LeaseTimesChanged,
     /// Assign this address in 169.254.0.0/16, with no router.
     ConfigureLinkLocal { address: Ipv4Addr },

@@ -4,6 +4,7 @@ use crate::client::DhcpClient;
 use crate::lease::Lease;
 use crate::state::{ActiveLease, DhcpEventKind, Offer, State};
 use crate::timing::{FAILURES_MAX, nak_backoff};
+use crate::unconfirmed::UnconfirmedLease;
 use crate::wire::{DhcpMessage, DhcpMessageType};
 use crate::{DhcpOutput, DhcpOutputs, DhcpSource, put};
 use rayos_base::time::Instant;
@@ -135,10 +136,7 @@ impl DhcpClient {
                 self.extend(held, lease, now, out)
             }
             // The server may assign a different address from the one requested.
-            _ => match self
-                .unconfirmed
-                .take_if(|it| it.lease.address == lease.address)
-            {
+            _ => match self.take_unconfirmed(lease.address) {
                 Some(held) => self.extend(held, lease, now, out),
                 None => self.begin_probing(lease, now),
             },
@@ -154,7 +152,7 @@ impl DhcpClient {
         out: &mut DhcpOutputs,
     ) -> State {
         if lease.address != held.lease.address {
-            self.unconfirmed = Some(held);
+            self.unconfirmed = Some(UnconfirmedLease::Current(held));
             self.on_address_refused(now, out);
             return self.begin_probing(lease, now);
         }
@@ -185,7 +183,7 @@ impl DhcpClient {
             self.failed_server = Some(offer.server);
         }
         if let Some(held) = state.active_lease() {
-            self.unconfirmed = Some(held.clone());
+            self.unconfirmed = Some(UnconfirmedLease::Current(held.clone()));
         }
         self.on_address_refused(now, out);
         self.record(now, DhcpEventKind::Refused, address, reply.message.server);

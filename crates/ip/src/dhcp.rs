@@ -93,7 +93,10 @@ impl Rx<'_> {
     }
 
     fn on_dhcp_output(&mut self, interface: usize, output: DhcpOutput) {
-        if let DhcpOutput::Configure(_) | DhcpOutput::Deconfigure { .. } = output {
+        if let DhcpOutput::Configure(_)
+        | DhcpOutput::Deconfigure { .. }
+        | DhcpOutput::LeaseTimesChanged = output
+        {
             self.tx.stack.uplink.check_at = Some(Instant::ZERO);
         }
 

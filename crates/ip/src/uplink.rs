@@ -50,10 +50,11 @@ pub(crate) struct Uplink {
 /// How well a NIC suits as the uplink. An earlier field outweighs all later ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// Whether the NIC has a lease, or needs none.
+    /// Whether the NIC has a lease that has not expired, or needs none.
     has_address: bool,
     is_up: bool,
-    /// This and the lower port count only with an address, because the NIC may be dead otherwise.
+    /// This and the lower port count only with an address, because the NIC may be dead otherwise. For the home NIC, an
+    /// expired lease is enough: while no server answers on any port, the node needs that address.
     is_home: bool,
     port: Option<Reverse<usize>>,
 }
@@ -181,12 +182,14 @@ impl NicLinks {
 
     fn rank(&self, stack: &Stack, index: usize) -> Rank {
         let iface = &stack.interfaces[index];
-        let has_lease = stack.dhcp.view(index).is_some_and(|it| it.lease.is_some());
+        let client = stack.dhcp.view(index);
+        let is_expired = client.is_some_and(|it| it.is_lease_expired);
+        let has_lease = client.is_some_and(|it| it.lease.is_some()) && !is_expired;
         let has_address = has_lease || self.config.address != AddressSource::Dhcp;
         Rank {
             has_address,
             is_up: iface.is_up,
-            is_home: has_address && stack.is_home(index),
+            is_home: (has_address || is_expired) && stack.is_home(index),
             port: iface.port().filter(|_| has_address).map(Reverse),
         }
     }

@@ -299,7 +299,7 @@ mod interop {
 
     #[test]
     #[ignore = "the leases from dnsmasq are the short form"]
-    fn udhcpd_gives_a_lease_that_is_renewed_at_t1_and_ends_without_the_server() {
+    fn udhcpd_gives_a_lease_that_is_renewed_at_t1_and_expires_without_the_server() {
         let lab = Lab::new().unwrap();
         let mut dhcp = DhcpServer::udhcpd(&lab, 6, "").unwrap();
         let mut guest = Guest::boot_plain(&lab.machine()).unwrap();
@@ -315,7 +315,8 @@ mod interop {
         .unwrap();
         dhcp.server.stop();
         expect_state(&mut guest, &["selecting"], LEASED_WITHIN);
-        assert_eq!(client(&mut guest, "address").unwrap(), "none");
+        let kept = client(&mut guest, "address").unwrap();
+        assert_eq!(kept, format!("{address}/24"));
         // Allow more than one expiry: a stalled host can also make such a short lease run out.
         assert!(times(&mut guest, "lease expired") >= 1);
         guest.check_health().unwrap();

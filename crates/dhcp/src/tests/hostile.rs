@@ -43,8 +43,9 @@ fn step(client: &mut DhcpClient, now: Instant, input: DhcpInput<'_>, request: &m
             *request = repr;
         }
     }
-    let lease = client.view().lease;
-    assert!(lease.is_none_or(|lease| !lease.times.is_expired(now)));
+    let view = client.view();
+    let is_expired = view.lease.is_some_and(|lease| lease.times.is_expired(now));
+    assert_eq!(is_expired, view.is_lease_expired);
 }
 
 fn mutate(bytes: &mut Vec<u8>, prng: &mut Prng) {

@@ -1,4 +1,4 @@
-//! Leases that outlast a lost link, a boot or a NAK.
+//! Leases that outlast a lost link, a boot, their expiry or a NAK.
 
 use crate::*;
 use DhcpMessageType::{Ack, Nak, Offer};
@@ -18,6 +18,7 @@ struct Rig {
     now: Instant,
     /// The address that the client's outputs have given the interface.
     address: Option<Ipv4Addr>,
+    probe_count: usize,
 }
 
 impl Rig {
@@ -27,6 +28,7 @@ impl Rig {
             client: DhcpClient::new(identity, 1),
             now: Instant::ZERO,
             address: None,
+            probe_count: 0,
         };
         let previous_address = None;
         rig.step(DhcpInput::Start { previous_address });
@@ -54,6 +56,7 @@ impl Rig {
                 DhcpOutput::Deconfigure { address } => {
                     assert_eq!(self.address.take(), Some(address));
                 }
+                DhcpOutput::ArpProbe { .. } => self.probe_count += 1,
                 _ => {}
             }
         }
@@ -87,6 +90,24 @@ impl Rig {
         addresses
     }
 
+    /// Another host uses `OLD`.
+    fn claim(&mut self) {
+        self.step(DhcpInput::ArpSeen {
+            sender_mac: [4; 6],
+            sender_ip: OLD,
+            target_ip: OLD,
+        });
+    }
+
+    /// Gives a new client the lease of this one, after it has been off for `seconds`.
+    fn reboot(&self, hardware_address: [u8; 6], seconds: u64) -> Self {
+        let saved = &self.client.view().lease.unwrap().to_saved(OWN).unwrap();
+        let age = Duration::from_secs(seconds);
+        let mut rig = Self::boot(hardware_address);
+        rig.step(DhcpInput::Restore { saved, age });
+        rig
+    }
+
     fn flap_link(&mut self) {
         self.step(DhcpInput::LinkDown);
         self.wait(90);
@@ -106,31 +127,43 @@ fn a_lease_outlasts_the_link_and_is_confirmed_by_a_late_server() {
 }
 
 #[test]
-fn a_lease_expires_while_the_link_is_down() {
-    let mut rig = Rig::bound();
-    rig.step(DhcpInput::LinkDown);
-    assert_eq!(rig.wait(3600), [Some(OLD), None]);
+fn an_expired_lease_is_probed_and_stays_in_use_until_a_server_answers() {
+    for (is_link_lost, offered) in [(false, OLD), (true, NEW)] {
+        let mut rig = Rig::bound();
+        rig.probe_count = 0;
+        if is_link_lost {
+            rig.step(DhcpInput::LinkDown);
+            assert_eq!(rig.wait(7200), [Some(OLD)]);
+            rig.step(DhcpInput::LinkUp);
+        }
+        assert_eq!(rig.wait(7200), [Some(OLD)]);
+        assert!(rig.client.view().is_lease_expired);
+        assert_eq!(rig.probe_count, 1);
+
+        rig.reply(Offer, offered);
+        rig.reply(Ack, offered);
+        assert!(!rig.wait(1).contains(&None));
+        assert_eq!(rig.address, Some(offered));
+        assert!(!rig.client.view().is_lease_expired);
+    }
 }
 
 #[test]
-fn an_expired_lease_is_soon_followed_by_a_link_local_address() {
-    for (is_link_lost, down_secs) in [(false, 0), (true, 0), (true, 3599)] {
+fn an_expired_lease_yields_to_another_host_and_to_a_refusal() {
+    for is_claimed in [false, true] {
         let mut rig = Rig::bound();
-        if is_link_lost {
-            rig.step(DhcpInput::LinkDown);
-            rig.wait(down_secs);
-            rig.step(DhcpInput::LinkUp);
+        rig.wait(7200);
+        if is_claimed {
+            rig.claim();
+        } else {
+            rig.flap_link();
+            rig.reply(Nak, OLD);
+            assert_eq!(rig.wait(29), [Some(OLD)]);
+            rig.wait(1);
         }
-        rig.wait(3599 - down_secs);
         assert_eq!(rig.address, None);
         rig.wait(7);
         assert!(rig.address.unwrap().is_link_local());
-
-        rig.wait(10);
-        rig.reply(Offer, OLD);
-        rig.reply(Ack, OLD);
-        rig.wait(1);
-        assert_eq!(rig.address, Some(OLD));
     }
 }
 
@@ -162,11 +195,7 @@ fn a_refused_address_ends_soon_and_is_not_defended() {
         rig.step(DhcpInput::Renew);
         rig.reply(Nak, OLD);
         if is_claimed {
-            rig.step(DhcpInput::ArpSeen {
-                sender_mac: [4; 6],
-                sender_ip: OLD,
-                target_ip: OLD,
-            });
+            rig.claim();
         } else {
             rig.wait(30);
         }
@@ -176,19 +205,33 @@ fn a_refused_address_ends_soon_and_is_not_defended() {
 
 #[test]
 fn a_saved_lease_is_used_at_once_for_the_time_that_is_left() {
-    let before = Rig::bound().client.view().lease.unwrap().clone();
-    let saved = &before.to_saved(OWN).unwrap();
-    let restored = |hardware_address, seconds| {
-        let mut rig = Rig::boot(hardware_address);
-        let age = Duration::from_secs(seconds);
-        rig.step(DhcpInput::Restore { saved, age });
-        rig
-    };
-    assert_eq!(restored(OWN, 3600).address, None);
-    assert_eq!(restored([2; 6], 0).address, None);
+    let before = Rig::bound();
+    assert_eq!(before.reboot([2; 6], 0).address, None);
 
-    let mut rig = restored(OWN, 3000);
-    assert!(rig.client.view().lease.unwrap().has_same_config(&before));
+    let mut rig = before.reboot(OWN, 3000);
+    let lease = rig.client.view().lease.unwrap();
+    assert!(lease.has_same_config(before.client.view().lease.unwrap()));
     assert_eq!(rig.wait(599), [Some(OLD)]);
-    assert_eq!(rig.wait(1), [Some(OLD), None]);
+    assert!(!rig.client.view().is_lease_expired);
+    rig.wait(1);
+    assert!(rig.client.view().is_lease_expired);
+}
+
+#[test]
+fn a_lease_that_has_expired_in_a_power_cut_is_used_after_three_probes_on_a_link() {
+    let mut rig = Rig::bound();
+    // The second boot finds what the first has saved.
+    for seconds in [86_400, 0] {
+        rig = rig.reboot(OWN, seconds);
+        rig.flap_link();
+        assert_eq!((rig.address, rig.probe_count), (None, 0));
+        assert_eq!(rig.wait(7), [None, Some(OLD)]);
+        assert_eq!(rig.probe_count, 3);
+        assert_eq!(rig.wait(600), [Some(OLD)]);
+    }
+
+    rig = rig.reboot(OWN, 0);
+    rig.wait(2);
+    rig.claim();
+    assert!(!rig.wait(600).contains(&Some(OLD)));
 }

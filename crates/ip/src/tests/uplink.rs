@@ -260,6 +260,16 @@ fn a_node_with_a_lease_keeps_its_uplink_through_outages() {
 }
 
 #[test]
+fn an_expired_lease_stays_in_use_until_another_port_gets_a_lease() {
+    let mut pc = Pc::boot([Served, Silent]);
+    pc.run([Silent, Silent], 2 * LEASE_SECONDS);
+    pc.assert_uplink(0, 100);
+
+    pc.run([Silent, Served], 80);
+    pc.assert_uplink(1, 101);
+}
+
+#[test]
 fn a_server_on_another_port_does_not_take_an_uplink_that_works() {
     let mut pc = Pc::boot([Unplugged, Served]);
     pc.run([Elsewhere, Served], 2 * LEASE_SECONDS);

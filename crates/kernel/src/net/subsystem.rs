@@ -142,6 +142,18 @@ impl Subsystem for Network {
         }
     }
 
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        if let Some(uplink) = self.stack.uplink_interface()
+            && let Some(client) = self.stack.dhcp.view(uplink)
+            && client.is_lease_expired
+        {
+            let text = format_args!(
+                "this node's DHCP lease has expired; it keeps its address until a server answers"
+            );
+            visit("dhcp status", text);
+        }
+    }
+
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         Network::visit_usages(self, visit);
         self.tls.visit_usages(visit);

@@ -4,8 +4,8 @@ use super::server::{DhcpReply, DhcpServer};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_dhcp::{
-    DhcpClient, DhcpIdentity, DhcpInput, DhcpMessage, DhcpMessageType, DhcpOutput, DhcpOutputs,
-    DhcpSource, Lease, LeaseTimes,
+    DhcpClient, DhcpClientView, DhcpIdentity, DhcpInput, DhcpMessage, DhcpMessageType, DhcpOutput,
+    DhcpOutputs, DhcpSource, Lease, LeaseTimes,
 };
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -107,8 +107,8 @@ impl Link {
             self.checkers[index].on_output(self.now, &output);
             self.handle_output(index, output);
         }
-        let lease = self.clients[index].view().lease;
-        self.checkers[index].on_step_done(self.now, lease);
+        let client = self.clients[index].view();
+        self.checkers[index].on_step_done(self.now, &client);
     }
 
     /// Adds a host with a static address, which it announces.
@@ -350,16 +350,15 @@ impl ClientChecker {
         }
     }
 
-    /// Checks after every step that the lease in use was announced and has not expired.
-    pub fn on_step_done(&mut self, now: Instant, lease: Option<&Lease>) {
+    /// Checks after every step that the lease in use was announced, and that the client knows whether it has expired.
+    pub fn on_step_done(&mut self, now: Instant, client: &DhcpClientView<'_>) {
+        let lease = client.lease;
         let address = |lease: Option<&Lease>| lease.map(|lease| lease.address);
         assert_eq!(address(lease), address(self.configured.as_ref()));
         if let Some(lease) = lease {
             assert_in_order(&lease.times);
-            assert!(
-                !lease.times.is_expired(now),
-                "a lease in use is over: {lease:?} at {now}"
-            );
+            let is_expired = lease.times.is_expired(now);
+            assert_eq!(is_expired, client.is_lease_expired, "{lease:?} at {now}");
         }
         self.configured = lease.cloned();
     }

@@ -86,12 +86,12 @@ fn rebinds_where_the_renewal_is_not_answered() {
 }
 
 #[test]
-fn drops_the_address_when_the_lease_expires() {
+fn keeps_the_address_and_keeps_asking_when_the_lease_expires() {
     let mut link = one(3, None);
-    bind(&mut link);
+    let own = bind(&mut link);
     link.servers[0].fault = Some(Fault::Silent);
     link.run_for(HOUR);
-    assert_eq!(address(&link, 0), None);
+    assert_eq!(address(&link, 0), Some(own));
     assert_eq!(link.clients[0].view().state, "selecting");
     link.servers[0].fault = None;
     assert!(link.run_until(minutes(2), |link| link.is_bound(0)));
@@ -219,15 +219,13 @@ fn the_address_is_verified_after_link_loss() {
 }
 
 #[test]
-fn after_link_loss_without_a_server_the_rest_of_the_lease_is_used() {
+fn after_link_loss_without_a_server_the_lease_stays_in_use() {
     let mut link = one(12, None);
     let own = bind(&mut link);
     link.servers[0].fault = Some(Fault::Silent);
     link.step_client(0, DhcpInput::LinkDown);
     link.step_client(0, DhcpInput::LinkUp);
-    assert!(!link.run_until(minutes(59), |link| address(link, 0) != Some(own)));
-    link.run_for(MINUTE);
-    assert_eq!(address(&link, 0), None);
+    assert!(!link.run_until(hours(2), |link| address(link, 0) != Some(own)));
 }
 
 #[test]
@@ -339,7 +337,9 @@ fn whatever_a_server_did_a_healed_one_gives_a_lease_for_any_seed() {
             link.run_for(hours(2));
             link.servers[0].fault = None;
             link.loss_one_in = 0;
-            let is_bound = |link: &Link| address(link, 0).is_some();
+            let is_bound = |link: &Link| {
+                address(link, 0).is_some() && !link.clients[0].view().is_lease_expired
+            };
             assert!(
                 link.run_until(minutes(3), is_bound),
                 "{fault:?}, seed {seed}"

@@ -3,6 +3,7 @@
 //! The limits are in simulated time, so they do not depend on the host. The guest's boot takes 2.2 s of it.
 
 mod reach;
+mod expired_leases;
 
 use crate::cluster::address::{IPV4, Site};
 use crate::{assert_contains, lan_node};
