@@ -2,7 +2,7 @@
 //!
 //! One write asks each node to power off, and names the node's current boot, so a node that boots again ignores the
 //! request. The plan does not change: the nodes stop their containers by themselves, and start them again from the same
-//! plan after the next boot. A request stays until its node has returned, and the node is awaited for that long.
+//! plan after the next boot. A node that is late then is awaited as after a power cut; see `outage`.
 
 use super::state::{NodeNumber, Replica, ScheduleState};
 use alloc::vec::Vec;

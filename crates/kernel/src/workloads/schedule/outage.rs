@@ -15,7 +15,7 @@ use rayos_base::sorted::SortedSet;
 use rayos_raft::MemberRole;
 use rayos_workloads::lease::NodeLeases;
 use rayos_workloads::outage::{AWAIT_TIMEOUT, Contact, OutageWatch};
-use rayos_workloads::state::{DesiredState, NodeNumber, ScheduleState};
+use rayos_workloads::state::{NodeNumber, ScheduleState};
 
 #[derive(Default)]
 pub(super) struct OutageAgent {
@@ -29,23 +29,19 @@ impl OutageAgent {
     pub(super) fn step(
         &mut self,
         leases: &NodeLeases,
-        requests: &DesiredState,
         cx: &KernelContext,
     ) -> SortedSet<NodeNumber> {
         let now = cx.now();
         let contact = self.contact(cx);
         self.watch.step(now, &contact, leases);
 
-        // A node that was powered off with the cluster is awaited for as long as it is a member.
-        let requested = requests.power_offs.keys().copied();
-        let powered_off = requested.filter(|it| contact.peers.contains(it));
-        for node in self.watch.silent_nodes().chain(powered_off.clone()) {
+        for node in self.watch.silent_nodes() {
             cx.get::<Database>().await_node(now, node);
             if let Some(storage) = cx.get::<ObjectStore>().node() {
                 storage.await_node(now, node);
             }
         }
-        self.watch.unreported_nodes().chain(powered_off).collect()
+        self.watch.unreported_nodes().collect()
     }
 
     fn contact(&mut self, cx: &KernelContext) -> Contact {
@@ -83,12 +79,7 @@ impl OutageAgent {
 
 pub(super) fn visit_warnings(state: &ScheduleState, visit: &mut dyn FnMut(&str, Arguments<'_>)) {
     for &node in state.awaited.iter().filter(|it| state.is_late(**it)) {
-        if state.desired.power_offs.contains_key(&node) {
-            let text = format_args!(
-                "node {node} is still off, and its containers and data wait for it; switch it on, or if it is broken, run cluster drain {node} and cluster remove {node}"
-            );
-            visit("schedule containers", text);
-        } else if state.plan.replicas_on(node).next().is_some() {
+        if state.plan.replicas_on(node).next().is_some() {
             let text = format_args!(
                 "node {node} is not back after an outage; its containers wait up to {AWAIT_TIMEOUT}, or until cluster drain {node}"
             );

@@ -92,7 +92,7 @@ impl PowerOffAgent {
             return;
         }
 
-        // With a lease, this node has reported, so the leader no longer needs the request to keep its replicas.
+        // With a lease, this node has read the current requests, and can write.
         self.deleting.take_if(|it| it.is_ready());
         let is_member = |node: NodeNumber| {
             let mut members = cx.get::<Database>().member_roles();

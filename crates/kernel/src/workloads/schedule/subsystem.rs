@@ -373,7 +373,7 @@ impl Scheduler {
             }
         }
 
-        let awaited = self.outage.step(&self.leases, &self.reader.table, cx);
+        let awaited = self.outage.step(&self.leases, cx);
         if awaited != self.state.awaited {
             self.state.awaited = awaited;
             has_changed = true;

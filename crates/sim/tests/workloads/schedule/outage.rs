@@ -88,7 +88,7 @@ fn a_rebalance_fills_a_node_that_has_failed_alone_and_returned() {
 }
 
 #[test]
-fn a_cluster_powers_off_in_order_and_waits_for_its_last_node_however_long() {
+fn a_cluster_powers_off_in_order_and_waits_for_its_last_node() {
     let mut world = cluster(&Segment::new(0));
     let before = placement(&mut world);
     for options in ["--name db --node 1", "--name app --node 2 --depends-on db"] {
@@ -106,11 +106,10 @@ fn a_cluster_powers_off_in_order_and_waits_for_its_last_node_however_long() {
     });
     assert!(has_db_run_alone);
 
-    // This is longer than a node is awaited after a power cut.
     world.restart(0);
     wait(&mut world, 5);
     world.restart(1);
-    wait(&mut world, 320);
+    wait(&mut world, 20);
     assert_eq!(running(&mut world, 1, "app").len(), 1);
     assert_contains(&world.exec(0, "status problems").text, "cluster drain 3");
 
@@ -123,6 +122,28 @@ fn a_cluster_powers_off_in_order_and_waits_for_its_last_node_however_long() {
             .text
             .contains("cluster drain 3")
     );
+}
+
+#[test]
+#[ignore = "simulates five minutes of a cluster"]
+fn the_containers_of_a_node_that_stays_off_after_a_power_off_start_after_5_minutes() {
+    let mut world = cluster(&Segment::new(0));
+    assert_contains(&world.exec_ok(1, "poweroff --cluster"), "powering off");
+    finish_power_off(&mut world, |_| {});
+
+    (0..2).for_each(|node| world.restart(node));
+    let count = |world: &mut World| running(world, 0, "web").len() + running(world, 1, "web").len();
+    wait(&mut world, 290);
+    assert_eq!(count(&mut world), 2);
+    wait(&mut world, 25);
+    assert_eq!(count(&mut world), 3);
+
+    // The node does not follow its old request when it returns at last.
+    world.restart(2);
+    wait(&mut world, 8);
+    assert!(world.machine(2).power_actions.is_empty());
+    assert_eq!(count(&mut world), 3);
+    assert!(running(&mut world, 2, "web").is_empty());
 }
 
 #[test]
