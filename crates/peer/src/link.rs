@@ -11,8 +11,8 @@
 //! ```
 //!
 //! Invariants: a key serves one connection, and a record's number is its nonce; a connection ends as soon as its node
-//! is down, has restarted or is no longer trusted by the transport. A record gets its number and its place in
-//! the order before another core sees it.
+//! is down, has restarted or is no longer trusted by the transport, or one of its ends has another address. A record
+//! gets its number and its place in the order before another core sees it.
 
 use crate::cipher::{self, Key, TAG_BYTES};
 use crate::{CLUSTER_PORT, ClusterChannel, ClusterTransport};
@@ -211,8 +211,9 @@ type LinkId = (u8, u8);
 
 #[derive(Default)]
 struct Outbound {
-    /// `None` until the first step.
-    boot_id: Option<u64>,
+    /// The other node's boot ID and address. `None` until the first step.
+    peer: Option<(u64, IpAddr)>,
+    own_address: Option<IpAddr>,
     /// When the last message was given to this link, even if it was refused.
     used_at: Instant,
     offer_at: Instant,
@@ -417,8 +418,13 @@ impl Outbound {
         transport: &mut ClusterTransport,
         streams: &mut dyn Streams,
     ) -> bool {
-        let is_needed = now < self.used_at + IDLE_TIMEOUT
-            && joined(transport, node).is_some_and(|it| it.0 == *self.boot_id.get_or_insert(it.0));
+        // A connection does not notice a change of address. It would take messages and lose them, and their senders
+        // would wait for their own timeouts.
+        let own_address = transport.lan.map(|it| it.own);
+        let has_moved = own_address.is_some_and(|it| it != *self.own_address.get_or_insert(it));
+        let is_same_peer =
+            joined(transport, node).is_some_and(|it| it == *self.peer.get_or_insert(it));
+        let is_needed = now < self.used_at + IDLE_TIMEOUT && is_same_peer && !has_moved;
         if let Some(writer) = self
             .writer
             .take_if(|it| !is_needed || !it.step(now, streams))

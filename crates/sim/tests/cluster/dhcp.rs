@@ -118,6 +118,28 @@ fn another_subnet_interrupts_no_node_and_status_tells_how_to_move_the_address() 
 }
 
 #[test]
+fn a_write_after_a_change_of_address_does_not_wait_for_a_dead_connection() {
+    const PUT: &str = "diststore put notes/monday milk";
+    let mut home = Home::new();
+    home.world.exec_ok(0, "diststore start");
+    // These open the TCP connections that carry chunks to the other nodes.
+    for _ in 0..3 {
+        home.world.exec_ok(0, PUT);
+        home.wait(2);
+    }
+
+    let [before, ..] = home.addresses();
+    home.router.server = DhcpServer::new(2, 2);
+    home.world.exec_ok(0, "dhcp release; dhcp renew");
+    home.wait(2);
+    assert_ne!(home.addresses()[0], before);
+
+    // A chunk that is lost in a connection is sent again after five seconds.
+    let answer = home.world.try_exec(0, PUT, Duration::from_secs(3));
+    assert!(answer.is_some_and(|it| it.has_succeeded));
+}
+
+#[test]
 fn after_a_power_cut_the_nodes_use_their_leases_without_a_server() {
     let mut home = Home::new();
     let before = home.addresses();
