@@ -31,6 +31,7 @@ extern crate rayos_base;
 pub mod address;
 mod colocation;
 pub mod dependency;
+mod homes;
 pub mod lease;
 pub mod memory;
 pub mod migrator;

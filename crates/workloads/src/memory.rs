@@ -341,7 +341,7 @@ impl ScheduleState {
         Some(*node)
     }
 
-    fn containers_on(&self, node: NodeNumber) -> impl Iterator<Item = &Replica> {
+    pub(crate) fn containers_on(&self, node: NodeNumber) -> impl Iterator<Item = &Replica> {
         let replicas = self.plan.replicas_on(node);
         replicas.filter(move |it| {
             it.target_node() == node && !it.is_leaving() && !it.needs.is_machine()

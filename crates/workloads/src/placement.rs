@@ -314,6 +314,29 @@ impl<'a> PlacementRequest<'a> {
             .any(|it| it.node != node && it.rejection.is_none())
     }
 
+    /// Whether `to` could take the replica if the `moving` replicas left `from`, and is no worse a node for its group,
+    /// nor more saturated.
+    pub(crate) fn suits_as_well(
+        self,
+        state: &ScheduleState,
+        moving: &dyn Fn(&Replica) -> bool,
+        from: NodeNumber,
+        to: NodeNumber,
+    ) -> bool {
+        let nodes = self.candidates(state, moving);
+        let find = |node| nodes.iter().find(|it| it.node == node);
+        let Some((source, destination)) = find(from).zip(find(to)) else {
+            return false;
+        };
+
+        let strategy = state.desired.policy.strategy;
+        let before = self.rank(strategy, source);
+        let after = self.rank(strategy, destination);
+        destination.rejection.is_none()
+            && after.by_group <= before.by_group
+            && (before.is_saturated || !after.is_saturated)
+    }
+
     /// The best of the nodes that fit and are allowed.
     pub fn choose_node(
         self,

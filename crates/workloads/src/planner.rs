@@ -15,7 +15,7 @@ use super::state::{
     PlannedMigration, RejectedRevision, Replica, ReplicaId, ReplicaPhase, Rollout, ScheduleState,
     ServiceTemplate, port_of,
 };
-use super::{rebalance, retained};
+use super::{homes, retained};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -37,7 +37,7 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
 
     retained::follow_reports(&mut planner.state);
     planner.record_completions();
-    rebalance::record_homes(&mut planner.state);
+    homes::record_homes(&mut planner.state);
     planner.forget_stopped();
     planner.end_migrations();
     planner.choose_versions();
@@ -150,7 +150,7 @@ pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'s
 }
 
 /// Like `migration_blocker`, but ignores the replicas that share a virtual machine with `replica`.
-fn own_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
+pub(crate) fn own_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
     let is_linux = state.is_linux(replica.revision);
     let report = state.reports.get(&replica.node);
     let rollout = state.plan.rollouts.get(&replica.service);
@@ -537,7 +537,7 @@ impl Planner {
             {
                 let id = retained::begin_run(&mut self.state, service, node);
                 self.state.plan.add_replica(id, service, template, node);
-                rebalance::on_placed(&mut self.state, service, node);
+                homes::on_placed(&mut self.state, service, node);
                 continue;
             }
             // Preempt other services if a replica is missing, even during an update. Stopping an old replica only makes
@@ -572,7 +572,7 @@ impl Planner {
         let mut moved = state.plan.staying_replicas(request.service);
         let requested = moved.find_map(|it| state.desired.moves.get(&it.id));
         if requested.is_none()
-            && let Some(home) = rebalance::open_home(state, request)
+            && let Some(home) = homes::open_home(state, request)
             && self.is_open(home, request)
         {
             // This finds no node while members of the colocation group are still stopping elsewhere.
@@ -714,7 +714,7 @@ impl Planner {
                 if let MigrationResult::Migrated { .. } = resolution {
                     let service = self.state.plan.replicas[index].service.clone();
                     retained::on_migrated(&mut self.state, &service, migration.to);
-                    rebalance::on_placed(&mut self.state, &service, migration.to);
+                    homes::on_placed(&mut self.state, &service, migration.to);
                 }
 
                 let replica = &mut self.state.plan.replicas[index];

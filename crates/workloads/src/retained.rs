@@ -386,7 +386,10 @@ fn forget_removed(state: &mut ScheduleState) {
 /// policy cannot move there. A service that is not restarted after a crash should not: the others of its project
 /// usually lack that policy too, and would stay down if they crashed in its absence. So within a project, the groups of
 /// both kinds count as one.
-fn preferred_group<'a>(state: &'a ScheduleState, name: &str) -> Option<ColocationGroup<'a>> {
+pub(crate) fn preferred_group<'a>(
+    state: &'a ScheduleState,
+    name: &str,
+) -> Option<ColocationGroup<'a>> {
     let plan = &state.plan;
     let own = &plan.rollouts.get(name)?.target;
     let mut immovable = Vec::new();

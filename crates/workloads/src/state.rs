@@ -438,7 +438,7 @@ pub struct Plan {
     pub retained: SortedMap<String, RetainedReplica>,
     /// How the retained containers that were removed last have ended, for nodes that have skipped plans.
     pub removed: Vec<(u64, RunStatus)>,
-    /// By service, the node of each replica that has failed over and has not returned; see `rebalance`.
+    /// By service, the node of each replica that has failed over and has not returned; see `homes`.
     pub homes: SortedMap<String, Vec<NodeNumber>>,
 }
 

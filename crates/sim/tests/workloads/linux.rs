@@ -4,6 +4,7 @@
 
 mod reach;
 mod expired_leases;
+mod moves;
 
 use crate::cluster::address::{IPV4, Site};
 use crate::{assert_contains, lan_node};

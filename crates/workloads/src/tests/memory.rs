@@ -1,8 +1,9 @@
 //! Moves of Linux containers that use far more memory than they reserve.
 
+mod rebalance;
+
 use crate::planner::next_plan;
 use crate::progress::{RolloutProgress, rollout_progress};
-use crate::rebalance::moves_home;
 use crate::state::*;
 use rayos_base::prng::Prng;
 use std::collections::BTreeMap;
@@ -354,20 +355,6 @@ fn a_small_change_writes_no_plan_but_counts_in_a_failover() {
 
     cluster.crash(1);
     assert_eq!(cluster.node_of("a"), None);
-}
-
-#[test]
-fn a_rebalance_moves_only_what_fits() {
-    let mut cluster = Cluster::new(&[300, 900]);
-    cluster.run("a", 1, 140);
-    cluster.run("b", 1, 140);
-    cluster.crash(1);
-    cluster.boot(1);
-    assert_eq!(moves_home(cluster.state.clone()).len(), 2);
-
-    cluster.sizes.insert("a".into(), 170);
-    cluster.settle();
-    assert_eq!(moves_home(cluster.state.clone()).len(), 1);
 }
 
 #[test]

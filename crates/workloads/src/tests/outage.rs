@@ -2,10 +2,8 @@
 
 use super::model::{Model, STEPS_PER_S};
 use super::retained::{create, retained, settle, start};
-use super::runs::service;
 use crate::dependency::{ComposeContainer, resume_order};
 use crate::outage::AWAIT_TIMEOUT;
-use crate::rebalance::moves_home;
 use rayos_base::prng::Prng;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -144,44 +142,14 @@ fn a_container_that_has_failed_over_returns_at_its_next_restart() {
 }
 
 #[test]
-fn a_rebalance_returns_replicas_and_whole_groups_and_moves_nothing_else() {
-    let mut model = Model::new(Prng::new(1), 3, None);
-    for (name, volume) in [("a", "u"), ("b", "v"), ("c", "w"), ("d", "w")] {
-        create(&mut model, name, true, &[volume]);
-        start(&mut model, name);
-        settle(&mut model);
-    }
-    model.update_desired(|desired| {
-        desired.services.insert("web".into(), service("web", 3, 10));
-    });
-    settle(&mut model);
-    assert_eq!(model.nodes[2].running.len(), 3);
-    fail_and_return(&mut model);
-
-    // This member of the group has never run on the third node, and is the first that the planner places.
-    create(&mut model, "_new", true, &["w"]);
-    start(&mut model, "_new");
-    settle(&mut model);
-
-    let moves = moves_home(model.nodes[0].state.clone());
-    assert_eq!(moves.len(), 4);
-    model.update_desired(|desired| desired.moves = moves);
-    settle(&mut model);
-    let counts = Vec::from_iter(model.nodes.iter().map(|it| it.running.len()));
-    assert_eq!(counts, [2, 2, 4]);
-    assert!(moves_home(model.nodes[0].state.clone()).is_empty());
-}
-
-#[test]
 fn a_move_to_a_node_that_has_failed_again_restarts_the_container_only_once() {
     let mut model = cluster();
     fail_and_return(&mut model);
     let before = retained(&model, "c");
-    let moves = moves_home(model.nodes[0].state.clone());
     model.nodes[2].crash();
     settle(&mut model);
 
-    model.update_desired(|desired| desired.moves = moves);
+    model.update_desired(|desired| desired.moves = [(before.id, 3)].into());
     settle(&mut model);
     // The leader deletes a request once the replica has left the plan.
     model.update_desired(|desired| desired.moves.clear());

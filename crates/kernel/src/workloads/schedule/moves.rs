@@ -1,4 +1,4 @@
-//! `schedule migrate`, `move` and `drain`: move containers between nodes.
+//! `schedule migrate`, `move`, `rebalance` and `drain`: move containers between nodes.
 
 use super::changes::{commit, refreshed_state, store, store_and_report};
 use super::resource::SchedulerResource;
@@ -10,14 +10,14 @@ use crate::workloads::containers::command_task;
 use crate::workloads::containers::linux::migration::MIGRATION_TIMEOUT;
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use rayos_base::job::JobOptions;
 use rayos_base::oneshot::channel;
 use rayos_base::report::{Report, Value};
-use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_workloads::placement::PlacementRequest;
-use rayos_workloads::planner::{evacuation_blocker, migration_blocker};
-use rayos_workloads::rebalance::moves_home;
+use rayos_workloads::planner::evacuation_blocker;
+use rayos_workloads::rebalance::{UnitMove, plan_moves};
 use rayos_workloads::state::{
     Binding, DesiredEntry, MigrationResult, NodeNumber, Replica, ReplicaId, ScheduleState,
     UNKNOWN_CONNECTIONS,
@@ -25,6 +25,8 @@ use rayos_workloads::state::{
 
 /// Timeout of these commands. It is long because other migrations may have to finish first.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+/// The pause after a move of `rebalance`. Until both nodes have measured again, they report too little room.
+const MEASURING_TIME: Duration = Duration::from_secs(3);
 pub(super) const NODE: Argument = required("NODE", ArgumentKind::Number { min: 1, max: 254 });
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
@@ -35,7 +37,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
         "migration" [] "list the latest migrations", READ_ONLY, read_only(migrations);
         "move" [required("CONTAINER", ArgumentKind::Text), NODE]
             "replace a container by a new one on another node", ADMINISTER, mutating(move_replica);
-        "rebalance" [] "move the containers that have failed over back to the nodes that have returned", ADMINISTER, mutating(rebalance);
+        "rebalance" [] "migrate Linux containers until the nodes use their memory evenly", ADMINISTER, mutating(rebalance);
         "drain" [NODE] "move all scheduled containers off a node", ADMINISTER, mutating(drain);
         "undrain" [NODE] "place containers on a drained node again", ADMINISTER, mutating(enable);
     },
@@ -152,6 +154,15 @@ fn counted(connections: usize) -> Option<usize> {
     (connections != UNKNOWN_CONNECTIONS).then_some(connections)
 }
 
+/// Returns the state and the reason that tables show.
+fn describe(result: &MigrationResult) -> (&'static str, &str) {
+    match result {
+        MigrationResult::Migrated { .. } => ("migrated", ""),
+        MigrationResult::Stayed(why) => ("stayed", why),
+        MigrationResult::Replaced(why) => ("replaced", why),
+    }
+}
+
 fn migrations(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let plan = &cx.get::<Scheduler>().state.plan;
     let mut table = report.table(
@@ -159,12 +170,10 @@ fn migrations(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         columns![container from to state pause_ns sent_bytes connections broken reason],
     );
     for past in &plan.past_migrations {
-        let (label, stats, broken, why) = match &past.result {
-            MigrationResult::Migrated { stats, broken } => {
-                ("migrated", *stats, counted(*broken), "")
-            }
-            MigrationResult::Stayed(why) => ("stayed", None, None, why.as_str()),
-            MigrationResult::Replaced(why) => ("replaced", None, None, why.as_str()),
+        let (label, why) = describe(&past.result);
+        let (stats, broken) = match past.result {
+            MigrationResult::Migrated { stats, broken } => (stats, counted(broken)),
+            _ => (None, None),
         };
         table.row(cells! {
             past.container.as_str(), past.from, past.to, label, stats.map(|it| Duration::from_nanos(it.pause_ns)),
@@ -234,63 +243,64 @@ fn rebalance(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRes
     // With many services, the search takes too long for one step of the control loop.
     let state = refreshed_state(kernel).clone();
     let options = JobOptions::normal(Duration::from_millis(1));
-    let search = kernel.start_job(options, move || moves_home(state))?;
+    let search = kernel.start_job(options, move || plan_moves(state))?;
 
     Ok(CommandOutcome::wait(
         MIGRATION_TIMEOUT,
         async move |mut cx| {
-            let mut moves = search.await?;
-            cx.with(|kernel, report| {
-                let plan = &kernel.get::<Scheduler>().state.plan;
-                let mut table = report.table("moves", columns![container from to]);
-                for replica in &plan.replicas {
-                    if let Some(&to) = moves.get(&replica.id) {
-                        table.row(cells! { replica.name().as_str(), replica.node, to });
-                    }
+            let mut rows = Vec::new();
+            for unit in search.await? {
+                for (name, result) in migrate_unit(&mut cx, &unit).await? {
+                    rows.push((name, unit.from, unit.to, result));
+                }
+                // This also restarts the command's timeout.
+                cx.wait_at_most(MEASURING_TIME, &|_| false).await;
+            }
+
+            cx.with_report(|report| {
+                let mut table = report.table("moves", columns![container from to state reason]);
+                for (name, from, to, result) in &rows {
+                    let (label, why) = describe(result);
+                    table.row(cells! { name.as_str(), *from, *to, label, why });
                 }
             });
-
-            migrate_home(&mut cx, &mut moves).await?;
-            let entries = moves
-                .iter()
-                .map(|(id, node)| DesiredEntry::Move(*id, *node));
-            store(&mut cx, DesiredEntry::update_of(entries)).await
+            Ok(())
         },
     ))
 }
 
-/// Migrates the Linux containers in `moves`, one machine at a time. Afterwards, `moves` has the replicas that must be
-/// replaced instead.
-async fn migrate_home(
+/// Migrates the machines of a unit in turn, until one fails. Returns the name and the result of each replica, except
+/// those that have stopped or gone elsewhere since the move was planned.
+async fn migrate_unit(
     cx: &mut TaskContext,
-    moves: &mut SortedMap<ReplicaId, NodeNumber>,
-) -> Result<(), Failure> {
-    for (&id, &node) in &*moves {
-        let away = cx.with(|kernel, _| {
-            let state = &kernel.get::<Scheduler>().state;
-            let replica = state.plan.replicas.iter().find(|it| it.id == id)?;
-            let is_due = replica.node != node && state.is_linux(replica.revision);
-            is_due.then(|| (replica.name(), migration_blocker(state, replica)))
+    unit: &UnitMove,
+) -> Result<Vec<(String, MigrationResult)>, Failure> {
+    let mut results = Vec::<(String, MigrationResult)>::new();
+    for &id in &unit.replicas {
+        let found = cx.with(|kernel, _| {
+            let replicas = &kernel.get::<Scheduler>().state.plan.replicas;
+            let replica = replicas.iter().find(|it| it.id == id && !it.is_leaving())?;
+            Some((replica.name(), replica.node))
         });
-        let Some((name, blocker)) = away else {
+        let Some((name, node)) = found else {
             continue;
         };
 
-        cx.set_progress(format!("migrating {name} to node {node}"));
-        let result = match blocker {
-            Some(why) => MigrationResult::Stayed(why.into()),
-            None => request_migration(cx, id, &name, node).await?,
+        let result = match results.last() {
+            // It shares a machine with an earlier replica.
+            Some((_, last @ MigrationResult::Migrated { .. })) if node == unit.to => last.clone(),
+            _ if node != unit.from => continue,
+            Some((_, MigrationResult::Stayed(why) | MigrationResult::Replaced(why))) => {
+                MigrationResult::Stayed(why.clone())
+            }
+            _ => {
+                cx.set_progress(format!("migrating {name} to node {}", unit.to));
+                request_migration(cx, id, &name, unit.to).await?
+            }
         };
-        if let MigrationResult::Stayed(why) | MigrationResult::Replaced(why) = result {
-            cx.print_line(format_args!("{name} will be replaced: {why}"));
-        }
+        results.push((name, result));
     }
-
-    cx.with(|kernel, _| {
-        let replicas = &kernel.get::<Scheduler>().state.plan.replicas;
-        moves.retain(|id, node| replicas.iter().any(|it| it.id == *id && it.node != *node));
-    });
-    Ok(())
+    Ok(results)
 }
 
 fn drain(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {

@@ -20,6 +20,7 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_peer::PeerState;
 use rayos_raft::MemberRole;
 use rayos_workloads::planner;
+use rayos_workloads::rebalance;
 use rayos_workloads::state::{NodeNumber, ReplicaStatus, Resources, ScheduleState};
 
 /// These commands need no special rights, so even users who are limited to certain projects can run them. The commands
@@ -170,6 +171,11 @@ pub(crate) fn node_without_spare_room(cx: &KernelContext) -> Option<NodeNumber> 
 pub(crate) fn restarted_by_drain(cx: &KernelContext) -> Vec<&str> {
     let services = planner::restarted_by_drain(&cx.get::<Scheduler>().state);
     services.into_keys().collect()
+}
+
+/// Whether `schedule rebalance` would help.
+pub(crate) fn is_memory_uneven(cx: &KernelContext) -> bool {
+    rebalance::is_uneven(&cx.get::<Scheduler>().state)
 }
 
 fn nodes(cx: &KernelContext, own: NodeNumber) -> Vec<NodeSummary> {

@@ -73,18 +73,18 @@ fn nothing_moves_when_the_last_port_of_a_switch_returns_30_s_late() {
 }
 
 #[test]
-fn a_rebalance_fills_a_node_that_has_failed_alone_and_returned() {
+fn a_rebalance_does_not_replace_containers_that_cannot_migrate() {
     let mut world = cluster(&Segment::new(0));
-    let counts = |world: &mut World| placement(world).map(|it| it.len());
     world.crash(2);
     wait(&mut world, 5);
     world.restart(2);
     wait(&mut world, 5);
-    assert_eq!(counts(&mut world)[2], 0);
+    let before = placement(&mut world);
+    assert!(before[2].is_empty());
 
-    assert_contains(&world.exec_ok(0, "schedule rebalance"), "web-");
-    wait(&mut world, 5);
-    assert_eq!(counts(&mut world), [1, 1, 1]);
+    assert_eq!(world.exec_ok(0, "schedule rebalance"), "none\n");
+    wait(&mut world, 2);
+    assert_eq!(placement(&mut world), before);
 }
 
 #[test]

@@ -11,7 +11,9 @@ use crate::observe::monitor::firing_alerts;
 use crate::observe::problems::{self, Problem};
 use crate::storage::Storage;
 use crate::subsystem::*;
-use crate::workloads::schedule::overview::{ClusterOverview, WorkloadKind, restarted_by_drain};
+use crate::workloads::schedule::overview::{
+    ClusterOverview, WorkloadKind, is_memory_uneven, restarted_by_drain,
+};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -51,6 +53,12 @@ fn run(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         problems.push(Problem::new(alert.severity, summary.text, summary.see));
     }
     problems.sort_indirect_by_key(|it| Reverse(it.severity));
+
+    // This is only advice, so it is not among the problems that the monitor keeps looking for.
+    if is_memory_uneven(cx) {
+        let text = "some nodes have much more memory in use than others";
+        problems.push(Problem::new(Severity::Info, text, "schedule rebalance"));
+    }
 
     let mut lacking = Vec::new();
     for lack in lacks::find(cx, &cluster) {
