@@ -1,6 +1,7 @@
 //! `schedule migrate`, `move`, `rebalance` and `drain`: move containers between nodes.
 
 use super::changes::{commit, refreshed_state, store, store_and_report};
+use super::remote::{ContainerFrame, ContainerRequest, call_briefly};
 use super::resource::SchedulerResource;
 use super::{Lookup, Scheduler, removal, subsystem};
 use crate::cluster::kv::Database;
@@ -8,12 +9,14 @@ use crate::cluster::timeline::{EventKind, TimelineEvent};
 use crate::subsystem::*;
 use crate::workloads::containers::command_task;
 use crate::workloads::containers::linux::migration::MIGRATION_TIMEOUT;
+use crate::workloads::vm::scheduled::MigrationProgress;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::job::JobOptions;
 use rayos_base::oneshot::channel;
 use rayos_base::report::{Report, Value};
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_workloads::placement::PlacementRequest;
 use rayos_workloads::planner::evacuation_blocker;
@@ -27,6 +30,8 @@ use rayos_workloads::state::{
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// The pause after a move of `rebalance`. Until both nodes have measured again, they report too little room.
 const MEASURING_TIME: Duration = Duration::from_secs(3);
+/// How often a command that waits for a migration shows its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) const NODE: Argument = required("NODE", ArgumentKind::Number { min: 1, max: 254 });
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
@@ -34,7 +39,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     actions! {
         "migrate" [required("CONTAINER", ArgumentKind::Text), NODE]
             "move a running container to another node, with its memory and connections", ADMINISTER, mutating(migrate);
-        "migration" [] "list the latest migrations", READ_ONLY, read_only(migrations);
+        "migration" [] "list the latest migrations, and the progress of those under way", READ_ONLY, read_only_async(migrations);
         "move" [required("CONTAINER", ArgumentKind::Text), NODE]
             "replace a container by a new one on another node", ADMINISTER, mutating(move_replica);
         "rebalance" [] "migrate Linux containers until the nodes use their memory evenly", ADMINISTER, mutating(rebalance);
@@ -82,6 +87,11 @@ async fn request_migration(
         DesiredEntry::Migrate(id, (node, request_id)).to_update(),
     )
     .await?;
+
+    // The subtask ends when its receiver is dropped.
+    let _progress = cx.start_subtask(MIGRATION_TIMEOUT, async move |mut cx| {
+        show_progress(&mut cx, id).await
+    });
     watch(cx, |kernel| {
         let state = &kernel.get::<Scheduler>().state;
         let history = &state.plan.past_migrations;
@@ -94,6 +104,53 @@ async fn request_migration(
         }
     })
     .await
+}
+
+/// Keeps the command's line of progress up to date while the replica `id` migrates.
+async fn show_progress(cx: &mut TaskContext, id: ReplicaId) -> Result<(), Failure> {
+    loop {
+        cx.sleep(PROGRESS_INTERVAL).await;
+        let mut migrating = cx.with(|kernel, _| migrating_replicas(kernel)).into_iter();
+        let Some(replica) = migrating.find(|it| it.id == id) else {
+            continue;
+        };
+
+        let (Ok(text) | Err(text)) = fetch_progress(cx, &replica).await.map(|it| it.to_string());
+        let name = replica.name();
+        let node = replica.target_node();
+        cx.set_progress(format!("migrating {name} to node {node}: {text}"));
+    }
+}
+
+fn migrating_replicas(cx: &KernelContext) -> Vec<Replica> {
+    let replicas = cx.get::<Scheduler>().state.plan.replicas.iter();
+    let migrating = replicas.filter(|it| it.migration.is_some() && !it.is_leaving());
+    migrating.cloned().collect()
+}
+
+/// Asks the source of a replica's migration how far it has come. The error says why there is no progress to show.
+///
+/// The progress is not in the source's report, because each change of a report makes the leader plan again.
+async fn fetch_progress(
+    cx: &mut TaskContext,
+    replica: &Replica,
+) -> Result<MigrationProgress, String> {
+    let source = replica.node;
+    let outcome = cx.with(|kernel, _| {
+        let report = kernel.get::<Scheduler>().state.reports.get(&source)?;
+        report.migrations.get(&replica.migration?.number).cloned()
+    });
+    match outcome {
+        None => return Err("waiting for its turn".into()),
+        Some(Some(_)) => return Err("ending".into()),
+        Some(None) => {}
+    }
+
+    match call_briefly(cx, source, ContainerRequest::MigrationProgress).await {
+        Some(ContainerFrame::MigrationProgress(Some(progress))) => Ok(progress),
+        Some(_) => Err("preparing".into()),
+        None => Err(format!("node {source} does not answer")),
+    }
 }
 
 fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -163,7 +220,29 @@ fn describe(result: &MigrationResult) -> (&'static str, &str) {
     }
 }
 
-fn migrations(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn migrations(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            // The replicas of a machine share one migration.
+            let mut progress = ProgressByNumber::new();
+            for replica in cx.with(|kernel, _| migrating_replicas(kernel)) {
+                if let Some(migration) = replica.migration
+                    && !progress.contains_key(&migration.number)
+                {
+                    progress.insert(migration.number, fetch_progress(&mut cx, &replica).await);
+                }
+            }
+            cx.with(|kernel, report| list_migrations(kernel, &progress, report));
+            Ok(())
+        },
+    ))
+}
+
+/// The results of `fetch_progress`, by the number of the migration.
+type ProgressByNumber = SortedMap<u32, Result<MigrationProgress, String>>;
+
+fn list_migrations(cx: &KernelContext, progress: &ProgressByNumber, report: &mut Report) {
     let plan = &cx.get::<Scheduler>().state.plan;
     let mut table = report.table(
         "migrations",
@@ -180,15 +259,18 @@ fn migrations(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
             stats.map(|it| it.sent_bytes), stats.and_then(|it| counted(it.connections)), broken, why
         });
     }
-    for it in plan
-        .replicas
-        .iter()
-        .filter(|it| it.migration.is_some() && !it.is_leaving())
-    {
+
+    for it in migrating_replicas(cx) {
         use Value::Unknown;
-        table.row(cells! { it.name().as_str(), it.node, it.target_node(), "migrating", Unknown, Unknown, Unknown, Unknown, "" });
+        let (sent_bytes, text) = match it.migration.and_then(|own| progress.get(&own.number)) {
+            Some(Ok(progress)) => (Some(progress.sent_bytes), progress.to_string()),
+            Some(Err(why)) => (None, why.clone()),
+            None => (None, String::new()),
+        };
+        table.row(cells! {
+            it.name().as_str(), it.node, it.target_node(), "migrating", Unknown, sent_bytes, Unknown, Unknown, text.as_str()
+        });
     }
-    Ok(())
 }
 
 fn node(call: &Call, index: usize, state: &ScheduleState) -> Result<NodeNumber, Failure> {

@@ -20,6 +20,7 @@ use super::records::{
     EMPTY_PAGE, PAGES_PER_TICK, VmManifest, VmRecord, VmRecordBuffer, VmRecordKind,
 };
 use super::resources::VmConfig;
+use super::scheduled::{CopiedPart, MigrationProgress};
 use super::settings::VmSettings;
 use super::zones::parse_rules;
 use super::{Guests, Lookup, scheduled};
@@ -34,8 +35,10 @@ use crate::subsystem::{
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
+use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::cell::Cell;
 use core::ops::Range;
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
@@ -205,6 +208,7 @@ pub(super) struct OutgoingMigration {
     suspended_at: Instant,
     /// The value of `sent_bytes` when the VM was suspended.
     pre_copy_bytes: usize,
+    progress: Rc<Cell<MigrationProgress>>,
 }
 
 pub(super) fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -280,7 +284,7 @@ impl OutgoingMigration {
 
     /// `unsent` has the first record.
     pub(super) fn with_stream(
-        cx: &KernelContext,
+        cx: &mut KernelContext,
         claim: VmClaim,
         stream: MigrationStream,
         disks: Vec<(DiskAddress, SizedVolume)>,
@@ -288,6 +292,10 @@ impl OutgoingMigration {
     ) -> Self {
         let now = cx.now();
         let cached_pages_max = CACHED_PAGES_MAX.min(cx.spare_heap_bytes() / 4 / PAGE_BYTES);
+        let progress = Rc::default();
+        if claim.settings.is_scheduled {
+            cx.get_mut::<Guests>().scheduled_progress = Rc::downgrade(&progress);
+        }
         Self {
             claim,
             stream,
@@ -302,6 +310,7 @@ impl OutgoingMigration {
             started_at: now,
             suspended_at: now,
             pre_copy_bytes: 0,
+            progress,
         }
     }
 
@@ -369,10 +378,23 @@ impl OutgoingMigration {
         for index in 0..self.disks.len() {
             self.send_disk(cx, index).await?;
         }
-        for batch in self.claim.batches(cx, !is_first).await? {
-            self.send_pages(cx, &batch).await?;
+
+        let batches = self.claim.batches(cx, !is_first).await?;
+        for (done, batch) in batches.iter().enumerate() {
+            self.note_position(CopiedPart::Memory, done, batches.len());
+            self.send_pages(cx, batch).await?;
         }
         Ok(())
+    }
+
+    /// Records that this round has sent `done` of the `total` chunks or batches of `part`.
+    fn note_position(&self, part: CopiedPart, done: usize, total: usize) {
+        self.progress.update(|it| MigrationProgress {
+            round: self.rounds,
+            part,
+            percent: done * 100 / total.max(1),
+            ..it
+        });
     }
 
     async fn send_disk(&mut self, cx: &mut TaskContext, index: usize) -> Result<(), Failure> {
@@ -396,7 +418,9 @@ impl OutgoingMigration {
             _ => {}
         }
 
-        for chunk in all.chain(listed) {
+        let total = all.end as usize + listed.len();
+        for (done, chunk) in all.chain(listed).enumerate() {
+            self.note_position(CopiedPart::Disk, done, total);
             let data = read_chunk(cx, volume, chunk).await?;
             let number = disk_number(index, chunk);
             let (blocks, _) = data.bytes().as_chunks();
@@ -537,6 +561,11 @@ impl OutgoingMigration {
             let count = bulk.write(self.stream.id, &self.unsent.bytes)?;
             self.unsent.bytes.drain(..count);
             self.sent_bytes += count;
+            self.progress.update(|it| MigrationProgress {
+                sent_bytes: self.sent_bytes,
+                elapsed_ns: kernel.now().since(self.started_at).as_nanos(),
+                ..it
+            });
             let is_done = self.unsent.bytes.is_empty() && !awaits_ack;
             Ok(is_done.then_some(()))
         })

@@ -56,10 +56,11 @@ use crate::subsystem::{
 };
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
-use alloc::rc::Rc;
+use alloc::rc::{Rc, Weak};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::cell::Cell;
 use guest::VmLaunch;
 use migration::IncomingMigration;
 use rayos_base::digest::Digest;
@@ -155,6 +156,8 @@ pub struct Guests {
     /// The network streams of the migrations that run as tasks. Each `MigrationStream` holds the receiver for its
     /// `Sender`. When the migration ends and drops the receiver, its stream is closed.
     outgoing: Vec<(BulkStreamId, Sender<()>)>,
+    /// The progress of the scheduler's migration from this node. Its task owns it.
+    scheduled_progress: Weak<Cell<scheduled::MigrationProgress>>,
     /// The async tasks that wait for the next tick. Each entry holds the latest time for that tick, and the sender that
     /// wakes the task.
     waiting: Vec<(Instant, Sender<()>)>,

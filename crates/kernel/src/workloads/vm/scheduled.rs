@@ -9,11 +9,13 @@ use super::{Guest, Guests};
 use crate::subsystem::KernelContext;
 use crate::workloads::name::Name;
 use crate::workloads::stdout::StdoutBuffer;
+use core::fmt;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_vmm::SliceOutcome;
+use serde::{Deserialize, Serialize};
 
 /// The word that a migration appends to a VM's options to tell the destination node that the VM is a scheduled one.
 pub(super) const SCHEDULED_OPTION: &str = "scheduled";
@@ -44,6 +46,40 @@ impl MigrationHandle {
     }
 }
 
+/// How far the source of a migration has come.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct MigrationProgress {
+    /// Zero until the destination is ready for the first round.
+    pub(super) round: u64,
+    pub(super) part: CopiedPart,
+    /// How much of `part` this round has sent.
+    pub(super) percent: usize,
+    pub(super) elapsed_ns: u64,
+    pub sent_bytes: usize,
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) enum CopiedPart {
+    #[default]
+    Disk,
+    Memory,
+}
+
+impl fmt::Display for MigrationProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { round, percent, .. } = self;
+        let part = match self.part {
+            CopiedPart::Disk => "a disk",
+            CopiedPart::Memory => "the memory",
+        };
+        let elapsed = Duration::from_nanos(self.elapsed_ns);
+        write!(
+            f,
+            "round {round} has copied {percent} % of {part}, after {elapsed}"
+        )
+    }
+}
+
 pub(crate) struct MachineSample<'a> {
     pub name: &'a str,
     pub busy: Duration,
@@ -64,6 +100,12 @@ impl Guests {
                 });
             }
         }
+    }
+
+    /// The progress of the scheduled VM or sandbox that is being copied from this node. There is at most one.
+    pub(crate) fn migration_progress(&self) -> Option<MigrationProgress> {
+        let progress = self.scheduled_progress.upgrade()?.get();
+        (progress.round > 0).then_some(progress)
     }
 
     fn find_scheduled(&mut self, name: &str) -> Option<&mut Guest> {

@@ -1,8 +1,10 @@
 //! `schedule rebalance` and `schedule migrate`.
 
-use super::Home;
+use super::{Home, WITHIN};
 use crate::assert_contains;
+use rayos_base::time::Duration;
 use rayos_sim::guest::Action;
+use rayos_sim::segment::Faults;
 
 const HINT: &str = "schedule rebalance";
 const PROJECT: &str = "name: shop
@@ -54,4 +56,32 @@ fn a_rebalance_fills_empty_nodes_and_restarts_nothing_even_if_a_migration_fails(
     assert_eq!(home.site.world.exec_ok(2, HINT), "none\n");
     let problems = home.site.world.exec_ok(0, "status problems");
     assert!(!problems.contains(HINT), "{problems}");
+}
+
+#[test]
+fn another_node_shows_the_progress_of_a_migration() {
+    let mut home = Home::with_three_nodes();
+    let source = home.deploy_shop();
+    let destination = (source + 1) % 3;
+    let bystander = (source + 2) % 3;
+
+    // Each round of the copy takes several round trips, so the migration lasts long enough to be seen.
+    home.site.lan.set_faults(Faults {
+        delay: Duration::from_millis(20),
+        ..Faults::default()
+    });
+    let line = format!("schedule migrate shop-web-1 {}\n", destination + 1);
+    home.site.world.feed(source, line.as_bytes());
+
+    let deadline = home.now() + WITHIN;
+    let mut shown = String::new();
+    while !shown.contains("migrated") {
+        assert!(home.now() < deadline, "{shown}");
+        shown += &home.site.world.exec_ok(bystander, "schedule migration");
+        home.site.wait(50);
+    }
+
+    // Only the pause and the two counts of connections are unknown, and the bytes that were sent are not.
+    let has_progress = |row: &str| row.contains("round ") && row.matches("unknown").count() == 3;
+    assert!(shown.lines().any(has_progress), "{shown}");
 }

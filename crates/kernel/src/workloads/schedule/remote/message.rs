@@ -4,6 +4,7 @@
 //! comments below, "answered with" names a variant of `ContainerFrame`.
 
 use crate::workloads::schedule::inventory::ContainerView;
+use crate::workloads::vm::scheduled::MigrationProgress;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -33,6 +34,8 @@ pub enum ContainerRequest {
     LocalState,
     /// Announces a request to power off, and asks for the number of the node's current boot. Answered with `Boot`.
     Boot,
+    /// Asks how far the node has copied the machine that is leaving it. Answered with `MigrationProgress`.
+    MigrationProgress,
 }
 
 /// The messages after the request, in either direction.
@@ -59,6 +62,7 @@ pub enum ContainerFrame {
     RootSizes(Vec<(String, u64)>),
     LocalState(LocalState),
     Boot(u64),
+    MigrationProgress(Option<MigrationProgress>),
 }
 
 /// The data that would be lost if a node were removed from the cluster, as far as only that node knows of it.

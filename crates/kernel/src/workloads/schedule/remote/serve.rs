@@ -2,7 +2,8 @@
 
 use super::{ContainerFrame, ContainerRequest, ContainerStream, archive, execs, processes, sizes};
 use crate::subsystem::{Failure, TaskContext};
-use crate::workloads::schedule::{power_off, removal, volumes};
+use crate::workloads::schedule::{Lookup, power_off, removal, volumes};
+use crate::workloads::vm::Guests;
 
 /// Answers one request, in a task of its own. If this returns an error, the error is sent to the client, and the stream
 /// is closed.
@@ -30,6 +31,12 @@ pub(super) async fn serve(
         ContainerRequest::Boot => {
             let boot = cx.with(|cx, _| power_off::expect_request(cx));
             stream.send(cx, &ContainerFrame::Boot(boot)).await
+        }
+        ContainerRequest::MigrationProgress => {
+            let progress = cx.with(|cx, _| cx.get::<Guests>().migration_progress());
+            stream
+                .send(cx, &ContainerFrame::MigrationProgress(progress))
+                .await
         }
         ContainerRequest::LocalState => {
             let state = cx.with(|cx, _| removal::local_state(cx));
