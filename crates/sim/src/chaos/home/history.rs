@@ -44,11 +44,12 @@ struct FileHistory {
     restorable: Option<Records>,
 }
 
-/// A drain or an update that is complete.
+/// A drain, an update or a rebalance that is complete.
 #[derive(Clone, Copy)]
 pub(super) enum Maintenance {
     Drain { machine: usize },
     Update,
+    Rebalance,
 }
 
 #[derive(Default)]
@@ -127,6 +128,7 @@ impl History {
             let may_stop = match maintenance {
                 Maintenance::Drain { machine: drained } => machine == drained,
                 Maintenance::Update => true,
+                Maintenance::Rebalance => false,
             };
             let has_stopped = may_stop && run.state == RunState::Stopped;
             if !has_stopped && !self.is_going_on(id) {

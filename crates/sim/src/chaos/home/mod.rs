@@ -8,7 +8,7 @@
 //! 3. Whatever should run does so within `SETTLE_TIMEOUT` after the last fault.
 //! 4. Every restart has a cause in the timeline.
 //! 5. `status` is not ok while a container has stalled, and is ok again in the end.
-//! 6. A drain or an update that is complete has killed no bystander.
+//! 6. A drain or an update that is complete has killed no bystander, and a rebalance has stopped nothing.
 
 mod history;
 mod neighbour;
@@ -96,7 +96,11 @@ impl Workload for Home {
             let mut is_calm = true;
             while sim.is_running() && self.run_episode(sim, operation, is_calm).await {
                 operation = owner::choose_operation(sim);
-                is_calm = operation.may_be_calm && !sim.one_in(3);
+                is_calm = match operation.weather {
+                    owner::Weather::Any => !sim.one_in(3),
+                    owner::Weather::Faulty => false,
+                    owner::Weather::Calm => true,
+                };
             }
         })
     }

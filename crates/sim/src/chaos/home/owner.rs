@@ -2,6 +2,7 @@
 
 use super::history::{Maintenance, Records, RunState};
 use super::project::Project;
+use super::rules::Rule;
 use super::{BACKUP_TARGET, Home, Intent};
 use crate::chaos::{Failure, Sim, Task, admin, backups, rows};
 use rayos_base::time::Duration;
@@ -16,14 +17,25 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(90);
 const BROKEN_TIME: Duration = Duration::from_secs(105);
 const TEND_INTERVAL: Duration = Duration::from_secs(10);
 const BOOT_DELAY_MAX: Duration = Duration::from_secs(10);
+/// The cluster waits five minutes for a PC that is late.
+const STAY_OFF_TIME: Duration = Duration::from_secs(330);
 
 type Outcome = Result<(), String>;
+
+/// Whether the nemesis strikes during an operation.
+#[derive(Clone, Copy)]
+pub(super) enum Weather {
+    Any,
+    /// The operation includes a fault.
+    Faulty,
+    /// The operation takes so long that the nemesis could not undo its faults in time.
+    Calm,
+}
 
 #[derive(Clone, Copy)]
 pub(super) struct Operation {
     pub name: &'static str,
-    /// False if the operation includes a fault.
-    pub may_be_calm: bool,
+    pub weather: Weather,
     pub run: for<'a> fn(&'a Home, &'a Sim) -> Task<'a, Outcome>,
 }
 
@@ -34,14 +46,21 @@ impl Operation {
     ) -> Self {
         Self {
             name,
-            may_be_calm: true,
+            weather: Weather::Any,
             run,
         }
     }
 
     const fn with_faults(self) -> Self {
         Self {
-            may_be_calm: false,
+            weather: Weather::Faulty,
+            ..self
+        }
+    }
+
+    const fn without_faults(self) -> Self {
+        Self {
+            weather: Weather::Calm,
             ..self
         }
     }
@@ -53,19 +72,18 @@ pub(super) const RESTART_ALL: Operation =
     Operation::new("restart-all", |home, sim| Box::pin(home.restart_all(sim)));
 const WAIT: Operation = Operation::new("wait", |_, _| Box::pin(async { Ok(()) })).with_faults();
 
-const OPERATIONS: [Operation; 13] = [
+const OPERATIONS: [Operation; 14] = [
     Operation::new("up", |home, sim| Box::pin(home.update_project(sim))),
     Operation::new("bad-update", |home, sim| Box::pin(home.break_project(sim))),
     Operation::new("down", |home, sim| Box::pin(home.take_down(sim))),
     Operation::new("snapshot", |home, sim| Box::pin(home.use_snapshot(sim))),
     Operation::new("backup", |home, sim| Box::pin(home.use_backup(sim))),
     Operation::new("drain", |home, sim| Box::pin(home.drain(sim))),
-    Operation::new("rebalance", |_, sim| {
-        Box::pin(exec(sim, "schedule rebalance"))
-    }),
+    Operation::new("rebalance", |home, sim| Box::pin(home.rebalance(sim))),
     Operation::new("reboot", |_, sim| Box::pin(admin::reboot(sim))),
     Operation::new("update", |home, sim| Box::pin(home.update_cluster(sim))),
     Operation::new("power-off", |_, sim| Box::pin(power_off(sim))),
+    Operation::new("stay-off", |_, sim| Box::pin(leave_one_off(sim))).without_faults(),
     Operation::new("remove-node", |_, sim| Box::pin(exchange_node(sim))),
     Operation::new("replace-node", |_, sim| Box::pin(admin::replace_node(sim))).with_faults(),
     WAIT,
@@ -372,6 +390,12 @@ impl Home {
         exec(sim, &format!("cluster undrain {node}")).await
     }
 
+    async fn rebalance(&self, sim: &Sim) -> Outcome {
+        exec(sim, "schedule rebalance").await?;
+        self.history.borrow_mut().episode.maintenance = Some(Maintenance::Rebalance);
+        Ok(())
+    }
+
     async fn update_cluster(&self, sim: &Sim) -> Outcome {
         admin::update(sim).await?;
         self.history.borrow_mut().episode.maintenance = Some(Maintenance::Update);
@@ -401,18 +425,48 @@ async fn exec(sim: &Sim, line: &str) -> Outcome {
 
 /// Switches the cluster off, and its PCs on again one by one.
 async fn power_off(sim: &Sim) -> Outcome {
+    switch_off(sim).await;
+    switch_on(sim, sim.members()).await;
+    Ok(())
+}
+
+/// Like `power_off`, but one PC stays off until the cluster must have stopped waiting for it.
+async fn leave_one_off(sim: &Sim) -> Outcome {
+    let absent = sim.any_member();
+    let mut others = sim.members();
+    others.retain(|it| *it != absent);
+    switch_off(sim).await;
+    switch_on(sim, others.clone()).await;
+    sim.sleep(STAY_OFF_TIME).await;
+
+    // The others may lack the memory for its containers, so those need not run yet.
+    let report = sim.json(sim.pick(&others), "schedule containers").await?;
+    let node = sim.node_id(absent);
+    for row in rows(&report, "containers") {
+        if row["node"] == node && row["state"] == "assigned" {
+            let text = format!("{} still waits for node {node}, which is off", row["name"]);
+            Rule::EverythingRuns.fail(sim, text);
+        }
+    }
+
+    switch_on(sim, vec![absent]).await;
+    Ok(())
+}
+
+async fn switch_off(sim: &Sim) {
     // The node may be off before its answer has arrived.
     let _ = exec_once(sim, "poweroff --cluster").await;
     let is_off = || sim.running().is_empty();
     sim.until(COMMAND_TIMEOUT, || is_off().then_some(())).await;
+}
 
-    for machine in sim.members() {
+async fn switch_on(sim: &Sim, machines: Vec<usize>) {
+    for machine in machines {
         sim.sleep_up_to(BOOT_DELAY_MAX).await;
         if !sim.is_up(machine) {
             sim.restart(machine);
         }
     }
-    Ok(())
 }
 
 /// Adds a new PC, and removes an old one in an orderly way.
