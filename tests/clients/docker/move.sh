@@ -161,6 +161,19 @@ move_out_to_a_blank_host() {
     test -z "$(on_cluster ps --all --quiet --filter name=rayos-move)"
 }
 
+# An interrupted copy of the project's directory has left a link in place of a mount within that directory.
+follow_no_link_from_the_cluster() {
+    mkdir "$scratch/victim"
+    mv 'my site' "$scratch/aside"
+    ln -s "$scratch/victim" 'my site'
+
+    echo y | refused 'is behind the symbolic link' from
+    rmdir "$scratch/victim"
+
+    rm 'my site'
+    mv "$scratch/aside" 'my site'
+}
+
 import_image
 on_cluster pull busybox:1
 create_project

@@ -48,7 +48,12 @@ fn run_steps(node_count: u8, large_file_mib: u32, steps: &[&str]) -> Result<()> 
 
 #[test]
 fn all_files_come_back_from_the_cluster_with_their_attributes() -> Result<()> {
-    run_steps(1, 1, &["move_in", "move_out_to_a_blank_host"])
+    let steps = [
+        "move_in",
+        "move_out_to_a_blank_host",
+        "follow_no_link_from_the_cluster",
+    ];
+    run_steps(1, 1, &steps)
 }
 
 #[test]
