@@ -79,7 +79,7 @@ create_project() {
 
 move_in() {
     move to
-    grep 'skipping web-1:/docker.sock: it is a shared path or the Docker socket' "$scratch/log"
+    grep 'skipping web-1:/docker.sock: it is part of the system' "$scratch/log"
 }
 
 # The connection ends after three quarters of the large file. The second attempt must not send them again.
@@ -172,6 +172,26 @@ follow_no_link_from_the_cluster() {
 
     rm 'my site'
     mv "$scratch/aside" 'my site'
+}
+
+# Only the host has the files of a shared path, and of a mount that the Compose file has lost.
+name_what_is_left_out() {
+    mkdir "$scratch"/{films,library,old}
+    cd "$scratch/films"
+    touch ../library/film ../old/film
+    ssh "$cluster" project shared add "$scratch/library"
+
+    service='image: busybox:1, command: sleep 99999, network_mode: none'
+    mounts="data:/data, $scratch/library:/library, /etc/localtime:/etc/localtime"
+    printf '%s\n' "services: {web: {$service, volumes: [$mounts, ../old:/old]}}" 'volumes: {data: }' > compose.yaml
+    docker compose create
+    sed -i 's|, ../old:/old||' compose.yaml
+
+    for action in to compare; do
+        refused '^    web-1:/library: it is a shared path' $action
+        grep '^    web-1:/old: it is mounted only on the host' "$scratch/log"
+        test -z "$(grep -x -e 'no differences' -e 'copied films to the cluster' -e '    .*localtime.*' "$scratch/log")"
+    done
 }
 
 import_image

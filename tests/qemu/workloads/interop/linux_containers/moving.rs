@@ -68,3 +68,9 @@ fn a_running_project_moves_in_two_passes_and_no_mistake_costs_the_host_its_data(
     ];
     run_steps(3, 64, &steps)
 }
+
+#[test]
+#[ignore = "it boots Linux three times"]
+fn a_move_that_leaves_data_on_the_host_does_not_report_success() -> Result<()> {
+    run_steps(1, 1, &["name_what_is_left_out"])
+}
