@@ -148,11 +148,11 @@ fn a_shared_path_keeps_its_server_and_hides_its_password() {
         0,
         "project shared add /mnt/media --from //nas/media --options user=me,password=sesame",
     );
+    assert_contains(
+        &hub.run_command(world, "project shared add /mnt/media").text,
+        "has its files elsewhere",
+    );
     for (line, error) in [
-        (
-            "project shared add /mnt/media --from other:/media",
-            "has its files elsewhere",
-        ),
         ("project shared add /mnt --from nas:/", "collides"),
         ("project shared add media --from nas:/", "absolute path"),
         ("project shared add /srv --from nas", "expected a share"),

@@ -5,6 +5,7 @@
 mod reach;
 mod expired_leases;
 mod moves;
+mod nas;
 
 use crate::cluster::address::{IPV4, Site};
 use crate::{assert_contains, lan_node};

@@ -19,6 +19,7 @@ use super::probe::{ProbeReport, Probes};
 use super::process::attach::AttachedClients;
 use super::restart::PreventiveRestarts;
 use super::service::settings::ContainerSettings;
+use super::shared_paths::MountedShares;
 use super::status::RunHistory;
 use super::tenants::{RightsSnapshot, TenantLease};
 use super::volumes::VolumeHandle;
@@ -115,6 +116,7 @@ pub struct Container {
     /// The record through which a virtual machine tracks this Linux container. The record exists until the virtual
     /// machine has ended the container's processes and released its disks, which may be after the container has ended.
     pub(super) member: Weak<Member>,
+    pub(super) shares: MountedShares,
     pub links: ConnectionLinks,
     /// The container's IP address, if the cluster has scheduled the container. The address stays the same when the
     /// container moves to another node.

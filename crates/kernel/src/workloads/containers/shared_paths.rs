@@ -10,6 +10,7 @@ use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{Configuration, Kind, Resource};
 use rayos_oci::{NetworkFileSystem, NetworkMount};
@@ -62,6 +63,43 @@ impl SharedPath {
             },
             options: self.options.clone(),
         })
+    }
+}
+
+/// The shares of a NAS that a container got for its shared paths when it started. Linux cannot move a mount to another
+/// server, so the container must restart if the configuration names other shares.
+#[derive(Default)]
+pub(super) struct MountedShares {
+    /// For each `SharedMount`, its share if that is on a NAS.
+    shares: Vec<Option<NetworkMount>>,
+    /// The last generation of the configuration that is known to name these shares.
+    generation: u64,
+}
+
+impl MountedShares {
+    pub(super) fn current(cx: &KernelContext, mounts: &[SharedMount]) -> Self {
+        let shares = mounts.iter().map(|mount| {
+            let (path, shared) = SharedPath::containing(cx.config.current(), &mount.source)?;
+            shared.nas_mount(path)
+        });
+        Self {
+            shares: shares.collect(),
+            generation: cx.config.generation,
+        }
+    }
+
+    pub(super) fn is_outdated(&mut self, cx: &KernelContext, mounts: &[SharedMount]) -> bool {
+        if self.generation == cx.config.generation {
+            return false;
+        }
+
+        let current = Self::current(cx, mounts);
+        let mut pairs = current.shares.iter().zip(&self.shares);
+        if pairs.any(|(new, old)| new.is_some() && new != old) {
+            return true;
+        }
+        self.generation = current.generation;
+        false
     }
 }
 

@@ -240,16 +240,25 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
                     from: from.clone(),
                     ..SharedPath::default()
                 });
-            if new.from != from {
+            if new.from.is_some() != from.is_some() {
                 return Err(format!(
                     "{path} has its files elsewhere; see project shared list, or remove it first"
                 )
                 .into());
             }
+            let old_mount = new.nas_mount(&path);
+            new.from.clone_from(&from);
             new.options = options.clone().unwrap_or(new.options);
             config.put(&path, &new);
 
             let mut answer = format!("{path} is the same in every project");
+            let users = mounting_projects(config, &path);
+            if new.nas_mount(&path) != old_mount && !users.is_empty() {
+                answer += &format!(
+                    "\nthe running containers of {} restart to mount it anew",
+                    joined(&users)
+                );
+            }
             if let Some(server) = &server {
                 changes::revise(config, state, server)?;
                 let project = server

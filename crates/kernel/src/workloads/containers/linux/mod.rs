@@ -53,7 +53,7 @@ use self::socket::{SocketAcceptor, SocketClient};
 use self::stdio::{ExecProcess, FlowControl, output_of};
 use super::container::{Container, State};
 use super::process::NOT_RUNNING;
-use super::shared_paths;
+use super::shared_paths::{self, MountedShares};
 use super::wasm::program::{Instance, ProgramError};
 use super::{ContainerSettings, ContainerTable, Lookup};
 use crate::net::network::Network;
@@ -160,8 +160,8 @@ pub(super) struct LinuxProcess {
     /// The limits that were last sent to the container's cgroup.
     resources: ContainerResources,
     is_frozen: bool,
-    /// Whether the container is stopping in order to start again in another virtual machine.
-    is_moving: bool,
+    /// If the node is stopping the container in order to start it again, the reason for that.
+    restart_reason: Option<&'static str>,
     stop_signal: Option<i32>,
     /// Whether a user has sent `stop_signal` to the container. As in Docker, it is then not restarted when it exits.
     is_stop_requested: bool,
@@ -326,7 +326,7 @@ impl LinuxProcess {
             unreclaimable_bytes: 0,
             resources,
             is_frozen: false,
-            is_moving: false,
+            restart_reason: None,
             stop_signal: None,
             is_stop_requested: false,
             kill_at: None,
@@ -434,7 +434,7 @@ impl LinuxProcess {
     /// Applies the container's resource limits. The init enforces them with the container's cgroup. The node limits
     /// only the whole virtual machine, to the sum of the limits of its containers.
     fn apply_limits(&mut self, mut limits: SandboxLimits, pids_limit: Option<u64>) {
-        if self.is_moving {
+        if self.restart_reason.is_some() {
             limits.is_paused = false;
         }
         if self.is_frozen != limits.is_paused {
@@ -606,6 +606,7 @@ impl ContainerTable {
             return Ok(Some(instance));
         }
 
+        self.all[index].shares = MountedShares::current(cx, &settings.spec.mounts.shared);
         if self.all[index].is_placeholder {
             self.all[index].linux = LinuxState::Arriving(instance);
             self.all[index].due = None;
@@ -683,7 +684,10 @@ impl ContainerTable {
     pub(super) fn step_linux(&mut self, halvings: u32, cx: &mut KernelContext) {
         self.machines.step(cx);
         for container in self.all.iter_mut().filter(|it| it.linux.has_process()) {
-            let is_moving = matches!(&container.linux, LinuxState::Running(it) if it.is_moving);
+            let restart_reason = match &container.linux {
+                LinuxState::Running(process) => process.restart_reason,
+                _ => None,
+            };
             let is_stop_requested =
                 matches!(&container.linux, LinuxState::Running(it) if it.is_stop_requested);
             let result = container.step_linux(halvings, cx);
@@ -713,15 +717,14 @@ impl ContainerTable {
             if is_stop_requested {
                 container.state = State::Stopping;
             }
-            match container.state {
-                State::Stopping => container.on_program_ended(
+            match (container.state, restart_reason) {
+                (State::Stopping, _) => container.on_program_ended(
                     cx.now(),
                     State::Stopped,
                     format_args!("stopped: {why}"),
                 ),
-                _ if is_moving => {
-                    let why = format_args!("restarted to share a machine");
-                    container.on_program_ended(cx.now(), State::Stopped, why);
+                (_, Some(reason)) => {
+                    container.on_program_ended(cx.now(), State::Stopped, format_args!("{reason}"));
                     container.state = State::Restarting;
                     container.due = Some(cx.now());
                 }
@@ -862,8 +865,16 @@ impl Container {
             );
         }
 
-        if process.member.is_evicted.get() && process.kill_at.is_none() {
-            process.is_moving = true;
+        let shared = &self.settings.spec.mounts.shared;
+        let restart_reason = if process.member.is_evicted.get() {
+            Some("restarted to share a machine")
+        } else if self.state == State::Running && self.shares.is_outdated(cx, shared) {
+            Some("restarted because a shared path has changed")
+        } else {
+            None
+        };
+        if restart_reason.is_some() && process.kill_at.is_none() {
+            process.restart_reason = restart_reason;
             process.stop(now, &self.settings, StopOptions::default());
         }
 
