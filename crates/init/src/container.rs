@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::mem;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::os::unix::process::ExitStatusExt;
@@ -65,6 +66,8 @@ struct Invocation {
     is_first: bool,
     /// Only the first process has it.
     docker_socket: Option<UnixListener>,
+    /// The mounts of the network shares. Only the first process has them.
+    shares: Vec<OwnedFd>,
     /// On top of the container's variables.
     environment: Vec<String>,
     working_directory: Option<String>,
@@ -134,7 +137,8 @@ fn create_namespaces(spec: &ContainerSpec, stream: &NodeStream) -> Result<Invoca
     for (name, value) in &spec.options.sysctls {
         sysctl(name, value)?;
     }
-    let docker_socket = rootfs::enter(spec)?;
+    let shares = network_mount::open_all(spec, stream)?;
+    let docker_socket = rootfs::enter(spec, &shares)?;
     stream.send(&Event::Mounted)?;
     let command: ContainerCommand = stream.receive()?;
     ensure!(command == ContainerCommand::Run, "the start was cancelled");
@@ -148,6 +152,7 @@ fn create_namespaces(spec: &ContainerSpec, stream: &NodeStream) -> Result<Invoca
         streams: StandardStreams::open(spec.io)?,
         is_first: true,
         docker_socket,
+        shares,
         environment: Vec::new(),
         working_directory: None,
     };
@@ -198,6 +203,7 @@ impl StartedContainer {
             streams: StandardStreams::open(exec.io)?,
             is_first: false,
             docker_socket: None,
+            shares: Vec::new(),
             environment: exec.environment,
             working_directory: exec.working_directory,
         })
@@ -250,6 +256,7 @@ impl Invocation {
             streams,
             is_first,
             docker_socket: _,
+            shares: _,
             environment,
             working_directory,
         } = self;
@@ -371,8 +378,9 @@ impl ContainerProcess {
             }
             self.status.recv()
         })?;
-        // The thread ends once it has unmounted the shares, for which it still needs the container's network.
+        // The thread ends once it has unmounted the shares. Closing them still needs the container's network.
         let _ = self.status.recv_timeout(UNMOUNT_TIMEOUT);
+        network_mount::close_all(mem::take(&mut self.invocation.shares), UNMOUNT_TIMEOUT);
 
         result?;
         let code = status.code().unwrap_or(128 + status.signal().unwrap_or(0));

@@ -6,10 +6,11 @@ use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use rayos_oci::{ContainerSpec, NetworkMount};
 use rustix::fs::CWD;
 use rustix::io::Errno;
@@ -20,7 +21,8 @@ use rustix::mount::{
 use rustix::process::Pid;
 use rustix::thread::UnshareFlags;
 
-use crate::{BUSYBOX, rootfs, sys};
+use crate::stream::NodeStream;
+use crate::{BUSYBOX, rootfs, spawn, sys};
 
 const STAGING_PATH: &str = "/share";
 /// After a power cut, the server may start later than its clients. mount.nfs(8) waits for as long.
@@ -28,10 +30,12 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(120);
 /// A probe that has not ended when the next is due has failed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a mount that waits for its server looks whether the node has cancelled the start.
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns a detached mount for each of the container's shares. The calling thread must be in the container's network
 /// and UTS namespaces, but still have the init's root, so that no file of the image takes part in resolving names.
-pub fn open_all(spec: &ContainerSpec) -> Result<Vec<OwnedFd>> {
+pub fn open_all(spec: &ContainerSpec, stream: &NodeStream) -> Result<Vec<OwnedFd>> {
     let mounts = &spec.options.network_mounts;
     if mounts.is_empty() {
         return Ok(Vec::new());
@@ -52,15 +56,16 @@ pub fn open_all(spec: &ContainerSpec) -> Result<Vec<OwnedFd>> {
     rustix::system::sethostname(name.as_bytes())?;
 
     let trees = mounts.iter().map(|mount| {
-        open(mount).with_context(|| format!("cannot mount {} at {:?}", mount.device, mount.path))
+        open(mount, stream)
+            .with_context(|| format!("cannot mount {} at {:?}", mount.device, mount.path))
     });
     trees.collect()
 }
 
-fn open(mount: &NetworkMount) -> Result<OwnedFd> {
+fn open(mount: &NetworkMount, stream: &NodeStream) -> Result<OwnedFd> {
     let deadline = Instant::now() + SERVER_TIMEOUT;
     let whole = loop {
-        match connect(mount) {
+        match connect_unless_cancelled(mount, stream) {
             Err(error) if is_server_down(&error) && Instant::now() < deadline => {
                 thread::sleep(RETRY_INTERVAL)
             }
@@ -76,7 +81,46 @@ fn open(mount: &NetworkMount) -> Result<OwnedFd> {
     tree
 }
 
-/// Ends the sessions with the servers. The calling thread must have the container's root.
+/// Linux waits for a silent server for minutes, so another thread makes the attempt, and may be left behind. Until the
+/// container has its mounts, the node sends nothing but `Kill`.
+fn connect_unless_cancelled(mount: &NetworkMount, stream: &NodeStream) -> Result<OwnedFd> {
+    let (sender, receiver) = mpsc::channel();
+    let mount = mount.clone();
+    spawn(move || {
+        // Nobody receives the result if the start was cancelled.
+        let _ = sender.send(connect(&mount));
+        Ok(())
+    });
+
+    loop {
+        ensure!(!stream.has_input()?, "the start was cancelled");
+        match receiver.recv_timeout(CANCEL_CHECK_INTERVAL) {
+            Ok(result) => return result,
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => bail!("cannot start a thread"),
+        }
+    }
+}
+
+/// Ends the sessions with the servers, by closing the last references to the mounts. That takes minutes if a server is
+/// down, so another thread does it. The calling thread must not be in the container's mount namespace, which the other
+/// thread would keep alive, and with it the mounts of the container's disks.
+pub fn close_all(trees: Vec<OwnedFd>, timeout: Duration) {
+    if trees.is_empty() {
+        return;
+    }
+
+    let (sender, receiver) = mpsc::channel::<()>();
+    spawn(move || {
+        drop(trees);
+        drop(sender);
+        Ok(())
+    });
+    let _ = receiver.recv_timeout(timeout);
+}
+
+/// Takes the shares out of the container's mount namespace. This needs no server, because the descriptors for
+/// `close_all` still refer to them. The calling thread must have the container's root.
 pub fn unmount_all(mounts: &[NetworkMount]) {
     for mount in mounts {
         // An inner mount has gone with the outer one.

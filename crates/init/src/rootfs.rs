@@ -31,7 +31,7 @@ use rustix::thread::UnshareFlags;
 use crate::disk::{self, Disk, MountedVolume};
 use crate::extract::extract;
 use crate::mount_table::MountTable;
-use crate::{docker_socket, lock, network_mount, reaper, sys};
+use crate::{docker_socket, lock, reaper, sys};
 
 const DEVICES: [(&str, u32, u32); 6] = [
     ("/dev/null", 1, 3),
@@ -88,8 +88,8 @@ pub fn change_root(root: &Disk, is_retained: bool) -> Result<()> {
 }
 
 /// Moves the calling thread into a new mount namespace for the container. Returns the container's Docker socket.
-pub fn enter(spec: &ContainerSpec) -> Result<Option<UnixListener>> {
-    let shares = network_mount::open_all(spec)?;
+/// `shares` are from `network_mount::open_all`.
+pub fn enter(spec: &ContainerSpec, shares: &[OwnedFd]) -> Result<Option<UnixListener>> {
     let root = Disk::plug(spec.root.slot)?;
     change_root(&root, spec.root.is_retained)?;
     let mounts = open_sources(spec, shares)?;
@@ -299,7 +299,7 @@ fn create_if_missing(parent: impl AsFd, name: &OsStr, is_directory: bool) -> Res
 }
 
 /// Returns the targets with their sources, outer ones first.
-fn open_sources(spec: &ContainerSpec, shares: Vec<OwnedFd>) -> Result<Vec<Mount<'_>>> {
+fn open_sources<'a>(spec: &'a ContainerSpec, shares: &[OwnedFd]) -> Result<Vec<Mount<'a>>> {
     let detached = |tree, is_read_only| MountSource::Detached { tree, is_read_only };
     let (mut mounts, missing_files) = open_volumes(&spec.mounts, &needs_file)?;
     if let Some(file) = missing_files.first() {
@@ -314,6 +314,7 @@ fn open_sources(spec: &ContainerSpec, shares: Vec<OwnedFd>) -> Result<Vec<Mount<
         bail!("cannot mount {target:?}: the file {subpath:?} is missing{advice}");
     }
     for (share, tree) in spec.options.network_mounts.iter().zip(shares) {
+        let tree = tree.try_clone()?;
         mounts.push((Path::new(&share.path), detached(tree, share.is_read_only())));
     }
     if spec.options.has_modules {

@@ -5,6 +5,8 @@ use std::io::{self, Read, Write};
 
 use anyhow::{Context, Result};
 use rayos_oci::{Event, GuestRequest, MESSAGE_BYTES_MAX};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::retry_on_intr;
 use rustix::net::{SendFlags, Shutdown, send, shutdown};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -44,6 +46,13 @@ impl NodeStream {
         let mut body = vec![0; u32::from_le_bytes(length) as usize];
         (&self.0).read_exact(&mut body)?;
         postcard::from_bytes(&body).ok().context("invalid message")
+    }
+
+    /// Whether the node has sent something, or has closed the stream.
+    pub fn has_input(&self) -> Result<bool> {
+        let mut fds = [PollFd::new(&self.0, PollFlags::IN)];
+        let ready_count = retry_on_intr(|| poll(&mut fds, Some(&Timespec::default())));
+        Ok(ready_count.context("poll")? > 0)
     }
 
     pub fn fail(&self, error: &anyhow::Error) -> Result<()> {

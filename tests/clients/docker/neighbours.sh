@@ -90,7 +90,7 @@ step_absent_server() {
     ssh "$ADDRESS" project shared add /srv/music
     project player <<END
 command: player
-volumes: [/srv/music:/music]
+volumes: [/srv/music:/music, /cache]
 END
     compose player up -d
     docker exec player-app-1 sh -c 'echo song > /music/a.mp3'
@@ -101,7 +101,14 @@ END
     docker unpause shared_srv_music-nfs-1
     is song docker exec player-app-1 cat /music/a.mp3
     eventually lacks 'does not answer' ssh "$ADDRESS" status problems
-    compose player down
+
+    # Neither an unmount nor a mount that waits for the server holds up a stop. Each would take two minutes.
+    docker pause shared_srv_music-nfs-1
+    timeout 100 ssh "$ADDRESS" project delete player --volumes
+    compose player create
+    exits 124 timeout 30 docker start player-app-1
+    timeout 70 ssh "$ADDRESS" project delete player --volumes
+    docker unpause shared_srv_music-nfs-1
 }
 
 step_small_things() {

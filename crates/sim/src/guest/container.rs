@@ -338,8 +338,10 @@ impl Container {
 
     /// Returns whether the container must end at once, without a sync.
     fn take_commands(&mut self, cpu: &mut Cpu, system: &mut System) -> bool {
-        // The init reads no commands while it mounts or syncs.
-        while self.has_processes() || matches!(self.phase, Phase::AwaitingRun) {
+        // The init reads no commands while it mounts disks or syncs.
+        let awaits_share = matches!(self.phase, Phase::Mounting { .. })
+            && self.share.as_ref().is_some_and(|it| it.idle_at.is_none());
+        while self.has_processes() || awaits_share || matches!(self.phase, Phase::AwaitingRun) {
             let stream = system.vsock.streams.get_mut(&self.stream);
             let Some(command) = stream.map_or(Some(ContainerCommand::Kill), |it| it.receive())
             else {

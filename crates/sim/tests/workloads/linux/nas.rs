@@ -57,3 +57,15 @@ fn a_running_container_follows_its_nas_to_a_new_address() {
     assert_eq!(home.count(&Action::Started), 2);
     assert_eq!(home.count(&Action::GotStopSignal), 1);
 }
+
+#[test]
+fn a_container_that_waits_for_its_nas_stops_at_once() {
+    let mut home = Home::with_one_node();
+    let _nas = home.start_player("--volume records:/data --restart always -- 'sleep 1; exit 3'");
+    home.site.wait(15_000);
+    assert_eq!(home.count(&Action::Started), 1);
+
+    let world = &mut home.site.world;
+    let answer = world.try_exec(0, "containers stop player", Duration::from_secs(10));
+    assert!(answer.is_some_and(|it| it.has_succeeded));
+}
