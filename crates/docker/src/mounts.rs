@@ -19,7 +19,7 @@ use serde_json::{Map, Value};
 const MOUNTS_MAX: usize = 128;
 /// No valid source is as deep.
 const DEPTH_MAX: usize = 512;
-pub(crate) const WORKING_DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
+pub const WORKING_DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
 /// Followed by the target of a bind mount, this is a label whose value is the source as the Compose file spells it.
 pub(crate) const SPELLING_LABEL_PREFIX: &str = "com.docker.compose.source:";
 
@@ -142,14 +142,8 @@ impl MountRequests {
             )
         });
         let common = from.iter().zip(&to).take_while(|(a, b)| a == b).count();
-        let home = match from[..] {
-            ["root", ..] => 1,
-            ["home" | "Users", ..] => 2,
-            [_, "Users", ..] => 3,
-            _ => usize::MAX,
-        };
         let mut spellings = Vec::new();
-        if home <= common {
+        if let Some(home) = home_depth(&from).filter(|it| *it <= common) {
             spellings.push(join_path("~", &to[home..].join("/")));
         }
         let up = "../".repeat(from.len() - common);
@@ -274,6 +268,36 @@ impl MountRequests {
             _ => path,
         }
     }
+}
+
+/// Returns how many of the names in a path make up a user's home directory, if the path seems to lie in one.
+fn home_depth(names: &[&str]) -> Option<usize> {
+    match names {
+        ["root", ..] => Some(1),
+        ["home" | "Users", ..] => Some(2),
+        [_, "Users", ..] => Some(3),
+        _ => None,
+    }
+}
+
+/// The reverse of `MountRequests::spellings`. `subpath` is where `schedule apply` keeps a source such as `../x` or
+/// `~/x`. Returns the path that Compose sends for that source when it runs in `working_directory`.
+pub fn client_path(working_directory: &str, subpath: &str) -> Option<String> {
+    let directory = unix_path(working_directory);
+    let mut names = Vec::from_iter(directory.split('/').filter(|it| !it.is_empty()));
+    let mut rest = subpath.split('/').peekable();
+
+    match rest.next()? {
+        "_home" => names.truncate(home_depth(&names)?),
+        "_parent" => names.truncate(names.len().saturating_sub(1)),
+        _ => return None,
+    }
+    while rest.next_if_eq(&"_parent").is_some() {
+        names.pop();
+    }
+
+    names.extend(rest);
+    Some(format!("/{}", names.join("/")))
 }
 
 /// The mounts of a container as its client has written them.
@@ -468,6 +492,20 @@ mod tests {
         assert_eq!(spellings(r"C:\Users\al\src\db:/1"), ["~/src/db", "../db"]);
         assert_eq!(spellings(r"C:\Users\bo:/1"), ["../../../bo"]);
         assert!(spellings(r"C:\Users\al\src\shop\db:/1").is_empty());
+    }
+
+    #[test]
+    fn a_relative_source_leads_to_the_path_that_compose_has_sent() {
+        for (directory, subpath, path) in [
+            ("/srv/shop", "_parent/db", Some("/srv/db")),
+            ("/srv/shop", "_parent/_parent/_parent/db", Some("/db")),
+            (r"C:\Users\al\src\shop", "_home/db", Some("/c/Users/al/db")),
+            ("/srv/shop", "_home/db", None),
+            ("/srv/shop", "db", None),
+            ("/srv/shop", "/db", None),
+        ] {
+            assert_eq!(client_path(directory, subpath).as_deref(), path);
+        }
     }
 
     #[test]

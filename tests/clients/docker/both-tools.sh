@@ -5,7 +5,8 @@ set -euxo pipefail
 exec < /dev/null
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
-cd "$scratch"
+mkdir "$scratch/both"
+cd "$scratch/both"
 
 # write_file VERSION
 write_file() {
@@ -19,7 +20,7 @@ services:
     mem_limit: 64M
     stop_grace_period: 1s
     ports: ["8087:80"]
-    volumes: [data:/named, /anonymous, ./site:/bind]
+    volumes: [data:/named, /anonymous, ./site:/bind, ../outer:/outer]
 volumes:
   data:
 END
@@ -60,12 +61,12 @@ is_removed() {
 write_file one
 docker compose up -d
 save_options up-one
-inside sh -c 'echo first | tee /named/file /anonymous/file /bind/file'
+inside sh -c 'echo first | tee /named/file /anonymous/file /bind/file /outer/file'
 
 write_file two
 apply | grep 'updated both-web-1'
 [ "$(inside sh -c 'echo $VERSION')" = two ]
-holds first /named /anonymous /bind
+holds first /named /anonymous /bind /outer
 save_options apply-two
 
 docker compose down
@@ -74,7 +75,7 @@ is_removed
 # The reverse. As on a Docker host, a container that replaces none gets a new anonymous volume.
 write_file one
 apply | grep 'started both-web-1'
-holds first /named /bind
+holds first /named /bind /outer
 save_options apply-one
 inside sh -c 'echo second | tee /named/file /anonymous/file /bind/file'
 

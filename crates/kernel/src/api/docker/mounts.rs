@@ -16,7 +16,9 @@ use crate::workloads::containers::images::image_with_digest;
 use crate::workloads::containers::service::all_services;
 use crate::workloads::containers::shared_paths::SharedPath;
 use crate::workloads::containers::volumes::anonymous::{subpath_for, unmounted_image_paths};
-use crate::workloads::containers::volumes::catalog::{VolumeEntry, VolumeResource};
+use crate::workloads::containers::volumes::catalog::{
+    VolumeEntry, VolumeResource, client_directory, set_client_directory,
+};
 use crate::workloads::name::Name;
 use crate::workloads::schedule::directory::client::{DIRECTORY_MODE, PROJECTS_PATH, ProjectFile};
 use crate::workloads::schedule::inventory::ContainerView;
@@ -32,7 +34,7 @@ use rayos_compose::{HOST_ROOT, join_path, project_path, quote_word};
 use rayos_config::Configuration;
 use rayos_docker::ApiError;
 use rayos_docker::archive::PROJECT_MOUNT;
-use rayos_docker::mounts::{MountRequest, MountRequests};
+use rayos_docker::mounts::{MountRequest, MountRequests, client_path};
 use rayos_docker::volumes::{DRIVER, DriverOptions, VolumeBackend};
 use rayos_oci::TmpfsMount;
 use rayos_oci::files::{PathError, PathOperation, PathResponse, PathResult};
@@ -202,21 +204,29 @@ impl MountPlan {
         Ok(())
     }
 
-    /// Makes bind mounts find the data of containers that `schedule apply` has deployed.
+    /// Makes the bind mounts of Compose and of `schedule apply` find the data that the other has stored.
     ///
-    /// That command stores a source as the Compose file spells it, such as `~/data` or `../data`. Docker Compose sends
+    /// `schedule apply` stores a source as the Compose file spells it, such as `~/data` or `../data`. Compose sends
     /// an absolute path on the client's computer instead, which maps to a different subpath of the project's
     /// directory. So if data exists under one of the file's possible spellings, the request is changed to mount that
-    /// data.
+    /// data. In the other direction, the absolute path follows from the folder in which Compose has run.
     async fn adopt_sources(
         &self,
         cx: &mut TaskContext,
         requests: &mut MountRequests,
     ) -> PathResult<()> {
+        let directory = cx.with(|cx, _| client_directory(cx.config.current(), &self.directory));
         for mut request in core::mem::take(&mut requests.mounts) {
+            let mut sources = requests.spellings(&request.mount);
+            if let MountSource::Bind(own) = &request.mount.source
+                && let Some(absolute) = directory.as_ref().and_then(|it| client_path(it, own))
+            {
+                sources.extend([own.clone(), absolute]);
+            }
+
             let is_stored =
                 bind_subpath(&request.mount).is_some() && request.mount.refusal().is_none();
-            for source in requests.spellings(&request.mount) {
+            for source in sources {
                 if is_stored && self.has_source(cx, &source).await? {
                     request.mount.source = MountSource::Bind(source);
                     break;
@@ -376,6 +386,18 @@ impl MountPlan {
 
     /// Adds the new volumes to the configuration. Call this within the configuration change that creates the container.
     pub(super) fn create_volumes(&self, config: &mut Configuration) -> Result<(), Failure> {
+        let directory = &self.requests.working_directory;
+        let is_on_client = !directory.is_empty() && !directory.starts_with(PROJECTS_PATH);
+        let is_outer = |it: &VolumeMount| {
+            is_directory_volume(&it.volume) && relative_to(&it.subpath, HOST_ROOT).is_some()
+        };
+        if let Some(project) = &self.project
+            && is_on_client
+            && self.mounts.volumes.iter().any(is_outer)
+        {
+            set_client_directory(config, project, directory)?;
+        }
+
         self.new_volumes
             .iter()
             .try_for_each(|it| volumes::put(config, it))

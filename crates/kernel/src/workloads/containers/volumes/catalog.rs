@@ -20,8 +20,11 @@ use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError};
 use rayos_docker::containers::PROJECT_LABEL;
+use rayos_docker::mounts::WORKING_DIRECTORY_LABEL;
 use rayos_objects::DISTSTORE_VOLUMES_MAX;
-use rayos_service::project::{ProjectName, VOLUME_BYTES_MAX, abbreviate, is_directory_volume};
+use rayos_service::project::{
+    ProjectName, VOLUME_BYTES_MAX, abbreviate, directory_volume, is_directory_volume,
+};
 use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
 use rayos_workloads::state::Binding;
 use serde::{Deserialize, Serialize};
@@ -125,6 +128,27 @@ impl VolumeResource {
         }
         Ok(())
     }
+}
+
+/// Returns the folder on the client's computer from which Compose has last mounted a source outside of that folder.
+/// It is a label of the project's directory, so that it lasts exactly as long as the files.
+pub(crate) fn client_directory(config: &Configuration, project: &ProjectName) -> Option<String> {
+    let mut resource = config.get::<VolumeResource>(&directory_volume(project).ok()?)?;
+    resource.labels.remove(WORKING_DIRECTORY_LABEL)
+}
+
+pub(crate) fn set_client_directory(
+    config: &mut Configuration,
+    project: &ProjectName,
+    path: &str,
+) -> Result<(), String> {
+    let key = directory_volume(project)?;
+    let mut resource = VolumeResource::of(config, &key, Some(project));
+    resource
+        .labels
+        .insert(WORKING_DIRECTORY_LABEL.into(), path.into());
+    config.put(&key, &resource);
+    Ok(())
 }
 
 /// Returns a volume's key, given the name of the block volume that stores it, such as `data` for `fs.data`. This is the
