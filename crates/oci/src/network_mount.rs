@@ -81,7 +81,7 @@ impl NetworkMount {
         self
     }
 
-    fn add_option(&mut self, option: &str) {
+    pub fn add_option(&mut self, option: &str) {
         if !self.options.is_empty() {
             self.options.push(',');
         }

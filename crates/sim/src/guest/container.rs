@@ -165,7 +165,8 @@ impl Container {
         let mut share = None;
         for mount in spec.options.network_mounts {
             let server = mount.host().and_then(|it| it.parse().ok());
-            share = Some(ShareClient::new(server.ok_or("it names no server")?));
+            let server = server.ok_or("it names no server")?;
+            share = Some(ShareClient::new(server, mount.is_read_only()));
             mounts.insert(mount.path, Location::Share);
         }
         system.plug(cpu, spec.root.slot);
@@ -512,6 +513,11 @@ impl Container {
             }
             Command::Append => {
                 for &(location, file) in &process.files {
+                    if let (Location::Share, Some(share)) = (location, &self.share)
+                        && share.is_read_only
+                    {
+                        return Progress::Exit(1);
+                    }
                     let record = system.random();
                     self.file(cpu, system, location, file).records.push(record);
                     self.observe(cpu, system, Action::Appended { file, record });

@@ -33,7 +33,7 @@ pub(super) enum Command {
     Follow(usize, String),
     /// `open DIRECTORY/NUMBER`: reads a file, and prints a line such as "3 records".
     Open(String, u8),
-    /// `append`: adds a record to each open file.
+    /// `append`: adds a record to each open file, or exits with 1 at a file of a read-only share.
     Append,
     /// `sync`: waits until the open files are durable.
     Sync,

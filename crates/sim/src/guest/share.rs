@@ -46,6 +46,7 @@ enum Session {
 #[derive(Serialize, Deserialize)]
 pub(super) struct ShareClient {
     server: Ipv4Addr,
+    pub is_read_only: bool,
     session: Session,
     /// When the client last had a connection and no request.
     pub idle_at: Option<Duration>,
@@ -53,9 +54,10 @@ pub(super) struct ShareClient {
 }
 
 impl ShareClient {
-    pub const fn new(server: Ipv4Addr) -> Self {
+    pub const fn new(server: Ipv4Addr, is_read_only: bool) -> Self {
         Self {
             server,
+            is_read_only,
             session: Session::Disconnected {
                 retry_at: Duration::ZERO,
             },

@@ -488,7 +488,7 @@ fn a_project_is_saved_at_one_instant_and_restored_alone() {
     let restore = "backup restore local --project shop";
     assert_fails(world, restore, "volume fs.shop-db");
     let answer = run(world, 0, &format!("{restore} --as test"));
-    assert_contains(&answer, "contents: 3 distributed volumes\n");
+    assert_contains(&answer, "contents: 3 distributed volumes, 1 resource\n");
     assert_contains(
         &run(world, 0, "storage read ext4.test-_dir 0 --count 3"),
         "old",

@@ -6,6 +6,7 @@ mod reach;
 mod expired_leases;
 mod moves;
 mod nas;
+mod rehearsal;
 
 use crate::cluster::address::{IPV4, Site};
 use crate::{assert_contains, lan_node};

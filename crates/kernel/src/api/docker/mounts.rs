@@ -10,15 +10,16 @@ use super::socket;
 use super::volumes::{VolumeTable, parse_project};
 use crate::subsystem::KernelContext;
 use crate::subsystem::{Failure, TaskContext};
-use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::images::defaults;
 use crate::workloads::containers::images::image_with_digest;
 use crate::workloads::containers::service::all_services;
+use crate::workloads::containers::service::record::Labels;
 use crate::workloads::containers::shared_paths::SharedPath;
 use crate::workloads::containers::volumes::anonymous::{subpath_for, unmounted_image_paths};
 use crate::workloads::containers::volumes::catalog::{
     VolumeEntry, VolumeResource, client_directory, set_client_directory,
 };
+use crate::workloads::containers::{ContainerSettings, Rehearsal};
 use crate::workloads::name::Name;
 use crate::workloads::schedule::directory::client::{DIRECTORY_MODE, PROJECTS_PATH, ProjectFile};
 use crate::workloads::schedule::inventory::ContainerView;
@@ -34,6 +35,7 @@ use rayos_compose::{HOST_ROOT, join_path, project_path, quote_word};
 use rayos_config::Configuration;
 use rayos_docker::ApiError;
 use rayos_docker::archive::PROJECT_MOUNT;
+use rayos_docker::json::pairs;
 use rayos_docker::mounts::{MountRequest, MountRequests, client_path};
 use rayos_docker::volumes::{DRIVER, DriverOptions, VolumeBackend};
 use rayos_oci::TmpfsMount;
@@ -55,6 +57,8 @@ pub(super) struct MountPlan {
     sees_all_projects: bool,
     /// The project whose directory has the sources of bind mounts.
     directory: ProjectName,
+    rehearsal: Option<Rehearsal>,
+    labels: Labels,
     requests: MountRequests,
     new_volumes: Vec<VolumeEntry>,
 }
@@ -105,9 +109,21 @@ pub(super) async fn plan(
         project: project.cloned(),
         sees_all_projects: !caller.scope().is_limited(),
         directory: parse_project(project.map_or(DEFAULT_PROJECT, ProjectName::as_str))?,
+        rehearsal: project.and_then(|it| cx.with(|cx, _| cx.config.current().get(it.as_str()))),
+        labels: Labels::from_iter(pairs(body, "Labels")?),
         requests: MountRequests::default(),
         new_volumes: Vec::new(),
     };
+
+    let security = &settings.spec.security;
+    let uses_store = !security.buckets.is_empty() || !security.key_prefixes.is_empty();
+    if plan.rehearsal.is_some() && uses_store {
+        return Err(ApiError::conflict(format!(
+            "{} is a rehearsal, and has no copy of buckets or keys; remove the labels rayos.bucket and rayos.key-prefix",
+            plan.directory
+        )));
+    }
+
     for request in &mut requests.mounts {
         plan.resolve_bind_volume(&table, request)?;
     }
@@ -152,7 +168,7 @@ pub(super) async fn plan(
     let of_image = unmounted_image_paths(&defaults::read(cx, settings.digest).await?, &targets);
     for path in requests.declared_paths.iter().chain(&of_image) {
         if !targets.contains(path) {
-            let volume = plan.find_or_add_volume(cx, &mut table, None)?;
+            let volume = plan.find_or_add_volume(cx, &mut table, None, path)?;
             let mount = plan.volume_mount(&volume, path);
             targets.push(mount.path.clone());
             plan.mounts.volumes.push(mount);
@@ -274,7 +290,7 @@ impl MountPlan {
             return added.map_err(ApiError::bad_request);
         }
 
-        let volume = self.find_or_add_volume(cx, table, Some(request))?;
+        let volume = self.find_or_add_volume(cx, table, Some(request), &wanted.target)?;
         match VolumeBackend::parse("", &volume.resource.driver_options)? {
             VolumeBackend::Cluster | VolumeBackend::Bind(_) => {}
             VolumeBackend::Tmpfs(options) => {
@@ -314,9 +330,14 @@ impl MountPlan {
         cx: &mut TaskContext,
         table: &mut VolumeTable,
         request: Option<&MountRequest>,
+        target: &str,
     ) -> Result<VolumeEntry, ApiError> {
         let name = request.map_or("", |it| &it.source);
-        let volume = if let Some(existing) = table.find(name) {
+        let rehearsal = self.rehearsal.as_ref();
+        let copy = rehearsal.and_then(|it| it.copy_for(name, &self.labels, target));
+        let volume = if let Some(copy) = copy.and_then(|it| table.find(it)) {
+            copy.clone()
+        } else if let Some(existing) = table.find(name) {
             existing.clone()
         } else {
             let labels = request
@@ -351,6 +372,15 @@ impl MountPlan {
         if volume.is_local {
             return Err(ApiError::conflict(format!(
                 "volume {name} is local to one node; choose another name"
+            )));
+        }
+
+        // A volume without a project may be one that the original uses. A volume with driver options has no data here.
+        let is_foreign = volume.resource.project.is_none() && !self.directory.owns(&volume.key);
+        if self.rehearsal.is_some() && is_foreign && volume.resource.driver_options.is_empty() {
+            return Err(ApiError::conflict(format!(
+                "{} is a rehearsal, and has no copy of the volume {name}; remove that mount",
+                self.directory
             )));
         }
         self.check_project(name, volume.resource.project.as_deref())
@@ -408,6 +438,13 @@ impl MountPlan {
     pub(super) async fn warnings(self, cx: &mut TaskContext, id: &str) -> Vec<String> {
         let mut missing = Vec::new();
         let mut warnings = Vec::new();
+        let has_shares = !self.mounts.shared.is_empty() || !self.mounts.network_mounts.is_empty();
+        if let Some(rehearsal) = self.rehearsal.as_ref().filter(|_| has_shares) {
+            warnings.push(format!(
+                "{} is a rehearsal of {}, so its shared paths and network volumes are read-only",
+                self.directory, rehearsal.original
+            ));
+        }
         if self.mounts.docker_socket.is_some() && self.sees_all_projects {
             warnings.extend(
                 cx.with(|cx, _| socket::advice(cx.config.current(), self.directory.as_str())),
@@ -600,6 +637,7 @@ pub(super) fn bind_subpath(mount: &Mount) -> Option<String> {
 pub(super) fn mount_points(config: &Configuration, container: &ContainerView) -> Value {
     let requests = container.requested.mounts.requests();
     let settings = &container.settings;
+    let is_rehearsal = Rehearsal::includes(config, settings);
     let mut points = Vec::new();
     for mount in &settings.spec.mounts.volumes {
         let request = requests.iter().find(|it| it.mount.target == mount.path);
@@ -642,17 +680,18 @@ pub(super) fn mount_points(config: &Configuration, container: &ContainerView) ->
             "Destination": share.path,
             "Driver": DRIVER,
             "Mode": request.map_or("", |it| it.mode.as_str()),
-            "RW": !share.is_read_only(),
+            "RW": !share.is_read_only() && !is_rehearsal,
             "Propagation": "",
         }));
     }
 
-    let shared = settings
-        .spec
-        .mounts
-        .shared
-        .iter()
-        .map(|it| (it.source.as_str(), &it.path, it.is_read_only));
+    let shared = settings.spec.mounts.shared.iter().map(|it| {
+        (
+            it.source.as_str(),
+            &it.path,
+            it.is_read_only || is_rehearsal,
+        )
+    });
     let socket = settings
         .spec
         .mounts

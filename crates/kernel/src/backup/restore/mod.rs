@@ -731,7 +731,15 @@ impl Restorer<'_> {
         let mut answer = describe("restored", plan.number, &self.manifest);
 
         let options = &self.record.options;
-        if options.project.is_some() && options.new_name.is_none() && !options.is_local {
+        if let Some(project) = &options.project
+            && let Some(name) = options.new_name.as_ref().filter(|it| *it != project)
+        {
+            answer += &format!(
+                "\n{name} is a rehearsal; deploy the Compose file under that name\
+                \nits shared paths are read-only, but it reaches the servers and external networks of the file\
+                \nend it with: project delete {name} --volumes"
+            );
+        } else if options.project.is_some() && !options.is_local {
             answer += "\ncontainers that ran at the time of the backup start by themselves; see ps";
         }
         for line in &self.notes {

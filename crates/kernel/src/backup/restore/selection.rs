@@ -92,8 +92,10 @@ impl Selection {
             SectionKind::Configuration => false,
         });
 
+        let mut rehearsal = None;
         if let Some(project) = &options.project {
-            selection.keep_project(cx, project, options.new_name.as_deref(), manifest)?;
+            rehearsal =
+                selection.keep_project(cx, project, options.new_name.as_deref(), manifest)?;
         } else if let Some(volume) = &options.volume {
             let new_name = options.new_name.as_ref().unwrap_or(volume);
             let mut names = SortedMap::new();
@@ -109,6 +111,9 @@ impl Selection {
         let is_empty = selection.volumes.is_empty() && selection.resources.iter().next().is_none();
         if options.is_selective() && is_empty {
             return Err("the backup has no such project or volume".into());
+        }
+        if let Some(resources) = rehearsal {
+            selection.resources = resources;
         }
 
         // Nodes may have unrelated local volumes of the same name.
@@ -134,13 +139,14 @@ impl Selection {
         Ok(selection)
     }
 
+    /// Returns `ProjectParts::rehearsal`.
     fn keep_project(
         &mut self,
         cx: &KernelContext,
         name: &str,
         new_name: Option<&str>,
         manifest: &mut Manifest,
-    ) -> Result {
+    ) -> Result<Option<Configuration>> {
         let parse = |name: &str| ProjectName::parse(name).ok_or("invalid project name");
         let project = parse(name)?;
         let new_project = new_name.map(parse).transpose()?;
@@ -175,7 +181,7 @@ impl Selection {
         });
         self.missing = Some(missing);
         self.programs = Some(parts.programs);
-        Ok(())
+        Ok(parts.rehearsal)
     }
 
     /// Keeps the volumes that are keys of `names`, and gives them its values as names.

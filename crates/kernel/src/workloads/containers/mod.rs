@@ -70,6 +70,7 @@ pub use self::images::pull::MANIFEST_MEDIA_TYPE;
 pub(super) use self::images::{ImageResource, command_task, configured_digests, image_task};
 pub(crate) use self::network::http_port::{HttpPortResource, add_to_mesh, routes_to};
 pub(crate) use self::project::contents::{ProjectCatalog, ProjectVolume};
+pub(crate) use self::project::rehearsal::Rehearsal;
 pub(crate) use self::project::versions::{KeptVersions, ProjectVersion, keep_run_count};
 pub use self::secrets::SECRET_BYTES_MAX;
 pub use self::service::settings::ContainerSettings;

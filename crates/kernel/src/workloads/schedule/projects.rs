@@ -21,7 +21,8 @@ use crate::workloads::containers::service::record::is_one_off;
 use crate::workloads::containers::service::{ServiceResource, settings_of};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
-    ContainerSettings, ProjectCatalog, ProjectVolume, command_task, confirm, storage_names,
+    ContainerSettings, ProjectCatalog, ProjectVolume, Rehearsal, command_task, confirm,
+    storage_names,
 };
 use crate::workloads::logs;
 use alloc::format;
@@ -210,7 +211,7 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         for volume in kept {
             cx.print_line(format_args!("kept volume {}", volume.key));
         }
-        project.remove(&mut cx, &deleted).await
+        project.remove(&mut cx, &deleted, deletes_volumes).await
     })
 }
 
@@ -320,7 +321,7 @@ impl Project {
         ProjectName::parse(word).ok_or(NO_PROJECT)
     }
 
-    /// Finds a project that has no services, but still has a directory or volumes.
+    /// Finds a project that has no services, but still has a directory or volumes, or is a rehearsal.
     fn without_services(call: &Call, cx: &KernelContext) -> Result<Self, Failure> {
         let name = Self::name_of(call)?;
         let mut volumes = ProjectCatalog::current(cx).contents(&name).volumes;
@@ -330,9 +331,12 @@ impl Project {
                 .iter()
                 .any(|it| binding_of_unmounted(cx, it) == *binding)
         };
+        let is_rehearsal = cx.config.current().contains::<Rehearsal>(name.as_str());
+        let binding = BINDINGS.into_iter().find(has_volumes);
+        let binding = binding.or(is_rehearsal.then_some(Binding::Cluster));
         Ok(Self {
             name,
-            binding: BINDINGS.into_iter().find(has_volumes).ok_or(NO_PROJECT)?,
+            binding: binding.ok_or(NO_PROJECT)?,
             change: ConfigChange::by_caller(call, cx),
             services: Vec::new(),
         })
@@ -495,7 +499,12 @@ impl Project {
         Ok(started)
     }
 
-    async fn remove(&self, cx: &mut TaskContext, deleted: &[ProjectVolume]) -> Result<(), Failure> {
+    async fn remove(
+        &self,
+        cx: &mut TaskContext,
+        deleted: &[ProjectVolume],
+        ends_rehearsal: bool,
+    ) -> Result<(), Failure> {
         commit(cx, &self.change, self.binding, &mut |config, _| {
             for name in self.service_names() {
                 ServiceResource::remove(config, self.binding, name);
@@ -507,6 +516,9 @@ impl Project {
             }
             if self.binding == Binding::Cluster {
                 networks::remove_unused(config, &self.name);
+            }
+            if ends_rehearsal && self.binding == Binding::Cluster {
+                config.remove::<Rehearsal>(self.name.as_str());
             }
             Ok(format!("deleted project {}", self.name))
         })

@@ -55,7 +55,7 @@ use super::container::{Container, State};
 use super::process::NOT_RUNNING;
 use super::shared_paths::{self, MountedShares};
 use super::wasm::program::{Instance, ProgramError};
-use super::{ContainerSettings, ContainerTable, Lookup};
+use super::{ContainerSettings, ContainerTable, Lookup, Rehearsal};
 use crate::net::network::Network;
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
@@ -627,6 +627,11 @@ impl ContainerTable {
             spec.options
                 .network_mounts
                 .push(shared_paths::resolve(cx, mount)?);
+        }
+        if Rehearsal::includes(cx.config.current(), &settings) {
+            for share in &mut spec.options.network_mounts {
+                share.add_option("ro");
+            }
         }
         let image = image.clone();
         spec.resources = resources;

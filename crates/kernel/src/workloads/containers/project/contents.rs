@@ -14,7 +14,7 @@ use crate::workloads::containers::images::Image;
 use crate::workloads::containers::service::resource::node_views;
 use crate::workloads::containers::service::{ServiceResource, settings_of};
 use crate::workloads::containers::volumes::catalog::{VolumeResource, key_of_storage};
-use crate::workloads::containers::{ContainerSettings, Lookup};
+use crate::workloads::containers::{ContainerSettings, Lookup, Rehearsal};
 use crate::workloads::name::Name;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -35,6 +35,8 @@ pub(crate) struct ProjectCatalog {
     /// The keys of the volumes that exist in storage. A volume that the configuration names may not have been created
     /// yet.
     stored: SortedSet<String>,
+    /// The keys of the volumes that were restored for a `Rehearsal`.
+    copies: SortedSet<String>,
 }
 
 pub(crate) struct ConfiguredService {
@@ -81,6 +83,9 @@ impl ProjectCatalog {
 
         for (key, resource) in config.all::<VolumeResource>() {
             catalog.resources.insert(key.into(), resource);
+        }
+        for (_, rehearsal) in config.all::<Rehearsal>() {
+            catalog.copies.extend(rehearsal.copies.values().cloned());
         }
         let keys = storage_names.iter().filter_map(|it| key_of_storage(it));
         catalog.stored = keys.map(String::from).collect();
@@ -163,7 +168,8 @@ impl ProjectCatalog {
             let is_mounted = mounted.contains(key);
             let is_recorded =
                 resource.and_then(|it| it.project.as_deref()) == Some(project.as_str());
-            let is_certain = is_mounted || is_recorded || is_implicit(project, key);
+            let is_certain =
+                is_mounted || is_recorded || is_implicit(project, key) || self.copies.contains(key);
             volumes.push(ProjectVolume {
                 key: Name::truncated(key),
                 is_mounted,

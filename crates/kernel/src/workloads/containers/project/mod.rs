@@ -4,6 +4,7 @@
 //! project's name, such as `shop-db` for `db`. See `rayos_service::project`.
 
 pub(super) mod contents;
+pub(super) mod rehearsal;
 pub(super) mod versions;
 
 use super::service::settings::ContainerSettings;

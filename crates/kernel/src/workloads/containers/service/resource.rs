@@ -6,6 +6,7 @@
 
 use crate::subsystem::Controller;
 use crate::workloads::containers::KeptVersions;
+use crate::workloads::containers::Rehearsal;
 use crate::workloads::containers::images::pull::DefaultRegistry;
 use crate::workloads::containers::images::{self, ImageResource};
 use crate::workloads::containers::secrets::{self, Secret};
@@ -23,6 +24,7 @@ pub(crate) const CONTROLLER: Controller = Controller {
         Schema::of::<InitialFiles>(),
         Schema::of::<DefaultRegistry>(),
         Schema::of::<KeptVersions>(),
+        Schema::of::<Rehearsal>(),
     ])
 };
 

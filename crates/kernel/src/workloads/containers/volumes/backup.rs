@@ -9,6 +9,7 @@ use crate::workloads::containers::images::{self, ImageResource};
 use crate::workloads::containers::linux::image::LinuxImage;
 use crate::workloads::containers::network::peers::ConfinedProject;
 use crate::workloads::containers::project::contents::{ConfiguredService, ProjectContents};
+use crate::workloads::containers::project::rehearsal::{Rehearsal, RenamedProject};
 use crate::workloads::containers::secrets::Secret;
 use crate::workloads::containers::service::ServiceResource;
 use alloc::format;
@@ -17,7 +18,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource, ResourceKey};
-use rayos_service::project::{ProjectName, VOLUME_BYTES_MAX};
+use rayos_service::project::ProjectName;
 
 /// Maps the name of each block volume that a container may use, such as `fs.data`, to a label for the group that it
 /// belongs to. The group is the volume's project (`project shop`) if it has one, and otherwise the pod or the service
@@ -58,6 +59,8 @@ pub(crate) struct ProjectParts {
     /// The resources that other projects may use too, such as images and secrets.
     pub shared: Vec<ResourceKey>,
     pub programs: Vec<Digest>,
+    /// The new resources that make a project with another name a `Rehearsal`.
+    pub rehearsal: Option<Configuration>,
 }
 
 impl ProjectParts {
@@ -75,18 +78,26 @@ impl ProjectParts {
     ) -> Result<Self, Failure> {
         let catalog = ProjectCatalog::new(config, storage_names);
         let contents = catalog.contents(project);
-        let mut parts = match new_project {
-            Some(_) => Self::default(),
-            None => Self::resources(config, project, &contents),
+        let keys = contents.volumes.iter().map(|it| it.key.as_str());
+        let Some(new) = new_project.filter(|it| *it != project) else {
+            let mut parts = Self::resources(config, project, &contents);
+            parts.volumes.extend(keys.map(|it| (it.into(), it.into())));
+            return Ok(parts);
         };
 
-        for volume in &contents.volumes {
-            let key = volume.key.as_str();
-            let restored = match new_project {
-                Some(new) => renamed_volume(&contents, key, project, new)?,
-                None => key.into(),
-            };
-            parts.volumes.insert(key.into(), restored);
+        let renamed = RenamedProject {
+            saved: config,
+            contents: &contents,
+            old: project,
+            new,
+        };
+        let mut parts = Self {
+            rehearsal: Some(renamed.resources()?),
+            ..Self::default()
+        };
+        for key in keys {
+            let restored = renamed.new_key(key)?;
+            parts.volumes.insert(key.into(), restored.as_str().into());
         }
         Ok(parts)
     }
@@ -99,9 +110,11 @@ impl ProjectParts {
     ) -> Self {
         let mut parts = Self::default();
         parts.add_resources(config, contents);
-        if config.contains::<ConfinedProject>(project.as_str()) {
-            let key = config.key(ConfinedProject::KIND, project.as_str());
-            parts.shared.push(key);
+        for kind in [ConfinedProject::KIND, Rehearsal::KIND] {
+            let key = config.key(kind, project.as_str());
+            if config.raw(&key).is_some() {
+                parts.shared.push(key);
+            }
         }
         parts
     }
@@ -153,28 +166,4 @@ impl ProjectParts {
 pub(crate) fn pull_secret_key(config: &Configuration, program: &[u8]) -> Option<ResourceKey> {
     let secret = LinuxImage::decode(program)?.secret?;
     Some(config.key(Secret::KIND, secret.name()))
-}
-
-/// Returns the new name of the volume `key` when the project `old` is restored as `new`, such as `test-data` for
-/// `shop-data`. It is the name that the project's Compose file will look for when it is deployed as `new`.
-fn renamed_volume(
-    contents: &ProjectContents<'_>,
-    key: &str,
-    old: &ProjectName,
-    new: &ProjectName,
-) -> Result<String, Failure> {
-    let mut services = contents.services.iter().map(|it| &it.settings);
-    let owner = services.find(|service| {
-        old.is_anonymous_volume(key) && service.anonymous_volume().as_deref() == Some(key)
-    });
-    let renamed = match owner {
-        // An anonymous volume is named after its service, and a name that is too long is abbreviated. How much is cut
-        // depends on the length of the project's name. So compute the new name from the service's name, as a deployment
-        // would, and not from the volume's old name.
-        Some(service) => new
-            .anonymous_volume(old.short_name(&service.name))
-            .ok_or("the new name is too long")?,
-        None => new.qualify_within(old.short_name(key), VOLUME_BYTES_MAX)?,
-    };
-    Ok(renamed.as_str().into())
 }
