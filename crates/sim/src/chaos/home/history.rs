@@ -1,7 +1,8 @@
-//! What the containers have really done, as their guests have reported it. The rules 1, 2 and 6 are checked here.
+//! What the containers have really done, as their guests have reported it. The rules 1, 2, 6 and 7 are checked here.
 //!
 //! A *run* is one start of a container, until its end.
 
+use super::REHEARSAL;
 use super::project::Project;
 use super::rules::Rule;
 use crate::chaos::Sim;
@@ -81,6 +82,8 @@ pub(super) struct History {
     address_users: BTreeMap<String, Vec<u32>>,
     /// The last `Observation::sequence` of each virtual machine.
     sequences: BTreeMap<u32, u64>,
+    /// What rehearsals have appended.
+    rehearsed: Records,
 }
 
 impl History {
@@ -220,6 +223,14 @@ impl History {
         }
         trace(sim, &hostname, id, machine, &action);
 
+        if hostname == REHEARSAL {
+            if let Action::Appended { record, .. } = action {
+                self.rehearsed.insert(record);
+                sim.count("rehearsed writes");
+            }
+            return;
+        }
+
         match action {
             Action::ClaimedAddress => return self.on_address_claimed(sim, hostname, id),
             Action::Started => self.on_started(sim, hostname, id, machine),
@@ -318,6 +329,11 @@ impl History {
             return;
         };
         let found = Records::from_iter(records.iter().copied());
+        if !found.is_disjoint(&self.rehearsed) {
+            let text = format!("{} finds a record of a rehearsal in file {file}", run.name);
+            Rule::RehearsalsChangeNothing.fail(sim, text);
+        }
+
         let history = self.files.entry(file).or_default();
         let lost = history.durable.difference(&found).count();
         if lost > 0

@@ -9,6 +9,7 @@
 //! 4. Every restart has a cause in the timeline.
 //! 5. `status` is not ok while a container has stalled, and is ok again in the end.
 //! 6. A drain or an update that is complete has killed no bystander, and a rebalance has stopped nothing.
+//! 7. The rehearsal of a restore changes no real file.
 
 mod history;
 mod neighbour;
@@ -31,6 +32,8 @@ const CLUSTER_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
 const SHARED_PATH: &str = "/mnt/media";
 const BACKUP_TARGET: &str = "vault";
 const PROJECT_NAMES: [&str; 3] = ["blog", "films", "shop"];
+/// The name of the project that rehearses a restore, and the host name of its container.
+const REHEARSAL: &str = "drill";
 const IMAGE_VERSIONS: u32 = 2;
 const HTTP_PORT: u16 = 80;
 

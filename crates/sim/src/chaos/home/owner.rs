@@ -3,7 +3,7 @@
 use super::history::{Maintenance, Records, RunState};
 use super::project::Project;
 use super::rules::Rule;
-use super::{BACKUP_TARGET, Home, Intent};
+use super::{BACKUP_TARGET, Home, Intent, REHEARSAL};
 use crate::chaos::{Failure, Sim, Task, admin, backups, rows};
 use rayos_base::time::Duration;
 use std::collections::BTreeMap;
@@ -72,12 +72,13 @@ pub(super) const RESTART_ALL: Operation =
     Operation::new("restart-all", |home, sim| Box::pin(home.restart_all(sim)));
 const WAIT: Operation = Operation::new("wait", |_, _| Box::pin(async { Ok(()) })).with_faults();
 
-const OPERATIONS: [Operation; 14] = [
+const OPERATIONS: [Operation; 15] = [
     Operation::new("up", |home, sim| Box::pin(home.update_project(sim))),
     Operation::new("bad-update", |home, sim| Box::pin(home.break_project(sim))),
     Operation::new("down", |home, sim| Box::pin(home.take_down(sim))),
     Operation::new("snapshot", |home, sim| Box::pin(home.use_snapshot(sim))),
     Operation::new("backup", |home, sim| Box::pin(home.use_backup(sim))),
+    Operation::new("rehearsal", |home, sim| Box::pin(home.rehearse(sim))),
     Operation::new("drain", |home, sim| Box::pin(home.drain(sim))),
     Operation::new("rebalance", |home, sim| Box::pin(home.rebalance(sim))),
     Operation::new("reboot", |_, sim| Box::pin(admin::reboot(sim))),
@@ -259,12 +260,7 @@ impl Home {
         } else {
             ""
         };
-        let line = format!("project delete {}{options}", project.name);
-        let attempt = async || match exec_once(sim, &line).await {
-            Err(Failure::Refused(text)) if text.contains("no such project") => Ok(()),
-            result => Ok(result.map(drop)?),
-        };
-        sim.retry(RETRY_TIMEOUT, attempt).await?;
+        delete_project(sim, project.name, options).await?;
 
         if deletes_volumes {
             self.history.borrow_mut().on_volumes_deleted(&project);
@@ -343,16 +339,42 @@ impl Home {
         self.up(sim, saved.index).await
     }
 
-    async fn use_backup(&self, sim: &Sim) -> Outcome {
+    async fn backed_up_project(&self, sim: &Sim) -> Result<SavedProject, String> {
         let save = async |_: &Project| {
             let answer = exec_once(sim, &format!("backup create {BACKUP_TARGET}")).await?;
             let is_partial = answer.contains("left out: volume");
             let id = backups::created_id(&answer).filter(|_| !is_partial);
             id.map(Copy::Backup).ok_or(answer)
         };
-        let saved = self
-            .saved_project(sim, |it| matches!(it, Copy::Backup(_)), save)
-            .await?;
+        self.saved_project(sim, |it| matches!(it, Copy::Backup(_)), save)
+            .await
+    }
+
+    /// Restores a project under another name, lets that write wherever it can, and deletes it.
+    async fn rehearse(&self, sim: &Sim) -> Outcome {
+        let saved = self.backed_up_project(sim).await?;
+        let Copy::Backup(id) = saved.copy else {
+            return Ok(());
+        };
+        if self.projects.borrow()[saved.index].1 == Intent::Changing {
+            self.set_intent(saved.index, Intent::Up);
+        }
+
+        let name = saved.project.name;
+        let options = format!("--project {name} --id {id} --as {REHEARSAL} --force");
+        exec(sim, &format!("backup restore {BACKUP_TARGET} {options}")).await?;
+
+        // The deployment may fail for lack of memory, or because its container cannot write to the shared path.
+        self.history.borrow_mut().episode.has_starts = true;
+        let file = saved.project.rehearsal_file();
+        let _ = apply_file(sim, REHEARSAL, &file, " --detach").await;
+        sim.sleep(TEND_INTERVAL).await;
+
+        delete_project(sim, REHEARSAL, " --volumes --force").await
+    }
+
+    async fn use_backup(&self, sim: &Sim) -> Outcome {
+        let saved = self.backed_up_project(sim).await?;
         let Copy::Backup(id) = saved.copy else {
             return Ok(());
         };
@@ -404,13 +426,25 @@ impl Home {
 }
 
 async fn apply(sim: &Sim, project: &Project, options: &str) -> Outcome {
+    apply_file(sim, project.name, &project.compose_file(), options).await
+}
+
+async fn apply_file(sim: &Sim, project: &str, file: &str, options: &str) -> Outcome {
     let node = sim.any_member();
-    let path = format!("{}.yml", project.name);
-    let file = project.compose_file();
+    let path = format!("{project}.yml");
     sim.put_file(node, &path, file.as_bytes()).await?;
     let line = format!("schedule apply {path}{options}");
     sim.exec_within(node, &line, COMMAND_TIMEOUT).await?;
     Ok(())
+}
+
+async fn delete_project(sim: &Sim, project: &str, options: &str) -> Outcome {
+    let line = format!("project delete {project}{options}");
+    let attempt = async || match exec_once(sim, &line).await {
+        Err(Failure::Refused(text)) if text.contains("no such project") => Ok(()),
+        result => Ok(result.map(drop)?),
+    };
+    sim.retry(RETRY_TIMEOUT, attempt).await
 }
 
 async fn exec_once(sim: &Sim, line: &str) -> Result<String, Failure> {

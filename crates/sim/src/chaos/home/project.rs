@@ -1,6 +1,6 @@
 //! Random Compose projects.
 
-use super::{CLUSTER_ADDRESS, IMAGE_VERSIONS, SHARED_PATH};
+use super::{CLUSTER_ADDRESS, IMAGE_VERSIONS, REHEARSAL, SHARED_PATH};
 use crate::chaos::Sim;
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -69,6 +69,27 @@ impl Project {
             file["services"][service.role] = self.describe(service);
             file["volumes"][service.volume] = json!({});
         }
+        file.to_string()
+    }
+
+    /// Returns a Compose file whose only container appends to a service's files, if possible also a shared one.
+    pub fn rehearsal_file(&self) -> String {
+        let sharing = self.services.iter().find(|it| it.shared_file.is_some());
+        let service = sharing.unwrap_or(&self.services[0]);
+
+        let mut commands = vec![format!("open /data/{}", service.file)];
+        commands.extend(service.shared_file.map(|it| format!("open /media/{it}")));
+        commands.push("append; sync".into());
+
+        let described = self.describe(service);
+        let mut file = json!({"name": REHEARSAL});
+        file["volumes"][service.volume] = json!({});
+        file["services"][service.role] = json!({
+            "image": described["image"],
+            "hostname": REHEARSAL,
+            "command": [commands.join("; ")],
+            "volumes": described["volumes"],
+        });
         file.to_string()
     }
 

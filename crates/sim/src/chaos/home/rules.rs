@@ -28,6 +28,7 @@ pub(super) enum Rule {
     RestartsHaveCauses,
     StatusIsTrue,
     NoBystanderIsKilled,
+    RehearsalsChangeNothing,
 }
 
 impl Rule {
@@ -39,6 +40,7 @@ impl Rule {
             Self::RestartsHaveCauses => "restarts have causes",
             Self::StatusIsTrue => "status is true",
             Self::NoBystanderIsKilled => "no bystander is killed",
+            Self::RehearsalsChangeNothing => "rehearsals change nothing",
         };
         sim.fail(name, text);
     }
