@@ -150,6 +150,12 @@ impl StockRegistry {
         )
     }
 
+    /// Adds `postfix:1`, which relays mail for the private ranges, and also has BusyBox.
+    pub fn push_postfix_image(&self) -> Result<()> {
+        let images = build_once("postfix-image", "tests/images/postfix.sh")?;
+        self.push(&images, "postfix")
+    }
+
     /// Adds `traefik:1`, with the program on the `PATH`.
     pub fn push_traefik_image(&self) -> Result<()> {
         self.push(

@@ -60,12 +60,25 @@ impl<'a> NameQuery<'a> {
                 .is_some_and(|it| it.eq_ignore_ascii_case(DOMAIN))
     }
 
-    /// Whether this is a reverse lookup in the container network.
+    /// Whether this is a reverse lookup in the container network, or in 240.0.0.0/4, where its clients' stand-ins are.
     pub fn is_for_container_address(&self) -> bool {
-        let [.., "78" | "79", "10", zone, top] = self.labels[..] else {
-            return false;
-        };
-        zone.eq_ignore_ascii_case("in-addr") && top.eq_ignore_ascii_case("arpa")
+        match self.reverse_labels() {
+            [.., "78" | "79", "10"] => true,
+            [.., first] => matches!(first.parse::<u8>(), Ok(240..)),
+            [] => false,
+        }
+    }
+
+    /// The labels before `in-addr.arpa`. They are empty for any other name.
+    fn reverse_labels(&self) -> &[&'a str] {
+        match &self.labels[..] {
+            [octets @ .., zone, top]
+                if zone.eq_ignore_ascii_case("in-addr") && top.eq_ignore_ascii_case("arpa") =>
+            {
+                octets
+            }
+            _ => &[],
+        }
     }
 
     pub fn build_answer(&self, found: Option<Ipv4Addr>) -> Vec<u8> {

@@ -10,6 +10,7 @@ use rayos_base::fixed::Text;
 use rayos_base::options::OptionSpec;
 use rayos_base::quantity::parse_duration;
 use rayos_base::time::Duration;
+use rayos_socket::address::MESH_SOURCE;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, ConnectError, StreamId, Streams, TlsMode};
 
@@ -239,10 +240,13 @@ impl BalancePolicy {
         client: Option<IpAddr>,
         streams: &mut dyn Streams,
     ) -> Result<StreamId, ConnectError> {
-        match self.protocol {
-            UpstreamProtocol::Http1 => streams.connect_with(to, &self.tls_mode, Alpn::Http1),
-            UpstreamProtocol::Http2 => streams.connect_http2(to, &self.tls_mode, client),
-        }
+        let server = match self.protocol {
+            UpstreamProtocol::Http1 => streams.connect_with(to, &self.tls_mode, Alpn::Http1)?,
+            UpstreamProtocol::Http2 => streams.connect_http2(to, &self.tls_mode, client)?,
+        };
+        // The connection will carry the requests of other clients too, so it cannot have this one's address.
+        streams.set_client(server, MESH_SOURCE.into());
+        Ok(server)
     }
 }
 

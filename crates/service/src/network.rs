@@ -3,11 +3,13 @@
 use crate::name::{self, Name};
 use crate::project::ProjectName;
 use crate::text::{self, TextForm, text_form};
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 use core::net::IpAddr;
 use rayos_base::digest::sha256;
+use rayos_base::sorted::SortedSet;
 use rayos_oci::is_dotted_name;
 use serde::{Deserialize, Serialize};
 
@@ -245,6 +247,30 @@ text_form!(
     PublishedPort,
     "PORT or NODE_PORT:CONTAINER_PORT, such as 8081:80"
 );
+
+/// Returns the warning for the owner of a container with these published ports, which are open only to IPv4.
+pub fn ipv4_only_warning(ports: impl Iterator<Item = PublishedPort>) -> Option<String> {
+    let ports = SortedSet::from_iter(ports.map(|it| (it.is_udp, u32::from(it.node))));
+    let ports = Vec::from_iter(ports);
+
+    let mut ranges = Vec::new();
+    for range in ports.chunk_by(|&(is_udp, port), next| *next == (is_udp, port + 1)) {
+        let &(is_udp, first) = range.first()?;
+        let protocol = if is_udp { "/udp" } else { "" };
+        ranges.push(match range {
+            [_, .., (_, last)] => format!("{first}-{last}{protocol}"),
+            _ => format!("{first}{protocol}"),
+        });
+    }
+    if ranges.is_empty() {
+        return None;
+    }
+
+    let ranges = ranges.join(", ");
+    Some(format!(
+        "IPv6 cannot reach {ranges}; connect to these ports by IPv4"
+    ))
+}
 
 pub(crate) fn parse_port(text: &str) -> Option<u16> {
     text.parse().ok().filter(|port| *port != 0)

@@ -3,6 +3,7 @@
 use crate::ServiceSpec;
 use crate::health::ProbeAction;
 use crate::mounts::VolumeMount;
+use crate::network::ipv4_only_warning;
 use crate::options::{CommandLine, OptionSet};
 use rayos_compose::split_words;
 use serde_json::{Value, json};
@@ -23,6 +24,13 @@ fn stored(spec: &ServiceSpec) -> Value {
     let mut json = serde_json::to_value(spec).unwrap();
     ServiceSpec::remove_defaults(&mut json);
     json
+}
+
+#[test]
+fn a_warning_names_adjacent_ports_as_a_range() {
+    let spec = parse("--port 82 --port 80:1 --port 81 --port 83/udp --port 65535").unwrap();
+    let warning = ipv4_only_warning(spec.network.ports.into_iter()).unwrap();
+    assert!(warning.contains(" 80-82, 65535, 83/udp;"), "{warning}");
 }
 
 #[test]

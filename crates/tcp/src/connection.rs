@@ -120,6 +120,8 @@ pub(crate) struct Connection {
     /// Hash bucket of the peer's address, for fair sharing.
     pub group: u16,
     pub kind: ConnectionKind,
+    /// The client for which a proxy has opened the connection.
+    pub client: Option<IpAddr>,
     /// When data was last received or acknowledged. `ranked_at` is a copy of this time from the last update of the LRU
     /// order.
     pub progress_at: Instant,
@@ -180,6 +182,7 @@ impl Connection {
             is_queued: false,
             group,
             kind: ConnectionKind::Outbound,
+            client: None,
             progress_at: now,
             ranked_at: now,
             busy_at: now,

@@ -315,6 +315,21 @@ impl Tcp {
         self.lookup(self.flows.hash(&flow), &flow).is_some()
     }
 
+    /// Names the client for which a proxy has opened the connection.
+    pub fn set_client(&mut self, id: ConnectionId, client: IpAddr) {
+        if let Some((_, connection)) = self.table.by_id_mut(id) {
+            connection.client = Some(client);
+        }
+    }
+
+    /// Returns the client that `set_client` has named for the connection between the endpoints.
+    pub fn client_of(&self, flow: Flow) -> Option<IpAddr> {
+        match self.lookup(self.flows.hash(&flow), &flow)? {
+            FlowSlot::Connection(index) => self.table.get(index)?.client,
+            FlowSlot::HalfOpen(_) | FlowSlot::TimeWait(_) => None,
+        }
+    }
+
     /// Takes the next event for the connections of `owner`; each is delivered once.
     pub fn next_event(&mut self, owner: SocketOwner) -> Option<(ConnectionId, TcpEvent)> {
         const ORDER: [TcpEvent; 4] = [
@@ -570,6 +585,10 @@ impl Streams for TcpStreams<'_> {
             })?;
         tcp.set_owner(id, self.ports.owner);
         Ok(id)
+    }
+
+    fn set_client(&mut self, id: StreamId, client: IpAddr) {
+        self.tcp.set_client(id, client);
     }
 
     fn charge_to(&mut self, id: StreamId, client: IpAddr) {

@@ -10,12 +10,14 @@
 mod handover;
 mod lan;
 mod output;
+mod sources;
 #[cfg(test)]
 mod tests;
 mod uploads;
 
 pub use handover::HandOverCounts;
 pub use lan::{LanLink, claimed_addresses};
+pub use sources::SourceRules;
 pub use uploads::UploadStats;
 
 use self::handover::{DATAGRAM_MARK, HeldPackets, Outbox};
@@ -187,6 +189,7 @@ pub struct ClusterRoutes {
     /// The published TCP ports that the node's own sockets serve.
     pub balanced_ports: SortedSet<u16>,
     pub lost_nodes: SortedSet<u8>,
+    pub sources: SourceRules,
 }
 
 pub struct TunnelPeer {
@@ -713,9 +716,8 @@ impl ContainerRouter {
         let Some(mut egress) = egress.filter(|_| opens_flow(packet)) else {
             return self.refuse(rx, side, packet);
         };
-        // Linux would not send its replies to a loopback address, or to its own, through the card.
-        if side == Side::Stack || egress.tuple.from.ip() == egress.tuple.to.ip() {
-            egress.tuple.from.set_ip(GATEWAY);
+        if let Some(source) = self.new_source(rx.tcp, ingress, egress) {
+            egress.tuple.from.set_ip(source);
         }
         match self.track(&mut rx.tx, ingress, egress, packet.flags()) {
             Some(tuple) => self.send_own(rx, egress.interface, RoutedPacket { tuple, ..packet }),
@@ -885,6 +887,9 @@ impl PacketHook for ContainerRouter {
         }
         if is_mesh_query(&rx.tx, packet) {
             return false;
+        }
+        if side == Side::Stack {
+            self.close_flow_of_other_client(rx.tcp, packet);
         }
         if self.follow_flow(rx, side, packet).is_some() {
             return true;

@@ -1,6 +1,7 @@
 //! Crafted frames through the router and a real stack.
 
 mod handover;
+mod sources;
 
 use super::*;
 use crate::headers::FIN;

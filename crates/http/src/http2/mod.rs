@@ -459,6 +459,12 @@ impl Streams for Http2Streams<'_> {
         Ok(StreamId::new(serial, key))
     }
 
+    fn set_client(&mut self, id: StreamId, client: IpAddr) {
+        if let Some(transport) = self.transport(id) {
+            self.below.set_client(transport, client);
+        }
+    }
+
     fn charge_to(&mut self, id: StreamId, client: IpAddr) {
         if is_plain(id) {
             self.below.charge_to(id, client);

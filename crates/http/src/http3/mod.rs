@@ -369,6 +369,12 @@ impl<Inner: Streams> Streams for Http3Streams<'_, Inner> {
         Ok(id)
     }
 
+    fn set_client(&mut self, id: StreamId, client: IpAddr) {
+        if is_plain(id) {
+            self.below.set_client(id, client);
+        }
+    }
+
     fn charge_to(&mut self, id: StreamId, client: IpAddr) {
         if is_plain(id) {
             self.below.charge_to(id, client);

@@ -14,14 +14,15 @@ pub fn steps() -> Vec<Step> {
         run(
             "db",
             "--volume records:/data",
-            "open /data/1; append; sync; listen 80 hello; print ready; repeat; sleep 1; trap; append; exit 7",
+            "open /data/1; append; sync; listen 80 hello; whoami 82; print ready; repeat; sleep 1; trap; append; exit 7",
         ),
         logs("db", "0 records"),
         logs("db", "ready"),
         // A peer is reached by its name, and only at a port on which it listens.
-        run("web", "", "need db 80; need db 81"),
+        run("web", "", "need db 80; need db 82; need db 81"),
         exit("web", "exit code 1"),
         logs("web", "hello"),
+        logs("web", "client=10.78."),
         // A stop keeps even the record that is written after the signal, and never synced.
         command("stop", "db"),
         exit("db", "exit code 7"),

@@ -100,6 +100,7 @@ pub(super) struct Container {
     pub socket: DockerSocket,
     /// The word with which each port answers.
     answers: BTreeMap<u16, String>,
+    whoami_ports: Vec<u16>,
     resources: ContainerResources,
     memory: Vec<Chunk>,
     is_oom_killed: bool,
@@ -185,6 +186,7 @@ impl Container {
             network: Namespace::new(spec.network, system.random()),
             socket: DockerSocket::default(),
             answers: BTreeMap::new(),
+            whoami_ports: Vec::new(),
             resources: spec.resources,
             memory: Vec::new(),
             is_oom_killed: false,
@@ -446,14 +448,24 @@ impl Container {
 
     fn answer_clients(&mut self) {
         for (socket, connection) in &mut self.network.connections {
-            if let Some(word) = self.answers.get(&socket.local.port())
-                && connection.received.ends_with(b"\n")
-            {
-                connection.received.clear();
-                connection
-                    .unacknowledged
-                    .extend(format!("{word}\n").bytes());
+            if !connection.received.ends_with(b"\n") {
+                continue;
             }
+
+            let port = socket.local.port();
+            let answer = if let Some(word) = self.answers.get(&port) {
+                format!("{word}\n")
+            } else if self.whoami_ports.contains(&port) {
+                let page = format!("client={}\n", socket.remote.ip());
+                let length = page.len();
+                format!(
+                    "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {length}\r\n\r\n{page}"
+                )
+            } else {
+                continue;
+            };
+            connection.received.clear();
+            connection.unacknowledged.extend(answer.bytes());
         }
     }
 
@@ -502,6 +514,10 @@ impl Container {
             Command::Listen(port, word) => {
                 self.network.listeners.push(port);
                 self.answers.insert(port, word);
+            }
+            Command::WhoAmI(port) => {
+                self.network.listeners.push(port);
+                self.whoami_ports.push(port);
             }
             Command::Need(host, port) => return self.need(cpu, system, process, &host, port),
             Command::Docker(request) => return self.docker(system, process, &request),

@@ -67,7 +67,7 @@ enum NextHop {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct SocketId {
     pub local: SocketAddrV4,
-    remote: SocketAddrV4,
+    pub remote: SocketAddrV4,
     next_hop: NextHop,
 }
 

@@ -24,6 +24,8 @@ pub(super) enum Command {
     Use(usize),
     /// `listen PORT WORD`: answers each line on that port with the word.
     Listen(u16, String),
+    /// `whoami PORT`: answers each HTTP request or empty line on that port with a page such as "client=10.79.0.1".
+    WhoAmI(u16),
     /// `need HOST PORT`: asks a listener and prints its word, or exits with 1.
     Need(String, u16),
     /// `docker METHOD PATH [BODY]`: sends a request to the Docker socket, and prints a line such as "status 201".
@@ -69,6 +71,7 @@ fn parse_command(text: &str) -> Option<Command> {
         ["sleep", seconds] => Command::Sleep(Duration::from_secs_f64(seconds.parse().ok()?)),
         ["use", mebibytes] => Command::Use(mebibytes.parse().ok()?),
         ["listen", port, word] => Command::Listen(port.parse().ok()?, word.into()),
+        ["whoami", port] => Command::WhoAmI(port.parse().ok()?),
         ["need", host, port] => Command::Need(host.into(), port.parse().ok()?),
         ["docker", method, path, ref body @ ..] => {
             Command::Docker(request_text(&format!("{method} {path}"), &body.join(" ")))

@@ -7,6 +7,7 @@ mod expired_leases;
 mod moves;
 mod nas;
 mod rehearsal;
+mod network;
 
 use crate::cluster::address::{IPV4, Site};
 use crate::{assert_contains, lan_node};

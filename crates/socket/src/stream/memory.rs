@@ -143,6 +143,8 @@ impl Streams for MemoryStreams {
 
     fn charge_to(&mut self, _: StreamId, _: IpAddr) {}
 
+    fn set_client(&mut self, _: StreamId, _: IpAddr) {}
+
     fn set_no_delay(&mut self, _: StreamId) {}
 
     fn state(&self, id: StreamId) -> StreamState {

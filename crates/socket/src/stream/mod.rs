@@ -112,6 +112,11 @@ pub trait Streams {
     /// memory and block its other clients.
     fn charge_to(&mut self, id: StreamId, client: IpAddr);
 
+    /// Names the client for which a proxy has just opened the connection `id`.
+    ///
+    /// If the server is a Linux container behind this node's router, it sees this client and not the node.
+    fn set_client(&mut self, id: StreamId, client: IpAddr);
+
     /// Disables Nagle's algorithm, like `TCP_NODELAY`.
     fn set_no_delay(&mut self, id: StreamId);
 

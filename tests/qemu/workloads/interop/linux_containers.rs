@@ -13,6 +13,7 @@ mod home;
 mod hostile;
 mod idle;
 mod leaks;
+mod mail;
 mod migration;
 mod moving;
 mod network;

@@ -8,6 +8,7 @@ use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use crate::workloads::containers::images::catalog::FoundImage;
 use crate::workloads::containers::{ContainerSettings, limit_to_author};
 use crate::workloads::schedule::lifecycle::{self, ContainerRecord};
+use crate::workloads::schedule::ports::ipv6_warning;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -211,12 +212,14 @@ impl NewContainer {
         mounts: &MountPlan,
     ) -> Result<(), ApiError> {
         let mut completed = Ok(Vec::new());
+        let mut ports = Vec::new();
         let mut edit = |config: &mut Configuration,
                         settings: &mut ContainerSettings,
                         record: &mut ContainerRecord|
          -> Result<(), Failure> {
             completed = self.complete(config, caller, body, mounts, settings, record);
             completed.as_ref().map_err(to_failure)?;
+            ports.clone_from(&settings.spec.network.ports);
             Ok(())
         };
 
@@ -226,6 +229,11 @@ impl NewContainer {
         // lost the HTTP status that the client expects.
         self.warnings.extend(completed?);
         result?;
+
+        if self.image.is_linux {
+            let warning = cx.with(|kernel, _| ipv6_warning(kernel, &ports));
+            self.warnings.extend(warning);
+        }
         Ok(())
     }
 

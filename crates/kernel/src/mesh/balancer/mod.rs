@@ -270,6 +270,7 @@ impl Session {
             Ok(server) => {
                 if let Some(client) = streams.remote(self.client) {
                     streams.charge_to(server, client.address);
+                    streams.set_client(server, client.address);
                 }
                 // Nagle's algorithm would hold the client's first bytes until the header is acknowledged.
                 if balancer.settings.sends_proxy_header {

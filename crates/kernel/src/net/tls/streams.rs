@@ -181,6 +181,10 @@ impl Streams for TlsStreams<'_> {
         Ok(())
     }
 
+    fn set_client(&mut self, id: StreamId, client: IpAddr) {
+        self.plain.set_client(id, client);
+    }
+
     fn charge_to(&mut self, id: StreamId, client: IpAddr) {
         self.plain.charge_to(id, client);
     }

@@ -29,6 +29,7 @@ use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
 use rayos_config::Configuration;
 use rayos_fat::files::is_program_file;
+use rayos_service::network::ipv4_only_warning;
 use rayos_service::options::{CommandLine, OptionSet};
 use rayos_workloads::state::Binding;
 
@@ -120,6 +121,9 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
         let image = defaults::read(&mut cx, settings.digest).await?;
         let paths = anonymous::unmounted_paths(&image, &settings);
         anonymous::warn(&mut cx, &settings, &paths);
+        if let Some(warning) = ipv4_only_warning(settings.spec.network.udp_ports()) {
+            cx.print_line(format_args!("warning: {warning}"));
+        }
         wait_for_program(&mut cx, &settings).await;
 
         let name = &settings.name;

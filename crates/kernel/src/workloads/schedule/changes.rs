@@ -6,7 +6,7 @@
 
 use super::commands::{NO_SERVICE, SERVICE, binding_of};
 use super::resource::SchedulerResource;
-use super::{Lookup, Scheduler, confinement, inventory};
+use super::{Lookup, Scheduler, confinement, inventory, ports};
 use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::cluster::objects::{DEFAULT_REPLICAS, has_placement_map, start_storage};
 use crate::storage::Storage;
@@ -33,6 +33,7 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 use rayos_config::Configuration;
+use rayos_service::network::ipv4_only_warning;
 use rayos_service::options::OptionSet;
 use rayos_workloads::REPLICAS_MAX;
 use rayos_workloads::state::{
@@ -220,6 +221,7 @@ pub(super) async fn prepare(
 
     let image = containers::images::defaults::read(cx, definition.settings.digest).await?;
     containers::volumes::anonymous::mount_or_warn(cx, definition, &image)?;
+    warn_of_ipv6(cx, definition);
     definition.adopt_defaults_of(Some(&image));
     if definition.is_linux && definition.has_quota {
         let settings = &definition.settings;
@@ -244,6 +246,21 @@ pub(super) async fn prepare(
         return Ok(None);
     }
     maybe_preload(cx, settings.digest).await
+}
+
+/// Prints the published ports that IPv6 clients cannot reach.
+fn warn_of_ipv6(cx: &mut TaskContext, definition: &ServiceDefinition) {
+    let settings = &definition.settings;
+    let network = &settings.spec.network;
+    let warning = cx.with(|kernel, _| match definition.needs.binding {
+        Binding::Cluster if ports::is_linux(kernel.config.current(), settings) => {
+            ports::ipv6_warning(kernel, &network.ports)
+        }
+        _ => ipv4_only_warning(network.udp_ports()),
+    });
+    if let Some(warning) = warning {
+        cx.print_line(format_args!("warning: {warning}"));
+    }
 }
 
 /// Compiles a new container's WebAssembly program before the old container is stopped. Otherwise the service would be

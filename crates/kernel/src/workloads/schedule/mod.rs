@@ -44,7 +44,7 @@ mod moves;
 pub(crate) mod networks;
 mod outage;
 pub(crate) mod overview;
-mod ports;
+pub(crate) mod ports;
 mod power_off;
 mod projects;
 mod reconciler;

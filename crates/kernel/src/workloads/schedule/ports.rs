@@ -13,7 +13,7 @@
 //! Invariant: a port of the node's own servers, whether they run or not, is published only at the applications' address.
 
 use super::address::AddressResource;
-use super::udp_ports;
+use super::{Lookup, udp_ports};
 use crate::cluster::kv::{REDIS_PORT, REDIS_TLS_PORT};
 use crate::config::values::TestService;
 use crate::net::directory::{
@@ -21,6 +21,7 @@ use crate::net::directory::{
 };
 use crate::net::network::Network;
 use crate::net::tls::NODE_TLS_PORT;
+use crate::subsystem::KernelContext;
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::images::image_with_digest;
 use crate::workloads::containers::service::{ServiceResource, all_containers, settings_where};
@@ -33,12 +34,13 @@ use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{Claim, Configuration, ResourceError};
 use rayos_docker::SHORT_ID_DIGITS;
-use rayos_fabric::containers::{ClusterRoutes, TUNNEL_PORT, replica_address};
+use rayos_fabric::containers::{ClusterRoutes, SourceRules, TUNNEL_PORT, replica_address};
 use rayos_http::virtual_hosts::is_web_port;
 use rayos_objects::s3;
 use rayos_peer::CLUSTER_PORT;
 use rayos_proxy::gateway::{MESH_PORT, MESH_TLS_PORT};
 use rayos_proxy::resources::BalancerResource;
+use rayos_service::network::{PublishedPort as PortMapping, ipv4_only_warning};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::{TCP, UDP};
 use rayos_workloads::retained::project_of;
@@ -88,7 +90,7 @@ pub(super) fn conflict(user: Option<String>, service: &ContainerSettings, port: 
     }
 }
 
-fn is_linux(config: &Configuration, service: &ContainerSettings) -> bool {
+pub(super) fn is_linux(config: &Configuration, service: &ContainerSettings) -> bool {
     // An image whose tag has moved is not listed any more. Only Linux services have a reservation.
     let has_reservation = service.spec.resources.memory_reservation_bytes.is_some();
     image_with_digest(config, service.digest).map_or(has_reservation, |it| it.is_linux)
@@ -211,25 +213,52 @@ pub(super) fn claims(
     }
 
     let demand = Demand {
-        ports: balanced_ports(template, is_linux).count() * node_count,
+        ports: balanced_ports(template.ports.keys(), is_linux).count() * node_count,
         ..Demand::default()
     };
     claims.extend(demand.claims(cluster));
     claims
 }
 
-/// Returns the published ports of a service that should have a load balancer. A node that joins the cluster brings its
-/// own configuration entries, which have not passed `check`, so reserved ports are left out here too.
-fn balanced_ports(template: &ServiceTemplate, is_linux: bool) -> impl Iterator<Item = u16> {
+/// Returns the published TCP ports of a service that should have a load balancer.
+///
+/// `ports` must be in order. A node that joins the cluster brings its own configuration entries, which have not passed
+/// `check`, so reserved ports are left out here too.
+fn balanced_ports<'a>(
+    ports: impl Iterator<Item = &'a u16>,
+    is_linux: bool,
+) -> impl Iterator<Item = u16> {
     let count_max = if is_linux {
         BALANCED_LINUX_PORTS_MAX
     } else {
         usize::MAX
     };
-    let ports = template.ports.keys().copied();
     ports
+        .copied()
         .filter(|it| reserved_for(*it).is_none())
         .take(count_max)
+}
+
+/// Names the ports of a scheduled Linux service that IPv6 cannot reach.
+///
+/// These are the published ports that get no load balancer.
+pub(crate) fn ipv6_warning(cx: &KernelContext, ports: &[PortMapping]) -> Option<String> {
+    let tcp = SortedSet::from_iter(ports.iter().filter(|it| !it.is_udp).map(|it| it.node));
+    let others = &cx.get::<Network>().directory.entries().published;
+
+    // `published_ports` gives the load balancers to WebAssembly first, and then to the lowest ports.
+    let mut balanced = Vec::new();
+    for port in balanced_ports(tcp.iter(), true) {
+        let ahead = others
+            .iter()
+            .filter(|&(other, it)| !tcp.contains(other) && (!it.is_linux || *other < port));
+        if ahead.count() + balanced.len() < BALANCED_PORTS_MAX {
+            balanced.push(port);
+        }
+    }
+
+    let ports = ports.iter().copied();
+    ipv4_only_warning(ports.filter(|it| it.is_udp || !balanced.contains(&it.node)))
 }
 
 /// The number of listeners that a replica takes on its node.
@@ -463,6 +492,10 @@ fn container_routes(
         loopback_ports,
         balanced_ports: entries.published.keys().copied().collect(),
         lost_nodes: state.lost_nodes(),
+        sources: SourceRules {
+            node_addresses: entries.node_addresses.clone(),
+            mesh_ports: MESH_PORTS,
+        },
     }
 }
 
@@ -736,7 +769,7 @@ fn published_ports(
 ) -> SortedMap<u16, PublishedPort> {
     let mut published = SortedMap::<u16, PublishedPort>::new();
     for (name, template, is_linux) in publishers(state) {
-        for port in balanced_ports(template, is_linux) {
+        for port in balanced_ports(template.ports.keys(), is_linux) {
             if published.contains_key(&port) {
                 continue;
             }

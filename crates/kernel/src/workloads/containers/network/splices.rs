@@ -16,10 +16,11 @@ use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::Container;
 use crate::workloads::containers::{Counters, Lookup};
-use core::net::{Ipv4Addr, SocketAddrV4};
+use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use rayos_fabric::containers::{Decision, is_name_server};
 use rayos_fabric::names;
 use rayos_ip::forwarding::{GATEWAY, NatTuple};
+use rayos_socket::address::MESH_SOURCE;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::TCP;
 use rayos_socket::stream::{StreamId, Streams, TlsMode};
@@ -30,25 +31,49 @@ const SPLICES_MAX: usize = 128;
 const CLIENT_SPLICES_MAX: usize = SPLICES_MAX - 32;
 const DNS_SESSIONS_MAX: usize = 16;
 
+/// Returns who is calling on a stream that a Linux container's port has accepted from `remote`.
+///
+/// The router takes plain IPv4 connections. So an IPv4 stream comes through TLS from a proxy on a node, and the proxy's
+/// own client is not known here.
+const fn caller_of(remote: Option<Endpoint>, is_mesh_port: bool) -> IpAddr {
+    match remote {
+        Some(Endpoint { address, .. }) if address.is_ipv6() => address,
+        _ if is_mesh_port => IpAddr::V4(MESH_SOURCE),
+        _ => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+    }
+}
+
 impl Container {
     /// Opens a TCP connection to this container, at its IP `address`, for each client and each pipe that is waiting to
     /// reach it. Then moves the bytes of all of the container's splices.
     pub(crate) fn serve_splices(&mut self, address: Ipv4Addr, streams: &mut dyn Streams) {
         let is_accepting = self.is_accepting();
         let links = &mut self.links;
+        let mut has_changed = false;
         for (listener, port) in self.settings.direct_ports() {
+            let is_mesh_port = Some(port) == self.settings.mesh_port;
             while is_accepting
                 && links.splices.len() + links.backlog.len() < CLIENT_SPLICES_MAX
-                && let Some(stream) = streams.accept(port)
+                && let Some(client) = streams.accept(port)
             {
-                match links.connect(listener, None) {
-                    Some(pipe) => links.splices.push(Splice { stream, pipe }),
-                    None => streams.release(stream),
+                has_changed = true;
+                let inner = self.settings.listening_ports().nth(listener);
+                let to = inner.map(|it| Endpoint::new(address.into(), it));
+                let Some(server) = to.and_then(|it| streams.connect(it).ok()) else {
+                    streams.release(client);
+                    continue;
+                };
+                streams.set_no_delay(server);
+                let caller = caller_of(streams.remote(client), is_mesh_port);
+                streams.set_client(server, caller);
+
+                let (near, far) = Pipe::pair();
+                for (stream, pipe) in [(client, near), (server, far)] {
+                    links.splices.push(Splice { stream, pipe });
                 }
             }
         }
 
-        let mut has_changed = false;
         while links.splices.len() < SPLICES_MAX
             && let Some(waiting) = links.backlog.pop_front()
         {
