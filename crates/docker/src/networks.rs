@@ -113,7 +113,7 @@ impl NetworkRequest {
             warnings.push(String::from(if is_on_lan {
                 "a container without a fixed address gets one from the LAN's DHCP server"
             } else {
-                "only fixed addresses are in the subnet; connections come from 10.78.0.0/15"
+                "only fixed addresses are in the subnet; other containers connect from 10.78.0.0/15"
             }));
             details.insert("IPAM".into(), ipam_json(pools));
         }

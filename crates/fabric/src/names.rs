@@ -69,6 +69,15 @@ impl<'a> NameQuery<'a> {
         }
     }
 
+    /// The address that a reverse lookup asks for.
+    pub fn reverse_address(&self) -> Option<Ipv4Addr> {
+        let [d, c, b, a] = self.reverse_labels() else {
+            return None;
+        };
+        let [a, b, c, d] = [a, b, c, d].map(|it| it.parse().ok());
+        Some(Ipv4Addr::new(a?, b?, c?, d?))
+    }
+
     /// The labels before `in-addr.arpa`. They are empty for any other name.
     fn reverse_labels(&self) -> &[&'a str] {
         match &self.labels[..] {
@@ -87,6 +96,15 @@ impl<'a> NameQuery<'a> {
             None if self.is_local() || self.is_for_container_address() => NO_SUCH_NAME,
             None => REFUSED,
         };
+        self.build(code, found)
+    }
+
+    /// Builds the answer that the name does not exist.
+    pub fn build_name_error(&self) -> Vec<u8> {
+        self.build(NO_SUCH_NAME, None)
+    }
+
+    fn build(&self, code: u8, found: Option<Ipv4Addr>) -> Vec<u8> {
         let mut answer = self.bytes.to_vec();
         // Flags: response, authoritative, recursion available.
         answer[2] = answer[2] & 1 | 0x84;

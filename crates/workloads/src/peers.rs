@@ -37,6 +37,11 @@ impl PeerScope {
         self.aliases.iter().chain(shared)
     }
 
+    /// Whether the service has a fixed address in any network.
+    pub fn has_addresses(&self) -> bool {
+        !self.addresses.is_empty() || self.networks.iter().any(|it| !it.addresses.is_empty())
+    }
+
     pub fn addresses_for(&self, peer: &Self) -> impl Iterator<Item = &IpAddr> {
         let shared = self.shared_with(peer).flat_map(|it| &it.addresses);
         self.project_addresses_for(peer).iter().chain(shared)

@@ -218,7 +218,7 @@ impl ContainerRouter {
     fn client_half(&mut self, ingress: SideTuple, egress: SideTuple) -> Option<SideTuple> {
         match egress.interface {
             Side::Node(_) => return Some(ingress),
-            Side::Container => self.split(ingress, egress.tuple)?,
+            Side::Container => self.split(ingress, tunnel_tuple(ingress, egress))?,
             // The server knows the client by this node's address, so this node relays the connection from now on.
             Side::Interface(_) if ingress.tuple.protocol == TCP => {
                 self.split(ingress, ingress.tuple)?
@@ -233,7 +233,7 @@ impl ContainerRouter {
     fn server_half(&mut self, ingress: SideTuple, egress: SideTuple) -> Option<SideTuple> {
         match ingress.interface {
             Side::Node(_) => Some(ingress),
-            _ => self.split(ingress, egress.tuple),
+            _ => self.split(ingress, tunnel_tuple(ingress, egress)),
         }
     }
 
@@ -479,6 +479,17 @@ impl ContainerRouter {
         packet.hop_limit = hop_limit;
         Some(self.send(rx, egress, packet))
     }
+}
+
+/// Returns the tuple that a flow to a container on this node gets in a tunnel.
+///
+/// Nodes find a container by its own address, so the tunnel must not have its fixed address as the source.
+fn tunnel_tuple(ingress: SideTuple, egress: SideTuple) -> NatTuple {
+    let mut tuple = egress.tuple;
+    if ingress.interface == Side::Container {
+        tuple.from.set_ip(*ingress.tuple.from.ip());
+    }
+    tuple
 }
 
 fn is_at_cluster_address(stack: &Stack, ingress: SideTuple) -> bool {

@@ -17,7 +17,7 @@ mod uploads;
 
 pub use handover::HandOverCounts;
 pub use lan::{LanLink, claimed_addresses};
-pub use sources::SourceRules;
+pub use sources::{FixedSource, SourceRules};
 pub use uploads::UploadStats;
 
 use self::handover::{DATAGRAM_MARK, HeldPackets, Outbox};
@@ -680,10 +680,14 @@ impl ContainerRouter {
 
     fn route(&self, tx: &Tx<'_>, mut tuple: NatTuple) -> Option<SideTuple> {
         let to = *tuple.to.ip();
+        let from = *tuple.from.ip();
+        let fixed = self.fixed_source(tuple);
         let side = if let Some(node) = self.tunnel_to(to) {
+            tuple.from.set_ip(fixed.map_or(from, |it| it.replica));
             self.can_reach(to).then_some(Side::Node(node))?
         } else if let Some(address) = self.local_address(to) {
             self.endpoint(address)?;
+            tuple.from.set_ip(fixed.map_or(from, |it| it.address));
             tuple.to.set_ip(address);
             Side::Container
         } else if self.routes.replicas.contains_key(&to) {

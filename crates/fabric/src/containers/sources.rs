@@ -5,14 +5,18 @@
 //! gateway's address, such a client would pass for a neighbour. So the proxy names its client to TCP, and the router
 //! translates the source. Replies follow the flow back, and NAT changes the port if two flows would look the same.
 //!
+//! A container with a fixed address in a Docker network has that address as its source for its peers. The server's
+//! node translates it, because in a tunnel a flow needs the replica's address to follow a migration.
+//!
 //! Invariant: only the router chooses a source in 240.0.0.0/4. The stack drops packets that come from that range, a
 //! container can send only from its own address, and no flow can be opened to that range.
 
 use super::{ContainerRouter, Side, SideTuple, opens_flow};
+use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use core::ops::Range;
 use rayos_base::digest::sha256;
-use rayos_base::sorted::SortedSet;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::tenant::Tenant;
 use rayos_ip::forwarding::{GATEWAY, NatTuple, RoutedPacket, is_on_container_network};
 use rayos_socket::address::{MESH_SOURCE, is_host_address, network_of};
@@ -30,9 +34,41 @@ pub struct SourceRules {
     pub node_addresses: SortedSet<IpAddr>,
     /// The ports at which nodes take the mesh's requests for their replicas.
     pub mesh_ports: Range<u16>,
+    /// For each replica, the peers that it sees at a fixed address.
+    pub fixed: SortedMap<Ipv4Addr, Vec<FixedSource>>,
+}
+
+/// The fixed address from which a server gets the flows of a replica.
+#[derive(Clone, Copy, PartialEq)]
+pub struct FixedSource {
+    pub(super) replica: Ipv4Addr,
+    pub(super) address: Ipv4Addr,
+}
+
+impl FixedSource {
+    /// Returns `None` if the replica would pass for a node, another container or a stand-in.
+    pub const fn new(replica: Ipv4Addr, address: Ipv4Addr) -> Option<Self> {
+        if !is_host_address(address)
+            || address.is_link_local()
+            || is_on_container_network(IpAddr::V4(address))
+        {
+            return None;
+        }
+        Some(Self { replica, address })
+    }
 }
 
 impl ContainerRouter {
+    /// Returns the fixed address, if any, that the sender of `tuple` has for its destination.
+    pub(super) fn fixed_source(&self, tuple: NatTuple) -> Option<FixedSource> {
+        let from = *tuple.from.ip();
+        let peers = self.routes.sources.fixed.get(tuple.to.ip())?;
+        // The members of a pod send from the pod's address, which only their own node knows.
+        let is_sender =
+            |it: &FixedSource| it.replica == from || self.local_address(it.replica) == Some(from);
+        peers.iter().copied().find(is_sender)
+    }
+
     /// Returns the source address that a new flow must get, unless it keeps the one of `egress`.
     pub(super) fn new_source(
         &self,

@@ -47,6 +47,8 @@ pub(crate) struct KnownProjects {
     pub confined: SortedMap<String, AddressBlock>,
     /// Those whose containers a user with limits may enter.
     pub with_limited_operator: SortedSet<String>,
+    /// The names that Docker's clients have given to networks, in lower case, by the networks' keys.
+    pub network_names: SortedMap<String, String>,
 }
 
 impl KnownProjects {
@@ -66,6 +68,12 @@ impl KnownProjects {
             Some(block) => block.address(name),
             None => service_address(name),
         }
+    }
+
+    /// Returns the `NAME` of `NAME.NETWORK`, if `NETWORK` is the network with this key.
+    pub(crate) fn strip_network<'a>(&self, host: &'a str, key: &str) -> Option<&'a str> {
+        let network = self.network_names.get(key).map_or(key, String::as_str);
+        host.strip_suffix(network)?.strip_suffix('.')
     }
 
     /// Returns the project that a host name is named after, as `shop-web-1` is after `shop`. The longest one counts.

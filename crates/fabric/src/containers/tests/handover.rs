@@ -7,6 +7,8 @@ const CLUSTER_ADDRESS: [u8; 4] = [10, 0, 0, 50];
 const DATABASE: Ipv4Addr = replica_address(7);
 const APPLICATION: Ipv4Addr = replica_address(8);
 const SIDECAR: Ipv4Addr = replica_address(9);
+/// The address at which the database sees the application.
+const FIXED: Ipv4Addr = Ipv4Addr::new(172, 20, 0, 2);
 const CARDS: [(Ipv4Addr, [u8; 6]); 3] = [
     (DATABASE, [2, 0, 0, 0, 0, 7]),
     (SIDECAR, [2, 0, 0, 0, 0, 7]),
@@ -110,8 +112,13 @@ impl Site {
 
     fn publish_plan(&mut self) {
         for own_node in 1..=3 {
+            let peers = Vec::from_iter(FixedSource::new(APPLICATION, FIXED));
             let routes = ClusterRoutes {
                 own_node,
+                sources: SourceRules {
+                    fixed: [(DATABASE, peers)].into(),
+                    ..SourceRules::default()
+                },
                 replicas: self.plan.clone(),
                 migrations: self.migrations.clone(),
                 published: [((TCP, 5432), vec![SocketAddrV4::new(DATABASE, 5432)])].into(),
@@ -263,6 +270,7 @@ fn connections_live_while_each_node_is_drained_and_rebooted() {
         let [database, application, holder] = [(); 3].map(|()| 1 + prng.below(3) as u8);
         let mut site = Site::new(database, application, holder);
         let ends = site.project_connections();
+        assert!(ends.iter().any(|it| *it.0.to.ip() == FIXED));
 
         for drained in 1..=3 {
             // The moves overlap in any order, and both ends of each connection send in the middle of them.

@@ -64,6 +64,7 @@ fn only_a_node_passes_for_the_mesh() {
     node.router.borrow_mut().routes.sources = SourceRules {
         node_addresses: [IpAddr::from([10, 0, 0, 2])].into(),
         mesh_ports: 8080..8081,
+        ..SourceRules::default()
     };
     for (client, is_mesh) in [
         ("10.0.0.2:60000", true),
@@ -90,4 +91,34 @@ fn nobody_else_sends_from_or_to_the_range_of_the_stand_ins() {
     node.connect(&frame(request, SYN, 0), Decision::Masquerade);
     assert_eq!(parse(&node.delivered()).flags(), RST | ACK);
     assert!(node.wire.0.is_empty());
+}
+
+#[test]
+fn a_pod_has_the_fixed_address_of_its_member_on_another_node() {
+    let [mut first, mut second] = [1, 2].map(Node::new);
+    let member = replica_address(5);
+    first.endpoint.borrow_mut().aliases.push(member);
+    for node in [&mut first, &mut second] {
+        node.publish(2);
+        let peers = Vec::from_iter(FixedSource::new(member, Ipv4Addr::new(172, 20, 0, 2)));
+        node.router.borrow_mut().routes.sources.fixed = [(replica_address(2), peers)].into();
+    }
+
+    let request = tuple(TCP, "10.79.0.1:1000", "10.200.0.1:80");
+    let seen = tuple(TCP, "172.20.0.2:1000", "10.79.0.2:80");
+    first.connect(&frame(request, SYN, 0), Decision::Forward(seen.to));
+    first.pass_frames_to(&mut second);
+    assert_eq!(parse(&second.delivered()).tuple, seen);
+
+    second.send(&frame(seen.reversed(), SYN | ACK, 0));
+    second.pass_frames_to(&mut first);
+    assert_eq!(parse(&first.delivered()).tuple, request.reversed());
+}
+
+#[test]
+fn no_fixed_address_passes_for_a_node_another_container_or_the_mesh() {
+    for address in ["10.78.0.1", "10.79.0.2", "127.0.0.1", "240.0.0.1"] {
+        let source = FixedSource::new(replica_address(1), address.parse().unwrap());
+        assert!(source.is_none(), "{address}");
+    }
 }

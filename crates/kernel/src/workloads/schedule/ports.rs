@@ -34,7 +34,10 @@ use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{Claim, Configuration, ResourceError};
 use rayos_docker::SHORT_ID_DIGITS;
-use rayos_fabric::containers::{ClusterRoutes, SourceRules, TUNNEL_PORT, replica_address};
+use rayos_fabric::containers::{
+    ClusterRoutes, FixedSource, SourceRules, TUNNEL_PORT, replica_address,
+};
+use rayos_fabric::router::ipv4;
 use rayos_http::virtual_hosts::is_web_port;
 use rayos_objects::s3;
 use rayos_peer::CLUSTER_PORT;
@@ -495,8 +498,49 @@ fn container_routes(
         sources: SourceRules {
             node_addresses: entries.node_addresses.clone(),
             mesh_ports: MESH_PORTS,
+            fixed: fixed_sources(state, entries),
         },
     }
+}
+
+/// Returns, for each Linux replica, the peers that it sees at a fixed address.
+fn fixed_sources(
+    state: &ScheduleState,
+    entries: &DirectoryEntries,
+) -> SortedMap<Ipv4Addr, Vec<FixedSource>> {
+    let peers = entries.peers.values();
+    let clients = Vec::from_iter(peers.filter(|it| it.scope.has_addresses()));
+
+    let mut all = Vec::new();
+    for (name, server) in &entries.peers {
+        // A container on the LAN would send its UDP replies for a fixed address to the LAN's router.
+        let rollout = state.plan.rollouts.get(name);
+        if rollout.is_none_or(|it| it.target.spec.network.lan.is_some()) {
+            continue;
+        }
+
+        let mut sources = Vec::new();
+        for client in clients
+            .iter()
+            .filter(|it| it.scope.is_peer_of(&server.scope))
+        {
+            // A limited user could choose the address of a host that another project trusts.
+            let project = client.scope.project.as_ref();
+            let is_confined = project.is_some_and(|it| entries.projects.confined.contains_key(it));
+            if is_confined && client.scope.project != server.scope.project {
+                continue;
+            }
+            for &replica in &client.linux_addresses {
+                let mut addresses = client.scope.addresses_for(&server.scope);
+                sources.extend(addresses.find_map(|it| FixedSource::new(replica, ipv4(*it)?)));
+            }
+        }
+        if !sources.is_empty() {
+            let replicas = server.linux_addresses.iter();
+            all.extend(replicas.map(|it| (*it, sources.clone())));
+        }
+    }
+    SortedMap::from_iter(all)
 }
 
 /// Returns the addresses of a service's ready Linux replicas, each with its version of the service.

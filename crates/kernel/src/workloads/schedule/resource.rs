@@ -383,12 +383,18 @@ fn known_projects(config: &Configuration, services: &[ConfiguredService]) -> Kno
     let mut all = SortedSet::from_iter(scopes.filter_map(|it| it.project.clone()));
     let volumes = config.all::<VolumeResource>();
     all.extend(volumes.filter_map(|(_, it)| it.project));
-    let networks = config.all::<ContainerNetworkResource>();
-    all.extend(networks.filter_map(|(_, it)| it.project));
+
+    let mut network_names = SortedMap::new();
+    for (key, mut network) in config.all::<ContainerNetworkResource>() {
+        all.extend(network.project);
+        network.name.make_ascii_lowercase();
+        network_names.insert(key.into(), network.name);
+    }
     KnownProjects {
         all,
         confined,
         with_limited_operator: projects_of_limited_operators(config),
+        network_names,
     }
 }
 

@@ -150,3 +150,55 @@ fn a_new_container_names_the_ports_that_ipv6_cannot_reach() {
         assert_contains(&answer, "IPv6 cannot reach 500");
     }
 }
+
+/// Applies a Compose file with a subnet in its default network, and a second network `back`.
+fn apply(home: &mut Home, services: &str) {
+    let file = format!(
+        "name: shop
+services:
+{services}
+networks:
+  default: {{ipam: {{config: [{{subnet: 172.20.0.0/24}}]}}}}
+  back:
+"
+    );
+    let world = &mut home.site.world;
+    world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
+    world.exec_ok(0, "schedule apply shop.yml --detach");
+}
+
+#[test]
+fn a_name_with_its_network_leads_to_the_peer_in_that_network() {
+    let mut home = Home::with_one_node();
+    // Both servers have the alias `sql`, and each answers at a port of its own.
+    let script = "sleep 5; need one.shop_default 81; need shop-two-1.shop_back 82; \
+        need sql.shop_default 81; need sql.shop_back 82; print resolved; need one.shop_back 81";
+    let services = format!(
+        "  one: {{image: 'busybox:1', command: ['listen 81 one; repeat; sleep 60'], networks: {{default: {{aliases: [sql]}}}}}}
+  two: {{image: 'busybox:1', command: ['listen 82 two; repeat; sleep 60'], networks: {{back: {{aliases: [sql]}}}}}}
+  web: {{image: 'busybox:1', command: ['{script}'], networks: [default, back], depends_on: [one, two]}}"
+    );
+    apply(&mut home, &services);
+
+    home.wait_for("schedule logs shop-web-1", "resolved");
+    home.wait_for("schedule", "exited (1)");
+}
+
+#[test]
+fn a_peer_sees_a_fixed_address_only_in_its_network() {
+    let mut home = Home::with_one_node();
+    let script = "sleep 5; need near 80; need far 80; repeat; sleep 60";
+    let services = format!(
+        "  near: {{image: 'busybox:1', command: ['{WHOAMI}']}}
+  far: {{image: 'busybox:1', command: ['{WHOAMI}'], networks: [back]}}
+  web:
+    image: 'busybox:1'
+    command: ['{script}']
+    networks: {{default: {{ipv4_address: 172.20.0.2}}, back: {{aliases: [www]}}}}
+    depends_on: [near, far]"
+    );
+    apply(&mut home, &services);
+
+    home.wait_for("schedule logs shop-web-1", "client=172.20.0.2");
+    home.wait_for("schedule logs shop-web-1", "client=10.79.");
+}

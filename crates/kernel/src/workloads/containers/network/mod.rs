@@ -576,7 +576,7 @@ impl ContainerNetwork {
     }
 
     /// Answers the pending name lookup of the container at `index`, if the name is that of a peer.
-    fn look_up_peer(all: &mut [Container], index: usize, cx: &KernelContext) -> Option<()> {
+    fn look_up_peer(all: &mut [Container], index: usize, cx: &mut KernelContext) -> Option<()> {
         let HostLookup::Requested(host) = &all[index].connections()?.lookup else {
             return None;
         };
@@ -588,8 +588,9 @@ impl ContainerNetwork {
         if own.outgoing.lookup.is_some() || own.settings.resolve_node_service(&host).is_some() {
             return None;
         }
+        let random = usize::from_le_bytes(cx.random_bytes());
         let network = cx.get::<Network>();
-        let target = own.resolve_peer(&host, all, network)?;
+        let target = own.resolve_peer(&host, random, all, network)?;
 
         // The name may also match a `--connect` option for a scheduled service other than the peer. That service then
         // takes precedence, and `look_up` answers the lookup.

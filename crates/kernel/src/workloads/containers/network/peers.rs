@@ -211,6 +211,46 @@ impl<'d> Peers<'_, 'd> {
         }
     }
 
+    /// Returns the virtual address of a peer that the client calls `NAME.NETWORK`.
+    ///
+    /// The address of an alias would also lead to the peers that have this alias in the client's other networks. So the
+    /// result is the address of one peer's own name, and `random` chooses the peer.
+    fn resolve_with_network(&self, host: &str, random: usize) -> Option<Ipv4Addr> {
+        let host = host.to_ascii_lowercase();
+        let mut found = Vec::new();
+        for NetworkMembership { network, .. } in &self.scope.networks {
+            if let Some(name) = self.projects.strip_network(&host, network) {
+                found.extend(
+                    self.list
+                        .iter()
+                        .filter(|it| self.is_called(it, name, network)),
+                );
+            }
+        }
+
+        found.retain(|it| self.shows(it, &host));
+        if !self.keep_first(&mut found) {
+            return None;
+        }
+        let peer = choose(found, random)?;
+        Some(self.address(peer, peer.name))
+    }
+
+    /// Whether the peer has this name or alias in the network.
+    fn is_called(&self, peer: &Peer<'_, '_>, name: &str, network: &str) -> bool {
+        let mut networks = peer.scope.networks.iter();
+        let Some(membership) = networks.find(|it| it.network == network) else {
+            return false;
+        };
+        let is_own = self.precedence(peer) == Precedence::Own;
+        let full_name = self.owner.name_in_project(name).filter(|_| is_own);
+
+        let mut aliases = peer.scope.aliases.iter().chain(&membership.aliases);
+        peer.name.eq_ignore_ascii_case(name)
+            || full_name.is_some_and(|it| peer.name.eq_ignore_ascii_case(&it))
+            || aliases.any(|it| it == name)
+    }
+
     /// Finds the peer at a real or virtual address. If the address is that of an alias that several peers have,
     /// `random` chooses one of them.
     fn route(&self, address: Ipv4Addr, random: usize) -> Option<PeerRoute<'d>> {
@@ -238,15 +278,19 @@ impl<'d> Peers<'_, 'd> {
         if matches!(claim, Some(AddressClaim::Name { .. })) {
             return Some(first.route);
         }
-
-        let rank = |peer: &Peer<'_, '_>| {
-            let is_down = matches!(peer.route, PeerRoute::Scheduled([]) | PeerRoute::Routed([]));
-            (!is_down, peer.is_ready)
-        };
-        let best = found.iter().map(|it| rank(it)).max()?;
-        found.retain(|it| rank(it) == best);
-        Some(found[random % found.len()].route)
+        Some(choose(found, random)?.route)
     }
+}
+
+/// Chooses one of the peers that are most likely to answer.
+fn choose<'p, 'a, 'd>(mut peers: Vec<&'p Peer<'a, 'd>>, random: usize) -> Option<&'p Peer<'a, 'd>> {
+    let rank = |peer: &Peer<'_, '_>| {
+        let is_down = matches!(peer.route, PeerRoute::Scheduled([]) | PeerRoute::Routed([]));
+        (!is_down, peer.is_ready)
+    };
+    let best = peers.iter().map(|it| rank(it)).max()?;
+    peers.retain(|it| rank(it) == best);
+    Some(peers[random % peers.len()])
 }
 
 impl Container {
@@ -254,12 +298,14 @@ impl Container {
     pub(super) fn resolve_peer(
         &self,
         host: &str,
+        random: usize,
         all: &[Self],
         network: &Network,
     ) -> Option<Ipv4Addr> {
         let mut peers = self.settings.peers(all, network.directory.entries())?;
         peers.shows_confined = !self.has_host_named(host, network);
-        peers.resolve(host)
+        let plain = peers.resolve(host);
+        plain.or_else(|| peers.resolve_with_network(host, random))
     }
 
     pub(super) fn find_peer<'d>(

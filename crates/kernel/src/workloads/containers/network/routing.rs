@@ -176,6 +176,16 @@ struct Reach<'a> {
 
 impl Reach<'_> {
     fn answer(&self, query: &NameQuery<'_>) -> Option<Decision> {
+        // Servers look up their clients, and no upstream server knows a peer's fixed address.
+        if let Some(address) = query.reverse_address()
+            && self
+                .own
+                .find_peer(address, self.random, self.all, self.network)
+                .is_some()
+        {
+            return Some(Decision::Answer(query.build_name_error()));
+        }
+
         let host = query.labels.join(".").to_ascii_lowercase();
         let settings = &self.own.settings;
         let directory = self.network.directory.entries();
@@ -187,7 +197,10 @@ impl Reach<'_> {
             GATEWAY
         } else if let Some(name) = service {
             directory.service_address(name)
-        } else if let Some(address) = self.own.resolve_peer(&host, self.all, self.network) {
+        } else if let Some(address) =
+            self.own
+                .resolve_peer(&host, self.random, self.all, self.network)
+        {
             address
         } else if granted.is_some() {
             return None;
