@@ -127,6 +127,7 @@ pub fn log_bytes(
 const IN_MACHINE: &str = "remove it, because containers run in virtual machines";
 
 /// What is at or below these paths describes or controls a host, so an empty directory cannot stand in for it.
+/// `is_for_monitors` has more of them.
 const HOST_PATHS: &[&str] = &[
     "/boot",
     "/dev",
@@ -141,9 +142,7 @@ const HOST_PATHS: &[&str] = &[
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/timezone",
     "/lib/modules",
-    "/proc",
     "/run",
-    "/sys",
     "/usr/share/zoneinfo",
     "/var/lib/docker",
     "/var/run",
@@ -161,12 +160,15 @@ const UNSUPPORTED_KEYS: &[(&[&str], &str)] = &[
             "cgroup_parent",
             "ipc",
             "isolation",
-            "pid",
             "runtime",
             "userns_mode",
             "uts",
         ],
         IN_MACHINE,
+    ),
+    (
+        &["pid"],
+        "remove it, because containers run in virtual machines; a monitor sees only its own virtual machine",
     ),
     (&["platform"], "use an image for linux/amd64"),
     (
@@ -296,10 +298,15 @@ fn undeclared(kind: &str, name: &str) -> String {
 impl Mount {
     /// What is not supported about it, and the remedy.
     pub fn refusal(&self) -> Option<(&'static str, &'static str)> {
+        const HOST_SYSTEM: &str = "a mount of the host's system";
         match &self.source {
             _ if self.host_mount().is_some() => None,
+            MountSource::Bind(path) if is_for_monitors(path) => Some((
+                HOST_SYSTEM,
+                "remove it; a monitor sees only its own virtual machine, not the node",
+            )),
             MountSource::Bind(path) if is_host_path(path) => Some((
-                "a mount of the host's system",
+                HOST_SYSTEM,
                 "remove it, or mount a file of the project, such as ./file",
             )),
             _ => None,
@@ -307,11 +314,20 @@ impl Mount {
     }
 }
 
+/// Whether monitors such as node-exporter mount this path to measure their host.
+fn is_for_monitors(path: &str) -> bool {
+    let mut names = path.split('/');
+    matches!(
+        (names.next(), names.next()),
+        (Some(""), Some("" | "proc" | "sys"))
+    )
+}
+
 fn is_host_path(path: &str) -> bool {
     let mut rests = HOST_PATHS.iter().filter_map(|it| path.strip_prefix(it));
     let is_listed = rests.any(|rest| rest.is_empty() || rest.starts_with('/'));
     let is_socket = path.starts_with('/') && path.ends_with(".sock");
-    is_listed || is_socket || matches!(path, "/" | "/etc")
+    is_listed || is_socket || path == "/etc"
 }
 
 fn check_process(service: &Service, errors: &mut ComposeErrors) {

@@ -226,6 +226,8 @@ impl MountRequests {
     fn request(&self, kind: &str, source: &str, target: &str) -> Result<MountRequest, ApiError> {
         let mount = Mount {
             source: match (kind, source) {
+                // `Mount::refusal` has the better advice for this source.
+                ("bind", "/") => MountSource::Bind(source.into()),
                 ("bind", _) => {
                     MountSource::Bind(self.relative_source(absolute_path(&unix_path(source))?))
                 }

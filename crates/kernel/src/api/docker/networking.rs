@@ -222,6 +222,12 @@ pub(super) fn configure(
     }
 
     let is_host = settings.spec.network.lan == Some(LanMode::Host);
+    // A monitor such as Beszel's agent mounts nothing of the host except this socket, so it gets no error.
+    if is_host && settings.spec.mounts.docker_socket.is_some() {
+        warnings.push(
+            "a monitor sees only its own virtual machine, not the node; watch the nodes on the dashboard".into(),
+        );
+    }
     if is_host {
         if !ports.bindings.is_empty() || !ports.loopback.is_empty() {
             warnings.push("published ports are discarded when using host network mode".into());

@@ -202,3 +202,23 @@ fn a_peer_sees_a_fixed_address_only_in_its_network() {
     home.wait_for("schedule logs shop-web-1", "client=172.20.0.2");
     home.wait_for("schedule logs shop-web-1", "client=10.79.");
 }
+
+#[test]
+fn a_monitor_of_the_host_is_told_that_it_sees_only_its_own_machine() {
+    const NOTICE: &str = "a monitor sees only its own virtual machine";
+    let mut home = Home::with_one_node();
+    let socket = "/var/run/docker.sock:/var/run/docker.sock:ro";
+    for (host_config, status) in [
+        // Beszel's agent asks for nothing that is refused.
+        (json!({ "NetworkMode": "host", "Binds": [socket] }), 201),
+        (json!({ "PidMode": "host" }), 400),
+        (json!({ "Binds": ["/:/host:ro"] }), 400),
+        (json!({ "Binds": ["/proc:/host/proc:ro"] }), 400),
+        (json!({ "Binds": ["/sys/class:/host/sys/class:ro"] }), 400),
+    ] {
+        assert_contains(&home.create_container(&host_config, status), NOTICE);
+    }
+
+    let answer = home.create_container(&json!({ "Binds": [socket] }), 201);
+    assert!(!answer.contains(NOTICE), "{answer}");
+}
