@@ -2,12 +2,12 @@
 //!
 //! The limits are in simulated time, so they do not depend on the host. The guest's boot takes 2.2 s of it.
 
-mod reach;
 mod expired_leases;
 mod moves;
 mod nas;
-mod rehearsal;
 mod network;
+mod reach;
+mod rehearsal;
 
 use crate::cluster::address::{IPV4, Site};
 use crate::{assert_contains, lan_node};
