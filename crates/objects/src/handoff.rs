@@ -133,14 +133,28 @@ impl Handoff {
         let own = self.node.member()?;
         self.node.catalog.refresh().await.ok()?;
         let placement = self.node.map().shards.clone();
+        let mut used = ShardSet::default();
         for shard in 0..placement.len() {
             let mut cursor = ShardCursor::new(Coverage::Used, shard);
             while let Some(stripe) = cursor.next(&self.node).await.ok()? {
-                let started_at = self.node.now();
-                if self.hand_over_stripe(own, stripe).await? == StripeState::Needed {
-                    return None;
+                used.set(shard, placement[shard].members.contains(&own));
+
+                // A pass can take hours, so it waits for a stripe instead of starting again.
+                for failures in 0.. {
+                    let started_at = self.node.now();
+                    let state = self.hand_over_stripe(own, stripe.clone()).await;
+                    self.node.yield_to_users(started_at).await;
+                    if state.is_some_and(|it| it != StripeState::Needed) {
+                        break;
+                    }
+
+                    let pause = POLL_INTERVAL.doubled(IDLE_BACKOFF_MAX.min(failures));
+                    self.node.tasks.sleep(pause).await;
+                    let is_damaged = self.node.state().replica.chunk_map == before;
+                    if !is_damaged || self.node.map().shards != placement {
+                        return None;
+                    }
                 }
-                self.node.yield_to_users(started_at).await;
             }
         }
 
@@ -149,8 +163,7 @@ impl Handoff {
             if map.shards != placement {
                 return Err(ObjectStoreError::NoQuorum);
             }
-            let shards = ShardSet::from_fn(|it| map.shards[it].members.contains(&own));
-            map.incomplete_shards.add(shards);
+            map.incomplete_shards.add(used);
             Ok(())
         });
         edit.await.ok()?;

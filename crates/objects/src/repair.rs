@@ -232,13 +232,21 @@ impl Repairer {
         let is_target = round.shard().moving.is_some_and(|it| it.to == own);
         // A scrub waits only for the first attempt, or it would read the shard again and again.
         let is_given_up = |chunk: u64| self.node.replica().is_given_up(chunk);
+        // A shard may lack all of its objects, which `repair_damage` would fetch too slowly. Objects are immutable, so
+        // their repair need not wait for a write.
+        let is_refilled = |chunk: u64| {
+            let is_missing = digests[(chunk - chunks.start) as usize].is_none();
+            let is_object = self.node.catalog.space.borrow().may_be_object(chunk);
+            !is_target && is_missing && is_object && !is_given_up(chunk)
+        };
         let mut own_digests = chunks.clone().zip(digests);
-        let mut is_whole =
-            is_target || own_digests.all(|(chunk, digest)| digest.is_some() || is_given_up(chunk));
+        let mut is_whole = is_target
+            || own_digests
+                .all(|(it, digest)| digest.is_some() || is_given_up(it) || is_refilled(it));
 
         let differs = |at: usize| match digests[at] {
             Some(_) => others().any(|it| it.digests.get(at) != digests.get(at)),
-            None => is_target,
+            None => is_target || is_refilled(chunks.start + at as u64),
         };
         let different: Vec<_> = chunks
             .clone()
@@ -247,8 +255,9 @@ impl Repairer {
 
         for group in different.chunks(COPIES) {
             let copies = group.iter().map(|&chunk| {
+                let replaces = is_refilled(chunk);
                 self.node
-                    .spawn(async move |node| Self { node }.copy(own, chunk, false).await)
+                    .spawn(async move |node| Self { node }.copy(own, chunk, replaces).await)
             });
             for copy in copies.collect::<Vec<_>>() {
                 is_whole &= self.node.tasks.wait(copy).await.flatten().is_some();

@@ -348,11 +348,18 @@ impl Raft {
     /// Aborts a transfer that has timed out.
     pub(crate) fn step_transfer(&mut self, now: Instant) {
         let is_member = self.log.members().1.is_voter(self.me);
-        if let Role::Leader(leader) = &mut self.role
-            && leader.transfer.take_if(|it| now >= it.deadline).is_some()
-            && !is_member
-        {
+        let Role::Leader(leader) = &mut self.role else {
+            return;
+        };
+        if leader.transfer.take_if(|it| now >= it.deadline).is_none() {
+            return;
+        }
+
+        if !is_member {
             self.step_down(now, ElectionReason::Removed);
+        } else if self.has_unreadable_snapshot() {
+            // Others take a leader that lasts as proof that the data is safe without their copies.
+            self.step_down(now, ElectionReason::Transfer);
         }
     }
 

@@ -4,13 +4,13 @@ use super::copies::{first_word, values_in_image};
 use super::create;
 use super::simulation::{Bug, Host, Simulation};
 use crate::DISTSTORE_DAMAGED_MAX;
-use crate::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
+use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{DrainState, PlacementMap, ShardMember};
 use crate::node::ObjectNode;
 use crate::objects::ObjectName;
 use crate::removal::{RemainingReplicas, RemovalLosses};
-use crate::replica::DamagedChunk;
+use crate::replica::{ChunkMapState, DamagedChunk};
 use crate::volume::VolumeRecord;
 use rayos_base::seeds::{seeds, short_or_long};
 use rayos_base::time::{Duration, Instant};
@@ -835,6 +835,42 @@ fn a_read_that_repairs_the_head_has_the_snapshots_repaired_too() {
 
     let is_repaired = |sim: &Simulation| !sim.hosts[0].pool.images[&image][&0].is_damaged;
     assert!(cluster.sim.run_until(10, is_repaired));
+}
+
+#[test]
+fn a_damaged_block_map_of_the_only_replica_is_a_loss() {
+    let mut cluster = Cluster::new(1, 1, 1);
+    let value = cluster.write(0, Address::Block(0)).unwrap();
+    damage_first_page(&mut cluster, 0, value);
+    cluster.sim.node(0).start_scrub();
+
+    cluster.sim.run_for(40_000);
+    assert!(cluster.record().has_lost_blocks);
+    assert!(!cluster.sim.node(0).is_scrubbing());
+}
+
+#[test]
+fn chunks_under_a_damaged_block_map_are_handed_over_once_and_fetched_again_at_once() {
+    const CHUNKS: u64 = 128;
+    let mut cluster = Cluster::new(1, 3, 3);
+    let data = 7u64.to_le_bytes().repeat(CHUNKS as usize * CHUNK_BYTES / 8);
+    let put = async move |node: ObjectNode| node.put_object(object_name(0), &data).await;
+    cluster.sim.run_on(0, put).unwrap();
+    cluster.sim.run_for(SETTLE_MILLIS);
+
+    // Each stripe needs a second attempt.
+    cluster.damage(1, 7);
+    let node = cluster.sim.node(2);
+    node.state().replica.chunk_map = ChunkMapState::Damaged { since: node.now() };
+    let is_released = |_: &Simulation| node.state().replica.chunk_map == ChunkMapState::Released;
+    assert!(cluster.sim.run_until(60, is_released));
+    let scrubbed = cluster.sim.node(0).state().counters.scrubbed;
+    assert!(scrubbed <= 3 * CHUNKS, "{scrubbed}");
+
+    let blocks = std::mem::take(&mut cluster.sim.hosts[2].blocks);
+    node.on_chunks_erased();
+    let is_refilled = |sim: &Simulation| sim.hosts[2].blocks.len() == blocks.len();
+    assert!(cluster.sim.run_until(3, is_refilled));
 }
 
 #[test]

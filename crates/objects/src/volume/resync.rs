@@ -672,7 +672,12 @@ impl Session {
             .await;
         // A salvage must fail instead, or the damaged image would be deleted.
         let is_scrub = matches!(action, WalkAction::Scrub);
-        if is_scrub && scrubbed.is_err() && self.is_bad_on_all_holders(image) {
+        // A replica with a bad head has been evicted, and so is no holder any more.
+        let is_bad = |link: &Link| {
+            let bad_images = self.data.shared.bad_images.borrow();
+            bad_images.contains(&(link.member, image))
+        };
+        if is_scrub && scrubbed.is_err() && !holders.is_empty() && holders.iter().all(is_bad) {
             self.watch_unreadable(image, rest.start);
             return Err(ObjectStoreError::Lost);
         }

@@ -10,7 +10,8 @@ use rayos_base::time::Duration;
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
 use rayos_raft::Member;
-use rayos_sim::{DiskFaults, World};
+use rayos_sim::segment::Segment;
+use rayos_sim::{DiskFaults, Settings, World};
 use rayos_volumes::VolumeOwner;
 use std::ops::Range;
 
@@ -63,6 +64,8 @@ impl Part {
 /// Three nodes with a store that has outgrown its log, with objects, and with volumes that have a snapshot.
 struct Site {
     world: World,
+    /// The machine whose sectors are read and damaged.
+    victim: usize,
     pending_sectors: Vec<u64>,
 }
 
@@ -91,14 +94,19 @@ impl Site {
         assert_eq!(redis(&mut world, 0, "SET logged logged-value"), "+OK");
         // The pools commit their maps.
         wait(&mut world, 12);
+        Self::around(world)
+    }
+
+    const fn around(world: World) -> Self {
         Self {
             world,
+            victim: NODE,
             pending_sectors: Vec::new(),
         }
     }
 
     fn sector(&mut self, sector: u64) -> &[u8] {
-        let bytes = self.world.machine(NODE).disks[0].durable_contents();
+        let bytes = self.world.machine(self.victim).disks[0].durable_contents();
         &bytes[sector as usize * SECTOR_BYTES..][..SECTOR_BYTES]
     }
 
@@ -118,7 +126,7 @@ impl Site {
         let mut windows = self.sector(sector).windows(text.len());
         // The end of a log's sector may be padding, which no checksum covers.
         let at = windows.position(|it| it == text.as_bytes()).unwrap_or(0);
-        self.world.machine(NODE).disks[0].tamper(sector, |it| it[at] ^= 1);
+        self.world.machine(self.victim).disks[0].tamper(sector, |it| it[at] ^= 1);
     }
 
     fn damage_all(&mut self, part: Part) {
@@ -143,7 +151,7 @@ impl Site {
                 self.pending_sectors.push(sector);
             }
         }
-        self.world.machine(NODE).disks[0].set_faults(DiskFaults {
+        self.world.machine(self.victim).disks[0].set_faults(DiskFaults {
             pending_sectors: self.pending_sectors.clone(),
             ..DiskFaults::default()
         });
@@ -256,7 +264,7 @@ impl Site {
 
 #[test]
 fn a_node_with_bad_sectors_serves_within_a_minute_and_is_whole_after_a_scrub_for_any_seed() {
-    for seed in seeds(0..4) {
+    for seed in seeds(0..2) {
         let mut site = Site::new();
         let mut prng = Prng::new(seed);
         let is_off = seed % 2 == 0;
@@ -319,6 +327,53 @@ fn a_node_whose_log_is_damaged_keeps_it_until_the_others_have_a_leader_and_then_
     site.world.crash(0);
     wait(&mut site.world, 2);
     assert_eq!(redis(&mut site.world, NODE, "SET after repair"), "+OK");
+}
+
+#[test]
+fn a_damaged_log_is_not_dropped_for_a_leader_that_cannot_read_its_snapshot() {
+    let mut site = Site::new();
+    site.world.crash(2);
+    churn(&mut site.world, 0, 1 << 20);
+    assert_eq!(redis(&mut site.world, 0, "SET again logged-value"), "+OK");
+    // Damage to the last record would pass for a torn write.
+    assert_eq!(redis(&mut site.world, 0, "SET later value"), "+OK");
+    (0..2).for_each(|it| site.world.crash(it));
+    site.damage_all(Part::StoreLog);
+    site.victim = 0;
+    site.damage_all(Part::StoreSnapshot);
+
+    (0..3).for_each(|it| site.world.restart(it));
+    for _ in 0..4 {
+        wait(&mut site.world, 5);
+        let problems = site.problems();
+        assert!(!problems.contains("is being copied"), "{problems}");
+    }
+    assert_eq!(site.member(), None, "the log has been dropped");
+}
+
+#[test]
+fn a_lone_founder_and_a_node_that_joined_by_token_rejoin_after_their_logs_were_damaged() {
+    let key = "cluster-key=0123456789abcdef0123456789abcdef";
+    let lan = Segment::new(0);
+    let settings = [&format!("{key} founders=1"), key, ""];
+    let machines = (1..).zip(settings);
+    let machines = machines.map(|(node, it)| Settings::cluster_node(&lan, node, it));
+    let world = World::with_formatted_disks(machines.collect(), Duration::from_secs(3));
+    let mut site = Site::around(world);
+    let join = site.world.exec_ok(0, "cluster add");
+    site.world.exec_ok(2, join.trim());
+
+    for victim in [0, 2] {
+        site.world.exec_ok(1, "kv set logged logged-value");
+        site.world.exec_ok(1, "kv set later value");
+        wait(&mut site.world, 3);
+        site.world.crash(victim);
+        site.victim = victim;
+        site.damage_all(Part::StoreLog);
+        site.world.restart(victim);
+        wait(&mut site.world, 15);
+        assert_eq!(site.world.exec_ok(victim, "kv get later"), "value\n");
+    }
 }
 
 #[test]

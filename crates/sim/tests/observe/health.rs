@@ -487,7 +487,11 @@ fn a_wiped_replica_is_repaired_and_the_loss_of_all_is_named() {
     site.lab
         .run("diststore put notes/a text; diststore put notes/unread text");
     site.wipe_replicas(0);
-    assert!(site.notices("distributed storage is degraded"));
+    // The repair of two objects is over before `status` could name it.
+    assert!((0..SECONDS_MAX).any(|_| {
+        site.work();
+        site.lab.run("log warn").contains("damaged chunks")
+    }));
     assert!((0..SECONDS_MAX).any(|_| {
         site.lab.wait_ms(1000);
         !site.problems().contains("distributed storage")

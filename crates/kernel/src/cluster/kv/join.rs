@@ -2,7 +2,7 @@
 //!
 //! Valid tokens are stored in the system keyspace, so each can be consumed by only one machine.
 //!
-//! A joined node stores the cluster key in Raft's log, which it needs for its membership anyway.
+//! A joined node stores the cluster key with its settings, so that it can rejoin after the loss of Raft's log.
 
 use super::admission::ensure_cluster_key;
 use super::{Database, FieldCondition, Lookup, SystemResult, TableUpdate, update};
@@ -15,7 +15,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Display;
 use core::net::IpAddr;
-use rayos_base::codec::{WireReader, WireWriter};
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
 use rayos_base::report::Report;
@@ -24,7 +23,7 @@ use rayos_base::time::Duration;
 use rayos_peer::{
     CLUSTER_PORT, ClusterSendError, JoinId, JoinOutcome, JoinToken, Key, PeerRejection, TokenId,
 };
-use rayos_wal::{Log, Lsn};
+use serde::{Deserialize, Serialize};
 
 const TOKEN_TTL_MS: u64 = 3_600_000;
 /// The prefix of the table names for tokens; the token ID follows it. Each token is stored in its own table, which
@@ -47,8 +46,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-/// The version byte of a credential record. It distinguishes the record from Raft's, which have version 1.
-const VERSION: u8 = 2;
+pub(super) const CREDENTIAL_LIST: &str = "join credential";
 
 /// A pending check of the token that a joining machine has presented.
 pub(super) struct JoinTokenCheck {
@@ -109,11 +107,9 @@ impl Database {
         }
     }
 
-    fn has_joined(&self) -> bool {
-        let is_durable = self
-            .credential
-            .as_ref()
-            .is_some_and(ClusterCredential::is_durable);
+    fn has_joined(&self, durable_generation: u64) -> bool {
+        let credential = self.credential.as_ref();
+        let is_durable = credential.is_some_and(|it| it.generation <= durable_generation);
         let raft = self.running().map(|running| &running.replica.raft);
         is_durable && raft.is_ok_and(|raft| !raft.is_log_empty() && raft.leader_node().is_some())
     }
@@ -212,14 +208,21 @@ fn join(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         };
 
         cx.with(|kernel, _| {
-            let has_key = kernel.get::<Cluster>().node_id().is_some();
-            kernel.get_mut::<Database>().credential =
-                Some(ClusterCredential::new(key, address, has_key));
+            kernel.config.generation += 1;
+            kernel.get_mut::<Database>().credential = Some(ClusterCredential {
+                key,
+                contact: address,
+                overrides_setting: kernel.get::<Cluster>().node_id().is_some(),
+                generation: kernel.config.generation,
+            });
         });
 
-        cx.wait_until(|kernel| kernel.get::<Database>().has_joined())
-            .await;
-        if !cx.with(|kernel, _| kernel.get::<Database>().has_joined()) {
+        let has_joined = |kernel: &KernelContext| {
+            let durable_generation = kernel.config.durable_generation;
+            kernel.get::<Database>().has_joined(durable_generation)
+        };
+        cx.wait_until(|kernel| has_joined(kernel)).await;
+        if !cx.with(|kernel, _| has_joined(kernel)) {
             return Err("this node has the cluster key now, but no leader has added it yet; see raft status".into());
         }
         cx.print_line(format_args!("joined the cluster; see raft nodes"));
@@ -242,100 +245,14 @@ fn reason(outcome: JoinOutcome, address: IpAddr) -> Failure {
     }
 }
 
+#[derive(Serialize, Deserialize)]
 pub(super) struct ClusterCredential {
     pub key: Key,
     /// The address of a node to contact directly, in case broadcasts do not reach the cluster.
     pub contact: IpAddr,
     /// Whether the node joined although it had a key. Otherwise a `cluster-key=` that is added later takes precedence.
     pub overrides_setting: bool,
-    /// The LSN at which the credential was last written to the log.
-    written: Option<Lsn>,
-    durable: Option<Lsn>,
-}
-
-impl ClusterCredential {
-    pub(super) const fn new(key: Key, contact: IpAddr, overrides_setting: bool) -> Self {
-        Self {
-            key,
-            contact,
-            overrides_setting,
-            written: None,
-            durable: None,
-        }
-    }
-
-    /// Returns `None` if `record` is not a credential.
-    pub(super) fn parse(lsn: Lsn, record: &[u8]) -> Option<Self> {
-        let mut reader = WireReader::new(record, VERSION).ok()?;
-        let kind = reader.u8().ok().filter(|kind| matches!(kind, 1 | 2))?;
-        let key = reader.array().ok()?;
-        let address = reader.rest();
-        let v4 = <[u8; 4]>::try_from(address).map(IpAddr::from);
-        let v6 = <[u8; 16]>::try_from(address).map(IpAddr::from);
-        Some(Self {
-            key,
-            contact: v4.or(v6).ok()?,
-            overrides_setting: kind == 2,
-            written: Some(lsn),
-            durable: Some(lsn),
-        })
-    }
-
-    fn bytes(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        let mut out = WireWriter::new(&mut bytes, VERSION);
-        out.u8(if self.overrides_setting { 2 } else { 1 })
-            .bytes(&self.key);
-        match self.contact {
-            IpAddr::V4(address) => out.bytes(&address.octets()),
-            IpAddr::V6(address) => out.bytes(&address.octets()),
-        };
-        bytes
-    }
-
-    /// Notes that the log no longer holds the credential.
-    pub(super) const fn on_lost(&mut self) {
-        self.written = None;
-        self.durable = None;
-    }
-
-    /// Keeps the credential in the log, appending a new copy before the old one is truncated.
-    ///
-    /// `needed` is the oldest record that other users of the log need. Returns the oldest record to retain, taking the
-    /// credential into account.
-    pub(super) fn persist(&mut self, log: &mut Log, needed: Option<Lsn>) -> Option<Lsn> {
-        let is_retained = |record| needed.is_none_or(|needed| record >= needed);
-        if !self.written.is_some_and(is_retained) {
-            // If the log is busy, the next tick retries.
-            self.written = log.append(&self.bytes()).ok().or(self.written);
-        }
-        if let Some(written) = self.written
-            && log.durable().covers(written)
-        {
-            self.durable = Some(written);
-        }
-        let needed = needed?;
-        Some(self.durable.map_or(needed, |durable| durable.min(needed)))
-    }
-
-    pub(super) const fn is_durable(&self) -> bool {
-        self.durable.is_some()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_credential_round_trips() {
-        for contact in ["10.77.0.1", "fd77::1"] {
-            let contact = contact.parse().unwrap();
-            let written = ClusterCredential::new([7; 32], contact, true);
-            let read = ClusterCredential::parse(Lsn(3), &written.bytes()).unwrap();
-            assert_eq!((read.key, read.contact), ([7; 32], contact));
-            assert!(read.overrides_setting && read.is_durable() && !written.is_durable());
-        }
-        assert!(ClusterCredential::parse(Lsn(1), &[1, 1, 0]).is_none());
-    }
+    /// The generation of the settings that saves the credential. The node joins only once that is durable.
+    #[serde(skip)]
+    pub generation: u64,
 }

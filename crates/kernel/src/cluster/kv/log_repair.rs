@@ -15,8 +15,8 @@ use rayos_peer::ClusterChannel;
 use rayos_raft::{RaftMessage, RaftMessageBody, Term};
 use rayos_wal::LogArea;
 
-/// A leader without a majority steps down within two election timeouts, of at most 3 s each.
-const MAJORITY_PROVEN_AFTER: Duration = Duration::from_secs(7);
+/// A leader without a majority, or without its data, steps down within two election timeouts, of at most 3 s each.
+pub(super) const MAJORITY_PROVEN_AFTER: Duration = Duration::from_secs(7);
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// The heartbeats of one term, which this node has not answered.

@@ -269,7 +269,7 @@ impl Database {
             return Some("it is loading its data; see raft status");
         }
         if replica.raft.is_loading_file() && replica.error.is_none() {
-            return Some(if replica.has_other_copies() {
+            return Some(if replica.has_other_copies(self.info.now) {
                 "its snapshot is damaged, and is being copied from the leader"
             } else {
                 "its snapshot cannot be read from the pool; see storage status"

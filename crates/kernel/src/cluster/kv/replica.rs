@@ -6,6 +6,7 @@
 
 use super::backup::Backup;
 use super::consistency::ConsistencyChecks;
+use super::log_repair::MAJORITY_PROVEN_AFTER;
 use super::message::ProposalId;
 use super::snapshots::{SnapshotLoad, SnapshotWrite};
 use alloc::boxed::Box;
@@ -62,6 +63,8 @@ pub struct Replica {
     scanned: Index,
     /// When, and in which term, it last tried to give up leadership.
     last_step_down: Option<(Instant, u64)>,
+    /// Since when the current leader is known, and its term.
+    leader_since: Option<(Instant, u64)>,
 }
 
 /// Why a replica cannot apply an entry without diverging from the others.
@@ -116,6 +119,7 @@ impl Replica {
             skips: BTreeSet::new(),
             scanned: 0,
             last_step_down: None,
+            leader_since: None,
         }
     }
 
@@ -128,12 +132,14 @@ impl Replica {
         self.error.is_none() && !self.raft.is_loading_file() && !self.state.is_restoring()
     }
 
-    /// Whether another node has the committed entries, and a majority is up.
-    pub(super) fn has_other_copies(&self) -> bool {
+    /// Whether a majority of several nodes is up, and this node has the state in memory or can get it from the leader.
+    pub(super) fn has_other_copies(&self, now: Instant) -> bool {
+        let is_loaded = !self.raft.is_loading_file();
         if self.is_leader() {
-            return self.raft.membership().voters().count() > 1;
+            return is_loaded && self.raft.membership().voters().count() > 1;
         }
-        self.raft.leader_node().is_some()
+        self.leader_since
+            .is_some_and(|(since, _)| is_loaded || now.since(since) >= MAJORITY_PROVEN_AFTER)
     }
 
     /// Whether committed entries wait for the processor, for example behind a script.
@@ -316,6 +322,10 @@ impl Replica {
     /// Transfers leadership if this replica has stopped. Leadership passes from voter to voter in order, so it
     /// eventually reaches a healthy one.
     pub fn step_down_if_stopped(&mut self, now: Instant) {
+        let term = self.raft.term();
+        let known = self.leader_since.filter(|it| it.1 == term);
+        self.leader_since = self.raft.leader_node().and(known.or(Some((now, term))));
+
         let needs_snapshot = self.raft.has_unreadable_snapshot()
             || matches!(self.error, Some(ApplyError::Corrupt(_)));
         if self.error.is_none() && !needs_snapshot || !self.is_leader() {

@@ -5,7 +5,6 @@ use super::admin::AdminQueue;
 use super::bootstrap::ClusterBootstrap;
 use super::capacity::{Capacity, StoreUsage};
 use super::clock::{ClockInputs, StoreClock};
-use super::join::ClusterCredential;
 use super::loading::FirstShardLoad;
 use super::message::{KvMessage, PROPOSAL_ID_BYTES};
 use super::progress::ProgressReport;
@@ -220,15 +219,9 @@ impl RunningStore {
     }
 
     /// Persists new records and sends pending messages.
-    pub(super) fn send(
-        &mut self,
-        info: &NodeInfo,
-        log: &mut Log,
-        credential: &mut Option<ClusterCredential>,
-        cluster: &mut Cluster,
-    ) {
+    pub(super) fn send(&mut self, info: &NodeInfo, log: &mut Log, cluster: &mut Cluster) {
         self.compare_replicas(info.now, cluster);
-        self.persist(info.now, log, credential);
+        self.persist(info.now, log);
         self.poll_clocks(info.now, cluster);
         self.sharding.send(cluster);
 
@@ -371,13 +364,13 @@ impl RunningStore {
 
     /// Appends pending records, takes a snapshot when the log is half full, and truncates records that are no longer
     /// needed.
-    fn persist(&mut self, now: Instant, log: &mut Log, credential: &mut Option<ClusterCredential>) {
+    fn persist(&mut self, now: Instant, log: &mut Log) {
         let view = log.view();
         let durable = log.durable();
         let replica = &mut self.replica;
         let append = &mut |parts: &[&[u8]]| log.append_vectored(parts).ok();
         let used_percent = 100 * view.used_sectors / view.area_sectors;
-        let mut needed = if let Some(shards) = &mut self.sharding.shards {
+        let needed = if let Some(shards) = &mut self.sharding.shards {
             Some(shards.persist(
                 now,
                 replica,
@@ -392,9 +385,6 @@ impl RunningStore {
             replica.advance_snapshot(now, view.used_sectors > view.area_sectors / 2, used_percent);
             replica.raft.oldest_needed_lsn()
         };
-        if let Some(credential) = credential {
-            needed = credential.persist(log, needed);
-        }
         if let Some(needed) = needed {
             // Ignore the error, which the log records in its own state.
             let _ = log.checkpoint(needed);

@@ -82,7 +82,7 @@ impl SnapshotVolume {
     }
 
     /// Has the snapshots written anew if they may be damaged, and replaces a volume whose block map is.
-    pub(super) fn repair(&mut self, store: &RunningStore, volumes: &mut Volumes) {
+    pub(super) fn repair(&mut self, now: Instant, store: &RunningStore, volumes: &mut Volumes) {
         // A scrub does not read the write-ahead log. A new snapshot makes its records obsolete instead.
         let pool = volumes.view();
         let scrubbed_at = pool.scrubbed.and_then(|it| it.ended_at);
@@ -94,7 +94,7 @@ impl SnapshotVolume {
         let volume = volumes.volume_named(VolumeOwner::Store, &self.name);
         let is_damaged = volume.is_ok_and(|it| volumes.has_damaged_map(it));
         let mut replicas = store.replicas();
-        self.is_beyond_repair = is_damaged && !replicas.all(|(_, it)| it.has_other_copies());
+        self.is_beyond_repair = is_damaged && !replicas.all(|(_, it)| it.has_other_copies(now));
         if self.change.is_some() || self.is_beyond_repair {
             return;
         }
@@ -126,7 +126,7 @@ impl SnapshotVolume {
             _ if self.is_beyond_repair => {
                 let name = &self.name;
                 let text = format_args!(
-                    "the store's snapshot is damaged, and no other node has it; while the store answers, storage system delete store {name} --force writes it anew"
+                    "the store's snapshot is damaged, and no other node is known to have it; while the store answers, storage system delete store {name} --force writes it anew"
                 );
                 visit("storage status", text);
             }

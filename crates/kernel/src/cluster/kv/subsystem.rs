@@ -1,7 +1,7 @@
 //! The store's `Subsystem` implementation and registry entry.
 
 use super::capacity::Capacity;
-use super::join::ClusterCredential;
+use super::join::CREDENTIAL_LIST;
 use super::loading::serve_during_replay;
 use super::running::{ReplyContext, RunningStore};
 use super::server::{REDIS_PORT, REDIS_TLS_PORT, RedisServer};
@@ -15,7 +15,9 @@ use crate::net::tls::TlsPort;
 use crate::security::Security;
 use crate::security::accounts::DataAccounts;
 use crate::storage::Storage;
-use crate::subsystem::{ConfigDisk, KernelContext, RequestHealth, Subsystem, SubsystemEntry};
+use crate::subsystem::{
+    ConfigDisk, KernelContext, RequestHealth, SavedSettings, Subsystem, SubsystemEntry,
+};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -150,7 +152,7 @@ impl Database {
         if !running.capacity.is_update_due(now) {
             return;
         }
-        self.volume.repair(running, &mut storage.volumes);
+        self.volume.repair(now, running, &mut storage.volumes);
         let usage = running.usage();
         let pool = self.volume.space(storage);
         let clients = self.clients.buffers.free_bytes() as u64;
@@ -170,14 +172,9 @@ impl Database {
     fn replay(&mut self, lsn: Lsn, record: &[u8]) {
         if lsn <= self.read_through || !matches!(self.stage, Stage::Recovering(_)) {
             self.stage = Stage::Recovering(RecoveredReplicas::default());
-            self.credential = None;
         }
         self.read_through = lsn;
         *self.replayed_bytes.get_or_insert(0) += record.len() as u64;
-        if let Some(credential) = ClusterCredential::parse(lsn, record) {
-            self.credential = Some(credential);
-            return;
-        }
         if let Stage::Recovering(recovery) = &mut self.stage
             && let Err(error) = recovery.replay(lsn, record)
         {
@@ -212,6 +209,17 @@ impl Database {
             self.replayed_bytes = Some(0);
         }
 
+        // A lone founder waits for nobody, so after the loss of its log it would found a second cluster.
+        if !self.info.is_standalone && self.info.bootstrap_nodes == Some(1) {
+            if cx.config.disk == ConfigDisk::Loading {
+                return;
+            }
+            let mut nodes = cx.get::<Cluster>().keyring().nodes.keys();
+            if nodes.any(|it| *it != self.info.number) {
+                self.info.bootstrap_nodes = None;
+            }
+        }
+
         let mut log = log.filter(|log| log.is_open());
         if let Some(log) = &mut log
             && is_number_known
@@ -229,9 +237,6 @@ impl Database {
                 format_args!("the log was damaged; this node will resynchronise from the leader");
             cx.write_log(Level::Warn, "raft", text);
             self.stage = Stage::Recovering(RecoveredReplicas::default());
-            if let Some(credential) = &mut self.credential {
-                credential.on_lost();
-            }
             // Ignore the error, which the log records in its own state.
             let _ = log.checkpoint(log.view().next);
         }
@@ -424,7 +429,7 @@ impl Database {
                     spans: &mut cx.spans,
                 };
                 running.serve(&self.info, &mut replies, streams, log, cluster);
-                running.send(&self.info, log, &mut self.credential, cluster);
+                running.send(&self.info, log, cluster);
             });
         });
     }
@@ -460,7 +465,7 @@ impl Subsystem for Database {
 
             cx.with(|cluster: &mut Cluster, cx| {
                 if let Some(credential) = &self.credential
-                    && log.is_some()
+                    && credential.generation <= cx.config.durable_generation
                 {
                     cluster.maybe_join(cx, credential.key, credential.contact);
                     if credential.overrides_setting {
@@ -509,6 +514,14 @@ impl Subsystem for Database {
             && self.volume.is_idle()
             && !self.server.has_connections()
             && cx.get::<Cluster>().is_idle(cx)
+    }
+
+    fn save(&self, saved: &mut SavedSettings) {
+        saved.put_list(CREDENTIAL_LIST, self.credential.iter());
+    }
+
+    fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
+        self.credential = saved.list(CREDENTIAL_LIST).pop();
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {

@@ -13,7 +13,7 @@
 //! Invariant: a volume gets a layer's name only once it is durable, and that name is computed from what was written.
 
 use super::image::LinuxImage;
-use crate::cluster::Cluster;
+use super::replication;
 use crate::storage::Storage;
 use crate::storage::volume_client::{self, CHUNK_BYTES};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
@@ -21,6 +21,7 @@ use crate::workloads::containers::images::program_files;
 use crate::workloads::containers::images::pull::Blob;
 use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::vm::{ChunkCursor, change_volumes};
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::rc::{Rc, Weak};
@@ -342,7 +343,9 @@ pub(crate) async fn collect(cx: &mut TaskContext, retention: Duration) {
         return;
     }
     read_programs(cx).await;
-    while let Some(name) = cx.with(|cx, _| next_blocking(cx).or_else(|| next_unused(cx, retention)))
+    while let Some(name) = next_blocking(cx)
+        .await
+        .or_else(|| cx.with(|cx, _| next_unused(cx, retention)))
     {
         let _lock = lock(cx, &name).await;
         let name = VolumeName::truncated(&name);
@@ -356,16 +359,33 @@ pub(crate) async fn collect(cx: &mut TaskContext, retention: Duration) {
     }
 }
 
-/// A layer that keeps the pool read-only, so that its replacement cannot be fetched from another node.
-fn next_blocking(cx: &KernelContext) -> Option<String> {
-    let volumes = &cx.get::<Storage>().volumes;
-    if volumes.view().lost_pages == 0 || cx.get::<Cluster>().joined_nodes().is_empty() {
-        return None;
+/// A layer that keeps the pool read-only, and so must go before its replacement is fetched from another node.
+async fn next_blocking(cx: &mut TaskContext) -> Option<String> {
+    for (name, image) in cx.with(|cx, _| blocking_layers(cx)) {
+        if Box::pin(replication::count_other_copies(cx, image, 1)).await > 0 {
+            return Some(name);
+        }
     }
-    volume_names(cx).into_iter().find(|name| {
-        let volume = volumes.volume_named(OWNER, name);
-        volume.is_ok_and(|it| volumes.has_damaged_map(it))
-    })
+    None
+}
+
+/// The layers that keep the pool read-only, each with an image that has it.
+fn blocking_layers(cx: &KernelContext) -> Vec<(String, Digest)> {
+    let volumes = &cx.get::<Storage>().volumes;
+    let mut blocking = Vec::new();
+    if volumes.view().lost_pages == 0 {
+        return blocking;
+    }
+
+    for (image, layers) in &cx.get::<Containers>().layers.of_program {
+        for name in layers.iter().map(volume_of) {
+            let volume = volumes.volume_named(OWNER, &name);
+            if volume.is_ok_and(|it| volumes.has_damaged_map(it)) {
+                blocking.push((name, *image));
+            }
+        }
+    }
+    blocking
 }
 
 fn next_unused(cx: &mut KernelContext, retention: Duration) -> Option<String> {

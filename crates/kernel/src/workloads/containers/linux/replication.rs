@@ -154,20 +154,31 @@ pub(crate) async fn wait_for_copies(cx: &mut TaskContext, wanted: &[(&str, Diges
 /// periodic status reports list only the images that services use.
 async fn needs_copy(cx: &mut TaskContext, digest: Digest) -> bool {
     let image = cx.with(|cx, _| images::image_with_digest(cx.config.current(), digest));
-    let nodes = cx.with(|cx, _| cx.get::<Cluster>().joined_nodes());
-    if nodes.is_empty() || image.is_none_or(|it| !it.is_linux) {
+    let is_alone = cx.with(|cx, _| cx.get::<Cluster>().joined_nodes().is_empty());
+    if is_alone || image.is_none_or(|it| !it.is_linux) {
         return false;
     }
-    let mut copies = usize::from(cx.with(|cx, _| has_layers(cx, &digest)));
+    let wanted = 2 - usize::from(cx.with(|cx, _| has_layers(cx, &digest)));
+    count_other_copies(cx, digest, wanted).await < wanted
+}
+
+/// Counts the other nodes that have all layers of an image, up to `wanted`.
+pub(super) async fn count_other_copies(
+    cx: &mut TaskContext,
+    digest: Digest,
+    wanted: usize,
+) -> usize {
+    let nodes = cx.with(|cx, _| cx.get::<Cluster>().joined_nodes());
+    let mut copies = 0;
     let mut fetch = Fetch::new(
         FetchRequest::CompleteImage(digest),
         nodes,
         COPY_QUERY_TIMEOUT,
     );
-    while copies < 2 && fetch.next_download(cx).await.is_some() {
+    while copies < wanted && fetch.next_download(cx).await.is_some() {
         copies += 1;
     }
-    copies < 2
+    copies
 }
 
 fn missing_layers(cx: &KernelContext, image: &Digest) -> Vec<Blob> {
