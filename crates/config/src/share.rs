@@ -96,7 +96,7 @@ impl Configuration {
     /// the user's share. The caller checks the size, because that also depends on its disk.
     ///
     /// `machine_claims` returns the claims that depend on machines, and not only on a resource. `is_exempt` selects the
-    /// resources for which the user is not charged.
+    /// resources for which the user is not charged. They must still leave the admins' reserve free.
     pub fn charge_to(
         &mut self,
         user: &str,
@@ -124,9 +124,6 @@ impl Configuration {
         for change in &changes {
             let key = &change.key;
             let Some(new) = &change.new else { continue };
-            if is_exempt(self, key) {
-                continue;
-            }
 
             let mut has_grown = new.len() > change.old.as_ref().map_or(0, String::len);
             for claim in after.get(key).into_iter().flatten() {
@@ -136,7 +133,8 @@ impl Configuration {
                 }
             }
 
-            if has_grown && key.visibility(schemas) != Visibility::Internal {
+            if has_grown && key.visibility(schemas) != Visibility::Internal && !is_exempt(self, key)
+            {
                 self.set_owner(key, user);
             }
         }
@@ -205,5 +203,32 @@ impl Configuration {
             }
         }
         sizes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exempt_resource_stays_out_of_the_reserve() {
+        let key = ResourceKey {
+            node: None,
+            kind: "service".into(),
+            name: "web".into(),
+        };
+        let old = Configuration::new(0);
+        let charge = |amount| {
+            let claims = |config: &Configuration| {
+                let claim = Claim::new("replicas", 8, amount);
+                Claims::from_iter(config.raw(&key).map(|_| (key.clone(), [claim].into())))
+            };
+            let mut draft = old.clone();
+            draft.set_raw(key.clone(), Some("{}".into()));
+            draft.charge_to("user-al", &old, &[], &claims, &|_, _| true)
+        };
+
+        assert!(charge(7).is_ok());
+        assert!(charge(8).is_err_and(|it| it.text.contains("reserved for admins")));
     }
 }

@@ -162,7 +162,12 @@ move_out_to_a_blank_host() {
 }
 
 # An interrupted copy of the project's directory has left a link in place of a mount within that directory.
+# The cluster then denies that it mounts the directory.
 follow_no_link_from_the_cluster() {
+    grep -v :/all: compose.yaml > inner.yaml
+    on_cluster compose --file inner.yaml create
+    rm inner.yaml
+
     mkdir "$scratch/victim"
     mv 'my site' "$scratch/aside"
     ln -s "$scratch/victim" 'my site'

@@ -45,7 +45,7 @@ pub(crate) struct KnownProjects {
     pub all: SortedSet<String>,
     /// Those in which a user with limits has chosen a name, an address or a port.
     pub confined: SortedMap<String, AddressBlock>,
-    /// Those whose containers a user with limits may enter.
+    /// Those whose containers a user with limits may enter, or could enter.
     pub with_limited_operator: SortedSet<String>,
     /// The names that Docker's clients have given to networks, in lower case, by the networks' keys.
     pub network_names: SortedMap<String, String>,

@@ -40,7 +40,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "baselines" [] "show what is usual for the node and each workload", AUDIT, read_only(baselines);
         "respond" [RESPONSE, TARGET] "apply a response", ADMINISTER, mutating(respond);
         "undo" [NUMBER] "undo a response", ADMINISTER, mutating(undo);
-        "accept" [TARGET] "reset a target's counts and baselines", ADMINISTER, mutating(accept);
+        "accept" [TARGET] "accept a target's reported scans and floods for good, and reset its counts and baselines", ADMINISTER, mutating(accept);
         "mode" [required("MODE", ArgumentKind::Keyword(&ThreatMode::NAMES))]
             "choose what is done about threats", ADMINISTER, mutating(mode);
     },

@@ -83,6 +83,27 @@ fn a_limited_user_cannot_enter_a_container_that_has_what_the_user_lacks() {
 }
 
 #[test]
+fn a_project_gains_no_right_when_its_limited_user_loses_the_last_key_or_goes() {
+    let (world, hub) = &mut boot_with_image();
+    world.exec_ok(0, "user lan grant ann");
+    assert_contains(&run(world, hub, "shop", "--lan host"), "created");
+    world.exec_ok(0, &format!("user key remove ann {KEY}"));
+    let refusal = world.exec(0, "user lan revoke ann").text;
+    assert_contains(&refusal, "no right to the LAN");
+
+    // A grant that is in use must not keep an admin from deleting the user.
+    world.exec_ok(0, "user delete ann");
+    let refusal = run(world, hub, "shop", "--fstab 'nas:/ /all nfs'");
+    assert_contains(&refusal, "no right to a share");
+
+    world.exec_ok(0, "user create bob --role operator --project blog");
+    assert_contains(&run(world, hub, "blog", "--memory 32M"), "created");
+    world.exec_ok(0, "user delete bob");
+    let refusal = run(world, hub, "blog", "--lan host");
+    assert_contains(&refusal, "no right to the LAN");
+}
+
+#[test]
 fn a_conflict_on_the_lan_names_the_address_and_a_remedy() {
     let (world, hub) = &mut boot_with_image();
     let ip = "--lan macvlan --lan-ip 10.77.0.70";
@@ -139,6 +160,24 @@ fn a_socket_has_only_its_project_until_an_admin_grants_more() {
     assert_contains(&world.exec(0, "user list").text, "sock-blog");
     world.exec_ok(0, "schedule delete blog-app");
     assert!(!world.exec(0, "user list").text.contains("sock-blog"));
+
+    // A rollback brings back a deleted user, but neither that user's socket nor a closed one.
+    world.exec_ok(0, "user create al --role operator");
+    for (project, user) in [("proxy", "al"), ("shop", "ann")] {
+        world.exec_ok(0, &format!("user socket grant {project} {user}"));
+        world.exec_ok(0, &format!("user delete {user}"));
+        world.exec_ok(0, "config rollback");
+        let sockets = world.exec_ok(0, "user socket list");
+        assert!(!sockets.contains(&format!(" {user} ")), "{sockets}");
+    }
+    let refusal = world.exec(0, "user socket grant shop ann").text;
+    assert_contains(&refusal, "its Docker socket is closed");
+
+    // A grant that is given again is no longer revoked.
+    world.exec_ok(0, "user socket grant proxy al");
+    world.exec_ok(0, "user create late --role reader");
+    world.exec_ok(0, "config rollback");
+    assert_contains(&world.exec_ok(0, "user socket list"), " al ");
 }
 
 #[test]

@@ -7,7 +7,8 @@
 use super::{CONNECTIONS, Docker, Lookup};
 use crate::config::capacity::Capacity;
 use crate::security::users::{
-    Authenticator, ClosedSocket, Role, User, is_limited_operator, own_user_name, socket_holder,
+    Authenticator, ClosedSocket, Role, User, is_limited_operator, limited_operators, own_user_name,
+    record_revocations, socket_holder, withdraw_socket,
 };
 use crate::subsystem::*;
 use crate::workloads::containers::Containers;
@@ -143,18 +144,12 @@ fn own_user(project: &str) -> User {
     }
 }
 
-fn limited_operator<'a>(config: &'a Configuration, project: &str) -> Option<&'a str> {
-    let mut users = config.all::<User>();
-    let (name, _) = users.find(|(name, user)| is_limited_operator(name, user, project))?;
-    Some(name)
-}
-
 fn why_without_user(config: &Configuration, project: &str) -> String {
     if let Some(closed) = config.get::<ClosedSocket>(project) {
         return closed.reason(project);
     }
-    match limited_operator(config, project) {
-        Some(name) => format!(
+    match limited_operators(config, project).next() {
+        Some((name, _)) => format!(
             "{name} may enter the containers of {project}, so its Docker socket needs a grant; an admin runs: user socket grant {project} {name}"
         ),
         None => format!("no user has the Docker socket of {project}; see user socket list"),
@@ -247,8 +242,16 @@ fn update_closed_sockets(
                 new.role >= Role::Operator && (!new.is_limited() || new.has_project(project))
             });
             if !may_still_enter {
-                withdraw(draft, project);
-                draft.put(project, &ClosedSocket { user: name.into() });
+                withdraw_socket(draft, project);
+                // Of several operators who have gone, remember one with the fewest rights.
+                let earlier = draft.get::<ClosedSocket>(project);
+                if earlier.is_none_or(|it| it.may_use_lan) {
+                    let closed = ClosedSocket {
+                        user: name.into(),
+                        may_use_lan: old.may_use_lan,
+                    };
+                    draft.put(project, &closed);
+                }
             }
         }
     }
@@ -271,20 +274,6 @@ fn put_own_user(config: &mut Configuration, project: &str, user: &User) -> Resul
     }
     config.put(&name, user);
     Ok(())
-}
-
-/// Takes a project's socket from whoever has it.
-fn withdraw(config: &mut Configuration, project: &str) {
-    let Some((name, mut user)) = socket_holder(config, project) else {
-        return;
-    };
-
-    if name == own_user_name(project) {
-        config.remove::<User>(&name);
-    } else {
-        user.sockets.retain(|it| it != project);
-        config.put(&name, &user);
-    }
 }
 
 fn project_argument(call: &Call) -> Result<ProjectName, Failure> {
@@ -319,8 +308,9 @@ fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn grant_view(call: &Call, cx: &mut KernelContext, project: ProjectName) -> CommandResult {
-    configure(call, cx, move |config, _| {
-        withdraw(config, project.as_str());
+    configure(call, cx, move |config, cx| {
+        withdraw_socket(config, project.as_str());
+        record_revocations(cx.config.current(), config);
         let reader = User {
             sockets: [project.as_str().into()].into(),
             sees_labels: true,
@@ -339,20 +329,22 @@ fn grant_user(
     project: ProjectName,
     name: String,
 ) -> CommandResult {
-    configure(call, cx, move |config, _| {
-        withdraw(config, project.as_str());
+    configure(call, cx, move |config, cx| {
+        withdraw_socket(config, project.as_str());
         let mut user = User::find(config, &name)?;
         user.sockets.push(project.as_str().into());
         config.put(&name, &user);
+        record_revocations(cx.config.current(), config);
         Ok(format!("the socket of {project} has the rights of {name}"))
     })
 }
 
 fn revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let project = project_argument(call)?;
-    configure(call, cx, move |config, _| {
-        withdraw(config, project.as_str());
-        if limited_operator(config, project.as_str()).is_some() {
+    configure(call, cx, move |config, cx| {
+        withdraw_socket(config, project.as_str());
+        record_revocations(cx.config.current(), config);
+        if limited_operators(config, project.as_str()).next().is_some() {
             return Ok(format!("the socket of {project} has no rights"));
         }
         Ok(format!(

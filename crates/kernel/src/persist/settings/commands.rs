@@ -2,7 +2,7 @@
 
 use super::confirmation;
 use super::{Lookup, SettingsStore};
-use crate::security::users::{describe_revived, exclude_revoked};
+use crate::security::users::{describe_revived, exclude_revoked, keep_closed_sockets};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::format;
@@ -279,6 +279,7 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
                         .or_else(previous)
                         .ok_or("the history has no change to undo")?;
                     *draft = at_revision(cx, target)?;
+                    keep_closed_sockets(cx.config.current(), draft);
                     missing = cx.config.replica.missing_after(target);
                     if number.is_none() && missing > 0 {
                         return Err("later revisions have left the history; name a revision".into());

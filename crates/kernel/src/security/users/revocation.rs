@@ -6,7 +6,7 @@
 //!
 //! Limits: the latest `REVOCATIONS_MAX` credentials.
 
-use super::{S3Key, SshKey, User};
+use super::{S3Key, SshKey, User, own_user_name};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -85,6 +85,11 @@ fn retain(config: &mut Configuration, keep: &mut dyn FnMut(Credential) -> bool) 
                 &hash.0,
                 format!("store password of {name}"),
             ))
+        });
+        user.sockets.retain(|project| {
+            let grant = format!("Docker socket of {project} for {name}");
+            // A project's own user comes and goes with the project, so its socket is no grant.
+            name == own_user_name(project) || keep(Credential::new(grant.as_bytes(), grant.clone()))
         });
 
         if user != old {

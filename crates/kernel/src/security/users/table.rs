@@ -244,6 +244,7 @@ impl UserTable {
         let is_own_user = holder.user() == UserId::named(&own_user_name(project));
         for (subject, user) in &self.users {
             if let Subject::User(id) = subject
+                && *subject != holder
                 && is_limited_operator(id.name(), user, project)
                 && (is_own_user || !user.has_rights_of(rights))
             {

@@ -8,7 +8,7 @@ use core::fmt;
 use rayos_base::crc32::crc32;
 use rayos_base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex, sha256};
 use rayos_base::failure::{Failure, excerpt};
-use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_base::sorted::SortedMap;
 use rayos_base::subject::UserId;
 use rayos_base::wall_time::WallTime;
 use rayos_config::{Configuration, Kind, Resource};
@@ -150,14 +150,6 @@ impl User {
     pub fn allows_bucket(&self, bucket: &str) -> bool {
         !self.is_limited() || self.buckets.iter().any(|it| it == bucket)
     }
-
-    fn is_limited_operator_of(&self, project: &str) -> bool {
-        let is_person =
-            !self.ssh_keys.is_empty() || !self.tokens.is_empty() || !self.certificates.is_empty();
-        // The project's own Docker socket is no other party than the project's containers.
-        let is_other = is_person || self.sockets.iter().any(|it| it != project);
-        is_other && self.role == Role::Operator && self.has_project(project)
-    }
 }
 
 /// Returns a user name that is made of `prefix` and the project's name.
@@ -169,25 +161,6 @@ pub(super) fn name_after_project(prefix: &str, project: &str) -> String {
         return name;
     }
     format!("{prefix}{:08x}", crc32(project.as_bytes()))
-}
-
-/// Returns the limited users who may enter the containers of a project.
-pub(crate) fn limited_operators<'a>(
-    config: &'a Configuration,
-    project: &'a str,
-) -> impl Iterator<Item = (&'a str, User)> {
-    let users = config.all::<User>();
-    users.filter(move |(_, user)| user.is_limited_operator_of(project))
-}
-
-/// Returns the projects that have any `limited_operators`.
-pub(crate) fn projects_of_limited_operators(config: &Configuration) -> SortedSet<String> {
-    let mut projects = SortedSet::new();
-    for (_, user) in config.all::<User>() {
-        let own = user.projects.iter();
-        projects.extend(own.filter(|it| user.is_limited_operator_of(it)).cloned());
-    }
-    projects
 }
 
 #[derive(Default, PartialEq, Eq, Serialize, Deserialize)]

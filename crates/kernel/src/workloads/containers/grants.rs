@@ -5,7 +5,7 @@
 //! runs after a failed update. So each container is checked too, together with its other rights.
 
 use super::shared_paths::SharedPath;
-use crate::security::users::limited_operators;
+use crate::security::users::{ClosedSocket, limited_operators};
 use alloc::format;
 use alloc::string::String;
 use rayos_config::Configuration;
@@ -33,12 +33,27 @@ pub(crate) fn check(config: &Configuration, spec: &ServiceSpec) -> Result<(), St
         ));
     }
 
-    if let Some(remedy) = missing_share_grant(config, spec, project)
-        && let Some((name, _)) = limited_operators(config, project).next()
+    // What an operator has started outlives that operator.
+    let closed = config.get::<ClosedSocket>(project);
+    if spec.network.lan.is_some()
+        && let Some(ClosedSocket { user, .. }) = closed.as_ref().filter(|it| !it.may_use_lan)
     {
         return Err(format!(
-            "{name} may enter the containers of {project}, but has no right to a share that they mount; see {remedy}"
+            "{user} could enter the containers of {project}, but had no right to the LAN; remove all of them, and deploy the project again"
         ));
+    }
+
+    if let Some(remedy) = missing_share_grant(config, spec, project) {
+        if let Some((name, _)) = limited_operators(config, project).next() {
+            return Err(format!(
+                "{name} may enter the containers of {project}, but has no right to a share that they mount; see {remedy}"
+            ));
+        }
+        if let Some(ClosedSocket { user, .. }) = closed {
+            return Err(format!(
+                "{user} could enter the containers of {project}, but had no right to a share that they mount; see {remedy}"
+            ));
+        }
     }
     Ok(())
 }

@@ -100,15 +100,23 @@ impl Container {
     /// CPU time.
     pub fn end_if_rights_lost(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
-        let is_between_slices =
-            self.state == State::Running && matches!(self.instance, InstanceSlot::Idle(_));
-        // Check only programs that are about to run, so that blocked ones cost nothing.
-        if is_between_slices
-            && (self.due.is_some_and(|due| due <= now) || self.is_linux())
+        let may_run = match self.state {
+            // Check only programs that are about to run, so that blocked ones cost nothing.
+            State::Running => self.due.is_some_and(|due| due <= now) || self.is_linux(),
+            // A pause and a stop are up to the container's machine, which its project can take over.
+            State::Paused | State::Stopping => self.linux.has_process(),
+            _ => false,
+        };
+        if may_run
+            && matches!(self.instance, InstanceSlot::Idle(_))
             && self.checked != Some(self.rights(cx))
             && let Err(why) = self.check_rights(cx)
         {
-            self.on_program_ended(now, State::Failed, format_args!("{why}"));
+            let state = match self.state {
+                State::Stopping => State::Stopped,
+                _ => State::Failed,
+            };
+            self.on_program_ended(now, state, format_args!("{why}"));
         }
     }
 

@@ -258,24 +258,27 @@ fn check_container_name(
     }
 }
 
-/// Refuses to occupy a fixed address that a container of somebody else's project has.
+/// Refuses a fixed address that a container of somebody else's project has.
 ///
-/// A stopped container does not occupy its addresses, so the user could otherwise keep it from starting.
+/// A stopped container does not occupy its addresses, so the user could otherwise keep it from starting. The user's
+/// own container counts even if it is stopped, because this check would hold it against another limited user.
 fn check_fixed_addresses(
     cx: &KernelContext,
     user: &User,
     draft: &Configuration,
     key: &ResourceKey,
 ) -> Result<(), Failure> {
-    let Some(new) = with_occupied_addresses(draft, key)? else {
+    let Some((new, is_dormant)) = with_fixed_address(draft, key)? else {
         return Ok(());
     };
-    let old = with_occupied_addresses(cx.config.current(), key)?;
+    // A container may keep the address that it has, unless it begins to occupy that address.
+    let old = with_fixed_address(cx.config.current(), key)?;
+    let old = old.filter(|(_, was_dormant)| is_dormant || !was_dormant);
 
     let is_own = |it: &ContainerSettings| project_name(it).is_some_and(|it| user.has_project(&it));
     let all = all_services(draft).chain(all_containers(draft));
     for other in all.filter(|it| !is_own(it)) {
-        let held = old.as_ref().and_then(|it| common_address(it, &other));
+        let held = old.as_ref().and_then(|(it, _)| common_address(it, &other));
         if let Some(address) = common_address(&new, &other)
             && held != Some(address)
         {
@@ -285,22 +288,21 @@ fn check_fixed_addresses(
     Ok(())
 }
 
-/// Returns the settings of a service that has a fixed address, unless it is a stopped Docker container.
-fn with_occupied_addresses(
+/// Returns the settings of a service with a fixed address, and `is_dormant`.
+fn with_fixed_address(
     config: &Configuration,
     key: &ResourceKey,
-) -> Result<Option<ContainerSettings>, Failure> {
+) -> Result<Option<(ContainerSettings, bool)>, Failure> {
     let resource = ServiceResource::get(config, Binding::Cluster, &key.name);
-    let occupies_address = resource.is_some_and(|it| {
+    let resource = resource.filter(|it| {
         let network = &it.spec.network;
         let mut joined = network.memberships.iter();
-        let has_address = network.lan_ip.is_some() || joined.any(|it| !it.addresses.is_empty());
-        has_address && !it.is_dormant()
+        network.lan_ip.is_some() || joined.any(|it| !it.addresses.is_empty())
     });
-    if !occupies_address {
+    let Some(resource) = resource else {
         return Ok(None);
-    }
-    Ok(definition_at(config, key)?.map(|it| it.settings))
+    };
+    Ok(definition_at(config, key)?.map(|it| (it.settings, resource.is_dormant())))
 }
 
 /// Returns a fixed address that both containers have, on the LAN or in one network.

@@ -15,7 +15,7 @@ use super::networks::ContainerNetworkResource;
 use super::ports::{NamesByService, compose_containers};
 use super::{Lookup, Scheduler};
 use crate::net::directory::KnownProjects;
-use crate::security::users::{User, projects_of_limited_operators};
+use crate::security::users::{ClosedSocket, User, projects_of_limited_operators};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::containers::network::peers::ConfinedProject;
 use crate::workloads::containers::service::record::{ContainerRecord, is_one_off, key_of};
@@ -58,6 +58,7 @@ pub(super) const CONTROLLER: Controller = Controller {
         Schema::of::<AddressResource>(),
         Schema::of::<SharedPath>(),
         Schema::of::<User>(),
+        Schema::of::<ClosedSocket>(),
     ],
     check,
     apply,

@@ -5,6 +5,7 @@ use crate::api::docker_client::DockerClient;
 use crate::assert_contains;
 use rayos_base::time::Duration;
 use rayos_sim::peer::Peer;
+use rayos_sim::programs;
 use serde_json::{Value, json};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -67,6 +68,15 @@ fn assert_is_stand_in(address: Ipv4Addr) {
     assert!((241..255).contains(&address.octets()[0]), "{address}");
 }
 
+/// Returns the program `dial`, with a buffer of 255 bytes in place of the 15 for a status line.
+fn dial_with_whole_answer() -> Vec<u8> {
+    const BUFFER: [u8; 8] = [0, 0x10, 0, 0, 15, 0, 0, 0];
+    let mut program = programs::compile("dial").unwrap();
+    let offset = program.windows(8).position(|it| it == BUFFER).unwrap();
+    program[offset + 4] = 255;
+    program
+}
+
 #[test]
 fn an_ipv6_client_is_neither_local_nor_private() {
     let mut home = Home::with_one_node();
@@ -115,6 +125,14 @@ fn no_proxy_of_a_node_makes_a_client_look_local_on_any_node() {
         let fetch = format!("net fetch https://10.77.0.2:400{node}/");
         home.wait_for(&fetch, "client=10.77.0.1");
     }
+
+    // A program writes its own X-Forwarded-For, so it must not pass for the mesh.
+    let world = &mut home.site.world;
+    world
+        .put_file(0, "dial.wasm", &dial_with_whole_answer())
+        .unwrap();
+    world.exec_ok(0, "containers create dial.wasm -m 128K --connect web2:80");
+    home.wait_for("containers exec dial web2 80", "client=10.");
 
     home.site.world.exec_ok(0, "mesh set web2 --tls cluster");
     let seen = home.seen_address(ipv4_client, "10.77.0.1:8000", "web2");

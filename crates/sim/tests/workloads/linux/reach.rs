@@ -96,6 +96,19 @@ fn a_version_that_was_rolled_back_to_ends_when_its_grant_is_revoked() {
     home.wait_for("schedule", "rolled back");
 
     for (grant, reason) in GRANTS {
+        // A pause is no shelter, because a privileged neighbour in the machine can end it.
+        if grant.contains("shared") {
+            let list = home
+                .site
+                .world
+                .exec_ok(0, "containers list | match running");
+            let name = list
+                .split_whitespace()
+                .find(|it| it.starts_with("shop-web-"));
+            let pause = format!("containers pause {}", name.unwrap());
+            home.site.world.exec_ok(0, &pause);
+        }
+
         let revocation = grant.replace("grant", "revoke");
         home.site.world.exec_ok(0, &revocation);
         home.wait_for("schedule show shop-web", reason);

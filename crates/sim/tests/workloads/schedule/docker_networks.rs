@@ -397,20 +397,24 @@ fn a_limited_user_takes_no_address_of_a_stopped_container_of_others() {
     let mut site = Site::with_proxy();
     let mut shop = site.run_as_user("shop", SHOP, &["app"]);
     let endpoint = json!({ "IPAMConfig": { "IPv4Address": "10.77.0.98" } });
-    site.create_plain("gateway", json!({}), 201);
-    let body = json!({ "Container": "gateway", "EndpointConfig": endpoint });
-    site.docker("POST /networks/shop_lan/connect", &body.to_string(), 200);
-
-    let body = json!({
+    let thief = json!({
         "Image": "web",
         "HostConfig": { "Memory": 256 << 10, "NetworkMode": "shop_lan" },
         "NetworkingConfig": { "EndpointsConfig": { "shop_lan": endpoint } },
     });
-    let create = "POST /containers/create?name=shop-thief";
-    shop.expect(&mut site.world, create, &body.to_string(), 201);
-    let start = "POST /containers/shop-thief/start";
+    let create = "POST /containers/create?name=shop-early";
+    shop.expect(&mut site.world, create, &thief.to_string(), 201);
+
+    site.create_plain("gateway", json!({}), 201);
+    let body = json!({ "Container": "gateway", "EndpointConfig": endpoint });
+    site.docker("POST /networks/shop_lan/connect", &body.to_string(), 200);
+
+    let start = "POST /containers/shop-early/start";
     shop.expect(&mut site.world, start, "", 403);
-    site.start_web("gateway");
+    // Even a container that never starts would lock out a holder who is a limited user too.
+    let create = "POST /containers/create?name=shop-late";
+    shop.expect(&mut site.world, create, &thief.to_string(), 403);
+    site.docker("POST /containers/gateway/start", "", 204);
 }
 
 #[test]

@@ -679,8 +679,19 @@ impl ContainerNetwork {
             .service_addresses()
             .find(|(address, service)| *address == to.address && service.port == to.port);
         let random = usize::from_le_bytes(cx.random_bytes());
-        let directory = cx.get::<Network>().directory.entries();
-        if let Some((_, service)) = service
+        let network = cx.get::<Network>();
+        let directory = network.directory.entries();
+        let linux_replicas = service.and_then(|(_, it)| directory.linux_replicas.get(&it.host));
+        let is_for_linux = linux_replicas.is_some();
+        if let Some(replicas) = linux_replicas {
+            // At its port in the mesh, a Linux replica would take the program for its trusted proxy.
+            let router = network.container_router.borrow();
+            let reachable = Vec::from_iter(replicas.iter().filter(|it| router.can_reach(**it)));
+            if reachable.is_empty() {
+                return Err(Errno::ConnectionRefused);
+            }
+            to.address = IpAddr::V4(*reachable[random % reachable.len()]);
+        } else if let Some((_, service)) = service
             && let Some(replicas) = directory.listings.get(&service.host)
         {
             if replicas.is_empty() {
@@ -704,6 +715,8 @@ impl ContainerNetwork {
         }
 
         let source = own_address.or_else(|| from.floating_source(to.address, cx));
+        // The router takes connections to Linux replicas from the node's own address.
+        let source = source.filter(|_| !is_for_linux);
         self.connect(source, to, tls_mode, cx)
     }
 
