@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::mem;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::os::unix::process::ExitStatusExt;
@@ -29,6 +28,7 @@ use rustix::thread::{ThreadNameSpaceType, UnshareFlags, move_into_thread_name_sp
 
 use crate::cgroup::Cgroup;
 use crate::disk::MountedVolume;
+use crate::network_mount::Shares;
 use crate::stdio::StandardStreams;
 use crate::stream::NodeStream;
 use crate::{lock, network, network_mount, reaper, rootfs, seccomp, spawn, sys, sysctl, user};
@@ -66,8 +66,8 @@ struct Invocation {
     is_first: bool,
     /// Only the first process has it.
     docker_socket: Option<UnixListener>,
-    /// The mounts of the network shares. Only the first process has them.
-    shares: Vec<OwnedFd>,
+    /// Only the first process has them.
+    shares: Option<Arc<Shares>>,
     /// On top of the container's variables.
     environment: Vec<String>,
     working_directory: Option<String>,
@@ -137,8 +137,9 @@ fn create_namespaces(spec: &ContainerSpec, stream: &NodeStream) -> Result<Invoca
     for (name, value) in &spec.options.sysctls {
         sysctl(name, value)?;
     }
-    let shares = network_mount::open_all(spec, stream)?;
-    let docker_socket = rootfs::enter(spec, &shares)?;
+    let shares = network_mount::open_all(spec, stream)?.map(Arc::new);
+    let trees = shares.as_ref().map_or(&[][..], |it| &it.trees);
+    let docker_socket = rootfs::enter(spec, trees)?;
     stream.send(&Event::Mounted)?;
     let command: ContainerCommand = stream.receive()?;
     ensure!(command == ContainerCommand::Run, "the start was cancelled");
@@ -203,7 +204,7 @@ impl StartedContainer {
             streams: StandardStreams::open(exec.io)?,
             is_first: false,
             docker_socket: None,
-            shares: Vec::new(),
+            shares: None,
             environment: exec.environment,
             working_directory: exec.working_directory,
         })
@@ -323,7 +324,6 @@ impl ContainerProcess {
         stream: &NodeStream,
         enter: impl FnOnce(&ContainerSpec, &NodeStream) -> Result<Invocation> + Send + 'static,
     ) -> Result<Self> {
-        let shares = setup.spec.options.network_mounts.clone();
         let setup = setup.clone();
         let stream = NodeStream(stream.0.try_clone()?);
         let cgroup = setup.cgroup.procs_file()?;
@@ -355,11 +355,11 @@ impl ContainerProcess {
             // The receivers wait for these messages.
             match create() {
                 Ok((mut child, process)) => {
-                    let is_first = process.invocation.is_first;
+                    let shares = process.invocation.shares.clone();
                     let _ = process_sender.send(Ok(process));
                     let _ = status_sender.send(child.wait()?);
-                    if is_first {
-                        network_mount::unmount_all(&shares);
+                    if let Some(shares) = shares {
+                        shares.detach();
                     }
                 }
                 Err(error) => drop(process_sender.send(Err(error))),
@@ -380,7 +380,9 @@ impl ContainerProcess {
         })?;
         // The thread ends once it has unmounted the shares. Closing them still needs the container's network.
         let _ = self.status.recv_timeout(UNMOUNT_TIMEOUT);
-        network_mount::close_all(mem::take(&mut self.invocation.shares), UNMOUNT_TIMEOUT);
+        if let Some(shares) = self.invocation.shares.take() {
+            network_mount::close_all(shares, UNMOUNT_TIMEOUT);
+        }
 
         result?;
         let code = status.code().unwrap_or(128 + status.signal().unwrap_or(0));

@@ -3,9 +3,10 @@
 use std::fs::{self, File};
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, UnmountFlags, fsconfig_create,
     fsconfig_set_flag, fsconfig_set_string, fsmount, fsopen, move_mount, unmount,
 };
-use rustix::process::Pid;
+use rustix::process::{Pid, fchdir};
 use rustix::thread::UnshareFlags;
 
 use crate::stream::NodeStream;
@@ -33,14 +34,41 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a mount that waits for its server looks whether the node has cancelled the start.
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns a detached mount for each of the container's shares. The calling thread must be in the container's network
-/// and UTS namespaces, but still have the init's root, so that no file of the image takes part in resolving names.
-pub fn open_all(spec: &ContainerSpec, stream: &NodeStream) -> Result<Vec<OwnedFd>> {
-    let mounts = &spec.options.network_mounts;
-    if mounts.is_empty() {
-        return Ok(Vec::new());
+/// The mounts of a container's shares.
+pub struct Shares {
+    pub trees: Vec<OwnedFd>,
+    /// The init's `/proc/self/fd`. Its links lead to the mounts without a lookup, which could wait for a server.
+    descriptors: File,
+}
+
+impl Shares {
+    /// Takes the shares out of the container's mount namespace. This needs no server, because `trees` still refers to
+    /// them. Otherwise the namespace might end after `close_all`, and its disks would be released only after the shares.
+    pub fn detach(&self) {
+        self.unmount_all(UnmountFlags::DETACH);
     }
 
+    /// The calling thread must be in the container's mount namespace. It loses its working directory.
+    fn unmount_all(&self, flags: UnmountFlags) {
+        if fchdir(&self.descriptors).is_err() {
+            return;
+        }
+        for tree in &self.trees {
+            // An inner mount may have gone with the outer one.
+            let _ = unmount(tree.as_raw_fd().to_string(), flags);
+        }
+    }
+}
+
+/// Makes a detached mount for each of the container's shares. The calling thread must be in the container's network
+/// and UTS namespaces, but still have the init's root, so that no file of the image takes part in resolving names.
+pub fn open_all(spec: &ContainerSpec, stream: &NodeStream) -> Result<Option<Shares>> {
+    let mounts = &spec.options.network_mounts;
+    if mounts.is_empty() {
+        return Ok(None);
+    }
+
+    let descriptors = File::open("/proc/self/fd").context("cannot open /proc/self/fd")?;
     sys::unshare(UnshareFlags::NEWNS).context("cannot create a mount namespace")?;
     fs::create_dir_all(STAGING_PATH)?;
     fs::create_dir_all("/etc")?;
@@ -59,7 +87,8 @@ pub fn open_all(spec: &ContainerSpec, stream: &NodeStream) -> Result<Vec<OwnedFd
         open(mount, stream)
             .with_context(|| format!("cannot mount {} at {:?}", mount.device, mount.path))
     });
-    trees.collect()
+    let trees = trees.collect::<Result<_>>()?;
+    Ok(Some(Shares { trees, descriptors }))
 }
 
 fn open(mount: &NetworkMount, stream: &NodeStream) -> Result<OwnedFd> {
@@ -105,27 +134,14 @@ fn connect_unless_cancelled(mount: &NetworkMount, stream: &NodeStream) -> Result
 /// Ends the sessions with the servers, by closing the last references to the mounts. That takes minutes if a server is
 /// down, so another thread does it. The calling thread must not be in the container's mount namespace, which the other
 /// thread would keep alive, and with it the mounts of the container's disks.
-pub fn close_all(trees: Vec<OwnedFd>, timeout: Duration) {
-    if trees.is_empty() {
-        return;
-    }
-
+pub fn close_all(shares: Arc<Shares>, timeout: Duration) {
     let (sender, receiver) = mpsc::channel::<()>();
     spawn(move || {
-        drop(trees);
+        drop(shares);
         drop(sender);
         Ok(())
     });
     let _ = receiver.recv_timeout(timeout);
-}
-
-/// Takes the shares out of the container's mount namespace. This needs no server, because the descriptors for
-/// `close_all` still refer to them. The calling thread must have the container's root.
-pub fn unmount_all(mounts: &[NetworkMount]) {
-    for mount in mounts {
-        // An inner mount has gone with the outer one.
-        let _ = unmount(&mount.path, UnmountFlags::DETACH);
-    }
 }
 
 fn is_server_down(error: &anyhow::Error) -> bool {
