@@ -11,9 +11,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rayos_oci::{
@@ -37,6 +37,12 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 /// Enough reads to empty a terminal. Reading to the end would wait for children that outlive the process.
 const READS_AFTER_EXIT_MAX: usize = 32;
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a killed container may still write to its shares. The node would soon end the whole machine instead.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
+const ABORT_INTERVAL: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 500_000_000,
+};
 
 static CONTAINERS: Mutex<BTreeMap<u32, Arc<StartedContainer>>> = Mutex::new(BTreeMap::new());
 
@@ -44,6 +50,8 @@ static CONTAINERS: Mutex<BTreeMap<u32, Arc<StartedContainer>>> = Mutex::new(BTre
 pub struct ContainerSetup {
     pub spec: ContainerSpec,
     pub cgroup: Cgroup,
+    /// When the first process first got SIGKILL.
+    killed_at: OnceLock<Instant>,
 }
 
 pub struct StartedContainer {
@@ -99,7 +107,11 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     let cgroup =
         Cgroup::create(spec.id, &spec.resources).context("cannot create the control group")?;
 
-    let setup = Arc::new(ContainerSetup { spec, cgroup });
+    let setup = Arc::new(ContainerSetup {
+        spec,
+        cgroup,
+        killed_at: OnceLock::new(),
+    });
     let mut process = ContainerProcess::start(&setup, stream, create_namespaces)?;
     let container = Arc::new(StartedContainer {
         setup: setup.clone(),
@@ -179,6 +191,28 @@ pub fn maybe_stop_all(grace_max: Duration) -> bool {
     !containers.is_empty()
 }
 
+impl ContainerSetup {
+    /// Sends a signal to the first process.
+    fn signal(&self, pidfd: &OwnedFd, signal: i32) {
+        if signal == libc::SIGKILL {
+            self.killed_at.get_or_init(Instant::now);
+        }
+        sys::send_signal(pidfd, signal);
+    }
+
+    /// Waits until the first process has ended. An exiting process closes its files, which waits for their server in
+    /// spite of SIGKILL. Each aborted request may be followed by another.
+    fn wait_for_exit(&self, pidfd: &OwnedFd, shares: &Shares) {
+        let mut fds = [PollFd::new(pidfd, PollFlags::IN)];
+        while retry_on_intr(|| poll(&mut fds, Some(&ABORT_INTERVAL))) == Ok(0) {
+            let killed_at = self.killed_at.get();
+            if killed_at.is_some_and(|it| it.elapsed() >= FLUSH_TIMEOUT) {
+                shares.abort_requests();
+            }
+        }
+    }
+}
+
 impl StartedContainer {
     pub fn docker_socket(&self) -> Result<UnixListener> {
         let listener = self.docker_socket.as_ref().context("no Docker socket")?;
@@ -220,7 +254,7 @@ impl StartedContainer {
                 signal,
                 grace_seconds,
             } => self.stop(signal, Duration::from_secs(grace_seconds)),
-            ContainerCommand::Signal(signal) => sys::send_signal(&self.pidfd, signal),
+            ContainerCommand::Signal(signal) => self.setup.signal(&self.pidfd, signal),
             ContainerCommand::Input(bytes) => streams.unwritten.extend(bytes),
             // A terminal has no end, and the next client may type into it.
             ContainerCommand::CloseInput => streams.has_input_ended = !streams.is_terminal,
@@ -232,7 +266,7 @@ impl StartedContainer {
             // This signal also ends a frozen process.
             ContainerCommand::Kill => {
                 self.is_killed.store(true, Ordering::Relaxed);
-                sys::send_signal(&self.pidfd, libc::SIGKILL);
+                self.setup.signal(&self.pidfd, libc::SIGKILL);
             }
         }
         Ok(())
@@ -240,10 +274,16 @@ impl StartedContainer {
 
     fn stop(&self, signal: Option<i32>, grace: Duration) {
         let pidfd = self.pidfd.clone();
-        sys::send_signal(&pidfd, signal.unwrap_or(self.stop_signal));
+        self.setup
+            .signal(&pidfd, signal.unwrap_or(self.stop_signal));
+
+        // The timer must not keep the control group of a container that has ended.
+        let setup = Arc::downgrade(&self.setup);
         spawn(move || {
             thread::sleep(grace);
-            sys::send_signal(&pidfd, libc::SIGKILL);
+            if let Some(setup) = setup.upgrade() {
+                setup.signal(&pidfd, libc::SIGKILL);
+            }
             Ok(())
         });
     }
@@ -330,7 +370,7 @@ impl ContainerProcess {
         let (process_sender, process) = mpsc::channel();
         let (status_sender, status) = mpsc::channel();
 
-        let create = move || -> Result<(Child, Self)> {
+        let create = move |setup: &ContainerSetup| -> Result<(Child, Self)> {
             let invocation = enter(&setup.spec, &stream)?;
             let mut child = invocation.spawn(&setup.spec, cgroup.into())?;
             let pid = Pid::from_child(&child);
@@ -353,10 +393,15 @@ impl ContainerProcess {
 
         spawn(move || {
             // The receivers wait for these messages.
-            match create() {
+            match create(&setup) {
                 Ok((mut child, process)) => {
                     let shares = process.invocation.shares.clone();
+                    let pidfd = process.pidfd.clone();
                     let _ = process_sender.send(Ok(process));
+                    if let Some(shares) = &shares {
+                        setup.wait_for_exit(&pidfd, shares);
+                    }
+
                     let _ = status_sender.send(child.wait()?);
                     if let Some(shares) = shares {
                         shares.detach();
@@ -375,6 +420,9 @@ impl ContainerProcess {
         let status = self.status.try_recv().or_else(|_| {
             if result.is_err() {
                 let _ = kill_process_group(self.pid, Signal::KILL);
+                if self.invocation.is_first {
+                    container.setup.killed_at.get_or_init(Instant::now);
+                }
             }
             self.status.recv()
         })?;

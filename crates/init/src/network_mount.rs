@@ -48,6 +48,13 @@ impl Shares {
         self.unmount_all(UnmountFlags::DETACH);
     }
 
+    /// Makes the pending requests to the servers fail. The shares stay mounted, because `trees` keeps them busy.
+    ///
+    /// Containers share an NFS superblock only if they share a network namespace, so only a pod's members notice.
+    pub fn abort_requests(&self) {
+        self.unmount_all(UnmountFlags::FORCE);
+    }
+
     /// The calling thread must be in the container's mount namespace. It loses its working directory.
     fn unmount_all(&self, flags: UnmountFlags) {
         if fchdir(&self.descriptors).is_err() {

@@ -102,9 +102,11 @@ END
     is song docker exec player-app-1 cat /music/a.mp3
     eventually lacks 'does not answer' ssh "$ADDRESS" status problems
 
-    # Neither an unmount nor a mount that waits for the server holds up a stop. Each would take two minutes.
+    # No open file, unmount or mount that waits for the server holds up a stop. Each would take over a minute.
+    docker exec -d player-app-1 sh -c 'while echo line; do sleep 1; done > /music/log'
+    eventually has line docker exec player-app-1 cat /music/log
     docker pause shared_srv_music-nfs-1
-    timeout 100 ssh "$ADDRESS" project delete player --volumes
+    timeout 60 ssh "$ADDRESS" project delete player --volumes
     compose player create
     exits 124 timeout 30 docker start player-app-1
     timeout 70 ssh "$ADDRESS" project delete player --volumes
