@@ -103,7 +103,7 @@ pub fn largest_borrower() -> Option<Arc<StartedContainer>> {
 pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     let stop_signal = signal_number(&spec.stop_signal)
         .with_context(|| format!("unknown stop signal {:?}", spec.stop_signal))?;
-    let namespace = network::join(&spec.network, &spec.hostname)?;
+    let namespace = network::join(&spec)?;
     let cgroup =
         Cgroup::create(spec.id, &spec.resources).context("cannot create the control group")?;
 

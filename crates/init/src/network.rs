@@ -16,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use rayos_oci::{HostPort, LanSpec, NetworkSpec};
+use rayos_oci::{ContainerSpec, HostPort, LanSpec, NetworkSpec};
 use rustix::net::netdevice::name_to_index;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
@@ -81,7 +81,8 @@ struct LanAddress {
 pub struct NamespaceGuard(Ipv4Addr);
 
 /// Creates the container's namespace, unless its pod has one. Waits until it has its address on the LAN.
-pub fn join(spec: &NetworkSpec, hostname: &str) -> Result<NamespaceGuard> {
+pub fn join(container: &ContainerSpec) -> Result<NamespaceGuard> {
+    let spec = &container.network;
     let address = spec.address.into();
     let mut namespaces = lock(&NAMESPACES);
     let namespace = match namespaces.entry(address) {
@@ -89,6 +90,7 @@ pub fn join(spec: &NetworkSpec, hostname: &str) -> Result<NamespaceGuard> {
         Entry::Vacant(entry) => entry.insert(in_new_thread(|| Namespace::create(spec))?),
     };
     namespace.member_count += 1;
+    namespace.add_peer_subnets(&container.peer_subnets);
     let lan_address = namespace.lan_address.clone();
     drop(namespaces);
     let guard = NamespaceGuard(address);
@@ -98,7 +100,7 @@ pub fn join(spec: &NetworkSpec, hostname: &str) -> Result<NamespaceGuard> {
     if let Some(lan) = spec.lan.filter(|_| !lan_address.is_configured) {
         lan_address.dhcp = in_new_thread(|| {
             enter(spec)?;
-            lan::configure(lan.fixed, hostname)
+            lan::configure(lan.fixed, &container.hostname)
         })?;
         lan_address.is_configured = true;
     }
@@ -286,6 +288,23 @@ impl Namespace {
                 .context("cannot change the routing rules")?;
         }
         Ok(())
+    }
+
+    /// Makes the subnets local for servers that accept only the subnets of their links, as dnsmasq does.
+    ///
+    /// No peer has a subnet's first address. On the loopback link, it gets no route and is never chosen as a source, and
+    /// programs that look for the container's address do not find it. ipvlan would give it to only one container.
+    fn add_peer_subnets(&self, subnets: &[([u8; 4], u8)]) {
+        for (first, prefix_length) in subnets {
+            let address: [&[u8]; _] = [
+                &[INET, *prefix_length, 0, libc::RT_SCOPE_HOST],
+                &LOOPBACK_INDEX.to_le_bytes(),
+                &attribute(libc::IFA_LOCAL, first),
+                &attribute(IFA_FLAGS, &IFA_F_NOPREFIXROUTE.to_le_bytes()),
+            ];
+            // Another member of the pod may have added it.
+            let _ = self.netlink.request(libc::RTM_NEWADDR, &address);
+        }
     }
 
     fn configure(&self, spec: &NetworkSpec) -> Result<()> {

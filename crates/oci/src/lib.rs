@@ -251,6 +251,8 @@ pub struct ContainerSpec {
     pub options: LinuxOptions,
     pub resources: ContainerResources,
     pub io: ProcessIo,
+    /// The first address and the prefix length of each subnet from which peers with a fixed address connect.
+    pub peer_subnets: Vec<([u8; 4], u8)>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

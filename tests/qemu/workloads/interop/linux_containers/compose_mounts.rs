@@ -36,6 +36,8 @@ fn binds_and_anonymous_volumes_outlast_an_update_but_not_their_project() -> Resu
         ("shop-worker-1 test ! -e /srv2/a", ""),
         ("shop-worker-1 wget -qO- front", "hello from busybox"),
         ("shop-worker-1 wget -qO- 172.20.0.2", "hello from busybox"),
+        // Linux has the subnet's broadcast address only if a link is in that subnet.
+        ("shop-worker-1 cat /proc/net/fib_trie", "172.20.0.255"),
     ] {
         site.expect(&format!("containers exec {command}"), true, text)?;
     }

@@ -620,6 +620,7 @@ impl ContainerTable {
         let mut spec = image.process.clone().into_spec(&settings);
         spec.environment.append(&mut wasi.environment);
         spec.secrets = take(&mut wasi.secrets);
+        spec.peer_subnets = settings.peer_subnets(cx.config.current());
         if let Some(localtime) = &settings.spec.mounts.localtime {
             spec.time_zone = Some(super::time_zone::resolve(cx.config.current(), localtime)?);
         }

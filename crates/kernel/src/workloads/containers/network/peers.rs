@@ -21,14 +21,19 @@ use crate::net::network::Network;
 use crate::workloads::containers::container::Container;
 use crate::workloads::containers::service::settings::ContainerSettings;
 use crate::workloads::name::Name;
+use crate::workloads::schedule::networks::ContainerNetworkResource;
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::net::Ipv4Addr;
+use core::net::{IpAddr, Ipv4Addr};
 use rayos_compose::model::DEFAULT_NETWORK;
-use rayos_config::{Kind, Resource};
+use rayos_config::{Configuration, Kind, Resource};
+use rayos_docker::networks::subnets;
+use rayos_ip::forwarding::is_on_container_network;
 use rayos_service::network::NetworkMembership;
+use rayos_service::project::ProjectName;
+use rayos_socket::address::Prefix;
 use rayos_socket::packet::Endpoint;
 use rayos_workloads::peers::PeerScope;
 use rayos_workloads::virtual_address::AddressBlock;
@@ -38,6 +43,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const BRIDGE_NETWORK: &str = "bridge";
 /// Docker's network `none`. The containers that join it do not reach each other.
 pub(crate) const NO_NETWORK: &str = "none";
+const PEER_SUBNETS_MAX: usize = 32;
 
 /// Marks a project in which a limited user has chosen a name, an address or a port. The mark stays when that user is
 /// deleted, because those choices stay too.
@@ -335,6 +341,39 @@ impl ContainerSettings {
         let mut joined = self.spec.network.memberships.clone();
         joined.extend(self.own_networks().map(|it| NetworkMembership::new(&it)));
         joined
+    }
+
+    /// Returns the subnets from which peers with a fixed address connect, for `ContainerSpec::peer_subnets`.
+    pub(crate) fn peer_subnets(&self, config: &Configuration) -> Vec<([u8; 4], u8)> {
+        // A container on the LAN sees no fixed addresses.
+        if self.spec.network.lan.is_some() {
+            return Vec::new();
+        }
+
+        // A limited user could choose a subnet that makes another project's server trust strangers.
+        let is_trusted = |network: &ContainerNetworkResource| {
+            let project = network.project.as_deref();
+            let is_own = project.is_some() && project == self.project().map(ProjectName::as_str);
+            let is_confined = project.is_some_and(|it| config.contains::<ConfinedProject>(it));
+            is_own || !(network.confined || is_confined)
+        };
+        let joined = self.joined_networks().into_iter();
+        let networks = joined.filter_map(|it| config.get::<ContainerNetworkResource>(&it.network));
+        let all = networks
+            .filter(is_trusted)
+            .flat_map(|it| subnets(&it.details));
+
+        let usable =
+            all.filter_map(
+                |(base, length)| match Prefix::new(base, length).network().address {
+                    // In a smaller subnet, the first address is that of a host.
+                    IpAddr::V4(first) if length <= 30 && !is_on_container_network(first.into()) => {
+                        Some((first.octets(), length))
+                    }
+                    _ => None,
+                },
+            );
+        usable.take(PEER_SUBNETS_MAX).collect()
     }
 
     pub(crate) fn membership(&self, network: &str) -> Option<NetworkMembership> {
