@@ -273,6 +273,7 @@ impl DhcpClient {
     #[inline(never)]
     fn discover(&mut self, mut exchange: Exchange, now: Instant, out: &mut DhcpOutputs) -> State {
         exchange.stamp_seconds(now);
+        self.maybe_request_expired(&exchange, now, out);
         let message = self.identity.discover(&exchange, self.previous_address);
         self.broadcast(message, out);
         exchange.on_sent(now, &mut self.prng);

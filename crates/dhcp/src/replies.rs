@@ -90,7 +90,7 @@ impl DhcpClient {
     }
 
     /// Checks that the reply comes from a server that the request was addressed to.
-    fn check_server(state: &State, reply: &Reply<'_>) -> Result<(), DhcpError> {
+    fn check_server(&self, state: &State, reply: &Reply<'_>) -> Result<(), DhcpError> {
         let server = reply.message.server.ok_or(DhcpError::Server)?;
         let expected = match state {
             State::Requesting { offer, .. } => {
@@ -102,6 +102,7 @@ impl DhcpClient {
             }
             State::Renewing { held, .. } => Some(held.lease.server),
             State::InitReboot { .. } | State::Rebinding { .. } => None,
+            State::Selecting { .. } if self.expired_address().is_some() => None,
             _ => return Err(DhcpError::Unexpected),
         };
         if expected.is_none_or(|expected| expected == server) {
@@ -113,7 +114,7 @@ impl DhcpClient {
 
     #[inline(never)]
     fn on_ack(&mut self, state: State, reply: &Reply<'_>, out: &mut DhcpOutputs) -> State {
-        if let Err(error) = Self::check_server(&state, reply) {
+        if let Err(error) = self.check_server(&state, reply) {
             return self.reject(error, state);
         }
         let Some(exchange) = state.exchange().copied() else {
@@ -170,13 +171,14 @@ impl DhcpClient {
     /// Looks for another address after a NAK. The delay before the next attempt grows with each consecutive NAK.
     #[inline(never)]
     fn on_nak(&mut self, state: State, reply: &Reply<'_>, out: &mut DhcpOutputs) -> State {
-        if let Err(error) = Self::check_server(&state, reply) {
+        if let Err(error) = self.check_server(&state, reply) {
             return self.reject(error, state);
         }
         let now = reply.now;
         let address = match &state {
             State::Requesting { offer, .. } => Some(offer.address),
             State::InitReboot { address, .. } => Some(*address),
+            State::Selecting { .. } => self.expired_address(),
             state => state.active_lease().map(|held| held.lease.address),
         };
         if let State::Requesting { offer, .. } = &state {

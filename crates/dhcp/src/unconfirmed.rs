@@ -15,7 +15,7 @@ use crate::client::DhcpClient;
 use crate::conflict::{ConflictAction, Defence, ObservedArp, Probe, ProbeStep};
 use crate::lease::{LEASE_INFINITE, LEASE_SECONDS_MIN, Lease};
 use crate::replies::DhcpErrorCounts;
-use crate::state::{ActiveLease, DhcpEventKind, State};
+use crate::state::{ActiveLease, DhcpEventKind, Exchange, State};
 use crate::timing::{REFUSED_GRACE, STANDARD_PROBE};
 use crate::wire::{DhcpMessage, DhcpMessageType};
 use crate::{DhcpOutput, DhcpOutputs, put};
@@ -193,6 +193,31 @@ impl DhcpClient {
             Some(UnconfirmedLease::Probing { lease, probe }) => {
                 *probe = Probe::begin(lease.address, STANDARD_PROBE, now, &mut self.prng);
             }
+        }
+    }
+
+    /// The address of an expired lease that is still in use.
+    pub(crate) const fn expired_address(&self) -> Option<Ipv4Addr> {
+        match &self.unconfirmed {
+            Some(UnconfirmedLease::Expired(held)) => Some(held.lease.address),
+            _ => None,
+        }
+    }
+
+    /// Requests the address of an expired lease as in INIT-REBOOT. This must directly precede each DISCOVER.
+    ///
+    /// A server pings an address before it offers it. This host would answer, and so be offered another address.
+    #[inline(never)]
+    pub(crate) fn maybe_request_expired(
+        &mut self,
+        exchange: &Exchange,
+        now: Instant,
+        out: &mut DhcpOutputs,
+    ) {
+        if let Some(address) = self.expired_address() {
+            let message = self.identity.request_previous(exchange, address);
+            self.broadcast(message, out);
+            self.record_exchange(now, DhcpEventKind::Requested, exchange, Some(address), None);
         }
     }
 

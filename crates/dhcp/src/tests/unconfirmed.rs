@@ -1,7 +1,7 @@
 //! Leases that outlast a lost link, a boot, their expiry or a NAK.
 
 use crate::*;
-use DhcpMessageType::{Ack, Nak, Offer};
+use DhcpMessageType::{Ack, Discover, Nak, Offer, Request};
 use rayos_base::time::Instant;
 use std::vec::Vec;
 
@@ -19,6 +19,7 @@ struct Rig {
     /// The address that the client's outputs have given the interface.
     address: Option<Ipv4Addr>,
     probe_count: usize,
+    sent: Vec<DhcpMessage>,
 }
 
 impl Rig {
@@ -29,6 +30,7 @@ impl Rig {
             now: Instant::ZERO,
             address: None,
             probe_count: 0,
+            sent: Vec::new(),
         };
         let previous_address = None;
         rig.step(DhcpInput::Start { previous_address });
@@ -57,6 +59,7 @@ impl Rig {
                     assert_eq!(self.address.take(), Some(address));
                 }
                 DhcpOutput::ArpProbe { .. } => self.probe_count += 1,
+                DhcpOutput::SendDatagram { repr, .. } => self.sent.push(repr),
                 _ => {}
             }
         }
@@ -146,6 +149,27 @@ fn an_expired_lease_is_probed_and_stays_in_use_until_a_server_answers() {
         assert_eq!(rig.address, Some(offered));
         assert!(!rig.client.view().is_lease_expired);
     }
+}
+
+#[test]
+fn an_expired_lease_is_requested_before_each_discover() {
+    let mut rig = Rig::bound();
+    rig.wait(3600);
+    rig.sent.clear();
+    rig.wait(600);
+
+    assert!(!rig.sent.is_empty());
+    for pair in rig.sent.chunks(2) {
+        assert_eq!((pair[0].kind, pair[1].kind), (Request, Discover));
+        assert_eq!(
+            (pair[0].requested_address, pair[0].server),
+            (Some(OLD), None)
+        );
+    }
+
+    rig.reply(Ack, OLD);
+    assert_eq!(rig.client.view().state, "bound");
+    assert_eq!(rig.wait(60), [Some(OLD)]);
 }
 
 #[test]
