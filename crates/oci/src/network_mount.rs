@@ -88,12 +88,33 @@ impl NetworkMount {
         self.options += option;
     }
 
-    /// The name or address of the server. Returns `None` if the mount names none, or has no valid device.
-    pub fn host(&self) -> Option<&str> {
-        let in_device = match self.file_system {
+    /// Adds the options of `old` whose keys this mount lacks, except the address of another server.
+    ///
+    /// They come first, because the last of two opposites such as `hard` and `soft` counts.
+    pub fn inherit_options(&mut self, old: &Self) {
+        let has_moved = self.host_in_device() != old.host_in_device();
+        let is_kept = |option: &&str| {
+            let key = option.split_once('=').map_or(*option, |it| it.0);
+            let is_replaced = self.parsed_options().any(|it| it.0 == key);
+            !is_replaced && !(has_moved && matches!(key, "addr" | "ip"))
+        };
+        let kept = old.options.split(',').filter(is_kept);
+        let all = kept
+            .chain([self.options.as_str()])
+            .filter(|it| !it.is_empty());
+        self.options = Vec::from_iter(all).join(",");
+    }
+
+    fn host_in_device(&self) -> Option<&str> {
+        Some(match self.file_system {
             NetworkFileSystem::Cifs => self.device.strip_prefix("//")?.split_once('/')?.0,
             _ => self.device.split_once(":/")?.0,
-        };
+        })
+    }
+
+    /// The name or address of the server. Returns `None` if the mount names none, or has no valid device.
+    pub fn host(&self) -> Option<&str> {
+        let in_device = self.host_in_device()?;
         let host = self.option(&["addr", "ip"]).unwrap_or(in_device);
         Some(host).filter(|it| !it.is_empty())
     }
@@ -172,6 +193,19 @@ mod tests {
         );
         assert_eq!(mount("nfs", ":/media", "rw").host(), None);
         assert_eq!(mount("cifs", "nas", "addr=nas").host(), None);
+    }
+
+    #[test]
+    fn options_are_inherited_by_key_and_an_address_only_for_the_same_server() {
+        let old = mount("cifs", "//nas/a", "user=me,vers=2.0,ip=10.0.0.2,hard");
+        for (device, options, merged) in [
+            ("//nas/b", "vers=3.0", "user=me,ip=10.0.0.2,hard,vers=3.0"),
+            ("//other/a", "", "user=me,vers=2.0,hard"),
+        ] {
+            let mut new = mount("cifs", device, options);
+            new.inherit_options(&old);
+            assert_eq!(new.options, merged);
+        }
     }
 
     #[test]

@@ -210,6 +210,9 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let path = path_argument(call);
     let from = call.text(FROM).map(String::from);
     let options = call.text(OPTIONS).map(String::from);
+    let resets_options = options
+        .as_ref()
+        .is_some_and(|it| it.split(',').any(|it| it == "defaults"));
     let mut server = match (&from, call.text(SIZE)) {
         (Some(_), Some(_)) => {
             return Err(Failure::malformed(format_args!(
@@ -248,7 +251,13 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
             }
             let old_mount = new.nas_mount(&path);
             new.from.clone_from(&from);
-            new.options = options.clone().unwrap_or(new.options);
+            new.options = options.clone().unwrap_or_default();
+            if let (Some(mut mount), Some(old)) = (new.nas_mount(&path), &old_mount)
+                && !resets_options
+            {
+                mount.inherit_options(old);
+                new.options = mount.options;
+            }
             config.put(&path, &new);
 
             let mut answer = format!("{path} is the same in every project");

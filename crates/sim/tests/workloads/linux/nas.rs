@@ -26,7 +26,8 @@ impl Home {
     /// Starts the container `player`, which mounts a share of 10.77.0.97.
     fn start_player(&mut self, options: &str) -> Peer {
         let world = &mut self.site.world;
-        world.exec_ok(0, "project shared add /mnt/media --from 10.77.0.97:/media");
+        let share = "--from 10.77.0.97:/media --options addr=10.77.0.97,hard";
+        world.exec_ok(0, &format!("project shared add /mnt/media {share}"));
         let line = format!(
             "containers run busybox:1 --name player --shared /mnt/media:/media {options}\n"
         );
@@ -47,6 +48,8 @@ fn a_running_container_follows_its_nas_to_a_new_address() {
     // Other changes leave the container alone.
     let world = &mut home.site.world;
     world.exec_ok(0, "project shared grant /mnt/media films");
+    let line = "project shared add /mnt/media --from 10.77.0.97:/media --options hard";
+    world.exec_ok(0, line);
     world.run_for(Duration::from_secs(6));
     assert_eq!(home.count(&Action::GotStopSignal), 0);
 
