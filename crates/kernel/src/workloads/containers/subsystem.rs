@@ -113,7 +113,7 @@ impl Containers {
             table.all[index].linux,
             LinuxState::Starting { .. } | LinuxState::Arriving(_)
         ) {
-            return table.all[index].linux.poll_start();
+            return table.all[index].poll_linux_start(cx);
         }
 
         // Wait until the virtual machine of the container's previous run has ended the container's processes and

@@ -62,11 +62,17 @@ fn a_running_container_follows_its_nas_to_a_new_address() {
 }
 
 #[test]
-fn a_container_that_waits_for_its_nas_stops_at_once() {
+fn a_container_that_waits_for_its_nas_follows_it_and_stops_at_once() {
     let mut home = Home::with_one_node();
     let _nas = home.start_player("--volume records:/data --restart always -- 'sleep 1; exit 3'");
     home.site.wait(15_000);
     assert_eq!(home.count(&Action::Started), 1);
+
+    let line = "project shared add /mnt/media --from 10.77.0.98:/media";
+    home.site.world.exec_ok(0, line);
+    let _new = home.accept_mount(98);
+    home.site.wait(15_000);
+    assert_eq!(home.count(&Action::Started), 2);
 
     let world = &mut home.site.world;
     let answer = world.try_exec(0, "containers stop player", Duration::from_secs(10));

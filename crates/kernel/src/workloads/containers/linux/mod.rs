@@ -547,7 +547,7 @@ impl LinuxState {
 
     /// Polls the task that starts the container. Once the Linux process runs, changes to `Running`, and returns the
     /// `Instance` that was passed to `start_linux`. Returns `None` until then.
-    pub(super) fn poll_start(&mut self) -> Result<Option<Box<Instance>>, ProgramError> {
+    fn poll_start(&mut self) -> Result<Option<Box<Instance>>, ProgramError> {
         match take(self) {
             Self::Starting {
                 instance,
@@ -745,6 +745,21 @@ impl Container {
         self.program
             .as_ref()
             .is_some_and(|it| it.linux_image().is_some())
+    }
+
+    /// Like `LinuxState::poll_start`, but abandons a start whose shares are outdated, so that it begins again.
+    pub(super) fn poll_linux_start(
+        &mut self,
+        cx: &KernelContext,
+    ) -> Result<Option<Box<Instance>>, ProgramError> {
+        let instance = self.linux.poll_start()?;
+        let shared = &self.settings.spec.mounts.shared;
+        if matches!(self.linux, LinuxState::Starting { .. }) && self.shares.is_outdated(cx, shared)
+        {
+            self.drop_endpoint();
+            self.linux = LinuxState::None;
+        }
+        Ok(instance)
     }
 
     /// Whether the container's virtual machine seems to hang, because its init has stopped sending the periodic reports
