@@ -179,7 +179,7 @@ follow_no_link_from_the_cluster() {
     mv "$scratch/aside" 'my site'
 }
 
-# Only the host has the files of a shared path, and of a mount that the Compose file has lost.
+# Only the host has the files of a shared path, of a mount that the Compose file has lost, and of an inactive profile.
 name_what_is_left_out() {
     mkdir "$scratch"/{films,library,old}
     cd "$scratch/films"
@@ -188,13 +188,15 @@ name_what_is_left_out() {
 
     service='image: busybox:1, command: sleep 99999, network_mode: none'
     mounts="data:/data, $scratch/library:/library, /etc/localtime:/etc/localtime"
-    printf '%s\n' "services: {web: {$service, volumes: [$mounts, ../old:/old]}}" 'volumes: {data: }' > compose.yaml
+    tool="tool: {$service, profiles: [tools], volumes: [./notes:/notes]}"
+    printf '%s\n' "services: {web: {$service, volumes: [$mounts, ../old:/old]}, $tool}" 'volumes: {data: }' > compose.yaml
     docker compose create
     sed -i 's|, ../old:/old||' compose.yaml
 
     for action in to compare; do
         refused '^    web-1:/library: it is a shared path' $action
         grep '^    web-1:/old: it is mounted only on the host' "$scratch/log"
+        grep '^    service tool: it has no container on the host' "$scratch/log"
         test -z "$(grep -x -e 'no differences' -e 'copied films to the cluster' -e '    .*localtime.*' "$scratch/log")"
     done
 }
