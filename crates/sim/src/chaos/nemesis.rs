@@ -18,6 +18,7 @@ use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
 use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_volumes::{BLOCK_BYTES, BLOCK_SECTORS, VolumeError, VolumeOperation, VolumeOwner};
+use rayos_wal::LogArea;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -449,6 +450,36 @@ async fn rot_disk(sim: &Sim, node: usize) -> Result<(), String> {
     } else {
         complete(sim, async || scrub_replicas(sim, node).await).await
     }
+}
+
+/// Damages both copies of the older records in the store's log while a node is off. The node must repair that by itself.
+pub(super) async fn rot_store_log(sim: &Sim) -> Result<(), String> {
+    const SUPERBLOCKS_SECTORS: u64 = 16;
+    let node = sim.any_member();
+    let Some([logs, _]) = log_and_pool(sim, node) else {
+        return Ok(());
+    };
+
+    let part_sectors = logs.sectors / LogArea::PART_COUNT;
+    let first = logs.first + LogArea::STORE.first * part_sectors;
+    let area = first + SUPERBLOCKS_SECTORS..first + LogArea::STORE.parts * part_sectors;
+    let read = |sector: u64| {
+        let mut world = sim.world();
+        let contents = world.machine(node).disks[0].durable_contents();
+        contents[sector as usize * SECTOR_BYTES..][..SECTOR_BYTES].to_vec()
+    };
+    let mut older = Vec::from_iter(area.map(|it| (it, read(it))));
+
+    // Without a later record, nobody could tell the damage from a write that a power cut has torn.
+    sim.exec(node, "kv set nemesis later").await?;
+    sim.sleep(HEARTBEAT_DELAY).await;
+    sim.crash(node);
+    older.retain(|(sector, bytes)| *bytes != [0; SECTOR_BYTES] && *bytes == read(*sector));
+    for (sector, _) in older {
+        sim.world().machine(node).disks[0].tamper(sector, |bytes| bytes[0] ^= 1);
+    }
+    sim.restart(node);
+    Ok(())
 }
 
 /// The partitions on the first disk of a member.

@@ -101,7 +101,7 @@ impl Workload for Home {
                 operation = owner::choose_operation(sim);
                 is_calm = match operation.weather {
                     owner::Weather::Any => !sim.one_in(3),
-                    owner::Weather::Faulty => false,
+                    owner::Weather::Faulty | owner::Weather::OwnFault => false,
                     owner::Weather::Calm => true,
                 };
             }
@@ -140,7 +140,7 @@ impl Home {
 
         let episode = async {
             let mut tasks: Vec<Task<'_>> = vec![Box::pin(self.operate(sim, operation))];
-            if !is_calm {
+            if !is_calm && !matches!(operation.weather, owner::Weather::OwnFault) {
                 tasks.push(Box::pin(self.suffer(sim)));
             }
             join_all(tasks).await;

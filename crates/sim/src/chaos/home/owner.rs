@@ -4,7 +4,7 @@ use super::history::{Maintenance, Records, RunState};
 use super::project::Project;
 use super::rules::Rule;
 use super::{BACKUP_TARGET, Home, Intent, REHEARSAL};
-use crate::chaos::{Failure, Sim, Task, admin, backups, rows};
+use crate::chaos::{Failure, Sim, Task, admin, backups, nemesis, rows};
 use rayos_base::time::Duration;
 use std::collections::BTreeMap;
 
@@ -30,6 +30,8 @@ pub(super) enum Weather {
     Faulty,
     /// The operation takes so long that the nemesis could not undo its faults in time.
     Calm,
+    /// The operation is a fault, which the cluster survives only without another one.
+    OwnFault,
 }
 
 #[derive(Clone, Copy)]
@@ -58,6 +60,13 @@ impl Operation {
         }
     }
 
+    const fn with_own_fault(self) -> Self {
+        Self {
+            weather: Weather::OwnFault,
+            ..self
+        }
+    }
+
     const fn without_faults(self) -> Self {
         Self {
             weather: Weather::Calm,
@@ -72,7 +81,7 @@ pub(super) const RESTART_ALL: Operation =
     Operation::new("restart-all", |home, sim| Box::pin(home.restart_all(sim)));
 const WAIT: Operation = Operation::new("wait", |_, _| Box::pin(async { Ok(()) })).with_faults();
 
-const OPERATIONS: [Operation; 15] = [
+const OPERATIONS: [Operation; 16] = [
     Operation::new("up", |home, sim| Box::pin(home.update_project(sim))),
     Operation::new("bad-update", |home, sim| Box::pin(home.break_project(sim))),
     Operation::new("down", |home, sim| Box::pin(home.take_down(sim))),
@@ -85,6 +94,10 @@ const OPERATIONS: [Operation; 15] = [
     Operation::new("update", |home, sim| Box::pin(home.update_cluster(sim))),
     Operation::new("power-off", |_, sim| Box::pin(power_off(sim))),
     Operation::new("stay-off", |_, sim| Box::pin(leave_one_off(sim))).without_faults(),
+    Operation::new("bad-sectors", |_, sim| {
+        Box::pin(nemesis::rot_store_log(sim))
+    })
+    .with_own_fault(),
     Operation::new("remove-node", |_, sim| Box::pin(exchange_node(sim))),
     Operation::new("replace-node", |_, sim| Box::pin(admin::replace_node(sim))).with_faults(),
     WAIT,
