@@ -1,4 +1,4 @@
-//! Keeps a lease in use over a lost link, a boot, its expiry and a change of address.
+//! Keeps a lease in use over a lost link, a boot, its expiry and a refusal.
 //!
 //! A lease is *unconfirmed* from the loss of the link or from a boot until a server acknowledges it. The interface
 //! keeps the address meanwhile (RFC 2131 3.2 and 3.7), because a switch is often back minutes before the DHCP server.

@@ -1,4 +1,4 @@
-//! Returns replicas to the nodes from which they have failed over, when they next start.
+//! Returns a replica, at its next start, to the node that it failed over from.
 //!
 //! The plan remembers a service's *homes*, the nodes with which the service has lost replicas, and the planner places
 //! the service's next replica there. That is the only way back for a replica that cannot migrate; see `rebalance`.

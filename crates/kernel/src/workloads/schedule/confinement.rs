@@ -51,7 +51,8 @@ pub(super) fn project_of(config: &Configuration, service: &str) -> Option<String
 
 pub(super) fn is_linux_service(config: &Configuration, key: &ResourceKey) -> bool {
     key.kind == ServiceResource::KIND.name
-        && definition_at(config, key).is_ok_and(|it| it.is_some_and(|it| it.is_linux))
+        && definition_at(config, key)
+            .is_ok_and(|definition| definition.is_some_and(|it| it.is_linux))
 }
 
 /// If a user with limits creates a service without a project, puts it into that user's only project. Fails unless the
@@ -294,8 +295,8 @@ fn with_fixed_address(
     key: &ResourceKey,
 ) -> Result<Option<(ContainerSettings, bool)>, Failure> {
     let resource = ServiceResource::get(config, Binding::Cluster, &key.name);
-    let resource = resource.filter(|it| {
-        let network = &it.spec.network;
+    let resource = resource.filter(|service| {
+        let network = &service.spec.network;
         let mut joined = network.memberships.iter();
         network.lan_ip.is_some() || joined.any(|it| !it.addresses.is_empty())
     });

@@ -1,4 +1,4 @@
-//! `schedule migrate`, `move`, `rebalance` and `drain`: move containers between nodes.
+//! `schedule migrate`, `move`, `rebalance` and `drain`, which move containers.
 
 use super::changes::{commit, refreshed_state, store, store_and_report};
 use super::remote::{ContainerFrame, ContainerRequest, call_briefly};

@@ -10,8 +10,8 @@
 
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::network::peers::{BRIDGE_NETWORK, NO_NETWORK};
+use crate::workloads::containers::network::resource::{ContainerNetworkResource, NETWORKS_MAX};
 use crate::workloads::containers::service::{all_containers, all_services};
-use crate::workloads::name::{self, NAME_BYTES_MAX};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -19,64 +19,16 @@ use core::net::IpAddr;
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::failure::Failure;
 use rayos_base::sorted::SortedMap;
-use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError};
+use rayos_config::{Configuration, ResourceError};
 use rayos_docker::containers::PROJECT_LABEL;
 use rayos_docker::networks::subnets;
 use rayos_service::network::NetworkMembership;
 use rayos_service::project::ProjectName;
 use rayos_socket::address::Prefix;
-use rayos_workloads::SCHEDULED_SERVICES_MAX;
-use serde::{Deserialize, Serialize};
 
 /// Docker's host network. A container that joins it gets an address of its own on the LAN.
 pub(crate) const HOST_NETWORK: &str = "host";
 const BUILT_IN: [&str; 3] = [BRIDGE_NETWORK, HOST_NETWORK, NO_NETWORK];
-const NETWORKS_MAX: usize = SCHEDULED_SERVICES_MAX;
-
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct ContainerNetworkResource {
-    /// Docker's name, such as `shop_default`.
-    pub name: String,
-    pub project: Option<String>,
-    pub internal: bool,
-    /// Whether its driver is macvlan or ipvlan. Its containers then get addresses on the LAN.
-    #[serde(skip_serializing_if = "core::ops::Not::not")]
-    pub lan: bool,
-    /// Whether a user with limits has chosen the network's name. See `NetworkView::admits` for the effect.
-    pub confined: bool,
-    /// When the network was created, in seconds since 1970.
-    pub created: Option<u64>,
-    pub labels: SortedMap<String, String>,
-    /// The network's address ranges (IPAM) and driver options, as JSON in the format of the Docker API.
-    pub details: String,
-}
-
-impl Resource for ContainerNetworkResource {
-    const KIND: Kind = Kind::named("container-network");
-
-    fn claims(&self) -> Vec<Claim> {
-        [Claim::new("networks of containers", NETWORKS_MAX, 1)].into()
-    }
-}
-
-impl ContainerNetworkResource {
-    /// Returns the network's key, which services give to `--join`. For example, the network `shop_default` of the
-    /// project `shop` has the key `shop-default`.
-    pub(crate) fn key(&self) -> Result<String, Failure> {
-        let digest = Hex(&sha256(&[self.name.as_bytes()])[..8]).to_string();
-        let Some(text) = &self.project else {
-            let is_plain = name::parse(&self.name).is_some() && !self.name.contains('-');
-            return Ok(if is_plain { self.name.clone() } else { digest });
-        };
-        let project = ProjectName::parse(text).ok_or("invalid project name")?;
-        let spelling = self.labels.get(PROJECT_LABEL).unwrap_or(text);
-        let short = self.name.strip_prefix(&format!("{spelling}_"));
-        let key = project.qualify_within(short.unwrap_or(&self.name), NAME_BYTES_MAX);
-        let key = key.or_else(|_| project.qualify_within(&digest, NAME_BYTES_MAX))?;
-        Ok(key.to_string())
-    }
-}
 
 pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     for (index, (key, network)) in config.all::<ContainerNetworkResource>().enumerate() {

@@ -11,13 +11,13 @@
 
 use super::address::AddressResource;
 use super::bound::BoundServices;
-use super::networks::ContainerNetworkResource;
 use super::ports::{NamesByService, compose_containers};
 use super::{Lookup, Scheduler};
 use crate::net::directory::KnownProjects;
 use crate::security::users::{ClosedSocket, User, projects_of_limited_operators};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::containers::network::peers::ConfinedProject;
+use crate::workloads::containers::network::resource::ContainerNetworkResource;
 use crate::workloads::containers::service::record::{ContainerRecord, is_one_off, key_of};
 use crate::workloads::containers::service::{ServiceDefinition, ServiceResource, all_services};
 use crate::workloads::containers::shared_paths::{SharedPath, file_servers};

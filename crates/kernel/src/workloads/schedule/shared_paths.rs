@@ -212,7 +212,7 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let options = call.text(OPTIONS).map(String::from);
     let resets_options = options
         .as_ref()
-        .is_some_and(|it| it.split(',').any(|it| it == "defaults"));
+        .is_some_and(|list| list.split(',').any(|it| it == "defaults"));
     let mut server = match (&from, call.text(SIZE)) {
         (Some(_), Some(_)) => {
             return Err(Failure::malformed(format_args!(

@@ -21,6 +21,7 @@ pub(super) mod http_port;
 mod lan;
 pub(super) mod links;
 pub(crate) mod peers;
+pub(crate) mod resource;
 pub(super) mod routing;
 mod splices;
 

@@ -16,12 +16,12 @@
 //! behind the name is replaced. A name that a limited user has chosen gets its address from the project's own range of
 //! addresses, the project's `AddressBlock`.
 
+use super::resource::ContainerNetworkResource;
 use crate::net::directory::{DirectoryEntries, KnownProjects, PeerService};
 use crate::net::network::Network;
 use crate::workloads::containers::container::Container;
 use crate::workloads::containers::service::settings::ContainerSettings;
 use crate::workloads::name::Name;
-use crate::workloads::schedule::networks::ContainerNetworkResource;
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::{String, ToString};
