@@ -85,7 +85,7 @@ pub(crate) fn socket_holder(config: &Configuration, project: &str) -> Option<(St
     Some((name.into(), user))
 }
 
-/// Takes a project's socket from whoever has it.
+/// Takes a project's socket from the user who has it.
 pub(crate) fn withdraw_socket(config: &mut Configuration, project: &str) {
     let Some((name, mut user)) = socket_holder(config, project) else {
         return;

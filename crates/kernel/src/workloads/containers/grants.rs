@@ -1,6 +1,6 @@
 //! The options that need an admin's grant in the project of a limited user.
 //!
-//! A limited user may enter all containers of a project, and so can use whatever they have, whoever has deployed them.
+//! A limited user may enter all containers of a project, and so can use their grants, even if an admin deployed them.
 //! The configuration is checked when it changes. But it has only the latest version of each service, and an older one
 //! runs after a failed update. So each container is checked too, together with its other rights.
 

@@ -246,7 +246,8 @@ fn balanced_ports<'a>(
 ///
 /// These are the published ports that get no load balancer.
 pub(crate) fn ipv6_warning(cx: &KernelContext, ports: &[PortMapping]) -> Option<String> {
-    let tcp = SortedSet::from_iter(ports.iter().filter(|it| !it.is_udp).map(|it| it.node));
+    let tcp_mappings = ports.iter().filter(|it| !it.is_udp);
+    let tcp = SortedSet::from_iter(tcp_mappings.map(|it| it.node));
     let others = &cx.get::<Network>().directory.entries().published;
 
     // `published_ports` gives the load balancers to WebAssembly first, and then to the lowest ports.

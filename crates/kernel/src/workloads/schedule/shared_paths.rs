@@ -103,8 +103,9 @@ pub(super) fn check_servers_stay(
 /// Clients reach a server only while its path is declared.
 fn is_served(config: &Configuration, path: &str, server: &str) -> bool {
     let shared = config.get::<SharedPath>(path);
+    let is_stored_here = shared.is_some_and(|it| it.from.is_none());
     let service = ServiceResource::get(config, Binding::Cluster, server);
-    shared.is_some_and(|it| it.from.is_none()) && service.is_some_and(|it| it.replicas > 0)
+    is_stored_here && service.is_some_and(|it| it.replicas > 0)
 }
 
 /// Returns the clients of `server` that are bound to a node, and run there.
