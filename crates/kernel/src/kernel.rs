@@ -1,20 +1,21 @@
 //! The kernel's control loop, which runs ticks on a given machine.
 //!
 //! Each tick senses, decides, acts and observes, and then the loop sleeps. The loop only sequences and routes work: it
-//! has no policy, and knows no subsystem by name. `Machine` is implemented by drivers on bare metal, and by a seeded
-//! model in the simulator.
+//! has no policy. The only subsystem that it names is `Web`, whose API workers are consoles of shell sessions.
+//! `Machine` is implemented by drivers on bare metal, and by a seeded model in the simulator.
 
+use crate::api::web::limits::API_WORKERS_MAX;
+use crate::api::web::{Api, Web};
 use crate::config::ShellMode;
-use crate::registry::REGISTRY;
+use crate::registry::{PROVIDERS, REGISTRY};
 use crate::shell::CATALOG;
 use crate::shell::session::{RemoteSession, ShellSession};
-use crate::subsystem::{ContextOwner, KernelContext, Machine, PhaseView};
+use crate::subsystem::{ContextOwner, KernelContext, Machine, PhaseView, Registered};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::any::{Any, type_name};
 use rayos_base::console::Console;
 use rayos_base::limits::CONSOLES_MAX;
-use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::trace::TraceEventKind;
 
@@ -45,34 +46,32 @@ pub struct Kernel {
 enum Attachment {
     /// A console of the machine.
     Machine(usize),
-    /// A subsystem's console: the registry index and the console index.
-    Subsystem(usize, usize),
+    /// A worker of the HTTP API.
+    ApiWorker(usize),
 }
 
 impl Attachment {
     fn all() -> impl Iterator<Item = Self> {
-        let entries = REGISTRY.iter().enumerate();
-        let provided = entries
-            .flat_map(|(slot, entry)| (0..entry.consoles).map(move |it| Self::Subsystem(slot, it)));
-        (0..CONSOLES_MAX).map(Self::Machine).chain(provided)
+        let workers = (0..API_WORKERS_MAX).map(Self::ApiWorker);
+        (0..CONSOLES_MAX).map(Self::Machine).chain(workers)
     }
 
     fn console(self, cx: &mut KernelContext) -> Option<&mut dyn Console> {
         match self {
             Self::Machine(index) => cx.machine.console(index),
-            Self::Subsystem(slot, index) => cx.subsystem_at(slot)?.console(index),
+            Self::ApiWorker(index) => api(cx).console(index),
         }
     }
 
     fn is_idle(self, cx: &KernelContext) -> bool {
-        matches!(self, Self::Subsystem(slot, _) if !cx.is_awake(slot))
+        matches!(self, Self::ApiWorker(_)) && !cx.is_awake(Web::INDEX)
     }
 
     /// Whether the session can wait until the next round.
     fn may_skip(self, session: &ShellSession, cx: &KernelContext) -> bool {
         let is_skipped = match self {
             Self::Machine(_) => !cx.is_end_of_round(),
-            Self::Subsystem(..) => self.is_idle(cx),
+            Self::ApiWorker(_) => self.is_idle(cx),
         };
         is_skipped && session.is_idle()
     }
@@ -91,12 +90,12 @@ impl Kernel {
                 Attachment::Machine(index) => {
                     ShellSession::new(ShellMode::Interactive).at_console(index)
                 }
-                Attachment::Subsystem(..) => ShellSession::for_requests(),
+                Attachment::ApiWorker(_) => ShellSession::for_requests(),
             };
             (session, attachment)
         });
         let sessions = sessions.collect();
-        let mut cx = KernelContext::new(Box::new(machine), REGISTRY, CATALOG);
+        let mut cx = KernelContext::new(Box::new(machine), REGISTRY, PROVIDERS, CATALOG);
         cx.tick.phases = PHASES.map(|(name, budget)| PhaseView {
             name,
             budget,
@@ -251,34 +250,23 @@ impl Kernel {
             }
             let Some(console) = attachment.console(&mut self.cx) else {
                 session.disconnect();
-                if let Attachment::Subsystem(slot, index) = attachment {
-                    let subsystem = self.cx.subsystem_at(*slot);
-                    subsystem
-                        .into_iter()
-                        .for_each(|it| it.on_session_ended(*index));
+                if let Attachment::ApiWorker(index) = *attachment {
+                    api(&mut self.cx).on_session_reset(index);
                 }
                 continue;
             };
-            // A command line from a subsystem's console runs in the same tick in which it arrives.
-            if let Attachment::Subsystem(slot, index) = *attachment {
+            // A command line from the API runs in the same tick in which it arrives.
+            if let Attachment::ApiWorker(index) = *attachment {
                 session.receive(console);
-                if let Some(subsystem) = self.cx.subsystem_at(slot) {
-                    session.set_caller(subsystem.caller(index));
-                    session.stdin = subsystem.stdin(index);
-                }
+                let api = api(&mut self.cx);
+                session.set_caller(api.caller(index));
+                session.stdin = api.stdin(index);
             }
             session.step(&mut self.cx);
             if session.has_been_ready() && self.cx.tick.ready_at.is_none() {
                 self.cx.tick.ready_at = Some(self.cx.now());
             }
-            let by = session.subject();
-            if let Some(line) = session.take_started_line()
-                && let Attachment::Machine(index) = attachment
-                && let Some(console) = Subject::console(*index)
-            {
-                self.cx
-                    .for_each_subsystem(|it, cx| it.on_line(cx, console, by, line));
-            }
+            session.audit_started_line(&mut self.cx);
         }
     }
 
@@ -323,6 +311,10 @@ impl Kernel {
             self.is_stopped = self.cx.maybe_run_power_action();
         }
     }
+}
+
+fn api(cx: &mut KernelContext) -> &mut Api {
+    &mut cx.get_without_waking::<Web>().api
 }
 
 fn all_sessions<'a>(

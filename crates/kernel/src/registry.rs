@@ -1,6 +1,9 @@
 //! All subsystems in execution order; each may use those before it.
 
-use crate::subsystem::{Registered, SubsystemEntry, define_lookup};
+use crate::security::Security;
+use crate::subsystem::{Providers, Registered, SubsystemEntry, define_lookup};
+use crate::workloads::containers::Containers;
+use crate::workloads::schedule::Scheduler;
 
 /// Defines `REGISTRY` from modules, each with an `ENTRY` and the type of its subsystem.
 macro_rules! registry {
@@ -64,6 +67,13 @@ registry! {
     system => System,
     foresight => Foresight,
 }
+
+/// The subsystems that answer the questions of lower layers.
+pub(crate) const PROVIDERS: Providers = Providers {
+    user_limits: |cx| Some(cx.try_get::<Security>()?),
+    workload_rules: |cx| Some(cx.try_get::<Scheduler>()?),
+    heap_reserve: |cx| Some(cx.try_get::<Containers>()?),
+};
 
 // The shell and the simulator run between the subsystems' turns, so they may look up all of them.
 define_lookup!(pub Registered);

@@ -6,7 +6,7 @@ use super::{Security, SecuritySetup};
 use crate::handlers::DeviceHandlers;
 use crate::subsystem::{
     CommandRequest, FullCommandName, KernelContext, Permit, SavedSettings, Subsystem,
-    SubsystemEntry,
+    SubsystemEntry, UserLimits,
 };
 use alloc::boxed::Box;
 use rayos_audit::compliance::SecretFacts;
@@ -348,7 +348,9 @@ impl Subsystem for Security {
             Failure::with_verdict(Verdict::Forbidden, text)
         })
     }
+}
 
+impl UserLimits for Security {
     fn has_projects(&self, subject: Subject) -> bool {
         self.users
             .user(subject)
@@ -364,8 +366,17 @@ impl Subsystem for Security {
     fn project_account(&self, subject: Subject) -> Option<UserId> {
         self.users.user(subject)?.project_account()
     }
+}
 
-    fn on_line(&mut self, cx: &mut KernelContext, console: Subject, by: Subject, line: &str) {
+impl Security {
+    /// Records a line that `by` has entered at one of the machine's consoles.
+    pub(crate) fn audit_line(
+        &mut self,
+        cx: &mut KernelContext,
+        console: Subject,
+        by: Subject,
+        line: &str,
+    ) {
         let now = cx.now();
         if self.admit_to_trail(now, by) {
             self.audit
@@ -376,10 +387,11 @@ impl Subsystem for Security {
         }
     }
 
-    fn on_refused(&mut self, cx: &mut KernelContext, permit: &Permit, reason: &str) {
+    /// Records that an authorised command was not carried out.
+    pub(crate) fn audit_failure(&mut self, now: Instant, permit: &Permit, reason: &str) {
         let full_name: Text<POLICY_NAME_MAX> =
             Text::format(format_args!("{}", permit.command_name()));
         let event = TrailEvent::failure(permit.subject(), &command_name(&full_name), reason);
-        self.audit.append(cx.now(), event);
+        self.audit.append(now, event);
     }
 }

@@ -431,11 +431,9 @@ impl ConfigChange {
 
     pub(crate) fn by_subject(subject: Subject, command: &str, cx: &KernelContext) -> Self {
         let payer = cx.charged_user(subject).map_or(subject, Subject::User);
+        let has_projects = cx.user_limits().is_some_and(|it| it.has_projects(subject));
         Self {
-            confined: cx
-                .subsystems()
-                .any(|it| it.has_projects(subject))
-                .then_some(subject),
+            confined: has_projects.then_some(subject),
             author: subject.to_string(),
             command: command.into(),
             payer: payer.to_string(),
@@ -630,10 +628,10 @@ impl ConfigChange {
     }
 
     fn authorize(&self, cx: &KernelContext, draft: &mut Configuration) -> Result<(), Failure> {
-        if let Some(author) = self.confined {
-            for subsystem in cx.subsystems() {
-                subsystem.authorize_change(cx, author, draft)?;
-            }
+        if let Some(author) = self.confined
+            && let Some(rules) = cx.workload_rules()
+        {
+            rules.authorize_change(cx, author, draft)?;
         }
         Ok(())
     }
@@ -654,8 +652,8 @@ impl ConfigChange {
     ) -> Result<PendingRevision, Failure> {
         self.charge(cx, &mut draft, &|config| {
             let mut claims = Claims::new();
-            for subsystem in cx.subsystems() {
-                subsystem.add_claims(cx, config, &mut claims);
+            if let Some(rules) = cx.workload_rules() {
+                rules.add_claims(cx, config, &mut claims);
             }
             claims
         })?;
@@ -676,8 +674,9 @@ impl ConfigChange {
         }
         let old = cx.config.current();
         let schemas = cx.config.schemas();
+        let rules = cx.workload_rules();
         let is_exempt = |config: &Configuration, key: &ResourceKey| {
-            !self.has_linux_quota() && cx.subsystems().any(|it| it.is_linux_service(config, key))
+            !self.has_linux_quota() && rules.is_some_and(|it| it.is_linux_service(config, key))
         };
         draft.charge_to(&self.payer, old, schemas, machine_claims, &is_exempt)
     }

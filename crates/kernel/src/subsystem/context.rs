@@ -12,7 +12,8 @@ use super::tick::TickView;
 use super::user_commands::UserCommands;
 use super::wake_set::WakeSet;
 use super::{
-    CommandRoute, ConfigState, Login, Registered, SavedSettings, Subsystem, SubsystemEntry, Task,
+    CommandRoute, ConfigState, Login, Providers, Registered, SavedSettings, Subsystem,
+    SubsystemEntry, Task,
 };
 use crate::config::BootView;
 use crate::config::capacity::Capacity;
@@ -93,6 +94,7 @@ pub struct KernelContext {
     /// Lines that the machine's own consoles show, each when it is new. They may hold a secret, so they are not logged.
     pub(crate) console_hint: Option<String>,
     pub catalog: CommandCatalog,
+    pub(super) providers: Providers,
     pub(super) background: Vec<(Task, Sender<Result<(), Failure>>)>,
     pub(super) collection_stats: Cell<CollectionStats>,
     pub(super) share_refusals: ShareRefusals,
@@ -114,6 +116,7 @@ impl KernelContext {
     pub fn new(
         mut machine: Box<dyn Machine>,
         registry: &'static [SubsystemEntry],
+        providers: Providers,
         catalog: CommandCatalog,
     ) -> Box<Self> {
         let mut cx = Box::new(Self {
@@ -135,6 +138,7 @@ impl KernelContext {
             logins: Vec::new(),
             console_hint: None,
             catalog,
+            providers,
             background: Vec::new(),
             collection_stats: Cell::default(),
             share_refusals: ShareRefusals::default(),
@@ -256,19 +260,27 @@ impl KernelContext {
         }
     }
 
-    /// Only for `uses!`, like the next two methods. Other code calls those of `Lookup`.
-    pub(crate) fn get_undeclared<S: Registered>(&self) -> &S {
-        let subsystem = self.slots[S::INDEX].as_deref();
-        let subsystem = subsystem.and_then(|it| (it as &dyn Any).downcast_ref());
+    /// Only for `Providers`. Returns `None` if the subsystem is running or is not created yet.
+    pub(crate) fn try_get<S: Registered>(&self) -> Option<&S> {
+        let subsystem: &dyn Any = self.slots.get(S::INDEX)?.as_deref()?;
+        subsystem.downcast_ref()
+    }
+
+    /// Only for the control loop, which polls a subsystem without keeping it awake.
+    pub(crate) fn get_without_waking<S: Registered>(&mut self) -> &mut S {
+        let subsystem = self.slots[S::INDEX].as_deref_mut();
+        let subsystem = subsystem.and_then(|it| (it as &mut dyn Any).downcast_mut());
         subsystem.unwrap_or_else(|| absent::<S>())
     }
 
+    /// Only for `uses!`, like the next two methods. Other code calls those of `Lookup`.
+    pub(crate) fn get_undeclared<S: Registered>(&self) -> &S {
+        self.try_get().unwrap_or_else(|| absent::<S>())
+    }
+
     pub(crate) fn get_undeclared_mut<S: Registered>(&mut self) -> &mut S {
-        let index = S::INDEX;
-        self.wake_set.touch(index);
-        let subsystem = self.slots[index].as_deref_mut();
-        let subsystem = subsystem.and_then(|it| (it as &mut dyn Any).downcast_mut());
-        subsystem.unwrap_or_else(|| absent::<S>())
+        self.wake_set.touch(S::INDEX);
+        self.get_without_waking()
     }
 
     pub(crate) fn with_undeclared<S: Registered, R>(
@@ -416,11 +428,6 @@ impl KernelContext {
     pub(super) fn indexed_subsystems(&self) -> impl Iterator<Item = (usize, &dyn Subsystem)> {
         let slots = self.slots.iter().enumerate();
         slots.filter_map(|(index, slot)| Some((index, slot.as_deref()?)))
-    }
-
-    /// The subsystem at this registry index.
-    pub fn subsystem_at(&mut self, index: usize) -> Option<&mut dyn Subsystem> {
-        self.slots.get_mut(index)?.as_deref_mut()
     }
 
     /// The registry index and port of the restartable service `name`.

@@ -13,6 +13,7 @@ mod login;
 mod lookup;
 mod machine;
 mod measurements;
+mod providers;
 pub(crate) mod sampler;
 mod sampling;
 mod saved;
@@ -41,6 +42,7 @@ pub(crate) use lookup::{define_lookup, uses};
 pub use machine::Machine;
 pub use machine::{DiskSummary, MachineSnapshot};
 pub use measurements::CollectionStats;
+pub use providers::{HeapReserve, Providers, UserLimits, WorkloadRules};
 pub use rayos_base::failure::{Failure, excerpt};
 pub use sampler::SampleSchedule;
 pub use saved::SavedSettings;
@@ -57,16 +59,12 @@ pub use tick::{PhaseView, TickView};
 pub(crate) use user_commands::{CommandSlot, USER_COMMANDS_MAX};
 
 use alloc::boxed::Box;
-use alloc::string::String;
 use core::any::Any;
-use rayos_base::caller::Caller;
-use rayos_base::console::Console;
 use rayos_base::limits::Limit;
 use rayos_base::measurement::{Measurement, MeasurementVisitor};
 use rayos_base::metric::Usage;
-use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::{Duration, Instant};
-use rayos_config::{Claims, Configuration, ResourceKey};
+use rayos_config::Configuration;
 use rayos_wal::LogArea;
 
 /// An HTTP path that serves the output of a command.
@@ -93,8 +91,6 @@ pub struct SubsystemEntry {
     pub logs: &'static [LogArea],
     /// The subsystem's HTTP routes.
     pub routes: &'static [CommandRoute],
-    /// The number of consoles that the subsystem provides, each with a shell session.
-    pub consoles: usize,
     /// The service name and port of a subsystem that `recover` can restart. Saved settings survive the restart.
     pub service: Option<(&'static str, u16)>,
     /// Whether the subsystem keeps ports open while it is idle, so that a client must wake it.
@@ -111,7 +107,6 @@ impl SubsystemEntry {
             limits: &[],
             logs: &[],
             routes: &[],
-            consoles: 0,
             service: None,
             listens_while_idle: false,
         }
@@ -119,6 +114,8 @@ impl SubsystemEntry {
 }
 
 /// A non-blocking state machine. All methods are optional.
+///
+/// The kernel calls each method on many subsystems. A question that only one of them answers belongs in `Providers`.
 pub trait Subsystem: Any {
     /// Processes input that has arrived.
     fn receive(&mut self, _cx: &mut KernelContext) {}
@@ -147,11 +144,6 @@ pub trait Subsystem: Any {
 
     /// Reports current warnings for the operator, each with the command that shows details.
     fn visit_warnings(&self, _visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {}
-
-    /// Returns the number of heap bytes that the subsystem will allocate later. Other subsystems must leave them free.
-    fn reserved_bytes(&self) -> u64 {
-        0
-    }
 
     /// Emits measurements for monitoring.
     fn visit_measurements(&self, _cx: &KernelContext, _visit: &mut MeasurementVisitor<'_>) {}
@@ -209,21 +201,6 @@ pub trait Subsystem: Any {
         Ok(())
     }
 
-    /// Whether this subject is limited to projects.
-    fn has_projects(&self, _subject: Subject) -> bool {
-        false
-    }
-
-    /// Decides whether such an `author` may change the current configuration into `draft`, and may note that in it.
-    fn authorize_change(
-        &self,
-        _cx: &KernelContext,
-        _author: Subject,
-        _draft: &mut Configuration,
-    ) -> Result<(), Failure> {
-        Ok(())
-    }
-
     /// Adds to `draft` what the subsystem allocates for it, whoever its author is.
     ///
     /// It may also refuse the change because of what runs now, which the `check` of a `Controller` does not see.
@@ -234,53 +211,4 @@ pub trait Subsystem: Any {
     ) -> Result<(), Failure> {
         Ok(())
     }
-
-    /// The project of a service of the cluster, for the gate.
-    fn project_of_service(&self, _cx: &KernelContext, _service: &str) -> Option<String> {
-        None
-    }
-
-    /// Whether an admin has exempted this subject from shares.
-    fn has_unlimited_share(&self, _subject: Subject) -> bool {
-        false
-    }
-
-    /// The account that is charged for a subject with exactly one project.
-    fn project_account(&self, _subject: Subject) -> Option<UserId> {
-        None
-    }
-
-    /// Whether this resource is a service of Linux containers.
-    ///
-    /// Only users with projects are charged for those.
-    fn is_linux_service(&self, _config: &Configuration, _key: &ResourceKey) -> bool {
-        false
-    }
-
-    /// Adds what the resources of `config` would take of the machines. See `Resource::claims` for fixed tables.
-    fn add_claims(&self, _cx: &KernelContext, _config: &Configuration, _claims: &mut Claims) {}
-
-    /// Called before a command line runs.
-    fn on_line(&mut self, _cx: &mut KernelContext, _console: Subject, _by: Subject, _line: &str) {}
-
-    /// Called when an authorised command was not carried out.
-    fn on_refused(&mut self, _cx: &mut KernelContext, _permit: &Permit, _reason: &str) {}
-
-    /// Returns one of the subsystem's consoles, if a client is attached to it.
-    fn console(&mut self, _index: usize) -> Option<&mut dyn Console> {
-        None
-    }
-
-    /// Returns the caller for commands entered on the given console.
-    fn caller(&self, _index: usize) -> Caller {
-        Caller::read_only(Subject::Anonymous)
-    }
-
-    /// Returns the standard input for commands entered on the given console.
-    fn stdin(&self, _index: usize) -> Option<SharedPipe> {
-        None
-    }
-
-    /// Called when the session on the given console has ended.
-    fn on_session_ended(&mut self, _index: usize) {}
 }

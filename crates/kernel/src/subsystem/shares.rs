@@ -30,13 +30,15 @@ impl KernelContext {
         let standing = self.handlers.grants().standing_capabilities(subject);
         subject != Subject::KERNEL
             && !standing.contains(Capability::Administer)
-            && !self.subsystems().any(|it| it.has_unlimited_share(subject))
+            && !self
+                .user_limits()
+                .is_some_and(|it| it.has_unlimited_share(subject))
     }
 
     /// The user to charge for the space that a command takes. The users of one project are charged as one.
     pub fn charged_user(&self, caller: Subject) -> Option<UserId> {
         let user = caller.user().filter(|_| self.has_quota(caller))?;
-        let of_project = self.subsystems().find_map(|it| it.project_account(caller));
+        let of_project = self.user_limits().and_then(|it| it.project_account(caller));
         Some(of_project.unwrap_or(user))
     }
 

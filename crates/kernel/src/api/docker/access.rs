@@ -7,6 +7,7 @@
 //! audit trail apply as in the shell, even if a handler forgets a check.
 
 use super::{Docker, Lookup};
+use crate::security::Security;
 use crate::security::users::Scope;
 use crate::subsystem::{Failure, KernelContext, Permit};
 use crate::workloads::schedule::inventory::{self, ContainerKind};
@@ -125,6 +126,8 @@ pub(super) fn authorize(
 /// Records in the audit trail that a change has failed after it was authorised.
 pub(super) fn on_failed(cx: &mut KernelContext, permit: &Permit, error: &ApiError) {
     if permit.is_for_change() {
-        cx.for_each_subsystem(|it, cx| it.on_refused(cx, permit, &error.message));
+        let now = cx.now();
+        cx.get_mut::<Security>()
+            .audit_failure(now, permit, &error.message);
     }
 }

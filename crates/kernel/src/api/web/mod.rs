@@ -21,7 +21,6 @@ mod worker;
 pub use credentials::ApiAuthError;
 pub use service::Api;
 
-use self::limits::API_WORKERS_MAX;
 use crate::certificates::Certificates;
 use crate::mesh::gateway::Mesh;
 pub(crate) use crate::net::directory::METRICS_PORT;
@@ -30,15 +29,11 @@ use crate::net::tls::TlsPort;
 use crate::observe::archive;
 use crate::security::Security;
 use crate::security::users::Authenticator;
-use crate::subsystem::{
-    CommandRequest, KernelContext, SharedPipe, Subsystem, SubsystemEntry, uses,
-};
+use crate::subsystem::{CommandRequest, KernelContext, Subsystem, SubsystemEntry, uses};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 use core::task::Poll;
 use rayos_audit::TrailEvent;
-use rayos_base::caller::Caller;
-use rayos_base::console::Console;
 use rayos_base::log::Level;
 use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
@@ -61,7 +56,6 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
         live::LIMITS,
         service::terminal::LIMITS,
     ],
-    consoles: API_WORKERS_MAX,
     service: Some(("web", HTTP_PORT)),
     listens_while_idle: true,
     ..SubsystemEntry::with_constructor(|cx| Box::new(Web::new(cx)))
@@ -73,7 +67,8 @@ const HTTP3_REQUESTS: usize = HTTP_CONNECTIONS_MAX / 4;
 
 pub(crate) struct Web {
     server: HttpServer,
-    api: Api,
+    /// The control loop runs a shell session for each of its workers.
+    pub(crate) api: Api,
     ports: ServicePorts,
     is_open: bool,
 }
@@ -243,21 +238,5 @@ impl Subsystem for Web {
         for port in PORTS.into_iter().chain([HTTPS_PORT]) {
             cx.get_mut::<Network>().abort_service(&mut self.ports, port);
         }
-    }
-
-    fn console(&mut self, index: usize) -> Option<&mut dyn Console> {
-        self.api.console(index)
-    }
-
-    fn stdin(&self, index: usize) -> Option<SharedPipe> {
-        self.api.workers.get(index)?.upload.clone()
-    }
-
-    fn caller(&self, index: usize) -> Caller {
-        self.api.caller(index)
-    }
-
-    fn on_session_ended(&mut self, index: usize) {
-        self.api.on_session_reset(index);
     }
 }

@@ -127,11 +127,11 @@ impl Database {
         }
     }
 
-    /// Sizes the store from the memory that the subsystems leave free. Runs once, before the log is replayed.
+    /// Sizes the store from the memory that the containers leave free. Runs once, before the log is replayed.
     fn init_memory_budget(&mut self, cx: &KernelContext) {
         if self.info.memory_bytes == 0 {
             let memory = cx.memory();
-            let reserved: u64 = cx.subsystems().map(|it| it.reserved_bytes()).sum();
+            let reserved = cx.heap_reserve().map_or(0, |it| it.reserved_bytes());
             let free = memory.heap_bytes.saturating_sub(memory.heap_used_bytes);
             self.info.memory_bytes = free.saturating_sub(reserved);
             self.info.free_bytes = cx.machine.heap_free_bytes();

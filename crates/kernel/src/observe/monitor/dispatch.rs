@@ -183,6 +183,6 @@ fn record(cx: &KernelContext, change: &AlertChange) {
 
 pub(super) fn project_of(cx: &KernelContext, key: &AlertKey) -> Option<String> {
     let (_, service) = key.label_pairs().find(|(name, _)| *name == "service")?;
-    cx.subsystems()
-        .find_map(|it| it.project_of_service(cx, service))
+    cx.workload_rules()?
+        .project_of_service(cx.config.current(), service)
 }

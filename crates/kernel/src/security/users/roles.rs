@@ -166,9 +166,10 @@ impl User {
                 | "delete",
             )
             | ("cron", _) => {
+                let config = cx.config.current();
                 let project = cx
-                    .subsystems()
-                    .find_map(|it| it.project_of_service(cx, first));
+                    .workload_rules()
+                    .and_then(|it| it.project_of_service(config, first));
                 project.is_some_and(|it| self.has_project(&it))
             }
             _ => false,

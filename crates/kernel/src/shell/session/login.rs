@@ -42,8 +42,15 @@ impl ShellSession {
         self
     }
 
-    pub(crate) const fn subject(&self) -> Subject {
-        self.caller.subject
+    /// Takes the line that is about to run, and records it if this is a console.
+    pub(crate) fn audit_started_line(&mut self, cx: &mut KernelContext) {
+        let console = self.login.as_ref().map(|it| it.console);
+        let by = self.caller.subject;
+        if let Some(line) = self.take_started_line()
+            && let Some(console) = console
+        {
+            cx.with(|security: &mut Security, cx| security.audit_line(cx, console, by, line));
+        }
     }
 
     pub(super) fn is_locked(&self) -> bool {

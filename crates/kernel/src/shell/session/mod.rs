@@ -40,7 +40,7 @@ use rayos_editor::line::TerminalSize;
 use rayos_editor::pager::Pager;
 use rayos_editor::parse::{ParsedLine, TokenBuffer};
 use rayos_editor::render::{RenderMode, ReportRenderer};
-use run::{CommandExecution, CommandInvocation, Script, notify_failure};
+use run::{CommandExecution, CommandInvocation, Script, audit_failure};
 
 const CTRL_C: u8 = 0x03;
 /// The number of report bytes rendered in one step.
@@ -535,7 +535,7 @@ impl ShellSession {
     }
 
     /// Returns the line that is about to run. Each line is returned only once.
-    pub(crate) fn take_started_line(&mut self) -> Option<&str> {
+    fn take_started_line(&mut self) -> Option<&str> {
         core::mem::take(&mut self.has_started_line).then_some(&self.line)
     }
 
@@ -585,7 +585,7 @@ impl ShellSession {
             cx.on_request_failed(self.caller.subject, &failure);
             // A task that fails on its first poll counts as never started.
             if let Some(permit) = permit {
-                notify_failure(cx, &permit, &failure);
+                audit_failure(cx, &permit, &failure);
             }
             // A task that has reported its own error may have added details.
             if self.report.error() != Some(failure.text.as_str()) {

@@ -4,6 +4,8 @@
 //! Invariants: each line is announced and authorised like a typed one; a user's script stops at the first failure.
 
 use super::{Progress, ShellSession, State};
+use crate::registry::Lookup;
+use crate::security::Security;
 use crate::security::users::Authenticator;
 use crate::shell::commands::session;
 use crate::shell::invocation;
@@ -194,7 +196,7 @@ impl CommandInvocation<'_> {
         })?;
         let slot = self
             .admit(action.run, cx)
-            .inspect_err(|failure| notify_failure(cx, &permit, failure))?;
+            .inspect_err(|failure| audit_failure(cx, &permit, failure))?;
 
         cx.refresh_snapshot();
         let mut execution = CommandExecution::default();
@@ -220,7 +222,7 @@ impl CommandInvocation<'_> {
             ActionHandler::Change(change) => change
                 .invoke(&permit, &call, cx, report)
                 .and_then(|outcome| self.check(outcome))
-                .inspect_err(|failure| notify_failure(cx, &permit, failure))?,
+                .inspect_err(|failure| audit_failure(cx, &permit, failure))?,
         };
 
         let is_change = action.run.is_mutating();
@@ -305,10 +307,12 @@ impl CommandExecution {
     }
 }
 
-/// Notifies subsystems that an authorised command failed. Malformed commands are not reported.
-pub(super) fn notify_failure(cx: &mut KernelContext, permit: &Permit, failure: &Failure) {
+/// Records that an authorised command failed, unless it was malformed.
+pub(super) fn audit_failure(cx: &mut KernelContext, permit: &Permit, failure: &Failure) {
     if matches!(failure.verdict, Verdict::Failed | Verdict::Unavailable) {
-        cx.for_each_subsystem(|subsystem, cx| subsystem.on_refused(cx, permit, &failure.text));
+        let now = cx.now();
+        cx.get_mut::<Security>()
+            .audit_failure(now, permit, &failure.text);
     }
 }
 

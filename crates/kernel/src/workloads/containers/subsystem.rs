@@ -20,7 +20,7 @@ use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::accounts::generate_secret;
 use crate::storage::bundle;
-use crate::subsystem::{KernelContext, SavedSettings, Subsystem};
+use crate::subsystem::{HeapReserve, KernelContext, SavedSettings, Subsystem};
 use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
 use alloc::format;
@@ -481,6 +481,21 @@ fn instance(
     instance.map(Box::new)
 }
 
+impl HeapReserve for Containers {
+    fn reserved_bytes(&self) -> u64 {
+        // When a WebAssembly component calls the host, Wasmtime copies the arguments to the heap without checking
+        // whether there is room. So keep enough heap free for those copies while any component runs.
+        let mut alive = self.table.all.iter().filter(|it| it.state.is_alive());
+        let has_component = alive.any(|it| it.program.as_ref().is_some_and(Program::is_component));
+        let argument_bytes = if has_component {
+            2 * ARGUMENT_BYTES_MAX
+        } else {
+            0
+        };
+        self.free_bytes(false).max(argument_bytes) as u64
+    }
+}
+
 impl Subsystem for Containers {
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         self.volumes.visit_warnings(visit);
@@ -648,19 +663,6 @@ impl Subsystem for Containers {
     fn quiesce(&mut self) {
         self.volumes.freeze();
         self.logs.quiesce();
-    }
-
-    fn reserved_bytes(&self) -> u64 {
-        // When a WebAssembly component calls the host, Wasmtime copies the arguments to the heap without checking
-        // whether there is room. So keep enough heap free for those copies while any component runs.
-        let mut alive = self.table.all.iter().filter(|it| it.state.is_alive());
-        let has_component = alive.any(|it| it.program.as_ref().is_some_and(Program::is_component));
-        let argument_bytes = if has_component {
-            2 * ARGUMENT_BYTES_MAX
-        } else {
-            0
-        };
-        self.free_bytes(false).max(argument_bytes) as u64
     }
 
     fn visit_usages(&self, cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

@@ -40,7 +40,7 @@ use crate::cluster::timeline;
 use crate::net::directory::KnownProjects;
 use crate::net::network::Network;
 use crate::subsystem::{
-    CommandRequest, ConfigDisk, Failure, KernelContext, Subsystem, SubsystemEntry,
+    CommandRequest, ConfigDisk, Failure, KernelContext, Subsystem, SubsystemEntry, WorkloadRules,
 };
 use crate::workloads::containers::{ContainerState, Containers};
 use alloc::borrow::Cow;
@@ -786,10 +786,6 @@ impl Subsystem for Scheduler {
         }
     }
 
-    fn add_claims(&self, cx: &KernelContext, config: &Configuration, claims: &mut Claims) {
-        self.add_workload_claims(cx, config, claims);
-    }
-
     fn step(&mut self, cx: &mut KernelContext) {
         if self.is_active {
             self.watch_inputs(cx);
@@ -844,16 +840,6 @@ impl Subsystem for Scheduler {
         }
     }
 
-    fn authorize_change(
-        &self,
-        cx: &KernelContext,
-        author: Subject,
-        draft: &mut Configuration,
-    ) -> Result<(), Failure> {
-        confinement::check(cx, author, draft)?;
-        confinement::mark_projects(cx.config.current(), draft)
-    }
-
     fn complete_change(
         &self,
         cx: &KernelContext,
@@ -861,14 +847,6 @@ impl Subsystem for Scheduler {
     ) -> Result<(), Failure> {
         super::shared_paths::check_servers_stay(&self.state, cx.config.current(), draft)?;
         confinement::assign_addresses(cx.config.current(), draft)
-    }
-
-    fn is_linux_service(&self, config: &Configuration, key: &ResourceKey) -> bool {
-        confinement::is_linux_service(config, key)
-    }
-
-    fn project_of_service(&self, cx: &KernelContext, service: &str) -> Option<String> {
-        confinement::project_of(cx.config.current(), service)
     }
 
     fn authorize(
@@ -910,5 +888,29 @@ impl Subsystem for Scheduler {
                 emit(&[("service", name)], visit, &[ready]);
             }
         }
+    }
+}
+
+impl WorkloadRules for Scheduler {
+    fn authorize_change(
+        &self,
+        cx: &KernelContext,
+        author: Subject,
+        draft: &mut Configuration,
+    ) -> Result<(), Failure> {
+        confinement::check(cx, author, draft)?;
+        confinement::mark_projects(cx.config.current(), draft)
+    }
+
+    fn add_claims(&self, cx: &KernelContext, config: &Configuration, claims: &mut Claims) {
+        self.add_workload_claims(cx, config, claims);
+    }
+
+    fn is_linux_service(&self, config: &Configuration, key: &ResourceKey) -> bool {
+        confinement::is_linux_service(config, key)
+    }
+
+    fn project_of_service(&self, config: &Configuration, service: &str) -> Option<String> {
+        confinement::project_of(config, service)
     }
 }

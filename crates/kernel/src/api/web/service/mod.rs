@@ -16,7 +16,7 @@ use super::worker::{ApiWorker, WorkerOutcome};
 use crate::api::web::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
 use crate::certificates::Certificates;
 use crate::config::HostNames;
-use crate::subsystem::{self, CommandCatalog, OCTET_STREAM};
+use crate::subsystem::{self, CommandCatalog, OCTET_STREAM, SharedPipe};
 use crate::workloads::containers::{
     Containers, IMAGE_TIMEOUT, MANIFEST_MEDIA_TYPE, SECRET_BYTES_MAX,
 };
@@ -150,6 +150,11 @@ impl Api {
     pub fn caller(&self, worker: usize) -> Caller {
         let worker = self.workers.get(worker);
         worker.map_or(Caller::read_only(Subject::Anonymous), ApiWorker::caller)
+    }
+
+    /// The standard input of the worker's next command.
+    pub(crate) fn stdin(&self, worker: usize) -> Option<SharedPipe> {
+        self.workers.get(worker)?.upload.clone()
     }
 
     /// Called once the worker's session has reset.
