@@ -64,6 +64,13 @@ impl OptionMap {
         Ok(Self(map))
     }
 
+    /// Records options of the form `weight=2` that have been parsed before. No option may be repeated.
+    pub fn from_assignments(words: &[String]) -> Self {
+        let options = words.iter().map(|it| split_option(it));
+        let entries = options.map(|(name, value)| (key_of(name).into(), scalar(value)));
+        Self(entries.collect())
+    }
+
     /// Returns the options as they would be typed, in the order of `choices`.
     pub fn to_words<T>(&self, choices: &[&[OptionSpec<T>]]) -> Result<Vec<String>, Failure> {
         let mut words = Vec::new();

@@ -6,7 +6,7 @@
 //! scheduler's plan store the specification with serde.
 //!
 //! A service's name, its image and its number of replicas are not part of the specification, because they change
-//! independently of it.
+//! independently of it. A service of virtual machines has a [`VmSpec`] besides its placement.
 //!
 //! # Example
 //!
@@ -48,7 +48,9 @@ mod spec;
 mod tests;
 mod text;
 mod validate;
+mod vm;
 
 pub use spec::ServiceSpec;
 pub use text::{TextForm, parse_duration};
 pub use validate::SpecError;
+pub use vm::VmSpec;

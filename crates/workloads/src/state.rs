@@ -26,19 +26,19 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Instant;
 use rayos_redis::state::system::{FieldCondition, TableUpdate};
 use rayos_redis::state::value::Hash;
-use rayos_service::ServiceSpec;
 use rayos_service::lifecycle::Dependency;
 use rayos_service::name::NAME_BYTES_MAX;
 use rayos_service::placement::{GroupPolicy, Placement};
+use rayos_service::{ServiceSpec, VmSpec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub const DESIRED_STATE: &str = "schedule:requests";
 const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
-/// The format version, stored as the first byte of every value. Change it when a type in `state.rs`, or
-/// `ServiceSpec`, changes.
-const FORMAT: u8 = 13;
+/// The format version, stored as the first byte of every value. Change it when a type in `state.rs`,
+/// `ServiceSpec` or `VmSpec` changes.
+const FORMAT: u8 = 14;
 
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
@@ -187,8 +187,8 @@ pub struct ServiceTemplate {
     /// The specification is shared, because every plan copies the templates. For a virtual machine, it has only the
     /// placement.
     pub spec: Arc<ServiceSpec>,
-    /// The sorted options of `vm create`, or empty for a service of containers.
-    pub vm_options: Vec<String>,
+    /// `None` for a service of containers.
+    pub vm: Option<Arc<VmSpec>>,
     /// Whether the service has a port to which the mesh sends requests.
     pub is_served: bool,
     /// The ports that every node opens for the service, each with the container's port that it leads to.
@@ -215,7 +215,7 @@ impl ServiceTemplate {
             spec.resources.log_age = None;
         }
 
-        let program = (&self.image, self.digest, &self.vm_options);
+        let program = (&self.image, self.digest, &self.vm);
         encode(&(&self.name, &self.needs, program, spec))
     }
 }

@@ -12,7 +12,6 @@ use crate::subsystem::KernelContext;
 use crate::workloads::containers::pause::{KILL_REASON, PAUSE_REASON};
 use crate::workloads::vm::Guests;
 use crate::workloads::vm::scheduled::{MachineState, MigrationHandle};
-use crate::workloads::vm::settings::VmSettings;
 use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_base::digest::sha256;
@@ -222,15 +221,15 @@ impl MachineAgent {
         if !is_due {
             return Ok(());
         }
-        let Some(template) = plan.template(replica) else {
+        let Some(spec) = plan.template(replica).and_then(|it| it.vm.as_deref()) else {
             return Ok(());
         };
 
-        let mut settings = VmSettings::parse(&name, &template.vm_options)?;
-        if settings.mac.is_none() {
+        let mut spec = spec.clone();
+        if spec.mac.is_none() {
             // Derive a stable MAC address, so that the machine keeps its DHCP lease after the node reboots.
-            let [a, b, c, d, ..] = sha256(&[name.as_bytes(), &template.revision.to_le_bytes()]);
-            settings.assign_mac([a, b, c, d]);
+            let [a, b, c, d, ..] = sha256(&[name.as_bytes(), &replica.revision.to_le_bytes()]);
+            spec.assign_mac([a, b, c, d]);
         }
 
         if let Some((MachineState::Off(why, _), _)) = cx.get::<Guests>().scheduled_state(&name) {
@@ -244,7 +243,7 @@ impl MachineAgent {
         self.migrated.remove(&replica.id);
         self.started
             .insert(replica.id, StartedMachine::new(replica));
-        cx.get_mut::<Guests>().start_scheduled(now, settings)
+        cx.get_mut::<Guests>().start_scheduled(now, &name, spec)
     }
 }
 

@@ -305,7 +305,7 @@ fn local_workloads(cx: &KernelContext, node: NodeNumber) -> impl Iterator<Item =
             is_running: it.is_running,
             node,
             state: it.state,
-            image: Some(it.settings.kernel.clone()),
+            image: Some(it.settings.spec.kernel.clone()),
             reserved_bytes: it.reserved_bytes,
         });
     containers.chain(vms)

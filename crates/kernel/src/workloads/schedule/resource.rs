@@ -319,7 +319,11 @@ fn check_replicas(
         format!(
             "too many replicas: a service with --expose or --port can have {SERVED_REPLICAS_MAX}"
         )
-    } else if definition.has_disk_or_mac() {
+    } else if definition
+        .vm
+        .as_ref()
+        .is_some_and(|it| it.has_disk_or_mac())
+    {
         "too many replicas: a machine with --disk or --mac can have 1".into()
     } else if definition.needs.pod.is_some() {
         "too many replicas: a service with --pod can have 1".into()

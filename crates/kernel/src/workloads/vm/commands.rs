@@ -93,7 +93,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         let memory_bytes = if settings.is_sandbox {
             guest.statistics.used_bytes
         } else {
-            settings.memory_bytes
+            settings.spec.memory_bytes
         };
         table.row(cells! {
             settings.name.as_str(), guest.state(), now.since(guest.since), guest.statistics.busy,
@@ -108,7 +108,7 @@ fn statistics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<()
     let settings = &guest.settings;
     let statistics = &guest.statistics;
     let digest = guest.digest.map(|it| format!("{}", Hex(&it)));
-    let mut options = settings.options.clone();
+    let mut options = settings.spec.spelling.clone();
     options.retain(|it| !it.starts_with("cmdline="));
 
     report
@@ -163,8 +163,8 @@ pub(super) fn new_settings(
     options: &[&str],
 ) -> Result<VmSettings, Failure> {
     let mut settings = VmSettings::parse(name_argument(call), options)?;
-    if settings.mac.is_none() {
-        settings.assign_mac(cx.random_bytes());
+    if settings.spec.mac.is_none() {
+        settings.spec.assign_mac(cx.random_bytes());
     }
     cx.get_mut::<Guests>().check_new(&settings)?;
     Ok(settings)
@@ -177,10 +177,7 @@ pub(super) fn add_machine(
     if config.contains::<VmConfig>(&settings.name) {
         return Err(NAME_TAKEN.into());
     }
-    config.put(
-        &settings.name,
-        &VmConfig::new(&settings.options, Vec::new())?,
-    );
+    config.put(&settings.name, &VmConfig::new(&settings.spec, Vec::new()));
     Ok(())
 }
 
@@ -288,7 +285,7 @@ fn display(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
         if let Some(name) = call.text(0) {
             let guest = guests.find(name)?;
             guest.running_mut()?;
-            if guest.settings.display.is_none() {
+            if guest.settings.spec.display.is_none() {
                 return Err("the machine has no screen; create it with --display 1024x768".into());
             }
         }
@@ -307,7 +304,7 @@ fn balloon(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
     let surplus = call
         .text(1)
         .and_then(size_or_mib)
-        .and_then(|bytes| claim.settings.memory_bytes.checked_sub(bytes));
+        .and_then(|bytes| claim.settings.spec.memory_bytes.checked_sub(bytes));
     let surplus =
         surplus.ok_or("invalid SIZE; expected a size such as 64M, at most the machine's memory")?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {

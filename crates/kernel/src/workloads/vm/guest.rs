@@ -297,12 +297,12 @@ pub(super) fn assemble(
 ) -> Result<VmParts, &'static str> {
     let shares_core = cx.cpu().cores_present == 1;
     let mut processors = Vec::new();
-    for index in 0..settings.processors {
+    for index in 0..settings.spec.processors {
         let mut processor = Vcpu::new(index, cx.machine.virtual_processor(&mut memory)?);
         processor.shares_core = shares_core;
         processors.push(processor);
     }
-    let devices = VmDevices::new(&settings.devices(), settings.display);
+    let devices = VmDevices::new(&settings.devices(), settings.spec.display);
     let started_ns = cx.clock.at(cx.now()).map_or(0, WallTime::as_nanos);
     Ok(VmParts::new(memory, processors, devices, started_ns))
 }
@@ -355,10 +355,10 @@ impl VmLaunch {
     ) -> Result<Option<(VmParts, Digest)>, Failure> {
         let mut parts = match self.parts.take() {
             Some(parts) => parts,
-            None => assemble(cx, settings, GuestMemory::new(settings.memory_bytes)?)?,
+            None => assemble(cx, settings, GuestMemory::new(settings.spec.memory_bytes)?)?,
         };
 
-        if settings.kernel.is_empty() && is_storage_ready(cx) {
+        if settings.spec.kernel.is_empty() && is_storage_ready(cx) {
             let bios = self.bios.get_or_insert_with(|| BiosLoader::start(cx));
             let Some(digest) = bios.step(&mut parts)? else {
                 self.parts = Some(parts);
@@ -378,8 +378,8 @@ impl VmLaunch {
         }
 
         self.loader
-            .prepare_boot(&mut parts, &settings.command_line)?;
-        self.hasher.update(settings.command_line.as_bytes());
+            .prepare_boot(&mut parts, &settings.spec.command_line)?;
+        self.hasher.update(settings.spec.command_line.as_bytes());
         let digest = core::mem::take(&mut self.hasher).finish();
         Ok(Some((parts, digest)))
     }
@@ -392,7 +392,7 @@ impl VmLaunch {
         settings: &VmSettings,
         memory: &mut GuestMemory,
     ) -> Result<bool, Failure> {
-        let paths = [&settings.kernel, &settings.initrd];
+        let paths = [&settings.spec.kernel, &settings.spec.initrd];
         let now = cx.now();
         let mut chunks = 0;
         let Storage { files, queues, .. } = cx.get_mut();
@@ -494,7 +494,7 @@ impl Guests {
             return;
         };
         let now = cx.now();
-        let bytes = self.all[index].settings.memory_bytes;
+        let bytes = self.all[index].settings.spec.memory_bytes;
         let room = if launch.is_new() {
             self.check_free_memory(now, bytes)
         } else {

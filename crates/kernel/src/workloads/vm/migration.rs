@@ -23,7 +23,7 @@ use super::resources::VmConfig;
 use super::scheduled::{CopiedPart, MigrationProgress};
 use super::settings::VmSettings;
 use super::zones::parse_rules;
-use super::{Guests, Lookup, scheduled};
+use super::{Guests, Lookup};
 use crate::cluster::Cluster;
 use crate::storage::Storage;
 use crate::storage::volume_client::{
@@ -239,19 +239,17 @@ pub(super) fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
 fn manifest(cx: &KernelContext, claim: &VmClaim, disk_blocks: u64) -> VmManifest {
     let guests = cx.get::<Guests>();
     let name = &claim.settings.name;
-    let mut options = claim.settings.options.clone();
+    let mut options = claim.settings.spec.spelling.clone();
     options.retain(|option| !option.starts_with("parent="));
     if let Some(zone) = guests.zone_of(name) {
         options.push(format!("zone={zone}"));
-    }
-    if claim.settings.is_scheduled {
-        options.push(scheduled::SCHEDULED_OPTION.into());
     }
     let rules = guests
         .rules_of(name)
         .filter(|(of, ..)| guests.get(of).is_ok());
     VmManifest {
         options,
+        is_scheduled: claim.settings.is_scheduled,
         rules: rules.map(|(.., rule)| rule.to_string()).collect(),
         disk_blocks,
         digest: claim.digest,
@@ -335,7 +333,7 @@ impl OutgoingMigration {
         self.forward_frames(cx).await?;
         self.send(cx, false).await?;
         if !self.disks.is_empty() {
-            let name = VolumeName::truncated(&self.claim.settings.volume);
+            let name = VolumeName::truncated(&self.claim.settings.spec.volume);
             change_volumes(cx, VolumeOwner::Users, VolumeChange::Delete { name }).await?;
         }
         Ok(stats)
@@ -715,7 +713,9 @@ impl IncomingMigration {
             (VmRecordKind::Disk, Stage::Copying(machine)) => {
                 let volume = match self.written {
                     Some(volume) => volume,
-                    None => volume_client::find(cx, VolumeOwner::Users, &machine.settings.volume)?,
+                    None => {
+                        volume_client::find(cx, VolumeOwner::Users, &machine.settings.spec.volume)?
+                    }
                 };
                 self.written = Some(volume);
                 let request = chunk_transfer(volume, number, bytes)?;
@@ -759,24 +759,21 @@ impl IncomingMigration {
         &mut self,
         guests: &mut Guests,
         cx: &mut KernelContext,
-        mut manifest: VmManifest,
+        manifest: VmManifest,
     ) -> Result<(), Failure> {
-        let scheduled_option = manifest
-            .options
-            .pop_if(|it| it == scheduled::SCHEDULED_OPTION);
         let settings = VmSettings {
-            is_scheduled: scheduled_option.is_some(),
+            is_scheduled: manifest.is_scheduled,
             ..VmSettings::parse(&manifest.name, &manifest.options)?
         };
         guests.check_new(&settings)?;
         let parts = guests.new_parts(cx, &settings)?;
 
-        if !settings.volume.is_empty() {
+        if !settings.spec.volume.is_empty() {
             let bytes = manifest.disk_blocks.saturating_mul(BLOCK_BYTES as u64);
             let owner = manifest.owner.as_deref().and_then(Subject::parse);
             let user = owner.and_then(Subject::user);
-            let creation = volume_client::creation(&settings.volume, bytes, user);
-            self.volume = Some(VolumeName::truncated(&settings.volume));
+            let creation = volume_client::creation(&settings.spec.volume, bytes, user);
+            self.volume = Some(VolumeName::truncated(&settings.spec.volume));
             self.creation = Some(guests.volume_client.submit_change(
                 cx,
                 VolumeOwner::Users,
@@ -823,7 +820,7 @@ impl IncomingMigration {
         let name = manifest.name.clone();
         let digest = manifest.digest;
         let rules = parse_rules(&manifest.rules).map_err(|(_, failure)| failure)?;
-        let vm = VmConfig::new(&settings.options, manifest.rules.clone())?;
+        let vm = VmConfig::new(&settings.spec, manifest.rules.clone());
         guests.check_expected(&settings)?;
         parts.restore(saved)?;
         self.flush(guests, cx);

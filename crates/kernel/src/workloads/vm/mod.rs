@@ -228,10 +228,10 @@ impl Guests {
     }
 
     fn check_settings(&self, settings: &VmSettings) -> Result<(), Failure> {
-        self.check_parent(&settings.name, &settings.parent)?;
-        self.check_unscheduled(&settings.parent)?;
+        self.check_parent(&settings.name, &settings.spec.parent)?;
+        self.check_unscheduled(&settings.spec.parent)?;
         let mut all = self.all.iter().map(|it| &it.settings);
-        if all.any(|it| it.mac == settings.mac && it.name != settings.name) {
+        if all.any(|it| it.spec.mac == settings.spec.mac && it.name != settings.name) {
             return Err("another virtual machine has that MAC address".into());
         }
         Ok(())
@@ -291,17 +291,17 @@ impl Guests {
         cx: &KernelContext,
         settings: &VmSettings,
     ) -> Result<Vec<GuestDisk>, Failure> {
-        if settings.volume.is_empty() {
+        if settings.spec.volume.is_empty() {
             return Ok(Vec::new());
         }
-        let volume = volume_client::find(cx, VolumeOwner::Users, &settings.volume)?;
+        let volume = volume_client::find(cx, VolumeOwner::Users, &settings.spec.volume)?;
         let is_same = |it: &GuestDisk| it.volume.id == volume.id;
         if self.running().flat_map(|it| &it.disks).any(is_same) {
             return Err("another virtual machine uses that volume".into());
         }
-        let name = Rc::new(VolumeName::truncated(&settings.volume));
+        let name = Rc::new(VolumeName::truncated(&settings.spec.volume));
         let mut first = GuestDisk::new(name, volume, DiskAddress::Fixed(0));
-        let seed = settings.has_seed.then(|| first.split_off_seed());
+        let seed = settings.spec.has_seed.then(|| first.split_off_seed());
         Ok([first].into_iter().chain(seed).collect())
     }
 
@@ -325,7 +325,7 @@ impl Guests {
         let others = on.map(|it| {
             needed(
                 it.settings.is_sandbox,
-                it.settings.memory_bytes,
+                it.settings.spec.memory_bytes,
                 it.statistics.used_bytes,
             )
         });

@@ -142,10 +142,10 @@ impl Guests {
         settings: &VmSettings,
     ) -> Result<GuestMemory, &'static str> {
         if settings.is_sandbox {
-            return GuestMemory::elastic(settings.memory_bytes);
+            return GuestMemory::elastic(settings.spec.memory_bytes);
         }
-        self.check_free_memory(now, settings.memory_bytes)?;
-        GuestMemory::new(settings.memory_bytes)
+        self.check_free_memory(now, settings.spec.memory_bytes)?;
+        GuestMemory::new(settings.spec.memory_bytes)
     }
 
     pub(super) fn step_pressure(&mut self, now: Instant) {

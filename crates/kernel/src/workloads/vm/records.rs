@@ -13,7 +13,7 @@ use rayos_vmm::STATE_DAMAGED;
 use serde::{Deserialize, Serialize};
 
 /// The format version. Change it whenever a saved structure changes.
-pub const FORMAT: u64 = u64::from_le_bytes(*b"RayOSVM7");
+pub const FORMAT: u64 = u64::from_le_bytes(*b"RayOSVM8");
 pub const EMPTY_PAGE: &[u8; PAGE_BYTES] = &[0; PAGE_BYTES];
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of memory pages that a snapshot or a migration encodes in one pass of the control loop.
@@ -50,7 +50,9 @@ pub enum VmRecordKind {
 #[derive(Default, Serialize, Deserialize)]
 pub struct VmManifest {
     pub name: String,
+    /// The options of `vm create`. The reader parses them, which validates them too.
     pub options: Vec<String>,
+    pub is_scheduled: bool,
     /// The VM's capability, quota and packet filter rules, except those that it inherits from a zone (a group of VMs).
     pub rules: Vec<String>,
     pub disk_blocks: u64,

@@ -20,6 +20,7 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, ResourceKey, Schema};
+use rayos_service::VmSpec;
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -61,21 +62,20 @@ pub(crate) fn machines_of(config: &Configuration) -> impl Iterator<Item = &str> 
 }
 
 impl VmConfig {
-    pub(super) fn new(words: &[String], rules: Vec<String>) -> Result<Self, Failure> {
-        let words = Vec::from_iter(words.iter().map(String::as_str));
-        let options = OptionMap::from_words(&words, &[OPTIONS], &mut VmSettings::default())?;
-        Ok(Self { options, rules })
+    pub(super) fn new(spec: &VmSpec, rules: Vec<String>) -> Self {
+        let options = OptionMap::from_assignments(&spec.spelling);
+        Self { options, rules }
     }
 
     fn parse(&self, name: &str, node: u8) -> Result<VmSettings, Failure> {
         let mut settings = VmSettings::parse(name, &self.options.to_words(&[OPTIONS])?)?;
-        if settings.mac.is_none() {
+        if settings.spec.mac.is_none() {
             // If the configuration gives no MAC address, derive one from the node's number and the VM's name, so that
             // the VM gets the same one after every boot.
             let mut hasher = Hasher::default();
             hasher.update(&[&[node], name.as_bytes()].concat());
             let [a, b, c, d, ..] = hasher.finish();
-            settings.assign_mac([a, b, c, d]);
+            settings.spec.assign_mac([a, b, c, d]);
         }
         Ok(settings)
     }
@@ -138,7 +138,7 @@ fn definitions<'a>(
         match vm.parse(name, config.node()) {
             Ok(settings) => all.push(Definition {
                 name,
-                parent: settings.parent.clone(),
+                parent: settings.spec.parent.clone(),
                 rules: vm.rules,
                 machine: Some(settings),
             }),
@@ -171,9 +171,9 @@ impl Guests {
             let is_off = self.get(name).is_ok_and(|it| it.check_off().is_ok());
             let current = cx.config.current();
             if is_off && config.raw(&key) == current.raw(&key) && is_uncharged(current, &key) {
-                settings.memory_bytes = 0;
+                settings.spec.memory_bytes = 0;
             }
-            demands.insert(key, Demand::of_machine(settings.memory_bytes));
+            demands.insert(key, Demand::of_machine(settings.spec.memory_bytes));
         }
         demands
     }

@@ -161,7 +161,7 @@ impl RunningVm {
         let now = cx.now();
 
         let tenant = Security::lease_tenant(cx, CapabilitySet::NONE)?;
-        let link = if settings.port.is_empty() && !settings.is_sandbox {
+        let link = if settings.spec.port.is_empty() && !settings.is_sandbox {
             None
         } else {
             match GuestLink::attach(cx, settings, &mut board) {

@@ -48,6 +48,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
 use rayos_oci::{Event, HostRequest, INIT_FAILED, PORT, encode};
+use rayos_service::VmSpec;
 use rayos_vmm::VmParts;
 use rayos_vmm::devices::vsock::{Vsock, VsockStream};
 use rayos_volumes::{VolumeChange, VolumeOwner};
@@ -105,8 +106,11 @@ impl Sandbox {
             .await;
         let (memory_bytes, processors) = cx.with(|cx, _| machine_size(cx));
         let settings = VmSettings {
-            memory_bytes,
-            processors,
+            spec: VmSpec {
+                memory_bytes,
+                processors,
+                ..VmSpec::default()
+            },
             is_scheduled: true,
             is_sandbox: true,
             ..VmSettings::default()
@@ -141,7 +145,7 @@ impl Sandbox {
     /// The MAC address of the sandbox's network card.
     pub fn mac(&self, cx: &KernelContext) -> Result<[u8; 6], Failure> {
         let guest = cx.get::<Guests>().get(&self.name)?;
-        Ok(guest.settings.mac.unwrap_or_default())
+        Ok(guest.settings.spec.mac.unwrap_or_default())
     }
 
     fn power_on(
@@ -154,8 +158,8 @@ impl Sandbox {
         let mut settings = settings.clone();
         settings.name = self.name.clone();
         with_guests(cx, |guests, cx| {
-            if settings.mac.is_none() {
-                settings.assign_mac(cx.random_bytes());
+            if settings.spec.mac.is_none() {
+                settings.spec.assign_mac(cx.random_bytes());
             }
             guests.add(cx.now(), settings)?;
             let running = guests.power_on(cx, &self.name, parts, Subject::KERNEL, digest)?;
@@ -268,8 +272,8 @@ impl Sandbox {
             }
 
             running.is_paused = limits.is_paused;
-            limits.update_quota(&mut running.memory_quota, guest.settings.memory_bytes);
-            let percent_max = 100 * guest.settings.processors as u64;
+            limits.update_quota(&mut running.memory_quota, guest.settings.spec.memory_bytes);
+            let percent_max = 100 * guest.settings.spec.processors as u64;
             let processor_percent = limits.cpu_percent.filter(|it| *it < percent_max);
             if running.policy.quotas != quotas
                 || running.policy.processor_percent != processor_percent

@@ -14,11 +14,9 @@ use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
+use rayos_service::VmSpec;
 use rayos_vmm::SliceOutcome;
 use serde::{Deserialize, Serialize};
-
-/// The word that a migration appends to a VM's options to tell the destination node that the VM is a scheduled one.
-pub(super) const SCHEDULED_OPTION: &str = "scheduled";
 
 pub enum MachineState<'a> {
     Changing,
@@ -95,7 +93,7 @@ impl Guests {
                 visit(MachineSample {
                     name: &guest.settings.name,
                     busy: guest.statistics.busy,
-                    memory_bytes: guest.settings.memory_bytes as u64,
+                    memory_bytes: guest.settings.spec.memory_bytes as u64,
                     is_running: !machine.is_paused,
                 });
             }
@@ -135,14 +133,13 @@ impl Guests {
     pub fn start_scheduled(
         &mut self,
         now: Instant,
-        mut settings: VmSettings,
+        name: &str,
+        spec: VmSpec,
     ) -> Result<(), Failure> {
-        let name = settings.name.clone();
-        if self.find_scheduled(&name).is_none() {
-            settings.is_scheduled = true;
-            self.add(now, settings)?;
+        if self.find_scheduled(name).is_none() {
+            self.add(now, VmSettings::scheduled(name, spec)?)?;
         }
-        let guest = self.find(&name)?;
+        let guest = self.find(name)?;
         guest.check_off()?;
         guest.phase = GuestPhase::Starting(VmLaunch::new(Subject::KERNEL, None));
         Ok(())
@@ -160,7 +157,7 @@ impl Guests {
 
     /// The name of the volume that is the VM's disk.
     pub(crate) fn volume_of(&self, name: &str) -> Option<&str> {
-        let volume = &self.get(name).ok()?.settings.volume;
+        let volume = &self.get(name).ok()?.settings.spec.volume;
         (!volume.is_empty()).then_some(volume.as_str())
     }
 
@@ -192,7 +189,7 @@ impl Guests {
         let own = self.all.iter().filter(|it| {
             it.settings.is_scheduled && !it.settings.is_sandbox && it.check_off().is_err()
         });
-        own.map(|it| it.settings.memory_bytes as u64).sum()
+        own.map(|it| it.settings.spec.memory_bytes as u64).sum()
     }
 
     /// Allows the scheduled VM `name` to migrate to this node. Migrations of any other scheduled VM are refused, and

@@ -26,7 +26,9 @@ impl VmScreen {
     /// Shows the screen of `guest` on the display. If `guest` is `None`, gives the display back to the node's shell.
     pub(super) fn show(&mut self, display: &mut dyn Display, guest: Option<&Guest>) {
         display.lend(guest.is_some());
-        let (_, height) = guest.and_then(|it| it.settings.display).unwrap_or_default();
+        let (_, height) = guest
+            .and_then(|it| it.settings.spec.display)
+            .unwrap_or_default();
         *self = Self {
             shown: guest.map(|it| it.settings.name.clone()),
             size: (display.view().width, display.view().height),
@@ -110,5 +112,5 @@ impl VmScreen {
 }
 
 fn has_screen(guest: &Guest) -> bool {
-    guest.settings.display.is_some() && guest.running().is_some()
+    guest.settings.spec.display.is_some() && guest.running().is_some()
 }

@@ -8,7 +8,7 @@ use super::records::{
     EMPTY_PAGE, PAGES_PER_TICK, RECORD_BYTES_MAX, VmManifest, VmRecordBuffer, VmRecordKind,
 };
 use super::resources::VmConfig;
-use super::settings::{VmSettings, parse_name};
+use super::settings::{VmSettings, apply_option, parse_name};
 use super::{Guests, Lookup};
 use crate::storage::Storage;
 use crate::storage::commands::files::is_storage_ready;
@@ -26,6 +26,7 @@ use rayos_base::options;
 use rayos_base::report::Report;
 use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::Duration;
+use rayos_service::VmSpec;
 use rayos_vmm::{STATE_DAMAGED, VmParts};
 use rayos_volumes::{DistributedAction, VolumeChange, VolumeName, VolumeOwner};
 
@@ -87,7 +88,7 @@ async fn clone_distributed_disk(
 }
 
 /// The options in which a clone may differ from its original.
-pub(super) fn clone_options() -> Vec<&'static options::OptionSpec<VmSettings>> {
+pub(super) fn clone_options() -> Vec<&'static options::OptionSpec<VmSpec>> {
     let all = super::settings::OPTIONS.iter();
     all.filter(|it| matches!(it.name, "mac=" | "net=" | "zone=" | "parent="))
         .collect()
@@ -107,18 +108,18 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
         is_scheduled: false,
         ..original.clone()
     };
-    settings.assign_mac(kernel.random_bytes());
-    settings.set_parent(&original.name);
+    settings.spec.assign_mac(kernel.random_bytes());
+    settings.spec.set_parent(&original.name);
     for option in call.rest() {
         let may_differ = clone_options().iter().any(|it| option.starts_with(it.name));
-        if !may_differ || settings.apply_option(option).is_err() {
+        if !may_differ || apply_option(&mut settings.spec, option).is_err() {
             return Err("a clone takes only valid --mac, --network, --zone and --parent".into());
         }
     }
 
     kernel.get_mut::<Guests>().check_new(&settings)?;
     let change = ConfigChange::by_caller(call, kernel);
-    let planned = VmConfig::new(&settings.options, Vec::new())?;
+    let planned = VmConfig::new(&settings.spec, Vec::new());
     change.check_quota(kernel, |config| config.put(&name, &planned))?;
     let claim = VmClaim::new(kernel, &original.name)?;
     let user = kernel.charged_user(call.subject);
@@ -137,11 +138,11 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
         }
         parts.restore(&saved)?;
 
-        if cx.with(|kernel, _| is_distributed(kernel, &settings.volume)) {
-            clone_distributed_disk(&mut cx, &settings.volume, &name, user).await?;
-            settings.set_volume(&name);
-        } else if !settings.volume.is_empty() {
-            let snapshot = snapshot_disk(&mut cx, &settings.volume, &name, user).await?;
+        if cx.with(|kernel, _| is_distributed(kernel, &settings.spec.volume)) {
+            clone_distributed_disk(&mut cx, &settings.spec.volume, &name, user).await?;
+            settings.spec.set_volume(&name);
+        } else if !settings.spec.volume.is_empty() {
+            let snapshot = snapshot_disk(&mut cx, &settings.spec.volume, &name, user).await?;
             let cloned = change_volumes(
                 &mut cx,
                 VolumeOwner::Users,
@@ -165,11 +166,11 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
                 });
             }
             cloned?;
-            settings.set_volume(&name);
+            settings.spec.set_volume(&name);
         }
 
         let elapsed = with_guests(&mut cx, |guests, kernel| {
-            let vm = VmConfig::new(&settings.options, Vec::new())?;
+            let vm = VmConfig::new(&settings.spec, Vec::new());
             guests.start_clone(kernel, settings, parts, claim.digest)?;
             change.record(kernel, |config| config.put(&name, &vm));
             Ok::<_, Failure>(kernel.now().since(started_at))
@@ -194,7 +195,7 @@ impl Guests {
         digest: Digest,
     ) -> Result<(), Failure> {
         let name = settings.name.clone();
-        let has_disk = !settings.volume.is_empty();
+        let has_disk = !settings.spec.volume.is_empty();
         let started = self.add(cx.now(), settings).and_then(|()| {
             if let Err(failure) = self.power_on(cx, &name, parts, Subject::KERNEL, digest) {
                 self.remove(&name);
@@ -221,7 +222,7 @@ pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) 
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         // Make the volume large enough for all of the VM's memory. A generous size costs nothing, because only the
         // blocks that are written take up space in the storage pool.
-        let bytes = (claim.settings.memory_bytes / 64 * 65 + RECORD_BYTES_MAX + CHUNK_BYTES)
+        let bytes = (claim.settings.spec.memory_bytes / 64 * 65 + RECORD_BYTES_MAX + CHUNK_BYTES)
             .next_multiple_of(CHUNK_BYTES) as u64;
         change_volumes(
             &mut cx,
@@ -250,7 +251,7 @@ async fn save(
     let volume = cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, name))?;
     let saved = claim.suspend(cx).await?;
     let mut records = VmRecordBuffer::with_manifest(&VmManifest {
-        options: claim.settings.options.clone(),
+        options: claim.settings.spec.spelling.clone(),
         ..VmManifest::default()
     });
 
@@ -298,8 +299,8 @@ async fn save(
     transfer(cx, VolumeTransfer::for_chunk(volume, WRITE, written), &last).await?;
     transfer(cx, VolumeTransfer::flush(volume.id), &[]).await?;
 
-    if !claim.settings.volume.is_empty() {
-        snapshot_disk(cx, &claim.settings.volume, name, user).await?;
+    if !claim.settings.spec.volume.is_empty() {
+        snapshot_disk(cx, &claim.settings.spec.volume, name, user).await?;
     }
     Ok(())
 }
@@ -321,19 +322,19 @@ pub(super) fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
             let disks = guests.open_disks(kernel, &settings)?;
             Ok::<_, Failure>(!disks.is_empty())
         })?;
-        if cx.with(|kernel, _| is_distributed(kernel, &settings.volume)) {
+        if cx.with(|kernel, _| is_distributed(kernel, &settings.spec.volume)) {
             let snapshot = disk_snapshot(&name)?.to_string();
             let action = DistributedAction::Restore {
                 others: Vec::new(),
                 snapshot,
             };
-            change_distributed(&mut cx, &settings.volume, action).await?;
+            change_distributed(&mut cx, &settings.spec.volume, action).await?;
         } else if has_disks {
             change_volumes(
                 &mut cx,
                 VolumeOwner::Users,
                 VolumeChange::Restore {
-                    volume: VolumeName::truncated(&settings.volume),
+                    volume: VolumeName::truncated(&settings.spec.volume),
                     snapshot: disk_snapshot(&name)?,
                 },
             )
@@ -373,8 +374,8 @@ async fn load(
                 (VmRecordKind::Manifest, None) if !bytes.is_empty() => {
                     let manifest = VmManifest::parse(number, bytes)?;
                     let saved = VmSettings::parse(name, &manifest.options)?;
-                    if saved.memory_bytes != settings.memory_bytes
-                        || saved.volume != settings.volume
+                    if saved.spec.memory_bytes != settings.spec.memory_bytes
+                        || saved.spec.volume != settings.spec.volume
                     {
                         return Err("the machine was saved with another --memory or --disk".into());
                     }

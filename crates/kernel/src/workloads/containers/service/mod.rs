@@ -35,10 +35,10 @@ use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::sorted::SortedSet;
 use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceKey, Row};
 use rayos_cron::JobSettings;
-use rayos_service::ServiceSpec;
 use rayos_service::lifecycle::RestartPolicy;
 use rayos_service::options::{CommandLine, OptionSet};
 use rayos_service::placement::Placement;
+use rayos_service::{ServiceSpec, VmSpec};
 use rayos_workloads::state::{Binding, Requirements, Resources, Service, ServiceTemplate, encode};
 use rayos_workloads::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVICE_OPTIONS_BYTES_MAX};
 use serde::{Deserialize, Serialize};
@@ -261,10 +261,8 @@ impl ServiceResource {
         template.spec.validate()?;
 
         let mut resource = Self::with_spec(ServiceSpec::clone(&template.spec), service.replicas);
-        if template.needs.is_machine() {
-            let words = Vec::from_iter(template.vm_options.iter().map(String::as_str));
-            let options = OptionMap::from_words(&words, &[VM_OPTIONS], &mut VmSettings::default())?;
-            resource.vm = Some(options);
+        if let Some(vm) = &template.vm {
+            resource.vm = Some(OptionMap::from_assignments(&vm.spelling));
         } else {
             resource.image = Some(pinned_reference(&template.image, &template.digest));
         }
@@ -437,9 +435,9 @@ pub(crate) struct ServiceDefinition {
     /// The desired number of replicas. `None` keeps the current number.
     pub replicas: Option<usize>,
     pub needs: Requirements,
-    /// For a service of virtual machines, the options of `vm create`. Of `settings`, such a service uses only the name,
-    /// the image and the placement.
-    vm_options: Vec<String>,
+    /// Set for a service of virtual machines. Of `settings`, such a service uses only the name, the image and the
+    /// placement.
+    pub vm: Option<Arc<VmSpec>>,
     pub has_default_memory: bool,
     pub is_linux: bool,
     /// Whether the user who defines the service is charged for Linux containers. By default those have no memory limit,
@@ -494,13 +492,14 @@ impl ServiceDefinition {
         if spec != placement_only(&spec) {
             check_machine_options(spec.list_options().iter().map(|it| it.0))?;
         }
-        if !machine.volume.is_empty() && spec.placement.node.is_none() {
+        let vm = machine.spec;
+        if !vm.volume.is_empty() && spec.placement.node.is_none() {
             return Err(Failure::malformed(format_args!("{VOLUMES_STAY}")));
         }
 
         let settings = ContainerSettings {
             name: machine.name,
-            image: machine.kernel,
+            image: vm.kernel.clone(),
             spec,
             ..ContainerSettings::default()
         };
@@ -509,9 +508,9 @@ impl ServiceDefinition {
         // `Self::new` has computed the needs of a container. Replace them with those of a virtual machine.
         definition.settings.spec.resources.memory_bytes = None;
         definition.needs.resources.containers = 0;
-        definition.needs.resources.memory_bytes = machine.memory_bytes as u64;
-        definition.vm_options = machine.options;
-        definition.needs.is_exclusive |= definition.has_disk_or_mac();
+        definition.needs.resources.memory_bytes = vm.memory_bytes as u64;
+        definition.needs.is_exclusive |= vm.has_disk_or_mac();
+        definition.vm = Some(Arc::new(vm));
         definition.check_size()?;
         Ok(definition)
     }
@@ -536,7 +535,7 @@ impl ServiceDefinition {
             needs: requirements_of(binding, &settings, is_linux),
             settings,
             replicas: None,
-            vm_options: Vec::new(),
+            vm: None,
             has_default_memory,
             is_linux,
             has_quota: false,
@@ -547,13 +546,6 @@ impl ServiceDefinition {
             definition.check_size()?;
         }
         Ok(definition)
-    }
-
-    /// Whether this is a service of virtual machines with a disk or a fixed MAC address. Two replicas cannot use the
-    /// same disk or address at the same time.
-    pub(crate) fn has_disk_or_mac(&self) -> bool {
-        let mut options = self.vm_options.iter();
-        options.any(|it| it.starts_with("disk=") || it.starts_with("mac="))
     }
 
     pub(crate) fn become_job(&mut self, job: JobSettings) -> Result<(), &'static str> {
@@ -640,7 +632,8 @@ impl ServiceDefinition {
     }
 
     fn check_size(&self) -> Result<(), Failure> {
-        if encode(&(&self.settings.spec, &self.vm_options)).len() > SERVICE_OPTIONS_BYTES_MAX {
+        let vm_options = self.vm.as_ref().map(|it| &it.spelling);
+        if encode(&(&self.settings.spec, vm_options)).len() > SERVICE_OPTIONS_BYTES_MAX {
             return Err(Failure::malformed(format_args!(
                 "the options are longer than {SERVICE_OPTIONS_BYTES_MAX} bytes"
             )));
@@ -659,7 +652,7 @@ impl ServiceDefinition {
             image: settings.image.clone(),
             digest: settings.digest,
             spec: Arc::new(settings.spec.clone()),
-            vm_options: self.vm_options.clone(),
+            vm: self.vm.clone(),
             is_served: settings.served_port().is_some(),
             ports: network
                 .tcp_ports()

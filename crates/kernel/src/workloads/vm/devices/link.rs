@@ -46,11 +46,11 @@ impl GuestLink {
         board: &mut VmBoard,
     ) -> Result<Self, &'static str> {
         let network = cx.get_mut::<Network>();
-        let mac = settings.mac.unwrap_or_default();
+        let mac = settings.spec.mac.unwrap_or_default();
         if settings.is_sandbox {
             network.attach_sandbox(mac)?;
         } else {
-            network.attach_workload(&settings.name, &settings.port, mac)?;
+            network.attach_workload(&settings.name, &settings.spec.port, mac)?;
         }
         let devices = &mut board.chipset.devices;
         devices.card.segments_bytes_max = network.vm_tso_bytes_max(mac);

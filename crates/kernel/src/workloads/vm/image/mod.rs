@@ -113,7 +113,7 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
     let work = async move |cx: &mut TaskContext, rollback: &ImportRollback| {
         options.create_disk(cx, rollback, &settings, source).await?;
         cx.with(|kernel, _| kernel.get_mut::<Guests>().check_new(&settings))?;
-        rollback.machine.set(settings.mac);
+        rollback.machine.set(settings.spec.mac);
         change
             .commit(cx, &mut |config, _| {
                 add_machine(config, &settings)?;
@@ -199,7 +199,7 @@ impl CloudImageOptions {
         disk.write(cx, seed_at, &seed).await?;
         disk.flush(cx).await?;
 
-        if settings.kernel.is_empty() && disk.read(cx, 510..512).await? != [0x55, 0xaa] {
+        if settings.spec.kernel.is_empty() && disk.read(cx, 510..512).await? != [0x55, 0xaa] {
             return Err("the image is not a bootable disk: it has no boot sector".into());
         }
         rollback.publish(cx, staged, &settings.name).await

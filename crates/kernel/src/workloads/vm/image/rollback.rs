@@ -218,7 +218,7 @@ async fn remove_machine(cx: &mut TaskContext, mac: [u8; 6]) -> Result<(), Failur
         let Some(guest) = guests
             .all
             .iter_mut()
-            .find(|it| it.settings.mac == Some(mac))
+            .find(|it| it.settings.spec.mac == Some(mac))
         else {
             return Ok(Some(()));
         };

@@ -30,6 +30,7 @@ use rayos_base::digest::Digest;
 use rayos_base::subject::UserId;
 use rayos_peer::bulk::BulkService;
 use rayos_platform::memory::guest::{BYTES_MAX, GuestMemory, NO_MEMORY, PAGE_BYTES};
+use rayos_service::VmSpec;
 use rayos_vmm::STATE_DAMAGED;
 use rayos_vmm::devices::vsock::{SavedVsock, VsockStream};
 use rayos_vmm::devices::{DISK_SLOTS, DiskAddress};
@@ -107,11 +108,11 @@ impl OutgoingSandbox {
             init_version: rayos_oci::VERSION,
             migration: number,
             runtime: claim.digest,
-            memory_bytes: claim.settings.memory_bytes,
+            memory_bytes: claim.settings.spec.memory_bytes,
             used_bytes: cx.get::<Guests>().get(&sandbox.name)?.statistics.used_bytes,
-            processors: claim.settings.processors,
+            processors: claim.settings.spec.processors,
             features,
-            mac: claim.settings.mac,
+            mac: claim.settings.spec.mac,
             root_blocks: disks.iter().map(|(_, it)| it.blocks).collect(),
             root_bytes,
         };
@@ -266,9 +267,12 @@ impl IncomingSandbox {
             return Err("the two nodes follow different plans".into());
         }
         let settings = VmSettings {
-            memory_bytes: offer.memory_bytes,
-            processors: offer.processors,
-            mac: offer.mac,
+            spec: VmSpec {
+                memory_bytes: offer.memory_bytes,
+                processors: offer.processors,
+                mac: offer.mac,
+                ..VmSpec::default()
+            },
             is_scheduled: true,
             is_sandbox: true,
             ..VmSettings::default()

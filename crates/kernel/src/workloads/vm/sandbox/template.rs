@@ -159,8 +159,13 @@ async fn load(
     settings: &VmSettings,
     runtime: &LinuxRuntime,
 ) -> Result<VmParts, Failure> {
-    let mut parts =
-        cx.with(|cx, _| assemble(cx, settings, GuestMemory::elastic(settings.memory_bytes)?))?;
+    let mut parts = cx.with(|cx, _| {
+        assemble(
+            cx,
+            settings,
+            GuestMemory::elastic(settings.spec.memory_bytes)?,
+        )
+    })?;
 
     let mut loader = LinuxLoader::default();
     let mut kernel_bytes = None;
@@ -241,7 +246,7 @@ impl Guests {
         let now = cx.now();
         let launch_bytes = match self.next_launch() {
             Some((index, launch)) if launch.is_new() => {
-                self.all[index].settings.memory_bytes as u64
+                self.all[index].settings.spec.memory_bytes as u64
             }
             _ => 0,
         };

@@ -68,7 +68,7 @@ fn machines(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
         let tenant = running.map(|it| it.account.tenant);
         let held = tenant.map(|it| cx.handlers.grants().held_capabilities(Subject::Tenant(it)));
         table.row(cells! {
-            name, &*guest.settings.parent, guests.zone_of(name).unwrap_or_default(),
+            name, &*guest.settings.spec.parent, guests.zone_of(name).unwrap_or_default(),
             guests.ancestry(name).count(), tenant.map(|it| it.index()),
             running.map_or(0, |it| guests.zones.changes - it.subscription.seen),
             running.map_or(0, |it| it.subscription.missed), format_args!("{}", held.unwrap_or_default())

@@ -134,7 +134,7 @@ impl Guests {
             return Some(&zone.parent);
         }
         let guest = self.get(name).ok()?;
-        Some(&guest.settings.parent)
+        Some(&guest.settings.spec.parent)
     }
 
     /// Returns `name`, followed by the names of its ancestors, nearest first.
@@ -209,7 +209,7 @@ impl Guests {
         let machines = self
             .all
             .iter()
-            .map(|it| (&*it.settings.name, &it.settings.parent));
+            .map(|it| (&*it.settings.name, &it.settings.spec.parent));
         match zones.chain(machines).find(|(_, parent)| *parent == name) {
             Some((child, _)) => Err(Failure::new(format_args!(
                 "{name} is the parent of {child}; delete that first"
