@@ -42,6 +42,7 @@ pub mod placement;
 pub mod process;
 pub mod project;
 pub mod resources;
+pub mod runtime;
 pub mod security;
 mod spec;
 #[cfg(test)]

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
 
-/// Migrates one kind of workload to another node. If several replicas share a migration, `replica` is the first.
+/// Migrates a workload to another node. If several replicas share a migration, `replica` is the first.
 pub trait WorkloadMigration {
     fn has(&self, replica: &Replica) -> bool;
     /// Tries to begin the migration, and returns whether it has begun. If not, this method is called again.
@@ -21,45 +21,6 @@ pub trait WorkloadMigration {
     ) -> Result<bool, String>;
     fn cancel(&mut self, why: String);
     fn take_outcome(&mut self) -> Option<MigrationOutcome>;
-}
-
-/// Dispatches to the container mover or the VM mover; at most one is active.
-pub struct Movers<'a> {
-    pub containers: &'a mut dyn WorkloadMigration,
-    pub machines: &'a mut dyn WorkloadMigration,
-}
-
-impl WorkloadMigration for Movers<'_> {
-    fn has(&self, replica: &Replica) -> bool {
-        if replica.needs.is_machine() {
-            self.machines.has(replica)
-        } else {
-            self.containers.has(replica)
-        }
-    }
-
-    fn maybe_begin(
-        &mut self,
-        replica: &Replica,
-        migration: PlannedMigration,
-    ) -> Result<bool, String> {
-        if replica.needs.is_machine() {
-            self.machines.maybe_begin(replica, migration)
-        } else {
-            self.containers.maybe_begin(replica, migration)
-        }
-    }
-
-    fn cancel(&mut self, why: String) {
-        self.containers.cancel(why.clone());
-        self.machines.cancel(why);
-    }
-
-    fn take_outcome(&mut self) -> Option<MigrationOutcome> {
-        self.containers
-            .take_outcome()
-            .or_else(|| self.machines.take_outcome())
-    }
 }
 
 #[derive(Default)]

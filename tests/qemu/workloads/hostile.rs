@@ -71,7 +71,7 @@ mod interop {
     use std::collections::BTreeMap;
 
     use rayos_kernel::config::limits::NATIVE_PROGRAMS_MAX;
-    use rayos_kernel::workloads::containers::wasm::program::Program;
+    use rayos_kernel::workloads::containers::wasm::program::WasmProgram;
     use rayos_tests::form;
     use rayos_tests::lab::containers::compile_module;
 
@@ -96,7 +96,7 @@ mod interop {
         // Invalid modules cannot be stored as images or compiled.
         let all = rounds.iter().zip(hostile::mutated_programs());
         let valid: Vec<_> = all
-            .filter(|(_, bytes)| Program::new(bytes).is_ok())
+            .filter(|(_, bytes)| WasmProgram::new(bytes).is_ok())
             .collect();
         for batch in valid.chunks(NATIVE_PROGRAMS_MAX - 1) {
             let mut codes = vec![handler.clone()];

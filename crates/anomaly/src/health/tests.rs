@@ -49,13 +49,13 @@ fn a_leak_passes_through_all_severities_and_is_announced_a_minute_ahead() {
 }
 
 /// Watches a container that uses `share` of its limit at each second. Returns the seconds with a warning.
-fn warned_seconds(is_linux: bool, seconds: u64, share: impl Fn(f64) -> f64) -> Vec<u64> {
+fn warned_seconds(is_elastic: bool, seconds: u64, share: impl Fn(f64) -> f64) -> Vec<u64> {
     let seen = watched(Signal::ContainerMemory, seconds / 5, |sample| {
         SignalReading::Run {
             used: (share(5.0 * sample as f64) * 1e9) as u64,
             limit: 1_000_000_000,
             started: at(0),
-            is_linux,
+            is_elastic,
         }
     });
     let numbered = (0..).step_by(5).zip(seen);
@@ -121,7 +121,7 @@ fn worst_of_node(workloads: fn(u64) -> u64, used: fn(u64) -> u64) -> Option<Seve
         used: used(sample),
         limit: 150,
         started: started[sample as usize].unwrap(),
-        is_linux: false,
+        is_elastic: false,
     });
     seen.into_iter().max().unwrap()
 }
@@ -139,7 +139,7 @@ fn memory_that_migrates_here_is_no_leak() {
         used: 20 + 2 * sample.saturating_sub(30).min(63),
         limit: 150,
         started: started[sample as usize].unwrap(),
-        is_linux: false,
+        is_elastic: false,
     });
     assert_eq!(seen.into_iter().max().unwrap(), None);
 }

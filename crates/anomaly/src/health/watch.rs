@@ -56,7 +56,7 @@ pub enum SignalReading {
         used: u64,
         limit: u64,
         started: Instant,
-        is_linux: bool,
+        is_elastic: bool,
     },
     /// The mean of the values since the last sample. It counts as 0 if there are fewer than `count_min` values.
     Mean {
@@ -170,9 +170,15 @@ impl SignalTracker {
         }
 
         // Noise can make a leak seem to level off for a moment, which must not end a warning.
-        let is_linux = matches!(reading, SignalReading::Run { is_linux: true, .. });
+        let is_elastic = matches!(
+            reading,
+            SignalReading::Run {
+                is_elastic: true,
+                ..
+            }
+        );
         let is_usual =
-            is_linux && (self.trend.latest_level() < LINUX_WARN_FROM || self.trend.has_jumped());
+            is_elastic && (self.trend.latest_level() < LINUX_WARN_FROM || self.trend.has_jumped());
         self.trend.has_stalled() || !self.is_warning() && (is_usual || self.trend.levels_off())
     }
 

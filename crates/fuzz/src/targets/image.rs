@@ -12,7 +12,7 @@ use rayos_kernel::workloads::containers::images::transport;
 use rayos_kernel::workloads::containers::linux::archive::{ArchiveIndex, TarHeader};
 use rayos_kernel::workloads::containers::linux::image::ImageProcess;
 use rayos_kernel::workloads::containers::linux::tar::TarReader;
-use rayos_kernel::workloads::containers::wasm::program::Program;
+use rayos_kernel::workloads::containers::wasm::program::WasmProgram;
 use rayos_kernel::workloads::containers::wasm::sizing::ProgramShape;
 use rayos_oci::fsck::{FsckProgress, OutputSummary};
 use rayos_oci::{Event, ProcessEntry, UnixUser, listening_address};
@@ -24,7 +24,7 @@ use std::io;
 use std::path::Path;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
-    ("wasm", |it| accepted(Program::validate(it, 16 << 20))),
+    ("wasm", |it| accepted(WasmProgram::validate(it, 16 << 20))),
     ("oci-manifest", |it| accepted(pull::parse_manifest(it))),
     ("oci-reference", |it| {
         accepted(pull::ImageReference::parse(text(it)?))

@@ -342,10 +342,9 @@ fn apply_to_workload(
         (ThreatResponse::Throttle, Suspect::Container(name)) => {
             cx.get_mut::<Containers>().table.cap_cpu(name, rate)
         }
-        (ThreatResponse::Quarantine, Suspect::Container(name)) => cx
-            .get_mut::<Containers>()
-            .table
-            .set_paused(now, name, is_on),
+        (ThreatResponse::Quarantine, Suspect::Container(name)) => {
+            cx.get_mut::<Containers>().table.set_paused(name, is_on)
+        }
         (ThreatResponse::Kill, Suspect::Container(name)) => cx
             .get_mut::<Containers>()
             .table

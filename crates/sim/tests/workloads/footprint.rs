@@ -1,7 +1,7 @@
 //! Measures the interpreter's heap use on modules crafted to inflate it.
 
 use crate::workloads::wasi::wasi_context;
-use rayos_kernel::workloads::containers::wasm::program::Program;
+use rayos_kernel::workloads::containers::wasm::program::WasmProgram;
 use rayos_sim::Heap;
 
 /// Builds a module whose entry function has `count` copies of `open`, then `count` copies of `close`.
@@ -63,7 +63,7 @@ fn the_interpreter_stays_within_the_footprint() {
         let heap = Heap::default();
         let wasi = wasi_context(Vec::new(), Vec::new(), 0, 0);
         let footprint = heap.track_allocations(|| {
-            let program = Program::new(&bytes).unwrap();
+            let program = WasmProgram::new(&bytes).unwrap();
             program.instantiate(wasi, 0).unwrap().run_slice();
             program.footprint()
         });
@@ -87,7 +87,7 @@ fn a_refused_module_stays_within_the_budget_and_leaks_nothing() {
     ] {
         let heap = Heap::default();
         heap.set_free_bytes(BUDGET);
-        assert!(heap.track_allocations(|| Program::validate(&bytes, BUDGET).is_err()));
+        assert!(heap.track_allocations(|| WasmProgram::validate(&bytes, BUDGET).is_err()));
         assert_eq!(heap.used_bytes(), 0);
     }
 }

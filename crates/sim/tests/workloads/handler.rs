@@ -2,7 +2,7 @@
 
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_kernel::workloads::containers::wasm::program::{Instance, Program};
+use rayos_kernel::workloads::containers::wasm::program::{Instance, WasmProgram};
 use rayos_sim::{Settings, programs};
 use rayos_wasi::WasiConnection;
 
@@ -19,7 +19,7 @@ impl Server {
     }
 
     fn with_memory(bytes: usize) -> Self {
-        let program = Program::new(&programs::compile("cgi").unwrap()).unwrap();
+        let program = WasmProgram::new(&programs::compile("cgi").unwrap()).unwrap();
         let wasi = crate::workloads::wasi::wasi_context(
             vec!["cgi".into()],
             vec!["OWN=1".into()],

@@ -6,7 +6,7 @@ use crate::lan_node;
 use crate::workloads::wasi::wasi_context;
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
-use rayos_kernel::workloads::containers::wasm::program::{Program, SliceOutcome};
+use rayos_kernel::workloads::containers::wasm::program::{SliceOutcome, WasmProgram};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, World, hostile, programs};
 use rayos_wasi::{Errno, IMPORTS, InodeContent, InodeId, WasiArguments, WasiStop};
@@ -168,7 +168,7 @@ fn one_call_for_many_random_bytes_does_not_keep_a_core() {
          (call $exit (i64.eqz (i64.load (i32.const 0x3fff8))))",
     );
     let wasi = wasi_context(Vec::new(), Vec::new(), 0, 0);
-    let mut instance = Program::new(&module)
+    let mut instance = WasmProgram::new(&module)
         .unwrap()
         .instantiate(wasi, 1 << 20)
         .unwrap();

@@ -3,7 +3,7 @@
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 use rayos_base::wall_clock::WallClock;
-use rayos_kernel::workloads::containers::wasm::program::{Program, SliceOutcome};
+use rayos_kernel::workloads::containers::wasm::program::{SliceOutcome, WasmProgram};
 use rayos_sim::programs;
 use rayos_wasi::{WasiConfig, WasiContext};
 use std::cell::Cell;
@@ -24,7 +24,7 @@ fn damaged_programs_harm_nobody() {
             let at = prng.below(bytes.len() as u64) as usize;
             bytes[at] = prng.next_u64() as u8;
         }
-        let Ok(program) = Program::new(&bytes) else {
+        let Ok(program) = WasmProgram::new(&bytes) else {
             continue;
         };
         let wasi = wasi_context(vec!["damaged".to_owned()], Vec::new(), 1, 1 << 16);
@@ -40,7 +40,7 @@ fn damaged_programs_harm_nobody() {
 /// A program that did not yield would monopolise a core and could not be stopped.
 #[test]
 fn a_program_that_only_makes_host_calls_yields_its_core() {
-    let program = Program::new(&programs::compile("random").unwrap()).unwrap();
+    let program = WasmProgram::new(&programs::compile("random").unwrap()).unwrap();
     let wasi = wasi_context(vec!["random".to_owned()], Vec::new(), 0, 0);
     let mut instance = program.instantiate(wasi, 1 << 20).unwrap();
     for _ in 0..3 {

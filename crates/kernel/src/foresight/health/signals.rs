@@ -131,7 +131,7 @@ impl SignalReader {
                 used: it.memory_bytes,
                 limit: it.limit_bytes.unwrap_or(self.spare_peak),
                 started: it.started,
-                is_linux: it.is_linux,
+                is_elastic: it.has_elastic_memory,
             };
             readings.add(Signal::ContainerMemory, it.name, reading);
         }
@@ -147,7 +147,7 @@ impl SignalReader {
         let used = (limit - spare).saturating_sub(guests.reclaimable_bytes() as u64);
 
         let containers = cx.get::<Containers>();
-        if containers.is_receiving_machine() {
+        if containers.is_receiving_sandbox() {
             self.starts.on_arrival(cx.now());
         }
         let workloads = guests.running_count() + containers.table.programs().count();
@@ -156,7 +156,7 @@ impl SignalReader {
                 used,
                 limit,
                 started,
-                is_linux: false,
+                is_elastic: false,
             },
             None => level(used, limit),
         }

@@ -179,7 +179,7 @@ async fn restart_container(cx: &mut TaskContext, name: &str) -> Result<(), Failu
         |kernel: &KernelContext| program(kernel, name).is_some_and(|it| it.started > before);
     let is_over = |kernel: &KernelContext| {
         let container = kernel.get::<Containers>().table.get(name);
-        is_new(kernel) || container.is_none_or(|it| !it.state.is_alive())
+        is_new(kernel) || container.is_none_or(|it| !it.is_alive())
     };
     cx.wait_at_most(RESTART_TIMEOUT, &is_over).await;
     if !cx.with(|kernel, _| is_new(kernel)) {

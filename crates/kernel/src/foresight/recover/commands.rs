@@ -212,8 +212,7 @@ fn auto(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn undo(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let now = cx.now();
-    if !cx.get_mut::<Containers>().lift_throttle(now) {
+    if !cx.get_mut::<Containers>().lift_throttle() {
         return Err("nothing is throttled, degraded or shed".into());
     }
     report

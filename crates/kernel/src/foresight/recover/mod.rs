@@ -390,7 +390,7 @@ impl Foresight {
                 cx.write_log(Level::Error, "recover", text);
             }
             Some(RecoveryDecision::LiftRestrictions)
-                if cx.get_mut::<Containers>().lift_throttle(now) =>
+                if cx.get_mut::<Containers>().lift_throttle() =>
             {
                 cx.write_log(
                     Level::Info,

@@ -4,17 +4,17 @@
 //! the services ask for. `containers run` creates a *bound* service, which belongs to this node alone and has one
 //! replica, or none while it is stopped. A *program* is the file that an image's name refers to.
 
-use super::container::Container;
+use super::container::Starter;
 use super::images::catalog::find_within_limits;
 use super::images::defaults;
 use super::images::image_name::parse_name;
 use super::images::prefetch::PulledImages;
 use super::images::pull::pull_by_name;
 use super::images::{self, Image, ImageResource, command_task, stem};
+use super::runtime::ProgramError;
 use super::service::settings::{ContainerSettings, NAME_OPTION, option_table};
 use super::service::{ServiceResource, check_dependencies};
 use super::volumes::anonymous;
-use super::wasm::program::{Program, ProgramError};
 use super::{Containers, Lookup};
 use crate::storage::bundle;
 use crate::storage::commands::files;
@@ -29,8 +29,10 @@ use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
 use rayos_config::Configuration;
 use rayos_fat::files::is_program_file;
+use rayos_reconciler::{Cleanup, PauseCause};
 use rayos_service::network::ipv4_only_warning;
 use rayos_service::options::{CommandLine, OptionSet};
+use rayos_service::runtime::VolumeFormat;
 use rayos_workloads::state::Binding;
 
 /// The default memory limit of a container that is created by a user with a quota. It applies if the image has no
@@ -86,13 +88,13 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             settings.name.as_str(),
             settings.image.as_str(),
             state,
-            container.program.as_ref().map(Program::engine_name),
-            now.since(container.started),
+            container.program.as_ref().map(|it| it.engine_name()),
+            now.since(container.lifecycle.started()),
             container.busy,
             container.memory_bytes,
-            container.restarts,
+            container.lifecycle.restarts(),
             ports.as_str(),
-            container.exit_reason.as_str()
+            &*container.lifecycle.reason()
         });
     }
 
@@ -145,7 +147,7 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
         // control loop, so the reconciler finds a container that matches the service, and keeps it.
         let started = run_container(&mut cx, settings.clone())?;
         let result = match edit(&mut cx, &change, &put).await {
-            Ok(()) => wait_for_start(&mut cx, name, started).await,
+            Ok(()) => wait_for_start(&mut cx, started).await,
             failed => failed,
         };
         if result.is_err() {
@@ -323,8 +325,9 @@ pub(super) fn run_container(
             counters.refused += 1;
         }
         let container = added?;
-        container.is_provisional = true;
-        container.start(now, Some(reply)).map_err(Failure::from)
+        container
+            .start_for(Starter::Run(reply))
+            .map_err(Failure::from)
     })
 }
 
@@ -336,11 +339,11 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     fields
         .text("name", &settings.name)
         .text("state", container.shown_state().name())
-        .text("exit_reason", &container.exit_reason)
+        .text("exit_reason", &container.lifecycle.reason())
         .text("image", &settings.image)
         .value("sha256", Value::Format(format_args!("{digest}")));
 
-    let limit_bytes = if container.is_linux() {
+    let limit_bytes = if container.features().has_elastic_memory {
         settings.memory_bytes().unwrap_or(0)
     } else {
         container.reserved_bytes
@@ -360,7 +363,7 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
             "restart",
             Value::Format(format_args!("{}", settings.spec.lifecycle.restart)),
         )
-        .value("restarts", container.restarts)
+        .value("restarts", container.lifecycle.restarts())
         .value(
             "tenant",
             Some(container.tenant().index()).filter(|it| *it > 0),
@@ -448,32 +451,21 @@ pub(super) async fn start_container(
     name: &str,
 ) -> Result<(), Failure> {
     let started = cx.start_request(|kernel, reply| {
-        let now = kernel.now();
         let table = &mut kernel.get_mut::<Containers>().table;
         table.is_dirty = true;
-        table.find(name)?.start(now, Some(reply))
+        table.find(name)?.start_for(Starter::Start(reply))
     })?;
     scale(cx, change, name, 1).await?;
-    wait_for_start(cx, name, started).await
+    wait_for_start(cx, started).await
 }
 
 /// Waits until the container has started, or has failed to start. The time spent on compiling its program, mounting its
 /// volumes and booting its virtual machine does not count towards the command's timeout.
 pub(super) async fn wait_for_start(
     cx: &mut TaskContext,
-    name: &str,
     started: Receiver<Result<(), ProgramError>>,
 ) -> Result<(), Failure> {
-    cx.poll_each_tick(|kernel| {
-        let container = kernel.get::<Containers>().table.get(name);
-        let is_loading = container.is_some_and(Container::is_awaiting_program);
-        let is_mounting = container.is_some_and(|it| {
-            it.starter.is_some() && (it.is_linux() || !it.settings.spec.mounts.volumes.is_empty())
-        });
-        (!is_mounting && !is_loading).then_some(())
-    })
-    .await;
-    Ok(started.await??)
+    Ok(cx.poll_each_tick(|_| started.try_recv()).await??)
 }
 
 fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -498,12 +490,9 @@ pub(super) async fn stop_container(cx: &mut TaskContext, name: &str) {
 /// Waits until the program has ended, and its changes to volumes are durable.
 pub(super) async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
     cx.poll_each_tick(|kernel| {
-        let table = &kernel.get::<Containers>().table;
-        let mut all = table
-            .all
-            .iter()
-            .filter(|it| it.settings.name.as_str() == name);
-        (table.has_ended(name) && all.all(|it| !it.is_syncing())).then_some(())
+        let container = kernel.get::<Containers>().table.get(name);
+        let has_ended = container.is_none_or(|it| !it.is_alive() && it.cleanup() == Cleanup::Done);
+        has_ended.then_some(())
     })
     .await;
 }
@@ -524,10 +513,12 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 
     let old = &container.settings.spec.resources;
     let new = &settings.spec.resources;
-    let is_later =
-        container.state.is_alive() && !container.is_linux() && new.memory_bytes != old.memory_bytes;
+    let features = container.features();
+    let is_later = container.is_alive()
+        && !features.has_elastic_memory
+        && new.memory_bytes != old.memory_bytes;
     let is_lowered = new.disk_bytes.unwrap_or(u64::MAX) < old.disk_bytes.unwrap_or(u64::MAX);
-    if container.is_linux() && is_lowered {
+    if features.volume_format == VolumeFormat::Ext4 && is_lowered {
         return Err("the volumes of a Linux container cannot shrink".into());
     }
 
@@ -549,7 +540,7 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn pause(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    container(call, cx)?.pause()?;
+    container(call, cx)?.pause(PauseCause::User)?;
     let name = call.text(0).unwrap_or_default();
     report
         .text("")
@@ -559,8 +550,7 @@ fn pause(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
 }
 
 fn resume(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let now = cx.now();
-    container(call, cx)?.resume(now)?;
+    container(call, cx)?.lifecycle.resume()?;
     let name = call.text(0).unwrap_or_default();
     report.text("").line(format_args!("resumed {name}"));
     Ok(CommandOutcome::Done)

@@ -54,17 +54,17 @@ impl Container {
     }
 
     pub(super) fn log_exit(&self, cx: &KernelContext) {
-        let (Some(log), Some(code)) = (&self.stdout.log, self.exit_code) else {
+        let (Some(log), Some(code)) = (&self.stdout.log, self.lifecycle.exit_code()) else {
             return;
         };
         let mut line = format!("exit code {code}");
-        let reason = self.exit_reason.as_str();
+        let reason = &*self.lifecycle.reason();
         if reason.starts_with(&line) {
             line = reason.into();
         } else if !matches!(reason, "" | "exited") {
             line.extend([": ", reason]);
         }
-        if self.is_oom_killed {
+        if self.lifecycle.is_oom_killed() {
             line += " (out of memory)";
         }
         line.push('\n');
@@ -95,28 +95,25 @@ impl ContainerTable {
 }
 
 impl Containers {
-    /// Opens the log of each container that has not run yet. Call this before starting containers. The output of `exec`
-    /// commands and probes is not logged.
-    pub(super) fn open_logs(&mut self, cx: &mut KernelContext) {
-        for Container {
-            settings,
-            stdout,
-            has_run,
-            ..
-        } in &mut self.table.all
-        {
-            if *has_run || stdout.log.is_some() || settings.parent.is_some() {
-                continue;
-            }
-            if let Some(replica) = &settings.replica {
-                stdout.origin.replica = replica.id.into();
-            } else if stdout.origin.container == 0 {
-                stdout.origin.container = u64::from_le_bytes(cx.random_bytes());
-                cx.is_unsaved = true;
-            }
-            let stream = settings.log_stream(settings.binding());
-            stdout.log = Some(self.logs.open(stream, settings.log_retention()));
+    /// Opens the log of a container that has not run yet. The output of `exec` commands and probes is not logged.
+    pub(super) fn open_log(&mut self, index: usize, cx: &mut KernelContext) {
+        let container = &mut self.table.all[index];
+        let has_log = container.is_listed() && container.settings.parent.is_none();
+        if !has_log || container.lifecycle.has_run() || container.stdout.log.is_some() {
+            return;
         }
+
+        let Container {
+            settings, stdout, ..
+        } = container;
+        if let Some(replica) = &settings.replica {
+            stdout.origin.replica = replica.id.into();
+        } else if stdout.origin.container == 0 {
+            stdout.origin.container = u64::from_le_bytes(cx.random_bytes());
+            cx.is_unsaved = true;
+        }
+        let stream = settings.log_stream(settings.binding());
+        stdout.log = Some(self.logs.open(stream, settings.log_retention()));
     }
 
     pub(super) fn store_logs(&mut self, cx: &mut KernelContext) {

@@ -1,8 +1,7 @@
 //! Containers: isolated WebAssembly programs, and Linux images.
 //!
-//! A WebAssembly program runs in time slices, as jobs on worker cores. Between slices, its instance returns to this
-//! subsystem, which serves its output and connections. It can reach only what its own WASI context holds. Linux
-//! binaries need a Linux kernel, so they run in virtual machines. One `Container` type has the life cycle of both.
+//! Every container has the same life cycle, which `container.rs` joins with a process of its runtime. `runtime.rs` has
+//! the interface that the runtimes implement, and `subsystem.rs` the tick that drives them.
 //!
 //! - A *program* is a file that is identified by its SHA-256 digest: a WebAssembly module or component, or the
 //!   description of a Linux image (its configuration and layers). An *image* is a name for a program.
@@ -19,7 +18,7 @@
 //! - A *machine*, or sandbox, is a virtual machine for the Linux containers that share a pod or a volume.
 //! - A *limited user* is an account that may use only the projects, keys and buckets that are listed for it.
 //!
-//! The files in this folder have the life cycle that all containers share. Each subfolder has one subject:
+//! The files in this folder have what all runtimes share. Each subfolder has one subject:
 //!
 //! | folder | subject |
 //! |---|---|
@@ -27,7 +26,8 @@
 //! | `project` | the names in a project, and what belongs to it |
 //! | `images` | the names of programs, their files, and pulls from registries |
 //! | `wasm` | the WebAssembly runtime |
-//! | `linux` | the virtual machines of Linux containers, and their layers |
+//! | `linux` | the runtime of Linux containers: their sandboxes and layers |
+//! | `vm.rs` | the runtime of scheduled virtual machines |
 //! | `network` | ports, peers and outgoing connections |
 //! | `volumes` | the file systems that outlast a container |
 //! | `process` | `attach`, `exec` and signals |
@@ -38,18 +38,20 @@
 mod behaviour;
 mod commands;
 pub(crate) mod container;
+mod fence;
 pub(crate) mod grants;
 pub mod images;
 pub mod linux;
 mod logs;
+pub(crate) mod migration;
 pub(crate) mod network;
-pub(crate) mod pause;
 mod pods;
 pub(crate) mod probe;
 pub mod process;
 mod project;
 mod restart;
 mod runs;
+pub(crate) mod runtime;
 pub(super) mod secrets;
 pub mod service;
 pub(crate) mod shared_paths;
@@ -58,12 +60,13 @@ mod subsystem;
 mod tenants;
 mod throttle;
 mod time_zone;
+mod vm;
 pub(crate) mod volumes;
 pub mod wasm;
 
 pub(super) use self::commands::{confirm, resolve_image, wait_for_program};
 pub(crate) use self::commands::{image_of, limit_to_author};
-pub(super) use self::container::{Container, State as ContainerState};
+pub(super) use self::container::Container;
 pub use self::images::IMAGE_TIMEOUT;
 pub(crate) use self::images::prefetch::PulledImages;
 pub use self::images::pull::MANIFEST_MEDIA_TYPE;
@@ -79,8 +82,8 @@ pub use self::throttle::ProgramUsage;
 pub(crate) use self::volumes::backup::{ProjectParts, pull_secret_key, volume_groups};
 pub(super) use self::volumes::growth::change_local;
 pub(crate) use self::volumes::storage_names;
+pub(super) use rayos_reconciler::State as ContainerState;
 
-use self::container::State;
 use self::volumes::ContainerVolumes;
 use self::wasm::loader::{PROGRAM_BYTES_MAX, ProgramLoader};
 use crate::clients::NetClients;
@@ -176,7 +179,7 @@ pub struct Containers {
     pub(crate) logs: LogWriters,
     pub(super) programs: images::program_files::ProgramFiles,
     disk_key: wasm::disk_key::DiskKeyLookup,
-    leases: tenants::TenantLeases,
+    tenants: tenants::TemporaryTenants,
     /// Responses to requests for the node's image registry API: the URL path after `/v2/`, and the response body. The
     /// command `containers serve` adds them, and the web server takes them out to send them.
     pub served: Vec<(String, Vec<u8>)>,
@@ -193,11 +196,10 @@ pub struct Containers {
     /// The tasks that want to read a program's file, oldest first. They take turns: each task owns the `Rc` of its
     /// entry, and may read once all earlier tasks have dropped theirs.
     program_readers: Vec<Weak<()>>,
-    pub(super) migration: wasm::migration::MigrationSlot,
-    machine_migration: Option<linux::migration::MachineMigration>,
+    pub(super) migration: Option<migration::ActiveMigration>,
     /// The step at which `debug migration` stalls the next migration.
     failpoint: Option<linux::failpoint::MigrationStep>,
-    slices: subsystem::SliceScheduler,
+    slices: wasm::scheduler::SliceScheduler,
     network: network::ContainerNetwork,
     pub(super) memory: MemoryBudget,
     pub throttle: throttle::ContainerThrottle,
@@ -207,7 +209,7 @@ pub struct Containers {
     pub(crate) failed_runs: u64,
 }
 
-/// The node's containers, in any state.
+/// The node's containers and scheduled virtual machines, in any state.
 #[derive(Default)]
 pub struct ContainerTable {
     all: Vec<Container>,
@@ -216,6 +218,8 @@ pub struct ContainerTable {
     pub(crate) socket_clients: Vec<linux::socket::SocketClient>,
     /// Whether the state of any container may differ from the state that is saved on disk.
     pub(super) is_dirty: bool,
+    /// Whether a container is frozen, so that a new one may have to be frozen with it.
+    has_frozen: bool,
     high_water: usize,
     /// Number of containers refused because of `CONTAINERS_MAX`.
     too_many: u64,
@@ -298,8 +302,8 @@ impl Containers {
     /// free, but must not be given to the virtual machines of Linux containers.
     fn unallocated_bytes(&self) -> usize {
         let all = self.table.all.iter();
-        let compiled = all.filter(|it| it.uses_engine(true) && !it.is_linux());
-        let unallocated = compiled.map(|it| it.reserved_bytes.saturating_sub(it.memory_bytes));
+        let fixed = all.filter(|it| it.uses_engine(true) && !it.features().has_elastic_memory);
+        let unallocated = fixed.map(|it| it.reserved_bytes.saturating_sub(it.memory_bytes));
         unallocated.sum::<usize>() * 100 / self.memory.overcommit_percent.max(100)
     }
 
@@ -325,7 +329,9 @@ impl ContainerTable {
     ) -> Result<&mut Container, Failure> {
         self.check_name(&settings)?;
         self.check_pod(&settings)?;
-        if self.listed().count() >= CONTAINERS_MAX {
+        let container = Container::new(settings, now);
+        let count = self.listed().count() + usize::from(container.is_listed());
+        if count > CONTAINERS_MAX {
             self.too_many += 1;
             return Err(format_args!(
                 "too many containers on this node (at most {CONTAINERS_MAX}); remove one"
@@ -333,10 +339,8 @@ impl ContainerTable {
             .into());
         }
 
-        self.high_water = self.high_water.max(self.listed().count() + 1);
-        let container = self.all.push_mut(Container::new(settings, now));
-        container.state = State::Created;
-        Ok(container)
+        self.high_water = self.high_water.max(count);
+        Ok(self.all.push_mut(container))
     }
 
     /// Returns how much heap may be used to load one more program. First, the worst-case sizes of the programs that are
@@ -344,8 +348,12 @@ impl ContainerTable {
     fn load_budget_bytes(&self, cx: &KernelContext) -> usize {
         let mut loaded = SortedMap::new();
         for container in &self.all {
-            if let Some(program) = &container.program {
-                loaded.insert(container.settings.digest, program.footprint().total_bytes());
+            if let Some(bytes) = container
+                .program
+                .as_ref()
+                .and_then(|it| it.interpreter_bytes())
+            {
+                loaded.insert(container.settings.digest, bytes);
             }
         }
         cx.spare_heap_bytes().saturating_sub(loaded.values().sum()) / 4 * 3
@@ -353,20 +361,34 @@ impl ContainerTable {
 
     const UNKNOWN: &str = "no such container on this node; see containers list";
 
-    /// Returns the containers that users can see: all but the temporary containers of exec probes.
+    /// Returns the containers that users can see: all but those of exec probes and virtual machines.
     pub(super) fn listed(&self) -> impl Iterator<Item = &Container> {
-        self.all.iter().filter(|it| it.prober.is_none())
+        self.all.iter().filter(|it| it.is_listed())
     }
 
     /// Returns the containers of bound services for `Binding::Node`, and those of scheduled services for
     /// `Binding::Cluster`. The temporary containers of `exec` commands and probes are left out.
     pub(super) fn replicas(&self, binding: Binding) -> impl Iterator<Item = &Container> {
+        self.workloads(binding).filter(|it| it.is_listed())
+    }
+
+    /// Like `replicas`, but with the virtual machines.
+    pub(super) fn workloads(&self, binding: Binding) -> impl Iterator<Item = &Container> {
         let own = self.all.iter().filter(|it| it.settings.parent.is_none());
         own.filter(move |it| it.settings.binding() == binding)
     }
 
+    /// Like `find`, but also finds a virtual machine.
+    pub(super) fn workload_mut(&mut self, name: &str) -> Option<&mut Container> {
+        self.all.iter_mut().find(|it| it.settings.name == *name)
+    }
+
+    pub(super) fn remove_workload(&mut self, name: &str) {
+        self.all.retain(|it| it.settings.name != *name);
+    }
+
     pub(super) fn find(&mut self, name: &str) -> Result<&mut Container, &'static str> {
-        let mut all = self.all.iter_mut().filter(|it| it.prober.is_none());
+        let mut all = self.all.iter_mut().filter(|it| it.is_listed());
         let found = all.find(|container| container.settings.name.as_str() == name);
         found.ok_or(Self::UNKNOWN)
     }
@@ -385,15 +407,6 @@ impl ContainerTable {
         self.get(name).ok_or(Self::UNKNOWN)
     }
 
-    /// Whether the container has ended and its resources have been released.
-    fn has_ended(&self, name: &str) -> bool {
-        let mut all = self
-            .all
-            .iter()
-            .filter(|it| it.settings.name.as_str() == name);
-        all.all(|it| !it.state.is_alive() && !it.has_unreported_exit)
-    }
-
     /// Fails if another container has the name in `settings`.
     fn check_name(&self, settings: &ContainerSettings) -> Result<(), Failure> {
         let has_name = |it: &Container| it.settings.name == settings.name;
@@ -409,23 +422,11 @@ impl ContainerTable {
 
     /// Removes a container that is not running.
     fn remove(&mut self, name: &str) -> Result<(), &'static str> {
-        if self.find(name)?.state.is_alive() {
+        if self.find(name)?.is_alive() {
             return Err("the container is running; stop it first");
         }
-        self.all.retain(|it| it.settings.name.as_str() != name);
+        self.remove_workload(name);
         Ok(())
-    }
-
-    /// Stops the container, and removes it once it has ended. Returns whether it was removed.
-    pub(super) fn maybe_stop_and_remove(&mut self, now: Instant, name: &str) -> bool {
-        // Ignore the error, because the container may be stopping already.
-        if let Ok(container) = self.find(name) {
-            let _ = container.stop(now);
-        }
-        if !self.has_ended(name) {
-            return false;
-        }
-        self.remove(name).is_ok()
     }
 
     /// Names of the containers, running or not, that use this program.

@@ -6,7 +6,7 @@
 //! Limits: `POD_CONTAINERS_MAX`.
 
 use super::commands::Operation;
-use super::container::{Container, State};
+use super::container::Container;
 use super::service::settings::ContainerSettings;
 use super::{ContainerTable, Containers, Lookup};
 use crate::subsystem::*;
@@ -17,6 +17,7 @@ use rayos_base::metric::Usage;
 use rayos_base::report::Report;
 use rayos_base::sorted::SortedSet;
 use rayos_base::tenant::Tenant;
+use rayos_reconciler::State;
 use rayos_service::mounts::VolumeMount;
 
 limits! {
@@ -162,14 +163,14 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     for pod in containers.table.pods() {
         let members = || containers.table.members(pod);
         let names: Vec<&str> = members().map(|it| it.settings.name.as_str()).collect();
-        let ready = members().filter(|it| it.state == State::Running && it.probes.is_ready());
+        let ready = members().filter(|it| it.state() == State::Running && it.probes.is_ready());
         let tenant = members()
             .map(|it| it.tenant().index())
             .find(|index| *index > 0);
         table.row(cells! {
             pod, tenant,
             format!("{}/{}", ready.count(), names.len()).as_str(),
-            members().map(|it| it.restarts).sum::<u32>(),
+            members().map(|it| it.lifecycle.restarts()).sum::<u32>(),
             members().map(|it| it.memory_bytes).sum::<usize>(), names.join(" ").as_str()
         });
     }
@@ -187,8 +188,8 @@ fn operate(call: &Call, cx: &KernelContext, operation: Operation) -> CommandResu
         return Err("no pod has that name; see containers pods".into());
     }
     let wanted = members.filter(|it| match operation {
-        Operation::Start => !it.state.is_alive(),
-        Operation::Stop => it.state.is_alive() || it.is_pending,
+        Operation::Start => !it.is_alive(),
+        Operation::Stop => !it.lifecycle.is_idle(),
         _ => true,
     });
     operation.run_on(

@@ -9,34 +9,28 @@
 //!
 //! Invariant: a probe makes one attempt at a time, and each attempt has a result by the time it times out.
 
-use super::container::{Container, InstanceSlot, State};
+use super::ContainerTable;
+use super::container::{Container, Role};
 use super::network::links::Pipe;
-use super::{ContainerSettings, ContainerTable};
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::num::NonZeroU32;
 use rayos_base::fixed::Text;
-use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_http::probe::{HealthThresholds, ProbeError, ProbeExchange, ProbeIo, ServerHealth};
+use rayos_reconciler::{Exit, State};
 use rayos_service::health::{self, Health, ProbeAction};
+use rayos_service::runtime::RuntimeFeatures;
 use rayos_socket::stream::StreamState;
 use serde::{Deserialize, Serialize};
 
-/// How long a WebAssembly program may take to become ready. After that, the deployment (rollout) of its service fails.
-const GRACE_PERIOD: Duration = Duration::from_secs(60);
-/// How long a Linux container may take to become ready. The time is generous because a database may be initialising its
-/// volume, and ending the container halfway through would leave the volume broken.
-const LINUX_GRACE_PERIOD: Duration = Duration::from_secs(15 * 60);
 /// How long an optional port probe waits for the container to listen on a port. After that, the probe passes anyway,
 /// because the program may not be a server at all.
 const OPTIONAL_PORT_TIMEOUT: Duration = Duration::from_secs(120);
-const START_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the health check of a Linux container runs until it first passes. This value, `HEALTH_PERIOD` and
-/// `HEALTH_TIMEOUT` are Docker's defaults.
-const LINUX_START_INTERVAL: Duration = Duration::from_secs(5);
+/// This value and `HEALTH_TIMEOUT` are Docker's defaults.
 const HEALTH_PERIOD: Duration = Duration::from_secs(30);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
 const PERIOD: Duration = Duration::from_secs(10);
@@ -127,15 +121,15 @@ pub struct Probe {
 
 impl Probes {
     /// Creates the probes of a program that starts now.
-    pub fn new(now: Instant, settings: &[ProbeSettings], is_linux: bool) -> Self {
-        let probes = settings.iter().map(|it| Probe::new(now, it, is_linux));
+    pub fn new(now: Instant, settings: &[ProbeSettings], features: &RuntimeFeatures) -> Self {
+        let probes = settings.iter().map(|it| Probe::new(now, it, features));
         Self(probes.collect())
     }
 
     /// How long the program may take to become ready.
     pub fn grace_period(&self) -> Duration {
         let periods = self.0.iter().map(|it| it.grace_period);
-        periods.max().unwrap_or(GRACE_PERIOD)
+        periods.max().unwrap_or_default()
     }
 
     fn is_starting(&self) -> bool {
@@ -265,12 +259,7 @@ impl Probes {
 }
 
 impl Probe {
-    fn new(now: Instant, settings: &ProbeSettings, is_linux: bool) -> Self {
-        let (start_interval, grace_period) = if is_linux {
-            (LINUX_START_INTERVAL, LINUX_GRACE_PERIOD)
-        } else {
-            (START_INTERVAL, GRACE_PERIOD)
-        };
+    fn new(now: Instant, settings: &ProbeSettings, features: &RuntimeFeatures) -> Self {
         let began = now + settings.delay;
         Self {
             settings: settings.clone(),
@@ -284,8 +273,8 @@ impl Probe {
             },
             start_interval: settings
                 .start_interval
-                .unwrap_or(start_interval.min(settings.period)),
-            grace_period: grace_period.saturating_add(settings.start_period),
+                .unwrap_or(features.start_interval.min(settings.period)),
+            grace_period: features.ready_timeout.saturating_add(settings.start_period),
             last_passed: None,
             health: ServerHealth::with_initial_state(false),
             error: String::new(),
@@ -539,58 +528,28 @@ impl ProbeSettings {
     }
 }
 
-impl ContainerSettings {
-    /// Returns the probes that the container's options define. For a WebAssembly program, these are all of its probes.
-    /// A Linux container can get more from its image.
-    pub(super) fn probes(&self) -> Vec<ProbeSettings> {
-        ProbeSettings::all(&self.spec.health)
-    }
-}
-
 impl ContainerTable {
-    /// Advances the probes, and returns the number of attempts that failed.
-    pub(super) fn step_probes(&mut self, now: Instant, is_shutting_down: bool) -> u64 {
+    /// Advances the probes of a container, and returns the number of attempts that failed.
+    pub(super) fn step_probes(
+        &mut self,
+        index: usize,
+        now: Instant,
+        is_shutting_down: bool,
+    ) -> u64 {
+        let container = &mut self.all[index];
+        if container.state() != State::Running || container.lifecycle.is_frozen() {
+            return 0;
+        }
+
         let mut added = Vec::new();
-        let mut failed = 0;
-        for container in &mut self.all {
-            if container.prober.as_ref().is_some_and(Sender::is_closed)
-                || container.clients.is_abandoned()
-            {
-                // Ignore the error, because the probe's container may have exited already.
-                let _ = container.stop(now);
-            }
-            if container.state == State::Running && container.pause.is_none() {
-                failed += container.step_probes(now, &mut added);
-                // Do not end a container for failed probes while the node shuts down. A Linux process that is shutting
-                // down stops answering probes, and ending it then could keep it from saving its data.
-                if !is_shutting_down {
-                    container.end_if_probe_failed(now);
-                }
-            }
+        let failed = container.step_probes(now, &mut added);
+        // Do not end a container for failed probes while the node shuts down. A Linux process that is shutting down
+        // stops answering probes, and ending it then could keep it from saving its data.
+        if !is_shutting_down {
+            container.end_if_probe_failed(now);
         }
         self.all.append(&mut added);
         failed
-    }
-
-    /// Reports how exec probes and `exec` commands have ended, and removes their containers.
-    pub(super) fn collect_probes(&mut self) {
-        self.all.retain_mut(|container| {
-            let is_over =
-                !container.state.is_alive() && matches!(container.instance, InstanceSlot::Empty);
-            if !is_over || container.settings.parent.is_none() {
-                return true;
-            }
-            if let Some(prober) = &container.prober {
-                prober.send_replace(container.probe_report());
-            } else if container.is_syncing() {
-                return true;
-            } else if let Some(code) = container.exit_code {
-                let has_exited = container.has_run && code < 128;
-                let error = (!has_exited).then_some(container.exit_reason.as_str());
-                container.clients.on_exit(code, error);
-            }
-            false
-        });
     }
 }
 
@@ -601,14 +560,15 @@ impl Container {
         check.is_some_and(health::Probe::is_enabled)
     }
 
-    fn probe_report(&self) -> ProbeReport {
-        let why = self.exit_reason.as_str().into();
-        let mut report = ProbeReport::from(match self.state {
+    /// The result of the temporary container of an exec probe, once it has ended.
+    pub(super) fn probe_report(&self) -> ProbeReport {
+        let why = self.lifecycle.reason().into();
+        let mut report = ProbeReport::from(match self.state() {
             State::Exited => ProbeResult::Passed,
-            _ if self.has_run => ProbeResult::Failed(why),
+            _ if self.lifecycle.has_run() => ProbeResult::Failed(why),
             _ => return ProbeResult::Skipped(why).into(),
         });
-        report.exit_code = self.exit_code;
+        report.exit_code = self.lifecycle.exit_code();
         let output = self.stdout.read_from(&mut 0, RECORD_OUTPUT_BYTES_MAX);
         if !output.is_empty() {
             report.output = String::from_utf8_lossy(&output).into();
@@ -620,7 +580,7 @@ impl Container {
         self.probes.step(now, &mut |probe| {
             let ProbeMethod::Exec(arguments) = &probe.method else {
                 let listener = probe.listener_index(self.settings.listening_ports())?;
-                let pipe = self.links.connect(listener, None)?;
+                let pipe = self.network.connect(listener, None)?;
                 return Some(ProbeAttempt::from_pipe(pipe, now, probe));
             };
             // Create the temporary container for the probe's command. Its name, "the probe", cannot clash with another
@@ -631,16 +591,19 @@ impl Container {
             let (sender, receiver) = channel();
             let mut container = Self::new(settings, now);
             container.program = self.program.clone();
-            container.prober = Some(sender);
+            container.role = Role::Probe(sender);
+            container.lifecycle.start().ok()?;
             added.push(container);
             Some(ProbeAttempt::Program(receiver))
         })
     }
 
     fn end_if_probe_failed(&mut self, now: Instant) {
-        if let (InstanceSlot::Idle(_), Some(probe)) = (&self.instance, self.probes.fatal_probe()) {
+        if let Some(probe) = self.probes.fatal_probe()
+            && !self.runtime_status().is_on_core
+        {
             let why = format!("{} probe failed: {}", probe.settings.kind, probe.error);
-            self.on_program_ended(now, State::Failed, format_args!("{why}"));
+            self.end(now, Exit::failed(why));
         }
     }
 }
@@ -649,6 +612,7 @@ impl Container {
 mod tests {
     use super::*;
     use rayos_service::TextForm;
+    use rayos_service::runtime::RuntimeKind;
 
     fn at(seconds: u64) -> Instant {
         Instant::ZERO + Duration::from_secs(seconds)
@@ -657,7 +621,7 @@ mod tests {
     fn probes(kind: ProbeKind, text: &str) -> Probes {
         let probe = health::Probe::parse_text(text).unwrap();
         let settings = ProbeSettings::resolve(kind, &probe).unwrap();
-        Probes::new(at(0), &[settings], false)
+        Probes::new(at(0), &[settings], RuntimeKind::Wasm.features())
     }
 
     /// Simulates a program that answers every probe with `response` during the given range of seconds.
@@ -747,7 +711,7 @@ mod tests {
     fn a_port_probe_makes_no_attempts_and_gives_up_only_if_it_is_optional() {
         for is_optional in [false, true] {
             let settings = ProbeSettings::port_probe(Vec::from([80, 443]), is_optional);
-            let mut probes = Probes::new(at(0), &[settings], true);
+            let mut probes = Probes::new(at(0), &[settings], RuntimeKind::Linux.features());
             assert_eq!(probes.next_deadline(), None);
             probes.on_listening(at(119), &[81]);
             assert!(!probes.is_ready());

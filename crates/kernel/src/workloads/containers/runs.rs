@@ -3,11 +3,10 @@
 //! A *bound* service belongs to one node, like a static pod of Kubernetes. The configuration says only whether the
 //! operator wants it to run. Whether and why its container has ended is this node's own state, which is saved here.
 
-use super::ContainerTable;
-use super::container::State;
+use super::{Container, ContainerTable};
 use alloc::string::String;
-use rayos_base::fixed::Text;
 use rayos_base::sort::IndirectSort;
+use rayos_reconciler::{Assignment, State};
 use rayos_service::lifecycle::RestartPolicy;
 use rayos_workloads::state::Binding;
 
@@ -23,19 +22,28 @@ impl ContainerTable {
     /// start or are being replaced are left out. Without a saved state, they start normally after a reboot.
     pub(super) fn saved_runs(&self) -> impl Iterator<Item = SavedRun> {
         let mut room = SAVED_REASONS_BYTES;
-        self.replicas(Binding::Node)
-            .filter(|it| !it.is_waiting && !it.is_pending && !it.is_retiring)
-            .map(move |it| {
-                let is_kept = !it.state.is_alive() && it.exit_reason.len() <= room;
-                let reason = if is_kept { it.exit_reason.as_str() } else { "" };
-                room -= reason.len();
-                let state = if it.state.is_alive() {
-                    State::Running
-                } else {
-                    it.state
-                };
-                [it.settings.name.as_str(), state.name(), reason].map(String::from)
-            })
+        let is_settled = |it: &&Container| {
+            let lifecycle = &it.lifecycle;
+            let is_retiring = lifecycle.assignment() == Assignment::Retiring;
+            !lifecycle.is_blocked() && !lifecycle.is_pending() && !is_retiring
+        };
+        let settled = self.replicas(Binding::Node).filter(is_settled);
+        settled.map(move |it| {
+            let (state, mut reason) = if it.is_alive() {
+                (State::Running, String::new())
+            } else {
+                (it.state(), it.lifecycle.reason().into())
+            };
+            if reason.len() > room {
+                reason.clear();
+            }
+            room -= reason.len();
+            [
+                it.settings.name.as_str().into(),
+                state.name().into(),
+                reason,
+            ]
+        })
     }
 
     /// Restores the containers' order and states after a boot. A container that was running starts again, unless its
@@ -47,13 +55,13 @@ impl ContainerTable {
             };
             let (state, reason) = match State::parse(state) {
                 Some(state) if !state.is_alive() => (state, reason.as_str()),
-                _ if !container.is_enabled => (State::Stopped, "stopped"),
+                _ if container.lifecycle.assignment() == Assignment::Disabled => {
+                    (State::Stopped, "stopped")
+                }
                 _ if container.settings.spec.lifecycle.restart != RestartPolicy::Never => continue,
                 _ => (State::Stopped, "the node was restarted"),
             };
-            container.state = state;
-            container.is_pending = false;
-            container.exit_reason = Text::truncated(reason);
+            container.lifecycle.restore_exit(state, reason);
         }
         self.all.sort_indirect_by_key(|container| {
             let name = container.settings.name.as_str();

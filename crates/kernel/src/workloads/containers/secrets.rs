@@ -6,9 +6,9 @@
 
 use super::images::{ImageResource, command_task, image_with_digest};
 use super::linux::layers;
+use super::runtime::ProgramError;
 use super::service::resource::remove_everywhere;
 use super::service::{all_containers, all_services};
-use super::wasm::program::ProgramError;
 use super::{Containers, Lookup};
 use crate::security::users::{Scope, outside_limits};
 use crate::storage::Storage;
@@ -70,7 +70,16 @@ pub(crate) fn value(config: &Configuration, name: &str) -> Result<Vec<u8>, Progr
     }
 }
 
-/// Copies the named secrets into the program's private in-memory files.
+/// Returns the file name and the value of each of the secrets.
+pub(super) fn files(
+    config: &Configuration,
+    mounts: &[SecretMount],
+) -> Result<Vec<(String, Vec<u8>)>, ProgramError> {
+    let read = |mount: &SecretMount| Ok((mount.file.clone(), value(config, &mount.name)?));
+    mounts.iter().map(read).collect()
+}
+
+/// Copies the named secrets into a WebAssembly program's private in-memory files.
 pub(super) fn inject(
     config: &Configuration,
     mounts: &[SecretMount],
@@ -87,14 +96,9 @@ pub(super) fn inject(
     let empty = || InodeContent::Directory(BTreeMap::new());
     let run = create(InodeId::ROOT, "run", empty())?;
     let folder = create(run, "secrets", empty())?;
-    for SecretMount { name, file } in mounts {
-        let value = value(config, name)?;
-        // A relative `file` is created in `/run/secrets`. An absolute one is possible only in a Linux container, whose
-        // virtual machine creates the secret files itself, from `wasi.secrets`.
-        if !file.starts_with('/') {
-            create(folder, file, InodeContent::File(value.clone()))?;
-        }
-        wasi.secrets.push((file.clone(), value));
+    wasi.secrets = files(config, mounts)?;
+    for (file, value) in &wasi.secrets {
+        create(folder, file, InodeContent::File(value.clone()))?;
     }
     Ok(())
 }

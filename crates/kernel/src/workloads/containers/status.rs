@@ -1,101 +1,39 @@
-//! The runs of a container, as the scheduler requests and observes them.
-//!
-//! A *run* lasts from a request to start a container until the container has ended for good. Restarts by the restart
-//! policy belong to the same run.
+//! What the node says about a container: in its report, in the timeline, and in `status`.
 
-use super::container::{Container, State};
-use super::pause::KILL_REASON;
+use super::container::Container;
+use super::fence::KILL_REASON;
 use super::probe::ProbeKind;
+use super::runtime::Condition;
 use crate::cluster::timeline::{EventKind, TimelineEvent};
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::sandbox::is_damage_message;
 use alloc::format;
 use alloc::string::{String, ToString};
+use core::fmt::Arguments;
 use rayos_base::time::Instant;
-use rayos_workloads::run::{Health, RunState, RunStatus, StopOptions};
+use rayos_reconciler::{Outcome, State};
+use rayos_workloads::run::{Health, RunStatus};
+use rayos_workloads::state::{ProbeStatus, Readiness, ReplicaCrash, ReplicaStatus};
 
-#[derive(Default)]
-pub struct RunHistory {
-    /// For a container that a Docker client has created, the number of the latest run that this node has begun. The
-    /// number increases with each request to start the container.
-    pub run: u32,
-    /// Whether the container runs a cron job. Its exits get no event in the timeline, because `cron` records the
-    /// result.
-    pub is_job: bool,
-    /// Whether no Docker client waits for a start, because the program has started in this run, or a restore has begun
-    /// the run. Any further start is an automatic one, for example after a node failure.
-    pub is_resumable: bool,
-    /// When the container began to wait for the services that must be up before it starts.
-    pub waiting_since: Option<Instant>,
-    pub(super) starts: u32,
-    /// When the program last ended in this run.
-    pub(super) finished: Option<Instant>,
-    pub(super) has_failed_to_start: bool,
-    /// The signal and the timeout of the last stop request in this run.
-    stop: Option<StopOptions>,
-}
+/// The maximum number of lines of a failed program's output that a report includes.
+pub(super) const OUTPUT_LINES: usize = 4;
+const OUTPUT_BYTES: usize = 256;
 
 impl Container {
-    /// Whether the container has ended, has finished syncing its disks, and is not about to start.
-    pub(crate) fn is_at_rest(&self) -> bool {
-        !self.state.is_alive() && !self.is_pending && !self.is_syncing()
-    }
-
-    /// Begins a run. `is_restart` says that the cluster brings the container back, for example after a node failure.
-    pub(crate) fn begin_run(&mut self, planned: &RunStatus, is_restart: bool) {
-        self.history = RunHistory {
-            run: planned.run,
-            starts: planned.starts,
-            ..RunHistory::default()
-        };
-        // A container that a restore has created has never started, although the cluster starts it.
-        self.restarts = if is_restart && planned.starts > 0 {
-            planned.restarts.saturating_add(1)
-        } else {
-            0
-        };
-        self.exit_code = None;
-        self.is_pending = true;
-    }
-
-    /// Stops the container. Repeating the call with the same options does not send the signal again.
-    pub(crate) fn end_run(&mut self, now: Instant, options: StopOptions) {
-        let is_repeated = self.history.stop.replace(options) == Some(options);
-        if is_repeated && self.state == State::Stopping && !self.is_pending {
-            return;
-        }
-        // Ignore the error, because the container may have ended already.
-        let _ = self.stop_with(now, options);
-    }
-
-    /// Ends the run before the program executes another instruction.
-    pub(crate) fn kill_run(&mut self, now: Instant) {
-        if self.state.is_alive() || self.is_fenced() {
-            self.kill(now);
-            self.end_run(now, StopOptions::KILL);
-        }
-    }
-
     pub(crate) fn run_status(&self, cx: &KernelContext) -> RunStatus {
-        let history = &self.history;
+        let lifecycle = &self.lifecycle;
         let unix_ns = |at: Instant| cx.clock.at(at).map(|it| it.as_nanos());
-        let mut status = RunStatus {
-            state: self.run_state(),
-            run: history.run,
-            starts: history.starts,
-            exit_code: self.exit_code.map(i32::from),
-            is_oom_killed: self.is_oom_killed,
-            started_unix_ns: unix_ns(self.started).filter(|_| self.has_run),
-            finished_unix_ns: history.finished.and_then(unix_ns),
-            restarts: self.restarts,
-            ..RunStatus::default()
-        };
-        let is_down = matches!(self.state, State::Failed | State::Restarting);
+        let mut status = lifecycle.run_status(self.is_syncing());
+        status.started_unix_ns = unix_ns(lifecycle.started()).filter(|_| lifecycle.has_run());
+        status.finished_unix_ns = lifecycle.finished().and_then(unix_ns);
+
+        let reason = lifecycle.reason();
         let has_met_damage =
-            is_down && history.finished.is_some() && is_damage_message(&self.exit_reason);
-        if history.has_failed_to_start || has_met_damage {
-            status.error = self.exit_reason.to_string();
+            lifecycle.has_failed() && lifecycle.finished().is_some() && is_damage_message(&reason);
+        if lifecycle.has_failed_to_start() || has_met_damage {
+            status.error = reason.into();
         }
+
         let mut probes = self.probes.0.iter();
         if let Some(probe) = probes.find(|it| it.settings.kind == ProbeKind::Health) {
             status.health = Health::parse(probe.state_name());
@@ -104,20 +42,98 @@ impl Container {
         status
     }
 
-    /// Returns the event with which the timeline, the cluster's history of events, records the container's exit. There
-    /// is an event only if the program has failed, was killed, or will be restarted.
+    pub(crate) fn replica_status(&self, now: Instant) -> ReplicaStatus {
+        let lifecycle = &self.lifecycle;
+        let reason = lifecycle.reason();
+        let is_retrying_startup = self.settings.spec.project.is_some()
+            && lifecycle.is_retrying(self.features().startup_retries_max);
+        // The node has stopped the container in order to restart it, which is no crash.
+        let is_recycled = matches!(
+            lifecycle.outcome(),
+            Some(Outcome::Stopped | Outcome::Recycled)
+        );
+
+        match self.state() {
+            _ if lifecycle.is_pending() && reason.is_empty() => ReplicaStatus::Starting,
+            _ if lifecycle.is_blocked() => ReplicaStatus::Blocked(reason.into()),
+            _ if lifecycle.is_pending() || is_retrying_startup => {
+                ReplicaStatus::Unready(reason.into())
+            }
+            State::Running => self.running_status(now),
+            State::Paused => ReplicaStatus::Blocked("paused".into()),
+            State::Exited if self.is_syncing() => ReplicaStatus::Starting,
+            State::Exited => ReplicaStatus::Completed,
+            State::Stopped if self.settings.is_scheduled() => ReplicaStatus::Starting,
+            State::Restarting if is_recycled => ReplicaStatus::Starting,
+            State::Restarting | State::Failed | State::Stopped => {
+                ReplicaStatus::Failed(ReplicaCrash {
+                    is_clean_exit: lifecycle.outcome() == Some(Outcome::Exited),
+                    ..self.crash(&reason)
+                })
+            }
+            State::Created | State::Starting | State::Stopping => ReplicaStatus::Starting,
+        }
+    }
+
+    fn running_status(&self, now: Instant) -> ReplicaStatus {
+        let uptime = self.lifecycle.uptime(now);
+        match self.runtime_status().condition {
+            Condition::Up { after } if uptime >= after => {}
+            Condition::Up { .. } | Condition::Initializing => return ReplicaStatus::Starting,
+            Condition::Paused => return ReplicaStatus::Blocked("paused".into()),
+            Condition::Silent => {
+                return ReplicaStatus::Unready("its virtual machine does not answer".into());
+            }
+        }
+
+        let probes = &self.probes;
+        let readiness = if !probes.is_ready() {
+            Readiness::Unready
+        } else if probes.is_healthy() {
+            return ReplicaStatus::Ready;
+        } else if self.has_own_health_check() {
+            Readiness::Accepting
+        } else {
+            Readiness::Ready
+        };
+
+        let mut errors = probes.0.iter().map(|it| &it.error);
+        let error = errors.find(|it| !it.is_empty());
+        let failure = error.filter(|_| uptime >= probes.grace_period());
+        ReplicaStatus::Probing(ProbeStatus {
+            readiness,
+            error: error.cloned().unwrap_or_default(),
+            failure: failure.map(|it| self.crash(&format!("its probe fails: {it}"))),
+        })
+    }
+
+    fn crash(&self, reason: &str) -> ReplicaCrash {
+        let mut output = String::new();
+        self.stdout
+            .visit_lines(OUTPUT_LINES, |line| output.extend([line, "\n"]));
+        output.truncate(output.floor_char_boundary(OUTPUT_BYTES));
+        ReplicaCrash {
+            reason: reason.into(),
+            output,
+            is_clean_exit: false,
+        }
+    }
+
+    /// Returns the event with which the timeline records the container's exit. There is an event only if the program
+    /// has failed, was killed, or will be restarted.
     pub(super) fn exit_event(&self, node: u8) -> Option<TimelineEvent> {
         let settings = &self.settings;
         let name = &settings.name;
-        let why = &self.exit_reason;
-        let restarts = self.state == State::Restarting;
-        let (kind, mut text) = match self.ended_as? {
-            _ if settings.parent.is_some() || self.history.is_job => return None,
-            _ if self.was_killed => (
+        let exit = self.lifecycle.last_exit()?;
+        let why = &exit.reason;
+        let restarts = self.state() == State::Restarting;
+        let (kind, mut text) = match exit.outcome {
+            _ if settings.parent.is_some() || settings.is_job => return None,
+            Outcome::Killed => (
                 EventKind::Killed,
                 format!("killed {name} on node {node} {KILL_REASON}"),
             ),
-            State::Failed => (
+            Outcome::Failed | Outcome::FailedToStart => (
                 EventKind::Failed,
                 format!("{name} failed on node {node}: {why}"),
             ),
@@ -127,7 +143,8 @@ impl Container {
             ),
             _ => return None,
         };
-        if self.is_oom_killed {
+
+        if self.lifecycle.is_oom_killed() {
             text += "; it has run out of memory";
         }
         if restarts {
@@ -142,23 +159,52 @@ impl Container {
         event
     }
 
-    fn run_state(&self) -> RunState {
-        let is_starting = self.is_pending || self.state == State::Starting;
-        match self.state {
-            State::Running | State::Stopping => RunState::Running,
-            State::Paused => RunState::Paused,
-            State::Restarting => RunState::Restarting,
-            State::Created => RunState::Created,
-            _ if is_starting && self.history.finished.is_some() => RunState::Restarting,
-            _ if is_starting => RunState::Created,
-            // Report the container as running until its writes are on disk. A client that waits for the exit expects
-            // that the files which the container has written are then safely stored.
-            State::Exited | State::Failed
-                if self.is_syncing() && !self.history.has_failed_to_start =>
-            {
-                RunState::Running
-            }
-            _ => RunState::Exited,
+    pub(super) fn visit_warnings(&self, visit: &mut dyn FnMut(&str, Arguments<'_>)) {
+        let name = &self.settings.name;
+        let is_over =
+            self.state() == State::Stopped || (self.settings.is_retained && !self.is_alive());
+        if self.lifecycle.is_oom_killed() && !is_over {
+            let (cause, remedy) = match self.settings.spec.resources.memory_bytes {
+                Some(_) => ("has reached its memory limit", "raise"),
+                None => ("could not get more memory", "reserve some with"),
+            };
+            visit(
+                "containers",
+                format_args!(
+                    "{name} {cause}, and a process was killed; {remedy} mem_limit or --memory"
+                ),
+            );
+        }
+
+        if self.state() != State::Running {
+            return;
+        }
+
+        let status = self.runtime_status();
+        if status.faults.has_lost_lease {
+            visit(
+                "containers",
+                format_args!(
+                    "no DHCP server renews the address of {name}; fix it with the label rayos.lan-ip"
+                ),
+            );
+        }
+        if status.faults.has_silent_share {
+            visit(
+                "project shared list",
+                format_args!("a file server of {name} does not answer"),
+            );
+        }
+        if status.condition == Condition::Silent {
+            visit(
+                "vm list",
+                format_args!("the virtual machine of {name} does not answer"),
+            );
+        } else if let Some(probe) = self.probes.0.iter().find(|it| it.is_unhealthy()) {
+            visit(
+                "containers health",
+                format_args!("{name} is unhealthy: {}", probe.error),
+            );
         }
     }
 }

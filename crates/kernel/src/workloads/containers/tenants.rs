@@ -1,15 +1,15 @@
 //! The tenants of pods, and checks of containers against their rights.
 //!
 //! A *tenant* is the identity that capabilities, policy rules and quotas apply to. A *pod* is a group of containers
-//! that share one tenant; a container without `--pod` counts as a pod of its own. A pod without `--tenant` *leases* a
-//! tenant: it gets an unused one, with the capabilities that the pod's options need. The tenant is released when the
+//! that share one tenant; a container without `--pod` counts as a pod of its own. A pod without `--tenant` gets a
+//! *temporary* tenant: an unused one, with the capabilities that the pod's options need. The tenant is released when the
 //! pod's last container is removed.
 //!
 //! Rights are checked at each start, and again when the policy, the tenant's capabilities or an admin's grants change.
 //! Traffic is checked separately, where a container's connections are served.
 
-use super::container::{Container, InstanceSlot, State};
-use super::wasm::program::ProgramError;
+use super::container::Container;
+use super::runtime::ProgramError;
 use super::{Lookup, grants};
 use crate::handlers::Resource;
 use crate::security::Security;
@@ -22,15 +22,16 @@ use rayos_base::capability::{Capability, CapabilityRequest, CapabilitySet};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_policy::{Object, ObjectClass, Verb};
+use rayos_reconciler::Exit;
 use rayos_socket::packet::Endpoint;
 
-/// A tenant that is allocated to a pod for as long as the pod exists. `TenantLeases` and each container of the pod hold
+/// A tenant that is allocated to a pod for as long as the pod exists. `TemporaryTenants` and each container of the pod hold
 /// a reference to it.
-pub(super) type TenantLease = Arc<Tenant>;
+pub(super) type SharedTenant = Arc<Tenant>;
 
 /// What a check of a container's rights was based on. When it changes, the check must be repeated.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct RightsSnapshot {
+pub(super) struct RightsSnapshot {
     policy_epoch: u64,
     /// The capabilities of the container's tenant.
     pub(super) held: CapabilitySet,
@@ -41,7 +42,7 @@ pub struct RightsSnapshot {
 impl Container {
     /// The tenant that the container acts as.
     pub fn tenant(&self) -> Tenant {
-        self.lease
+        self.temporary_tenant
             .as_deref()
             .copied()
             .unwrap_or(self.settings.spec.security.tenant)
@@ -57,7 +58,7 @@ impl Container {
             || self.settings.project().is_some()
             || !network.memberships.is_empty()
             || self.settings.needs_credential()
-            || self.is_linux()
+            || self.features().has_network_stack
         {
             needs = needs.with(Capability::Net);
         }
@@ -96,27 +97,16 @@ impl Container {
         Ok(())
     }
 
-    /// Ends the program if its tenant has lost a right that the program needs. Call this before giving the program more
-    /// CPU time.
-    pub fn end_if_rights_lost(&mut self, cx: &mut KernelContext) {
-        let now = cx.now();
-        let may_run = match self.state {
-            // Check only programs that are about to run, so that blocked ones cost nothing.
-            State::Running => self.due.is_some_and(|due| due <= now) || self.is_linux(),
-            // A pause and a stop are up to the container's machine, which its project can take over.
-            State::Paused | State::Stopping => self.linux.has_process(),
-            _ => false,
-        };
-        if may_run
-            && matches!(self.instance, InstanceSlot::Idle(_))
-            && self.checked != Some(self.rights(cx))
+    /// Ends the program if its tenant has lost a right that the program needs. A paused or stopping program is checked
+    /// too, because a project can take its sandbox over and ignore the pause or the stop.
+    pub(super) fn end_if_rights_lost(&mut self, cx: &mut KernelContext) {
+        let is_outdated = self.checked.is_some_and(|it| it != self.rights(cx));
+        if is_outdated
+            && self.is_serving()
+            && !self.runtime_status().is_on_core
             && let Err(why) = self.check_rights(cx)
         {
-            let state = match self.state {
-                State::Stopping => State::Stopped,
-                _ => State::Failed,
-            };
-            self.on_program_ended(now, state, format_args!("{why}"));
+            self.end(cx.now(), Exit::failed(why));
         }
     }
 
@@ -181,11 +171,11 @@ impl Container {
         let now = cx.now();
         let subject = Subject::Tenant(self.tenant());
         let security = cx.get_mut::<Security>();
-        // A leased tenant is temporary, so the policy has no allow rules for it. It needs none, because the access
+        // The policy has no allow rules for a temporary tenant. It needs none, because the access
         // comes from the pod's options, which an administrator has chosen. So check the access as the kernel, unless a
         // deny rule matches the tenant.
-        let is_given =
-            self.lease.is_some() && !security.policy.is_explicitly_denied(subject, verb, &object);
+        let is_given = self.temporary_tenant.is_some()
+            && !security.policy.is_explicitly_denied(subject, verb, &object);
         let subject = if is_given { Subject::KERNEL } else { subject };
         security.check_access(now, subject, verb, &object, self.settings.owner())
     }
@@ -193,13 +183,13 @@ impl Container {
 
 /// The temporary tenants that are allocated to pods without `--tenant`.
 #[derive(Default)]
-pub(super) struct TenantLeases(Vec<TenantLease>);
+pub(super) struct TemporaryTenants(Vec<SharedTenant>);
 
-impl TenantLeases {
-    /// At the first start of the container `all[index]`, gives it the leased tenant of its pod, and grants that tenant
+impl TemporaryTenants {
+    /// At the first start of the container `all[index]`, gives it the temporary tenant of its pod, and grants that tenant
     /// the capabilities that the container needs. A container with `--tenant` is left alone. Later starts change
     /// nothing, so that a restart does not restore rights that an operator has revoked.
-    pub(super) fn assign_tenant(
+    pub(super) fn assign(
         &mut self,
         all: &mut [Container],
         index: usize,
@@ -210,40 +200,40 @@ impl TenantLeases {
         }
         let settings = &all[index].settings;
         let mut pod = all.iter().filter(|it| it.settings.shares_with(settings));
-        let shared = pod.find_map(|it| it.lease.clone());
+        let shared = pod.find_map(|it| it.temporary_tenant.clone());
         let brings_rights = shared.is_none() || settings.parent.is_none();
-        let lease = match shared {
-            Some(lease) => lease,
-            None => self.lease(cx)?,
+        let tenant = match shared {
+            Some(tenant) => tenant,
+            None => self.allocate(cx)?,
         };
         if brings_rights {
             let now = cx.now();
-            let subject = Subject::Tenant(*lease);
+            let subject = Subject::Tenant(*tenant);
             let grants = cx.handlers.grants_mut();
             let held = grants.standing_capabilities(subject) | all[index].needs();
             grants
                 .set_standing_capabilities(now, Subject::KERNEL, subject, held)
                 .map_err(|it| it.reason())?;
         }
-        all[index].lease = Some(lease);
+        all[index].temporary_tenant = Some(tenant);
         Ok(())
     }
 
-    fn lease(&mut self, cx: &mut KernelContext) -> Result<TenantLease, ProgramError> {
-        let lease = TenantLease::new(Security::lease_tenant(cx, CapabilitySet::NONE)?);
+    fn allocate(&mut self, cx: &mut KernelContext) -> Result<SharedTenant, ProgramError> {
+        let tenant = SharedTenant::new(Security::lease_tenant(cx, CapabilitySet::NONE)?);
         // Give the tenant the kernel's quotas, which are unlimited. Until an operator sets a quota, the container is
         // therefore limited only by its own options.
-        cx.handlers.reset_quotas(*lease, Tenant::KERNEL);
-        self.0.push(lease.clone());
-        Ok(lease)
+        cx.handlers.reset_quotas(*tenant, Tenant::KERNEL);
+        self.0.push(tenant.clone());
+        Ok(tenant)
     }
 
     pub(super) fn release_unused(&mut self, cx: &mut KernelContext) {
-        for lease in self
+        for tenant in self
             .0
-            .extract_if(.., |it| TenantLease::strong_count(it) == 1)
+            .extract_if(.., |it| SharedTenant::strong_count(it) == 1)
         {
-            Security::release_tenant(cx, *lease);
+            Security::release_tenant(cx, *tenant);
         }
     }
 }

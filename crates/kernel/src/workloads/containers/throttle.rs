@@ -2,13 +2,14 @@
 //!
 //! Invariant: throttling is never persisted, and never changes a container's settings.
 
-use super::container::{Container, InstanceSlot, State};
-use super::wasm::program::ProgramError;
+use super::container::Container;
+use super::runtime::ProgramError;
 use super::{ContainerTable, Containers, images};
 use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
 use crate::workloads::name::Name;
 use rayos_base::failure::Failure;
 use rayos_base::time::{Duration, Instant};
+use rayos_reconciler::{PauseCause, State};
 
 #[derive(Default)]
 pub struct ContainerThrottle {
@@ -32,7 +33,7 @@ pub struct ProgramUsage<'a> {
     /// `None` if the container may take all of the node's memory.
     pub limit_bytes: Option<u64>,
     pub busy: Duration,
-    pub is_linux: bool,
+    pub has_elastic_memory: bool,
     pub is_computing: bool,
     pub is_on_core: bool,
     pub is_paused: bool,
@@ -51,7 +52,7 @@ impl ContainerThrottle {
         let left = cx
             .spare_heap_bytes()
             .saturating_sub(container.reserved_bytes);
-        if container.has_run || settings.is_scheduled() || settings.parent.is_some() {
+        if container.lifecycle.has_run() || settings.is_scheduled() || settings.parent.is_some() {
             Ok(())
         } else if self.is_closed {
             Err("the node is degraded and starts no new containers; see recover".into())
@@ -65,19 +66,19 @@ impl ContainerThrottle {
 
 impl ContainerTable {
     pub fn programs(&self) -> impl Iterator<Item = ProgramUsage<'_>> {
-        let has_program = |it: &&Container| matches!(it.state, State::Running | State::Paused);
+        let has_program = |it: &&Container| matches!(it.state(), State::Running | State::Paused);
         self.listed().filter(has_program).map(|it| {
-            let (memory_bytes, limit_bytes) = it.memory_and_limit_bytes();
+            let status = it.runtime_status();
             ProgramUsage {
                 name: &it.settings.name,
-                started: it.started,
-                memory_bytes,
-                limit_bytes,
+                started: it.lifecycle.started(),
+                memory_bytes: status.memory_bytes,
+                limit_bytes: status.memory_limit_bytes,
                 busy: it.busy,
-                is_linux: it.is_linux(),
-                is_computing: it.state == State::Running && it.is_cpu_bound(),
-                is_on_core: matches!(it.instance, InstanceSlot::OnWorker(_)),
-                is_paused: it.state == State::Paused,
+                has_elastic_memory: it.features().has_elastic_memory,
+                is_computing: it.state() == State::Running && status.is_cpu_bound,
+                is_on_core: status.is_on_core,
+                is_paused: it.state() == State::Paused,
                 is_scheduled: it.settings.is_scheduled(),
             }
         })
@@ -85,26 +86,27 @@ impl ContainerTable {
 
     /// Pauses a container until `lift_throttle` is called.
     pub fn shed(&mut self, name: &str) -> Result<(), &'static str> {
-        let container = self.find(name)?;
-        container.pause()?;
-        container.is_shed = true;
-        Ok(())
+        self.find(name)?.pause(PauseCause::Overload)
     }
 
     pub fn shed_count(&self) -> usize {
-        self.all.iter().filter(|it| it.is_shed).count()
+        self.all.iter().filter(|it| is_shed(it)).count()
     }
+}
+
+fn is_shed(container: &Container) -> bool {
+    container.lifecycle.pause_cause() == Some(PauseCause::Overload)
 }
 
 impl Containers {
     /// Restores CPU shares, resumes the containers that were paused to shed load, and allows new containers again.
     /// Returns whether anything changed.
-    pub fn lift_throttle(&mut self, now: Instant) -> bool {
+    pub fn lift_throttle(&mut self) -> bool {
         let mut was_any = self.throttle.is_closed || self.throttle.halvings > 0;
         self.throttle.is_closed = false;
         self.throttle.halvings = 0;
-        for container in self.table.all.iter_mut().filter(|it| it.is_shed) {
-            if container.resume(now).is_ok() {
+        for container in self.table.all.iter_mut().filter(|it| is_shed(it)) {
+            if container.lifecycle.resume().is_ok() {
                 was_any = true;
             }
         }

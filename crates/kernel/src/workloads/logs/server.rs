@@ -44,7 +44,7 @@ pub(crate) struct LogRead {
 impl LogRead {
     fn has_ended(&self, cx: &KernelContext) -> bool {
         let goes_on =
-            |name: &String| match cx.get::<Containers>().table.get(name).map(|it| it.state) {
+            |name: &String| match cx.get::<Containers>().table.get(name).map(|it| it.state()) {
                 Some(ContainerState::Restarting) => !self.ends_at_restart,
                 state => state.is_some_and(ContainerState::is_alive),
             };

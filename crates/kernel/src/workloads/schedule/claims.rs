@@ -178,7 +178,7 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
             demand.ports += settings.listening_ports().count();
         }
 
-        let is_off = container.is_some_and(|it| !it.state.is_alive() && !it.is_pending);
+        let is_off = container.is_some_and(|it| !it.is_alive() && !it.lifecycle.is_pending());
         let current = cx.config.current();
         let keeps_limit =
             container.is_some_and(|it| it.settings.memory_bytes() == settings.memory_bytes());

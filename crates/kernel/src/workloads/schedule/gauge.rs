@@ -57,7 +57,7 @@ impl ResourceGauge {
         let totals = Vec::from_iter(containers.table.listed().map(|it| ContainerTotals {
             name: it.settings.name.clone(),
             busy_ns: it.busy.as_nanos(),
-            traffic_bytes: it.links.meter.bytes,
+            traffic_bytes: it.network.meter.bytes,
         }));
 
         let mut busy_ns = 0;
@@ -119,7 +119,7 @@ impl ResourceGauge {
 
         // The leader does not know the containers that belong to this node.
         let listed = cx.get::<Containers>().table.listed();
-        let bound = listed.filter(|it| !it.settings.is_scheduled() && it.state.is_alive());
+        let bound = listed.filter(|it| !it.settings.is_scheduled() && it.is_alive());
         let bound_percent: u64 = bound
             .map(|it| it.settings.spec.resources.real_time_percent())
             .sum();

@@ -38,7 +38,6 @@ pub(crate) mod lan;
 mod leftovers;
 pub(crate) mod lifecycle;
 mod logs;
-mod machines;
 pub(crate) mod maintenance;
 mod moves;
 pub(crate) mod networks;

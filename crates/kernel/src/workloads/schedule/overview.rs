@@ -282,13 +282,10 @@ fn local_workloads(cx: &KernelContext, node: NodeNumber) -> impl Iterator<Item =
         name: it.settings.name.to_string(),
         kind: WorkloadKind::Container,
         service: None,
-        has_failed: match it.state {
-            ContainerState::Restarting => it.ended_as == Some(ContainerState::Failed),
-            state => state == ContainerState::Failed,
-        },
-        is_running: it.state == ContainerState::Running,
+        has_failed: it.lifecycle.has_failed(),
+        is_running: it.state() == ContainerState::Running,
         node,
-        state: it.state.name(),
+        state: it.state().name(),
         image: Some(it.settings.image.to_string()),
         reserved_bytes: it.reserved_bytes as u64,
     });
@@ -333,7 +330,7 @@ fn top(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
         .get::<Containers>()
         .table
         .listed()
-        .filter(|it| it.state.is_alive());
+        .filter(|it| it.is_alive());
     let mut rows = Vec::from_iter(
         containers.map(|it| (&it.settings.name, it.busy, Value::from(it.memory_bytes))),
     );

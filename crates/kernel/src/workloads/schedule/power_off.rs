@@ -20,7 +20,6 @@ use rayos_base::log::Level;
 use rayos_base::machine::PowerAction;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
-use rayos_workloads::run::StopOptions;
 use rayos_workloads::state::{
     Binding, DesiredEntry, NodeNumber, NodeReport, ReplicaStatus, ScheduleState,
 };
@@ -128,7 +127,7 @@ impl PowerOffAgent {
             };
             if container.is_syncing() {
                 report.replicas.insert(replica.id, ReplicaStatus::Starting);
-            } else if !container.state.is_alive() {
+            } else if !container.is_alive() {
                 report.replicas.remove(&replica.id);
             }
         }
@@ -191,7 +190,7 @@ fn stop_unused_containers(cx: &mut KernelContext) {
     let mut names = Vec::new();
     for container in cx.get::<Containers>().table.replicas(Binding::Cluster) {
         if let Some(replica) = &container.settings.replica
-            && container.state.is_alive()
+            && container.is_alive()
             && !used.contains(replica.service.as_str())
         {
             names.push(String::from(container.settings.name.as_str()));
@@ -202,7 +201,8 @@ fn stop_unused_containers(cx: &mut KernelContext) {
     let now = cx.now();
     for name in names {
         if let Ok(container) = cx.get_mut::<Containers>().table.find(&name) {
-            container.end_run(now, StopOptions::default());
+            // Ignore the error, because the container may be stopping already.
+            let _ = container.stop(now);
         }
     }
 }

@@ -128,7 +128,7 @@ fn progress(cx: &mut KernelContext, binding: Binding, name: &str) -> Option<Roll
         let service = bound.state.desired.services.get(name);
         if service.is_some_and(|it| it.replicas == 0) {
             let container = table.get(name);
-            if container.is_some_and(|it| it.state.is_alive() || it.is_syncing()) {
+            if container.is_some_and(|it| it.is_alive() || it.is_syncing()) {
                 return Some(RolloutProgress::Underway);
             }
             return Some(RolloutProgress::Done);

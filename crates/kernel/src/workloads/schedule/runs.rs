@@ -31,7 +31,7 @@ pub(super) fn replica_runs(plan: &Plan, cx: &KernelContext) -> SortedMap<Replica
     let mut runs = SortedMap::new();
     for container in cx.get::<Containers>().table.replicas(Binding::Cluster) {
         if let Some(replica) = &container.settings.replica
-            && !container.is_placeholder
+            && !container.is_placeholder()
             && plan.replicas.iter().any(|it| it.id == replica.id)
         {
             runs.insert(replica.id, container.run_status(cx));

@@ -24,10 +24,9 @@ use super::gauge::{ResourceGauge, linux_memory};
 use super::images::{ImageReplicator, reported_images, reported_unpacked};
 use super::inventory::{Inventory, identify_container};
 use super::leftovers::LeftoverCollector;
-use super::machines::{MachineAgent, MachineMover};
 use super::outage::{self, OutageAgent};
 use super::power_off::PowerOffAgent;
-use super::reconciler::{ContainerMover, ReconcileOutcome, Reconciler, savable_replicas};
+use super::reconciler::{Mover, ReconcileOutcome, ReconcileRound, savable_replicas};
 use super::remote::ExecTable;
 use super::removal;
 use super::resource::{self, ConfiguredService};
@@ -57,9 +56,10 @@ use rayos_base::sorted::SortedSet;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Claims, Configuration, ResourceKey};
+use rayos_reconciler::Reconciler;
 use rayos_timeline::{PlanObserver, ProblemObserver, TimelineEvent};
 use rayos_workloads::lease::{HEARTBEAT_INTERVAL, NodeLeases};
-use rayos_workloads::migrator::{Migrator, Movers};
+use rayos_workloads::migrator::Migrator;
 use rayos_workloads::state::{
     self, Binding, MigrationOutcome, NodeNumber, NodeReport, Plan, PlannedMigration,
     ScheduleReader, ScheduleState,
@@ -155,7 +155,6 @@ pub struct Scheduler {
     suspected: SortedSet<NodeNumber>,
     outage: OutageAgent,
     pub(super) power_off: PowerOffAgent,
-    machines: MachineAgent,
     migrator: Migrator,
     gauge: ResourceGauge,
     /// Commands that wait for the state to change.
@@ -191,7 +190,7 @@ struct RoundInputs {
 impl RoundInputs {
     fn read(cx: &KernelContext) -> Self {
         let containers = cx.get::<Containers>().table.listed();
-        let running = containers.filter(|it| it.state == ContainerState::Running);
+        let running = containers.filter(|it| it.state() == ContainerState::Running);
         Self {
             applied_index: cx.get::<Database>().applied_index(),
             ready_count: running.filter(|it| it.probes.is_ready()).count(),
@@ -243,13 +242,12 @@ impl Scheduler {
         let has_containers = cx
             .get::<Containers>()
             .table
-            .replicas(Binding::Cluster)
+            .workloads(Binding::Cluster)
             .next()
             .is_some();
         self.is_active = has_work
             || is_held
             || has_containers
-            || !self.machines.started.is_empty()
             || !self.images.is_idle()
             || !self.migrator.known.is_empty();
 
@@ -425,28 +423,19 @@ impl Scheduler {
         let before = self.migrator.known.clone();
         let unavailable = self.images.failures.keys().copied().collect();
 
-        cx.with(|containers: &mut Containers, cx| {
-            if !self.leases.is_held(now) {
-                containers.on_lease_lost();
-            }
-            let mut movers = Movers {
-                containers: &mut ContainerMover {
-                    now,
-                    node,
-                    state,
-                    containers,
-                    unavailable,
-                },
-                machines: &mut MachineMover {
-                    node,
-                    state,
-                    agent: &mut self.machines,
-                    cx,
-                },
-            };
-            self.migrator
-                .step(node, state, self.leases.is_held(now), &mut movers);
-        });
+        let has_lease = self.leases.is_held(now);
+        let containers = cx.get_mut::<Containers>();
+        if !has_lease && let Some(migration) = &mut containers.migration {
+            migration.on_lease_lost();
+        }
+        let mut mover = Mover {
+            now,
+            node,
+            state,
+            containers,
+            unavailable,
+        };
+        self.migrator.step(node, state, has_lease, &mut mover);
 
         for replica in &state.plan.replicas {
             let Some(PlannedMigration { number, .. }) = replica.migration else {
@@ -492,11 +481,14 @@ impl Scheduler {
                 binding,
                 state,
                 leases: &self.leases,
+            };
+            let round = ReconcileRound {
+                reconciler,
                 network: cx.get(),
                 catalog: catalog_of(cx),
                 containers,
             };
-            let outcome = reconciler.run();
+            let outcome = round.run();
             containers.table.apply_fences(cx);
             outcome
         })
@@ -537,12 +529,10 @@ impl Scheduler {
             self.cron.execs.follow(&self.cron.table, boot, cx);
         }
 
-        let mut replicas = outcome.statuses;
         let mut runs = replica_runs(&self.state.plan, cx);
         runs.extend(outcome.refused_runs);
         let node = node(cx);
         let plan = &self.state.plan;
-        replicas.extend(self.machines.step(node, plan, &self.leases, cx));
         let config = &cx.boot_view().config;
         let stack = cx.get::<Network>().stack();
         let card_addresses = Vec::from_iter(stack.addresses().chain(stack.link_local_addresses()));
@@ -565,7 +555,7 @@ impl Scheduler {
             load: self.gauge.load,
             savable: savable_replicas(&cx.get::<Containers>().table),
             migrations: self.migrator.known.clone(),
-            replicas,
+            replicas: outcome.statuses,
             images: reported_images(&self.state, cx),
             boot,
             runs,

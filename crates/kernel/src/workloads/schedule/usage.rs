@@ -23,7 +23,7 @@ pub(crate) type DockerServices = SortedMap<String, Option<Name>>;
 
 pub(crate) fn record(cx: &KernelContext, docker: &DockerServices, archive: &mut MetricArchive) {
     let containers = cx.get::<Containers>().table.listed();
-    for container in containers.filter(|it| it.state.is_alive()) {
+    for container in containers.filter(|it| it.is_alive()) {
         let settings = &container.settings;
         let service = service_of(cx, docker, container);
         let source = Source {
@@ -32,14 +32,20 @@ pub(crate) fn record(cx: &KernelContext, docker: &DockerServices, archive: &mut 
             instance: &settings.name,
         };
 
-        let is_running = container.state == ContainerState::Running;
+        let is_running = container.state() == ContainerState::Running;
         let is_ready = is_running && settings.parent.is_none() && container.probes.is_ready();
         let mut record = |metric, value| archive.record(source, metric, value);
         record(Metric::ServiceCpu, TimeCounter(container.busy));
         record(Metric::ServiceMemory, Gauge(container.memory_bytes as u64));
         record(Metric::ServiceReady, Gauge(is_ready.into()));
-        record(Metric::ServiceRestarts, Counter(container.restarts.into()));
-        record(Metric::ServiceNetwork, Counter(container.links.meter.bytes));
+        record(
+            Metric::ServiceRestarts,
+            Counter(container.lifecycle.restarts().into()),
+        );
+        record(
+            Metric::ServiceNetwork,
+            Counter(container.network.meter.bytes),
+        );
     }
 
     let replicas = &cx.get::<Scheduler>().state.plan.replicas;
@@ -73,6 +79,6 @@ fn service_of(cx: &KernelContext, docker: &DockerServices, container: &Container
         return compose_service.clone();
     }
     let restarts = !matches!(settings.spec.lifecycle.restart, RestartPolicy::Never);
-    let is_old = cx.now().since(container.started) >= LONG_LIVED;
+    let is_old = cx.now().since(container.lifecycle.started()) >= LONG_LIVED;
     (restarts || is_old).then(|| service.clone())
 }

@@ -22,6 +22,8 @@ pub enum MachineState<'a> {
     Changing,
     Running,
     Paused,
+    /// The VM runs on another node now, and this node is about to remove its copy.
+    Migrated,
     /// The VM is off. The fields hold the reason why it stopped and its last console output.
     Off(&'a str, &'a StdoutBuffer),
 }
@@ -110,14 +112,11 @@ impl Guests {
         self.find(name).ok().filter(|it| it.settings.is_scheduled)
     }
 
-    /// Returns a scheduled VM's state, and when the VM was last powered on or off. Returns `None` if the VM does not
-    /// exist or has migrated away.
-    pub fn scheduled_state(&self, name: &str) -> Option<(MachineState<'_>, Instant)> {
-        let guest = self
-            .get(name)
-            .ok()
-            .filter(|it| it.settings.is_scheduled && !it.has_migrated())?;
+    /// Returns the state of a scheduled VM, or `None` if the VM does not exist.
+    pub fn scheduled_state(&self, name: &str) -> Option<MachineState<'_>> {
+        let guest = self.get(name).ok().filter(|it| it.settings.is_scheduled)?;
         let state = match &guest.phase {
+            _ if guest.has_migrated() => MachineState::Migrated,
             // While the node shuts down, never report a VM as off. The scheduler would take that for a crash, and try
             // to restart the VM.
             _ if self.is_shutting_down() => MachineState::Changing,
@@ -126,7 +125,7 @@ impl Guests {
             GuestPhase::On(it) if it.stop_reason.is_none() => MachineState::Running,
             _ => MachineState::Changing,
         };
-        Some((state, guest.since))
+        Some(state)
     }
 
     /// Starts the VM, creating it first if necessary. Fails if the VM exists and is not off.
@@ -153,12 +152,6 @@ impl Guests {
         };
         running.is_fenced = is_fenced;
         true
-    }
-
-    /// The name of the volume that is the VM's disk.
-    pub(crate) fn volume_of(&self, name: &str) -> Option<&str> {
-        let volume = &self.get(name).ok()?.settings.spec.volume;
-        (!volume.is_empty()).then_some(volume.as_str())
     }
 
     /// Shuts down or kills the VM, and deletes it once it is off. Returns `true` if the VM no longer exists.

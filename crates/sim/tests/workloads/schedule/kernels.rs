@@ -48,7 +48,7 @@ fn watch(world: &mut World, off: Option<usize>) -> usize {
             names
                 .iter()
                 .filter_map(|name| containers.table.find_scheduled(name))
-                .any(|it| it.state.is_alive() && !it.is_fenced())
+                .any(|it| it.is_alive() && !it.is_fenced())
         };
         hosts = (0..3)
             .filter(|node| Some(*node) != off)

@@ -191,7 +191,7 @@ fn an_outgoing_connection_migrates_with_its_container() {
         world.exec_ok(2, &format!("schedule migrate one {}", node + 1));
         world.run_for(Duration::from_secs(2));
         let container = containers(&mut world, node).table.find_scheduled("one-1");
-        let bytes = container.unwrap().links.meter.bytes;
+        let bytes = container.unwrap().network.meter.bytes;
         assert!(bytes > 60, "{bytes} bytes went there and back");
     }
 }

@@ -28,7 +28,7 @@ fn running(world: &mut World, node: usize, service: &str) -> Vec<String> {
     let names = (1..20).map(|id| format!("{service}-{id}"));
     let is_alive = |name: &String| {
         let container = table.find_scheduled(name);
-        container.is_some_and(|it| it.state.is_alive())
+        container.is_some_and(|it| it.is_alive())
     };
     names.filter(is_alive).collect()
 }

@@ -5,6 +5,7 @@ use super::ports::{GET, Site};
 use crate::api::docker_client::DockerClient;
 use crate::assert_contains;
 use rayos_base::time::{Duration, Instant};
+use rayos_reconciler::Wait;
 use rayos_sim::{World, programs};
 use serde_json::Value;
 
@@ -27,7 +28,7 @@ fn processes(site: &mut Site) -> Vec<Process> {
             all.push(Process {
                 machine,
                 name: program.name.to_string(),
-                started: container.started,
+                started: container.lifecycle.started(),
                 is_fenced: container.is_fenced(),
             });
         }
@@ -163,7 +164,7 @@ fn mounting_machine(world: &mut World) -> Option<usize> {
     (0..3).find(|machine| {
         let table = &containers(world, *machine).table;
         let mut all = (1..10).filter_map(|id| table.find_scheduled(&format!("db-{id}")));
-        all.any(|it| !it.has_run && !it.mounts.is_empty())
+        all.any(|it| !it.lifecycle.has_run() && it.lifecycle.wait() == Some(&Wait::Runtime))
     })
 }
 

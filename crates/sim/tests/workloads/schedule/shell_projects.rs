@@ -266,12 +266,7 @@ fn a_project_stops_in_reverse_order_and_starts_again_without_its_job() {
             let containers = containers(world, 0);
             history.push(["shop-web", "shop-db"].map(|service| {
                 let mut names = suffixes.iter().map(|it| format!("{service}{it}"));
-                names.any(|name| {
-                    containers
-                        .table
-                        .get(&name)
-                        .is_some_and(|it| it.state.is_alive())
-                })
+                names.any(|name| containers.table.get(&name).is_some_and(|it| it.is_alive()))
             }));
             false
         });

@@ -22,7 +22,7 @@ use super::linux::load::{is_archive, load_archive};
 use super::linux::replication::wait_for_copies;
 use super::service::resource::remove_everywhere;
 use super::service::{ServiceResource, all_containers};
-use super::wasm::program::Program;
+use super::wasm::program::WasmProgram;
 use super::wasm::sizing::ProgramShape;
 use super::{Containers, KeptVersions, Lookup};
 use crate::security::Security;
@@ -479,9 +479,9 @@ pub(super) async fn store_image(
                     );
                 }
                 let skips_validation = bytes.starts_with(rayos_oci::RUNTIME_SIGNATURE)
-                    || (has_compiler && Program::can_be_compiled(&bytes));
+                    || (has_compiler && WasmProgram::can_be_compiled(&bytes));
                 if !skips_validation {
-                    Program::validate(&bytes, budget_bytes)?;
+                    WasmProgram::validate(&bytes, budget_bytes)?;
                 }
                 Ok((digest, ProgramShape::parse(&bytes), bytes))
             },

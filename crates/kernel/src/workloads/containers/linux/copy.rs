@@ -111,7 +111,7 @@ fn new_member(
     settings: &ContainerSettings,
 ) -> Result<Member, Failure> {
     let container = cx.get::<Containers>().table.get(replica);
-    let root = match container.and_then(|it| it.member.upgrade()) {
+    let root = match container.and_then(|it| it.member()) {
         Some(running) => RootDisk::named(cx, running.root()?.clone()),
         None if settings.is_retained => root_disk(cx, settings),
         None => return Err("the container is not running".into()),

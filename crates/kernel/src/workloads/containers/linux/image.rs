@@ -13,7 +13,7 @@ use super::download::download_layers;
 use super::health::ImageHealthcheck;
 use super::progress::ImageProgress;
 use super::replication::copy_layers;
-use super::resources::{MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN};
+use super::resources::MEMORY_BYTES_DEFAULT;
 use super::unpack_queue::UnpackShare;
 use super::{INIT_LIMITS, INIT_TIMEOUT, Init, layers};
 use crate::storage::commands::files::is_storage_ready;
@@ -25,9 +25,6 @@ use crate::workloads::containers::images::pull::{
 };
 use crate::workloads::containers::images::{Image, ImageResource};
 use crate::workloads::containers::probe::{ProbeKind, ProbeSettings};
-use crate::workloads::containers::wasm::program::{
-    EngineInstance, EngineModule, ProgramError, SliceOutcome,
-};
 use crate::workloads::containers::{ContainerSettings, Containers};
 use crate::workloads::containers::{Lookup, images};
 use crate::workloads::support_files;
@@ -45,7 +42,6 @@ use rayos_boot::BundledFile;
 use rayos_oci::{ContainerSpec, Event, HostRequest};
 use rayos_service::health::{Health, Probe};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
-use rayos_wasi::WasiContext;
 use serde::{Deserialize, Serialize};
 
 /// The image that holds the Linux kernel and the init for the containers' virtual machines.
@@ -477,50 +473,6 @@ impl LinuxImage {
             },
         )
         .await
-    }
-}
-
-impl EngineModule for LinuxImage {
-    fn memory_bytes(&self) -> usize {
-        MEMORY_BYTES_MIN
-    }
-
-    fn linux_image(&self) -> Option<&Self> {
-        Some(self)
-    }
-
-    fn code(&self) -> Option<Digest> {
-        Some(self.digest())
-    }
-
-    fn exports(&self, _: &str) -> bool {
-        false
-    }
-
-    fn start(&self, wasi: WasiContext, _: usize) -> Result<Box<dyn EngineInstance>, ProgramError> {
-        Ok(Box::new(LinuxInstance(wasi)))
-    }
-}
-
-/// Stands in for the WebAssembly instance that the container code expects of every container. It runs no code, and only
-/// holds the `WasiContext` with the container's connections. The Linux processes run in a virtual machine.
-struct LinuxInstance(WasiContext);
-
-impl EngineInstance for LinuxInstance {
-    fn wasi_mut(&mut self) -> &mut WasiContext {
-        &mut self.0
-    }
-
-    fn memory_bytes(&self) -> usize {
-        0
-    }
-
-    fn run(&mut self) -> SliceOutcome {
-        SliceOutcome::Blocked(None)
-    }
-
-    fn renew(self: Box<Self>) -> Box<dyn EngineInstance> {
-        self
     }
 }
 

@@ -2,10 +2,10 @@
 //!
 //! The *init* is the first process in the virtual machine that runs a Linux container.
 
-use super::{LinuxState, NO_ANSWER, PROTOCOL_ERROR, next_event};
-use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::process::NOT_RUNNING;
-use crate::workloads::containers::{Containers, Lookup};
+use super::{LinuxProcess, NO_ANSWER, PROTOCOL_ERROR, next_event};
+use crate::subsystem::Failure;
+use crate::workloads::containers::runtime::Query;
+use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
@@ -24,56 +24,60 @@ struct InitQuery {
 }
 
 impl InitQuery {
-    fn send(
-        cx: &mut KernelContext,
-        name: &str,
-        request: fn(u32) -> HostRequest,
-    ) -> Result<Self, Failure> {
-        let deadline = cx.now() + QUERY_TIMEOUT;
-        cx.request_tick();
-        let container = cx.get::<Containers>().table.get(name).ok_or(NOT_RUNNING)?;
-        let LinuxState::Running(process) = &container.linux else {
-            return Err(NOT_RUNNING.into());
-        };
-        Ok(Self {
-            stream: process.member.init()?.request(&request(process.id)),
-            deadline,
-            _token: process.queries.clone(),
+    fn poll(&self, now: Instant) -> Result<Option<Event>, Failure> {
+        match next_event(&self.stream)? {
+            None if now >= self.deadline => Err(NO_ANSWER.into()),
+            event => Ok(event),
+        }
+    }
+
+    /// Adds the processes that have arrived to the list. Returns the list once it is complete.
+    fn poll_processes(
+        &self,
+        now: Instant,
+        processes: &mut Vec<ProcessEntry>,
+    ) -> Result<Option<Vec<ProcessEntry>>, Failure> {
+        while let Some(event) = self.poll(now)? {
+            let Event::Process(mut process) = event else {
+                return Ok(Some(core::mem::take(processes)));
+            };
+            if processes.len() == PROCESSES_MAX {
+                return Err("the container has too many processes to list; run ps in it".into());
+            }
+            let printable = process
+                .command
+                .chars()
+                .map(|it| if it.is_control() { ' ' } else { it });
+            process.command = printable.take(COMMAND_CHARS_MAX).collect();
+            processes.push(process);
+        }
+        Ok(None)
+    }
+}
+
+impl LinuxProcess {
+    fn query(&self, now: Instant, request: &HostRequest) -> Result<InitQuery, Failure> {
+        Ok(InitQuery {
+            stream: self.member.init()?.request(request),
+            deadline: now + QUERY_TIMEOUT,
+            _token: self.queries.clone(),
         })
     }
 
-    async fn answer(&self, cx: &mut TaskContext) -> Result<Event, Failure> {
-        let poll = |cx: &mut KernelContext| match next_event(&self.stream) {
-            Ok(None) if cx.now() >= self.deadline => Some(Err(Failure::from(NO_ANSWER))),
-            result => result.transpose(),
-        };
-        cx.poll_each_tick(poll).await
+    pub(super) fn top(&self, now: Instant) -> Result<Query<Vec<ProcessEntry>>, Failure> {
+        let query = self.query(now, &HostRequest::ListProcesses { container: self.id })?;
+        let mut processes = Vec::new();
+        Ok(Box::new(move |now| {
+            query.poll_processes(now, &mut processes).transpose()
+        }))
     }
-}
 
-pub(crate) async fn top(cx: &mut TaskContext, name: &str) -> Result<Vec<ProcessEntry>, Failure> {
-    let request = |container| HostRequest::ListProcesses { container };
-    let query = cx.with(|cx, _| InitQuery::send(cx, name, request))?;
-    let mut processes = Vec::new();
-    while let Event::Process(mut process) = query.answer(cx).await? {
-        if processes.len() == PROCESSES_MAX {
-            return Err("the container has too many processes to list; run ps in it".into());
-        }
-        let printable = process
-            .command
-            .chars()
-            .map(|it| if it.is_control() { ' ' } else { it });
-        process.command = printable.take(COMMAND_CHARS_MAX).collect();
-        processes.push(process);
-    }
-    Ok(processes)
-}
-
-pub(crate) async fn usage(cx: &mut TaskContext, name: &str) -> Result<ContainerUsage, Failure> {
-    let request = |container| HostRequest::MeasureUsage { container };
-    let query = cx.with(|cx, _| InitQuery::send(cx, name, request))?;
-    match query.answer(cx).await? {
-        Event::Usage(usage) => Ok(usage),
-        _ => Err(PROTOCOL_ERROR.into()),
+    pub(super) fn usage(&self, now: Instant) -> Result<Query<ContainerUsage>, Failure> {
+        let query = self.query(now, &HostRequest::MeasureUsage { container: self.id })?;
+        Ok(Box::new(move |now| match query.poll(now).transpose()? {
+            Ok(Event::Usage(usage)) => Some(Ok(usage)),
+            Ok(_) => Some(Err(PROTOCOL_ERROR.into())),
+            Err(failure) => Some(Err(failure)),
+        }))
     }
 }

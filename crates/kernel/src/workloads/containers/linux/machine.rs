@@ -172,7 +172,7 @@ impl SharedMachines {
         }
     }
 
-    pub(super) fn step(&mut self, cx: &mut KernelContext) {
+    pub(crate) fn step(&mut self, cx: &mut KernelContext) {
         self.handed_over.retain(|(_, until)| cx.now() < *until);
         while let Some(member) = self.unplaced.pop() {
             if let Err(why) = self.place(cx, &member) {

@@ -311,16 +311,16 @@ impl Member {
 
     /// Requests the end of the member's whole virtual machine, with all containers in it. This stops the container for
     /// certain, whereas the init is not trusted and might ignore or delay a request to kill the container.
-    pub(crate) fn end_machine(&self) {
+    pub(super) fn end_machine(&self) {
         self.ends_machine.set(true);
     }
 
-    pub(crate) fn set_fenced(&self, is_fenced: bool) {
+    pub(super) fn set_fenced(&self, is_fenced: bool) {
         self.is_fenced.set(is_fenced);
     }
 
     /// Whether the member's virtual machine is paused for this member or for another.
-    pub(crate) fn is_machine_fenced(&self) -> bool {
+    pub(super) fn is_machine_fenced(&self) -> bool {
         let init = self.init.get().and_then(Weak::upgrade);
         init.is_some_and(|it| it.is_fenced.get())
     }

@@ -1,8 +1,7 @@
 //! Live migration of the Linux containers that share a virtual machine.
 //!
-//! The scheduler starts a migration on both nodes, the *source* and the *destination*. The destination prepares each
-//! container as for a start, but runs no process. Such a container is a *placeholder*, and so is the source's container
-//! once the machine has left. The machine itself moves as `OutgoingSandbox` describes.
+//! The destination prepares each container as for a start, but runs no process. The source's containers become
+//! placeholders as soon as the machine has left. The machine itself moves as `OutgoingSandbox` describes.
 //!
 //! Of the streams between the node and the machine's init, only those of the containers' main processes move. So `exec`
 //! commands end, and the destination opens the streams for reports anew.
@@ -10,16 +9,19 @@
 //! Invariants: a placeholder never runs. The source keeps the containers after any failure before the commit, and
 //! never after it. The destination takes the volumes over only after the commit, and not while it lacks its lease.
 
+use super::container::{LinuxContainer, Stage};
 use super::failpoint::{self, MigrationStep};
 use super::member::{DiskName, Member, MemberPhase};
 use super::stdio::FlowControl;
 use super::trust::TrustDomain;
-use super::{INIT_LIMITS, Init, LinuxProcess, LinuxState, image, rootfs};
+use super::{INIT_LIMITS, Init, LinuxProcess, image, rootfs};
 use crate::net::Network;
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::container::{Container, State};
+use crate::workloads::containers::container::{Container, Role};
+use crate::workloads::containers::migration::MigrationTicket;
 use crate::workloads::containers::probe::SavedProbe;
+use crate::workloads::containers::runtime::Migration;
 use crate::workloads::containers::{ContainerTable, Containers, Lookup, volumes};
 use crate::workloads::vm::Guests;
 use crate::workloads::vm::sandbox::{
@@ -35,6 +37,7 @@ use rayos_base::digest::Digest;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 use rayos_oci::ContainerResources;
+use rayos_reconciler::{Exit, Outcome, SavedLifecycle, State};
 use rayos_vmm::STATE_DAMAGED;
 use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{DistributedAction, VolumeChange, VolumeName, VolumeOwner};
@@ -52,28 +55,17 @@ const ENDED: &str = "the container has stopped";
 const NO_LEASE: &str = "the node has lost its lease";
 const CHANGED: &str = "its service has changed since the container started";
 
-/// What the scheduler tells one of the two nodes about a migration.
-pub(crate) struct MachineTicket {
-    pub number: u32,
-    /// The containers, in the same order on both nodes.
-    pub names: Vec<String>,
-    pub is_source: bool,
-    pub other_node: u8,
-}
-
 /// This node's side of a migration.
-pub(crate) struct MachineMigration {
+struct MachineMigration {
     transfer: Rc<MachineTransfer>,
     task: Option<Receiver<Result<(), Failure>>>,
     cancellation: Option<String>,
     has_lost_lease: bool,
-    outcome: Option<MigrationOutcome>,
-    has_placeholders: bool,
 }
 
 /// The part of a `MachineMigration` that its task shares.
 pub(super) struct MachineTransfer {
-    ticket: MachineTicket,
+    ticket: MigrationTicket,
     /// At the destination, this is set once it has accepted the machine's state.
     pub paused_at: Cell<Option<Instant>>,
     /// Whether the source has given the machine up, as far as this node knows.
@@ -105,74 +97,32 @@ struct SavedContainer {
     stop_signal: Option<i32>,
     is_stop_requested: bool,
     flow: FlowControl,
-    uptime_ns: u64,
-    starts: u32,
-    restarts: u32,
-    exit_code: Option<u8>,
+    lifecycle: SavedLifecycle,
     probes: Vec<SavedProbe>,
 }
 
+/// At the destination, the placeholders must have been added and started.
+pub(in crate::workloads::containers) fn begin(ticket: MigrationTicket) -> Box<dyn Migration> {
+    let transfer = MachineTransfer {
+        ticket,
+        paused_at: Cell::new(None),
+        is_committed: Cell::new(false),
+        success: Cell::new(None),
+    };
+    Box::new(MachineMigration {
+        transfer: Rc::new(transfer),
+        task: None,
+        cancellation: None,
+        has_lost_lease: false,
+    })
+}
+
 impl Containers {
-    /// At the destination, the placeholders must have been added and started.
-    pub(crate) fn begin_machine_migration(&mut self, ticket: MachineTicket) {
-        let transfer = MachineTransfer {
-            ticket,
-            paused_at: Cell::new(None),
-            is_committed: Cell::new(false),
-            success: Cell::new(None),
-        };
-        self.machine_migration = Some(MachineMigration {
-            transfer: Rc::new(transfer),
-            task: None,
-            cancellation: None,
-            has_lost_lease: false,
-            outcome: None,
-            has_placeholders: false,
-        });
-    }
-
-    /// Has no effect after the commit.
-    pub(crate) fn cancel_machine_migration(&mut self, why: String) {
-        if let Some(migration) = &mut self.machine_migration {
-            migration.cancellation.get_or_insert(why);
-        }
-    }
-
-    /// Ends the migration of a machine, even at a destination that has the commit. The cluster may give the volumes to
-    /// another node now, and a container without a restart policy gets no fence that would keep it from taking them.
-    pub(crate) const fn on_lease_lost(&mut self) {
-        if let Some(migration) = &mut self.machine_migration {
-            migration.has_lost_lease = true;
-        }
-    }
-
     /// Returns the names of the containers that run on another Linux kernel or init than this node would start.
     pub(crate) fn with_outdated_linux(cx: &KernelContext) -> Vec<&str> {
         let containers = cx.get::<Self>().table.listed();
         let outdated = containers.filter(|it| it.has_outdated_linux());
         outdated.map(|it| it.settings.name.as_str()).collect()
-    }
-
-    /// Whether a machine is being copied to this node.
-    pub(crate) fn is_receiving_machine(&self) -> bool {
-        let migration = self.machine_migration.as_ref();
-        migration.is_some_and(|it| !it.transfer.ticket.is_source && it.task.is_some())
-    }
-
-    /// Whether this node has accepted the machine of the placeholder `name`. To stop the placeholder would then end the
-    /// whole machine without a shutdown, so a stop must wait until the container has arrived.
-    pub(crate) fn is_about_to_arrive(&self, name: &str) -> bool {
-        self.machine_migration.as_ref().is_some_and(|it| {
-            it.outcome.is_none()
-                && !it.has_lost_lease
-                && it.transfer.accepted_at().is_some()
-                && it.transfer.ticket.names.iter().any(|own| own == name)
-        })
-    }
-
-    pub(crate) fn take_machine_outcome(&mut self) -> Option<MigrationOutcome> {
-        let is_over = |it: &mut MachineMigration| it.outcome.is_some() && !it.has_placeholders;
-        self.machine_migration.take_if(is_over)?.outcome
     }
 }
 
@@ -183,35 +133,48 @@ impl MachineTransfer {
     }
 }
 
-impl MachineMigration {
-    /// Advances the migration. Call after starting programs and before reporting their exits.
-    pub(crate) fn step(&mut self, table: &mut ContainerTable, cx: &mut KernelContext) {
-        let transfer = self.transfer.clone();
-        let ticket = &transfer.ticket;
-        if self.outcome.is_none() {
-            self.outcome = transfer.success.take();
-        }
-        if self.outcome.is_none()
-            && let Err(Failure { text, .. }) = self.advance(table, cx)
-        {
-            self.outcome = Some(if !ticket.is_source {
-                MigrationOutcome::Missed(text)
-            } else if transfer.is_committed.get() {
-                MigrationOutcome::Left(None)
-            } else {
-                MigrationOutcome::Kept(text)
-            });
+/// Dropping it cancels the task. That resumes a machine that the source has kept, and ends one that has not arrived.
+impl Migration for MachineMigration {
+    fn step(
+        &mut self,
+        table: &mut ContainerTable,
+        cx: &mut KernelContext,
+    ) -> Option<MigrationOutcome> {
+        if let Some(success) = self.transfer.success.take() {
+            return Some(success);
         }
 
-        // Cancelling the task resumes a machine that the source has kept, and ends one that has not arrived.
-        if self.outcome.is_some() {
-            self.task = None;
-        }
-        if ticket.is_source || self.outcome.is_some() {
-            self.remove_placeholders(table, cx.now());
-        }
+        let why = self.advance(table, cx).err()?.text;
+        Some(if !self.transfer.ticket.is_source {
+            MigrationOutcome::Missed(why)
+        } else if self.transfer.is_committed.get() {
+            MigrationOutcome::Left(None)
+        } else {
+            MigrationOutcome::Kept(why)
+        })
     }
 
+    /// Has no effect after the commit.
+    fn cancel(&mut self, why: String) {
+        self.cancellation.get_or_insert(why);
+    }
+
+    /// Ends the migration, even at a destination that has the commit. The cluster may give the volumes to another node
+    /// now, and a container without a restart policy gets no fence that would keep it from taking them.
+    fn on_lease_lost(&mut self) {
+        self.has_lost_lease = true;
+    }
+
+    fn has_accepted(&self) -> bool {
+        !self.has_lost_lease && self.transfer.accepted_at().is_some()
+    }
+
+    fn is_filling_memory(&self) -> bool {
+        !self.transfer.ticket.is_source && self.task.is_some()
+    }
+}
+
+impl MachineMigration {
     fn advance(&mut self, table: &ContainerTable, cx: &mut KernelContext) -> Result<(), Failure> {
         let transfer = self.transfer.clone();
         if let Some(result) = self.task.as_ref().and_then(Receiver::try_recv) {
@@ -252,19 +215,6 @@ impl MachineMigration {
         }
         Ok(())
     }
-
-    fn remove_placeholders(&mut self, table: &mut ContainerTable, now: Instant) {
-        self.has_placeholders = false;
-        for name in &self.transfer.ticket.names {
-            let Some(container) = table.find(name).ok().filter(|it| it.is_placeholder) else {
-                continue;
-            };
-            // The program goes on running on the other node, so the end of this copy must not be logged as an exit.
-            container.stdout.log = None;
-            let is_removed = table.maybe_stop_and_remove(now, name);
-            self.has_placeholders |= !is_removed;
-        }
-    }
 }
 
 fn with_table<R>(
@@ -279,19 +229,18 @@ fn running<'a>(
     name: &str,
 ) -> Result<(&'a Container, &'a LinuxProcess), &'static str> {
     let container = table.get(name).ok_or(ENDED)?;
-    match &container.linux {
-        _ if container.is_fenced() || container.pause.is_some() => Err(NO_LEASE),
-        LinuxState::Running(process) if container.state == State::Running => {
-            Ok((container, process))
-        }
-        _ => Err(ENDED),
+    if container.is_fenced() || container.lifecycle.is_frozen() {
+        return Err(NO_LEASE);
     }
+    let process = container.linux_process();
+    let process = process.filter(|_| container.state() == State::Running);
+    Ok((container, process.ok_or(ENDED)?))
 }
 
 /// Fails unless all containers run.
 fn leaving_members(
     table: &ContainerTable,
-    ticket: &MachineTicket,
+    ticket: &MigrationTicket,
 ) -> Result<Vec<Rc<Member>>, &'static str> {
     let mut members = Vec::new();
     for name in &ticket.names {
@@ -378,7 +327,7 @@ async fn send(
 fn save(
     table: &ContainerTable,
     cx: &mut KernelContext,
-    ticket: &MachineTicket,
+    ticket: &MigrationTicket,
     init: &Rc<Init>,
     outgoing: &mut OutgoingSandbox,
 ) -> Result<(), Failure> {
@@ -392,6 +341,7 @@ fn save(
             image: container.settings.digest,
             disks: disks_of(&process.member),
             gateway_mac: container
+                .network
                 .endpoint
                 .as_ref()
                 .ok_or(ENDED)?
@@ -404,10 +354,7 @@ fn save(
             stop_signal: process.stop_signal,
             is_stop_requested: process.is_stop_requested,
             flow: process.flow,
-            uptime_ns: container.uptime(cx.now()).as_nanos(),
-            starts: container.history.starts,
-            restarts: container.restarts,
-            exit_code: container.exit_code,
+            lifecycle: container.lifecycle.save(cx.now()),
             probes: container.probes.save(),
         });
     }
@@ -439,32 +386,32 @@ fn disks_of(member: &Member) -> Vec<(String, usize)> {
 fn on_left(
     table: &mut ContainerTable,
     cx: &KernelContext,
-    ticket: &MachineTicket,
+    ticket: &MigrationTicket,
     init: &Rc<Init>,
 ) {
     let node = ticket.other_node;
     table.machines.hand_over(cx.now(), init);
     for name in &ticket.names {
         if let Ok(container) = table.find(name) {
-            container.is_placeholder = true;
-            container.state = State::Stopping;
+            container.role = Role::Placeholder;
             let why = format_args!("migrated to node {node}");
-            container.on_program_ended(cx.now(), State::Stopped, why);
+            container.end(cx.now(), Exit::new(Outcome::Stopped, None, why));
         }
     }
 }
 
 /// Fails if a placeholder at the destination has ended or is fenced. Returns whether all are ready for the machine.
-fn check_placeholders(table: &ContainerTable, ticket: &MachineTicket) -> Result<bool, Failure> {
+fn check_placeholders(table: &ContainerTable, ticket: &MigrationTicket) -> Result<bool, Failure> {
     let mut are_prepared = true;
     for name in &ticket.names {
         let container = table.get(name).ok_or(ENDED)?;
         if container.is_fenced() {
             return Err(NO_LEASE.into());
-        } else if container.state != State::Starting || container.is_waiting {
-            return Err(format!("at the destination: {}", container.exit_reason).into());
+        } else if container.state() != State::Starting || container.lifecycle.is_blocked() {
+            return Err(format!("at the destination: {}", container.lifecycle.reason()).into());
         }
-        are_prepared &= matches!(container.linux, LinuxState::Arriving(_));
+        let linux = container.process_as::<LinuxContainer>();
+        are_prepared &= linux.is_some_and(|it| matches!(it.stage, Stage::Arriving));
     }
     Ok(are_prepared)
 }
@@ -561,7 +508,7 @@ async fn delete_old_root(cx: &mut TaskContext, name: &VolumeName) -> Result<(), 
 fn restore(
     table: &mut ContainerTable,
     cx: &mut KernelContext,
-    ticket: &MachineTicket,
+    ticket: &MigrationTicket,
     init: &Rc<Init>,
     received: ReceivedSandbox,
     retained_roots: Vec<Option<RootDisk>>,
@@ -623,7 +570,7 @@ fn restore_process(
     root: RootDisk,
     events: VsockStream,
 ) -> Result<LinuxProcess, Failure> {
-    let has_name = |it: &Container| it.is_placeholder && it.settings.name.as_str() == saved.name;
+    let has_name = |it: &Container| it.is_placeholder() && it.settings.name.as_str() == saved.name;
     let index = table.all.iter().position(has_name).ok_or(ENDED)?;
     let endpoint = table.add_endpoint(index, cx)?;
     endpoint.borrow_mut().card = Some(init.sandbox.mac(cx)?);
@@ -685,26 +632,21 @@ async fn take_disks_over(cx: &mut TaskContext, machine: &ArrivingMachine) -> Res
 impl Container {
     /// Lets a placeholder go on with the run that the source has begun.
     fn on_arrived(&mut self, now: Instant, process: LinuxProcess, saved: &SavedContainer) {
-        let LinuxState::Arriving(instance) = core::mem::take(&mut self.linux) else {
+        let Some(linux) = self.process_as_mut::<LinuxContainer>() else {
             return;
         };
-        self.member = Rc::downgrade(&process.member);
-        self.linux = LinuxState::Running(Box::new(process));
-        self.is_placeholder = false;
-        self.finish_start(now, Ok(instance));
+        linux.member = Rc::downgrade(&process.member);
+        linux.stage = Stage::Running(Box::new(process));
 
-        self.started = Instant::from_nanos(now.as_nanos().saturating_sub(saved.uptime_ns));
-        self.history.starts = saved.starts;
-        self.restarts = saved.restarts;
-        self.exit_code = saved.exit_code;
+        self.role = Role::Own;
+        self.finish_start(now, Ok(()));
+        self.lifecycle.on_migrated(now, saved.lifecycle);
         self.probes.restore(now, &saved.probes);
     }
 
     /// Whether the container has migrated here with another Linux kernel or init than this node would start.
     fn has_outdated_linux(&self) -> bool {
-        let LinuxState::Running(process) = &self.linux else {
-            return false;
-        };
-        process.member.init().is_ok_and(|it| it.is_outdated.get())
+        let init = self.linux_process().and_then(|it| it.member.init().ok());
+        init.is_some_and(|it| it.is_outdated.get())
     }
 }

@@ -1,6 +1,5 @@
 //! What a Linux container reserves, and what it may use.
 
-use crate::workloads::containers::container::State;
 use crate::workloads::containers::{ContainerSettings, ContainerTable};
 use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
@@ -11,6 +10,7 @@ use alloc::vec::Vec;
 use rayos_base::report::ByteSize;
 use rayos_base::sorted::SortedMap;
 use rayos_oci::ContainerResources;
+use rayos_reconciler::State;
 use rayos_service::resources::CpuReservation;
 use rayos_workloads::state::ReplicaId;
 
@@ -75,11 +75,11 @@ impl ContainerTable {
     /// time on a busy node.
     pub(crate) fn cpu_reservations(&self) -> Vec<(Name, CpuReservation)> {
         let mut machines = Vec::<(Name, CpuReservation)>::new();
-        for container in self.listed().filter(|it| it.state == State::Running) {
+        for container in self.listed().filter(|it| it.state() == State::Running) {
             let Some(reservation) = container.settings.spec.resources.cpu_reservation() else {
                 continue;
             };
-            let Some(init) = container.member.upgrade().and_then(|it| it.init().ok()) else {
+            let Some(init) = container.member().and_then(|it| it.init().ok()) else {
                 continue;
             };
 
@@ -97,12 +97,10 @@ impl ContainerTable {
     pub(crate) fn memory_needs(&self, guests: &Guests) -> SortedMap<ReplicaId, u64> {
         let mut members = Vec::new();
         for container in self.listed().filter(|it| it.settings.parent.is_none()) {
-            let has_process = matches!(
-                container.state,
-                State::Running | State::Paused | State::Stopping
-            );
-            let init = container.member.upgrade().and_then(|it| it.init().ok());
-            if has_process && let Some(init) = init {
+            let init = container.member().and_then(|it| it.init().ok());
+            if container.is_serving()
+                && let Some(init) = init
+            {
                 members.push((&container.settings, init.sandbox.name().clone()));
             }
         }

@@ -58,7 +58,7 @@ pub(super) fn root_disk(cx: &mut KernelContext, settings: &ContainerSettings) ->
 /// ID, and `name` is its name in `ContainerTable`.
 pub(crate) fn own_bytes(cx: &KernelContext, id: &str, name: &str, image: &Digest) -> u64 {
     let container = cx.get::<Containers>().table.get(name);
-    let member = container.and_then(|it| it.member.upgrade());
+    let member = container.and_then(|it| it.member());
     let mounted = member.as_ref().and_then(|it| it.root().ok()).cloned();
     let root = mounted.unwrap_or_else(|| RootDisk::retained_name(id, image));
     let volumes = &cx.get::<Storage>().volumes;

@@ -13,7 +13,7 @@ impl ContainerTable {
         let mut members = Vec::new();
         let mut sandboxes = Vec::new();
         for container in &self.all {
-            if let Some(member) = container.member.upgrade()
+            if let Some(member) = container.member()
                 && let Ok(init) = member.init()
             {
                 members.push(MachineMember {

@@ -6,15 +6,16 @@
 //! `INPUT_BYTES_MAX` of input that the init has not confirmed, and tells the init to hold back output while a client is
 //! behind.
 
-use super::{LinuxState, next_event};
+use super::{LinuxProcess, next_event};
 use crate::subsystem::Failure;
-use crate::workloads::containers::ContainerTable;
+use crate::workloads::containers::process::TOO_MANY_EXECS;
 use crate::workloads::containers::process::attach::{AttachedClients, INPUT_BYTES_MAX};
-use crate::workloads::containers::process::{NOT_RUNNING, TOO_MANY_EXECS};
 use crate::workloads::stdout::OutputStream;
 use rayos_oci::{
-    ContainerCommand, Event, ExecSpec, SIGKILL, encode, signal_exit_code, start_failure_code,
+    ContainerCommand, Event, ExecSpec, HostRequest, SIGKILL, encode, signal_exit_code,
+    start_failure_code,
 };
+use rayos_reconciler::NOT_RUNNING;
 use rayos_vmm::devices::vsock::VsockStream;
 use serde::{Deserialize, Serialize};
 
@@ -133,25 +134,25 @@ impl ExecProcess {
     }
 }
 
-impl ContainerTable {
-    pub(in crate::workloads::containers) fn add_linux_exec(
-        &mut self,
-        name: &str,
-        spec: ExecSpec,
-    ) -> Result<&mut AttachedClients, &'static str> {
+impl LinuxProcess {
+    /// Asks the init to run a command in the container, and returns the stream of the command.
+    pub(super) fn request_exec(&self, spec: ExecSpec) -> Result<VsockStream, &'static str> {
+        let init = self.member.init().map_err(|_| NOT_RUNNING)?;
+        let container = self.id;
+        Ok(init.request(&HostRequest::Exec { container, spec }))
+    }
+
+    pub(super) fn exec(&mut self, spec: ExecSpec) -> Result<&mut AttachedClients, &'static str> {
         let is_interactive = spec.io.has_input && spec.io.terminal.is_some();
-        // `exec_linux` only queues the request on a new stream. If a check below fails, the stream is dropped before
-        // the request is delivered, so the command never starts.
-        let stream = self.exec_linux(name, spec)?;
-        let LinuxState::Running(process) = &mut self.find(name)?.linux else {
-            return Err(NOT_RUNNING);
-        };
-        if process.execs.len() == EXECS_MAX {
+        // The request is only queued on a new stream. If the check below fails, the stream is dropped before the request
+        // is delivered, so the command never starts.
+        let stream = self.request_exec(spec)?;
+        if self.execs.len() == EXECS_MAX {
             let is_forgotten = |it: &ExecProcess| it.is_interactive && it.clients.have_left();
-            let oldest = process.execs.iter().position(is_forgotten);
-            process.execs.remove(oldest.ok_or(TOO_MANY_EXECS)?);
+            let oldest = self.execs.iter().position(is_forgotten);
+            self.execs.remove(oldest.ok_or(TOO_MANY_EXECS)?);
         }
-        let exec = process.execs.push_mut(ExecProcess {
+        let exec = self.execs.push_mut(ExecProcess {
             stream,
             flow: FlowControl::default(),
             clients: AttachedClients::default(),

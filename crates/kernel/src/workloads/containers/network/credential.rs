@@ -64,7 +64,7 @@ impl Container {
     }
 
     /// Registers a credential with this `secret`, and returns the environment variables that pass it to the program.
-    /// They must come first in the program's environment, because `adopt_credential` overwrites them by position.
+    /// They must come first in the program's environment, because a migration overwrites them by position.
     pub(crate) fn issue_credential(&mut self, secret: &str, cx: &mut KernelContext) -> Vec<String> {
         let settings = &self.settings;
         let name = format!(
@@ -107,16 +107,6 @@ impl Container {
         variables
     }
 
-    /// Whether the container has open network connections. If the program is an HTTP handler, which gets a new instance
-    /// for each request, its connections to the key-value store do not count, because they stay open between requests.
-    pub fn has_connections(&self) -> bool {
-        let is_handler = self.program.as_ref().is_some_and(|it| it.is_http_handler());
-        self.links
-            .streams
-            .iter()
-            .any(|it| !is_handler || it.port != REDIS_PORT)
-    }
-
     pub(crate) fn store_access(&self) -> Option<Arc<StoreAccess>> {
         let credential = self.credential.as_ref()?;
         Some(Arc::new(StoreAccess {
@@ -128,17 +118,5 @@ impl Container {
             password: credential.secret.clone(),
             key_prefixes: credential.key_prefixes.clone(),
         }))
-    }
-
-    /// Registers the credential of a program that has migrated to this node. The program still has `secret` in its
-    /// memory, so the credential must stay the same.
-    pub(crate) fn adopt_credential(&mut self, secret: &str, cx: &mut KernelContext) {
-        let variables = self.issue_credential(secret, cx);
-        if let Some(instance) = self.instance() {
-            let environment = instance.wasi_mut().environment.iter_mut();
-            for (old, new) in environment.zip(variables) {
-                *old = new;
-            }
-        }
     }
 }

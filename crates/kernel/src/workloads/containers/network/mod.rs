@@ -16,24 +16,23 @@
 //! reach.
 
 mod credential;
-mod dns_session;
 pub(super) mod http_port;
 mod lan;
 pub(super) mod links;
 pub(crate) mod peers;
 pub(crate) mod resource;
 pub(super) mod routing;
-mod splices;
 
-use self::dns_session::DnsSession;
-use self::links::{Link, Pipe};
+use self::links::{LinkIo, Pipe, TrafficMeter, WaitingPipe};
 use self::peers::PeerRoute;
-use super::container::{Container, InstanceSlot, State};
+use super::container::Container;
+use super::runtime::ProgramError;
 use super::service::exposed_port;
-use super::wasm::program::ProgramError;
 use super::{ContainerSettings, Counters, Lookup};
 use crate::clients::NetClients;
+use crate::cluster::Cluster;
 use crate::net::directory::FIRST_BYTE_TIMEOUT;
+use crate::net::fabric::NetworkAttachment;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
@@ -47,14 +46,17 @@ use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
+use rayos_fabric::containers::EndpointHandle;
 use rayos_fabric::router::ipv4;
 use rayos_http::virtual_hosts::is_web_port;
-use rayos_proxy::proxy_protocol::{ProxiedEndpoints, encode_header, parse_header};
+use rayos_ip::forwarding::GATEWAY;
+use rayos_proxy::proxy_protocol::encode_header;
+use rayos_reconciler::State;
 use rayos_service::network::Destination;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, ConnectError, StreamId, Streams, TlsMode};
-use rayos_tcp::{ServicePorts, TcpOptions, TcpStreams};
-use rayos_wasi::{DialState, Errno, HostLookup, WasiConnections};
+use rayos_tcp::{ServicePorts, TcpOptions};
+use rayos_wasi::{Errno, HostLookup};
 
 /// After a connection is denied, the container's next connection is delayed by this time, so that a program cannot
 /// flood the log and the audit trail with denials.
@@ -69,9 +71,12 @@ const SERVICE_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
 const PEER_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 128, 1);
 /// The client address that marks a PROXY header as coming from a peer and not from a load balancer. No real TCP client
 /// has this address.
-const PEER_CLIENT: Endpoint = Endpoint::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+pub(super) const PEER_CLIENT: Endpoint = Endpoint::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 const PEERS_MAX: usize = 1024;
-const LINUX_BACKLOG: usize = 128;
+/// The backlog of a port that leads to a container's own TCP stack.
+const PORT_BACKLOG: usize = 128;
+/// The maximum number of pipes that wait for a container to accept them.
+const PIPE_BACKLOG_MAX: usize = 32;
 const REPLACED_ANSWERS_MAX: usize = 32;
 
 /// A Compose file has no `--connect`, so the label comes first.
@@ -81,8 +86,58 @@ fn denial_message(to: Endpoint) -> String {
 
 type LookupReceiver = Receiver<Result<IpAddr, rayos_dns::DnsError>>;
 
+/// What the node's network holds for one container.
 #[derive(Default)]
-pub struct OutgoingState {
+pub struct NetworkState {
+    /// The container's IP address, if the cluster has scheduled the container. The address stays the same when the
+    /// container moves to another node.
+    pub(crate) address: Option<IpAddr>,
+    /// The container's endpoint in the container router, while a process with its own network stack starts or runs.
+    pub(super) endpoint: Option<EndpointHandle>,
+    /// The container's place in the virtual network that `--network` names.
+    pub(super) attachment: Option<Box<NetworkAttachment>>,
+    /// The ports that the node has opened for the container. They stay open when the container restarts.
+    open_ports: Vec<u16>,
+    pub(super) backlog: VecDeque<WaitingPipe>,
+    pub(super) outgoing: OutgoingState,
+    pub meter: TrafficMeter,
+}
+
+impl NetworkState {
+    /// Opens a pipe to the program's listening socket with the index `listener`, and returns the client's end. Returns
+    /// `None` if the backlog is full.
+    pub(super) fn connect(&mut self, listener: usize, peer_port: Option<u16>) -> Option<Pipe> {
+        if self.backlog.len() >= PIPE_BACKLOG_MAX {
+            return None;
+        }
+        let (near, far) = Pipe::pair();
+        self.backlog.push_back(WaitingPipe {
+            listener,
+            peer_port,
+            pipe: far,
+        });
+        Some(near)
+    }
+
+    /// When a lookup has an answer, or held traffic may go on.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let lookup = self.outgoing.lookup.as_ref();
+        if lookup.is_some_and(|(_, receiver)| receiver.is_ready()) {
+            return Some(Instant::ZERO);
+        }
+        let held = [self.outgoing.held_until, self.meter.held_until];
+        held.into_iter().flatten().min()
+    }
+}
+
+/// A connection that the node has opened for a program.
+pub(super) enum Connection {
+    Stream(StreamId),
+    Pipe(Pipe),
+}
+
+#[derive(Default)]
+pub(super) struct OutgoingState {
     lookup: Option<(String, LookupReceiver)>,
     /// The address most recently returned to the program for each allowed host name.
     pub(super) resolved: SortedMap<String, IpAddr>,
@@ -93,7 +148,6 @@ pub struct OutgoingState {
     /// these addresses: it sees the peer at index N as `PEER_ADDRESSES` plus N.
     pub(super) peers: Vec<Ipv4Addr>,
     pub(super) hint_count: u8,
-    pub(super) dns_sessions: Vec<DnsSession>,
     pub(super) held_until: Option<Instant>,
 }
 
@@ -129,11 +183,10 @@ impl OutgoingState {
         (PEER_ADDRESSES..).zip(&self.peers)
     }
 
-    pub fn next_deadline(&self) -> Option<Instant> {
-        match &self.lookup {
-            Some((_, receiver)) if receiver.is_ready() => Some(Instant::ZERO),
-            _ => self.held_until,
-        }
+    /// Whether the container may open a connection now, or is still delayed for one that was denied.
+    pub(super) fn is_allowed(&mut self, now: Instant) -> bool {
+        self.held_until.take_if(|until| *until <= now);
+        self.held_until.is_none()
     }
 }
 
@@ -157,7 +210,7 @@ impl ContainerSettings {
         pairs.filter_map(|(outer, inner)| Some((self.listener_at(inner)?, outer)))
     }
 
-    fn listener_at(&self, port: u16) -> Option<usize> {
+    pub(super) fn listener_at(&self, port: u16) -> Option<usize> {
         self.listening_ports().position(|it| it == port)
     }
 
@@ -192,49 +245,27 @@ impl ContainerSettings {
 }
 
 impl Container {
-    fn connections(&mut self) -> Option<&mut WasiConnections> {
-        let is_running = self.is_serving() && self.state != State::Paused;
-        if !is_running {
-            return None;
+    /// Resolves a host name for the program, and returns the answer once there is one. Only names that `--connect`
+    /// allows are sent to a DNS server, because a program could otherwise leak data by encoding it in the names that it
+    /// looks up.
+    fn look_up(&mut self, host: &str, cx: &mut KernelContext) -> Option<HostLookup> {
+        if self.network.outgoing.lookup.is_none() {
+            let receiver = self.start_lookup(host, cx);
+            self.network.outgoing.lookup = Some((host.into(), receiver));
         }
-        let instance = self.instance()?;
-        Some(&mut instance.wasi_mut().connections)
-    }
-
-    /// Takes the program's next connect request.
-    fn take_dialed(&mut self, now: Instant) -> Option<(usize, Endpoint)> {
-        if self.outgoing.held_until.is_some_and(|until| now < until) {
-            return None;
-        }
-        self.outgoing.held_until = None;
-        self.connections()?.dialed.pop_front()
-    }
-
-    /// Resolves the host name that the program is waiting for. Only names that `--connect` allows are sent to a DNS
-    /// server, because a program could otherwise leak data by encoding it in the names that it looks up.
-    fn look_up(&mut self, cx: &mut KernelContext) -> Option<()> {
-        let HostLookup::Requested(host) = &self.connections()?.lookup else {
-            return None;
-        };
-        let host = host.clone();
-        if self.outgoing.lookup.is_none() {
-            let receiver = self.start_lookup(&host, cx);
-            self.outgoing.lookup = Some((host, receiver));
-        }
-        let (_, receiver) = self.outgoing.lookup.as_mut()?;
+        let (_, receiver) = self.network.outgoing.lookup.as_mut()?;
         let address = match receiver.try_recv()? {
             Ok(Ok(address)) => Some(address),
             _ => None,
         };
-        let (host, _) = self.outgoing.lookup.take()?;
+
+        let (host, _) = self.network.outgoing.lookup.take()?;
         if let Some(address) = address
             && let Some(allowed) = self.settings.allowed_host(&host)
         {
-            self.outgoing.record_answer(allowed, address);
+            self.network.outgoing.record_answer(allowed, address);
         }
-        self.connections()?.lookup = HostLookup::Done(host, address);
-        self.due = Some(cx.now());
-        Some(())
+        Some(HostLookup::Done(host, address))
     }
 
     fn start_lookup(&mut self, host: &str, cx: &mut KernelContext) -> LookupReceiver {
@@ -262,7 +293,7 @@ impl Container {
     /// Looks up `host` in the virtual network that the container is attached to (`--network`). In a project such as
     /// `shop`, the name `shop-db` is tried before `db`.
     pub(super) fn find_neighbour(&self, host: &str, network: &Network) -> Option<IpAddr> {
-        let attachment = self.attachment.as_ref()?;
+        let attachment = self.network.attachment.as_ref()?;
         let full_name = self.settings.name_in_project(host);
         let in_project = full_name.and_then(|name| network.find_neighbour(attachment, &name));
         in_project.or_else(|| network.find_neighbour(attachment, host))
@@ -278,51 +309,38 @@ impl Container {
     pub(super) fn has_host_at(&self, address: Ipv4Addr, network: &Network) -> bool {
         let directory = network.directory.entries();
         let is_granted = self.settings.spec.network.destinations.iter().any(|it| {
-            self.outgoing.has_address(it, address.into())
+            self.network.outgoing.has_address(it, address.into())
                 || directory.service_address(&it.host) == address
         });
         let route = network.stack().routes.find(address.into(), |_| true);
         is_granted || route.is_some_and(|it| it.prefix.length > 0)
     }
 
-    /// Returns the index of the listener that takes a peer's connection to `port`. A Linux container accepts peers on
-    /// any port, even one that it has not declared. So for a Linux container, the result is always a placeholder: the
-    /// first index that no declared port has.
-    fn peer_listener(&self, port: u16) -> Option<usize> {
-        let mut ports = self.settings.listening_ports();
-        if self.is_linux() {
-            Some(ports.count())
-        } else {
-            ports.position(|it| it == port)
-        }
-    }
-
+    /// Opens a pipe from a peer to `port`. A container with its own network stack accepts peers on any port, even one
+    /// that it has not declared, and gets the first index that no declared port has.
     pub(super) fn accept_peer(&mut self, port: u16) -> Option<Pipe> {
-        let listener = self.peer_listener(port)?;
-        if !self.is_serving() {
-            return None;
-        }
-        self.links.connect(listener, Some(port))
+        let listener = match self.settings.listener_at(port) {
+            _ if !self.is_serving() => return None,
+            _ if self.features().has_network_stack => self.settings.listening_ports().count(),
+            declared => declared?,
+        };
+        self.network.connect(listener, Some(port))
     }
 
-    /// Opens a container's ports. They stay open when the container restarts.
-    pub fn open_ports(
+    pub(super) fn open_ports(
         &mut self,
         now: Instant,
         network: &mut Network,
         ports: &mut ServicePorts,
     ) -> Result<(), ProgramError> {
         let settings = &self.settings;
+        // The node forwards all packets to a container with its own network stack. So it does not listen for such a
+        // container in the virtual network, nor on its proxy port.
+        let is_routed = self.features().has_network_stack;
         if let Some(name) = &settings.spec.network.virtual_network
-            && self.attachment.is_none()
+            && self.network.attachment.is_none()
         {
-            // `own` lists the ports on which the node listens for the container in the virtual network. A Linux
-            // container needs none, because it has its own TCP stack and the node forwards all packets to it.
-            let own = if self.is_linux() {
-                Vec::new()
-            } else {
-                Vec::from_iter(settings.listening_ports())
-            };
+            let own = Vec::from_iter(settings.listening_ports().filter(|_| !is_routed));
             let attachment = network.attach_container(
                 now,
                 name,
@@ -331,14 +349,11 @@ impl Container {
                 &own,
                 FIRST_BYTE_TIMEOUT,
             );
-            self.attachment = Some(
-                attachment
-                    .map_err(|why| format!("network {name}: {why}"))?
-                    .into(),
-            );
+            let attachment = attachment.map_err(|why| format!("network {name}: {why}"))?;
+            self.network.attachment = Some(attachment.into());
         }
 
-        if self.has_ports {
+        if !self.network.open_ports.is_empty() {
             return Ok(());
         }
 
@@ -350,196 +365,105 @@ impl Container {
             ));
         }
 
-        for (index, port) in settings.node_ports().enumerate() {
+        for port in settings.node_ports() {
             // A client of a Linux container is accepted before it has sent a byte, because in protocols such as MySQL's
             // and SMTP the server speaks first.
-            let opened = if self.is_linux() && Some(port) != settings.proxy_port {
-                network.open_port(ports, port, LINUX_BACKLOG)
-            } else {
+            let opened = if !is_routed {
                 network.open_service(ports, port, FIRST_BYTE_TIMEOUT)
+            } else if Some(port) != settings.proxy_port {
+                network.open_port(ports, port, PORT_BACKLOG)
+            } else {
+                continue;
             };
             if let Err(reason) = opened {
-                for earlier in settings.node_ports().take(index) {
+                for earlier in self.network.open_ports.drain(..) {
                     network.close_service(ports, earlier);
                 }
                 return Err(format!("port {port}: {reason}"));
             }
+            self.network.open_ports.push(port);
         }
-        self.has_ports = true;
         Ok(())
     }
 
-    pub fn close_ports(&mut self, now: Instant, network: &mut Network, ports: &mut ServicePorts) {
-        if self.has_ports {
-            self.has_ports = false;
-            for port in self.settings.node_ports() {
-                network.close_service(ports, port);
-            }
+    pub(super) fn close_ports(
+        &mut self,
+        now: Instant,
+        network: &mut Network,
+        ports: &mut ServicePorts,
+    ) {
+        for port in self.network.open_ports.drain(..) {
+            network.close_service(ports, port);
         }
-        if let Some(attachment) = self.attachment.take() {
+        if let Some(attachment) = self.network.attachment.take() {
             network.detach_container(now, *attachment);
         }
     }
 
+    /// Chooses the source address for a connection that the container opens to `to`. Returns the container's floating
+    /// address, so that the connection survives a migration. Returns `None` if `to` has no route back to that address,
+    /// or if the container has no floating address on this node.
+    fn floating_source(&self, to: IpAddr, cx: &KernelContext) -> Option<IpAddr> {
+        let network = cx.get::<Network>();
+        let is_node = network.stack().is_local_address(to)
+            || cx
+                .get::<Cluster>()
+                .peers()
+                .any(|it| it.address.address == to);
+        let has_route = network.is_floating(to) || (is_node && network.is_in_floating_subnet(to));
+        self.network
+            .address
+            .filter(|own| has_route && network.stack().is_local_address(*own))
+    }
+
     /// Whether the container takes new clients: it is running, ready and not stopping. Until then, clients wait.
     pub(super) fn is_accepting(&self) -> bool {
-        self.is_serving() && self.probes.is_ready() && self.state != State::Stopping
-    }
-
-    /// Accepts connections to a replica's proxy port.
-    pub(super) fn accept_proxied(
-        &mut self,
-        now: Instant,
-        network: &mut Network,
-        ports: &ServicePorts,
-    ) {
-        let Some(port) = self.settings.proxy_port else {
-            return;
-        };
-        while self.is_accepting() && self.connections().is_some_and(|it| it.has_free_slot()) {
-            // Accept only plain TCP connections, and none that arrive through the node's TLS layer. `link_proxied`
-            // trusts the PROXY header if the connection comes from a node's address. A TLS connection can come from a
-            // node and still carry a client's bytes, so the client could forge the header.
-            let mut streams = TcpStreams {
-                now,
-                tcp: network.tcp_mut(),
-                ports,
-                source_of: &mut |_| None,
-            };
-            let Some(stream) = streams.accept(port) else {
-                return;
-            };
-            if self.link_proxied(stream, network).is_some() {
-                self.due = Some(now);
-            } else {
-                network.tcp_mut().abort(stream);
-                network.tcp_mut().release(stream);
-            }
-        }
-    }
-
-    /// Reads the PROXY header of a stream, and links the stream to the listener that the header names.
-    fn link_proxied(&mut self, stream: StreamId, network: &mut Network) -> Option<()> {
-        let (own, sender) = network.tcp().endpoints(stream)?;
-        if self.is_linux() || !network.directory.entries().is_trusted(own, sender) {
-            return None;
-        }
-
-        // There is no need to wait for the header. The sender puts all of it into the first TCP segment, and the proxy
-        // port accepts a stream only after data has arrived.
-        let bytes = network.tcp().readable(stream);
-        let (ProxiedEndpoints { client, local }, rest) = parse_header(bytes)?;
-        let header_bytes = bytes.len() - rest.len();
-        network.tcp_mut().consume(stream, header_bytes);
-
-        let port = local.port;
-        let listener = if client == PEER_CLIENT {
-            network.tcp_mut().set_options(stream, TcpOptions::NO_DELAY);
-            self.peer_listener(port)?
-        } else if network.firewall().guard.is_blocked(client.address) {
-            return None;
-        } else {
-            network.tcp_mut().set_proxied_client(stream, client.address);
-            let mut ports = self.settings.spec.network.tcp_ports();
-            let published = ports.find(|it| it.node == port)?;
-            self.settings.listener_at(published.container)?
-        };
-
-        let InstanceSlot::Idle(instance) = &mut self.instance else {
-            return None;
-        };
-        let connections = &mut instance.wasi_mut().connections;
-        let addresses = Some((local, client));
-        let is_linked = self
-            .links
-            .maybe_link(connections, listener, port, stream, addresses);
-        is_linked.then_some(())
-    }
-
-    /// Accepts connections to the container's address in its virtual network.
-    pub fn accept_from_virtual_network(&mut self, now: Instant, network: &mut Network) {
-        if let Some(attachment) = &self.attachment
-            && let InstanceSlot::Idle(instance) = &mut self.instance
-            && self.state == State::Running
-            && self.probes.is_ready()
-        {
-            // Accept directly from TCP. The node's TLS layer queues connections by port number alone, so it would also
-            // hand over connections that were made to the same port of the node's own address.
-            let streams = &mut TcpStreams {
-                now,
-                tcp: network.tcp_mut(),
-                ports: &attachment.listeners,
-                source_of: &mut |_| None,
-            };
-            if self.links.accept(
-                &mut instance.wasi_mut().connections,
-                attachment.ports.iter().copied().enumerate(),
-                streams,
-            ) {
-                self.due = Some(now);
-            }
-        }
+        self.is_serving() && self.probes.is_ready() && self.state() != State::Stopping
     }
 }
 
 impl ContainerNetwork {
-    /// Opens the connections that programs have asked for, or refuses them.
-    pub(super) fn dial(
-        &self,
-        all: &mut [Container],
-        counters: &mut Counters,
-        cx: &mut KernelContext,
-    ) {
+    /// Calls `work` with the node's streams. A connection that `work` opens comes from the containers' gateway.
+    pub(super) fn with_streams(&self, cx: &mut KernelContext, work: impl FnOnce(&mut LinkIo<'_>)) {
         let now = cx.now();
-        for index in 0..all.len() {
-            all[index].report_mining(now, &mut cx.evidence);
-            Self::look_up_peer(all, index, cx);
-            all[index].look_up(cx);
-            while let Some((slot, to)) = all[index].take_dialed(now) {
-                let dial = self.open_connection(all, index, slot, to, counters, cx);
-                let container = &mut all[index];
-                container.due = Some(now);
-                if let Some(connections) = container.connections()
-                    && let Ok(connection) = connections.get(slot)
-                {
-                    connection.dial = dial.unwrap_or(DialState::Refused);
-                    connection.error = dial.err();
-                    connection.is_broken = dial.is_err();
-                }
-            }
-        }
+        cx.with(|network: &mut Network, cx| {
+            let handlers = &mut *cx.handlers;
+            network.with_streams_from(now, Some(GATEWAY.into()), &self.ports, |streams| {
+                work(&mut LinkIo {
+                    now,
+                    streams,
+                    handlers,
+                });
+            });
+        });
     }
 
-    /// Opens the connection to `to` that the container `all[index]` has asked for, as a pipe or as a stream. `slot` is
-    /// the connection's index in the program's WASI connection table.
-    fn open_connection(
+    /// Opens the connection to `to` that the container `all[index]` has asked for.
+    pub(super) fn open(
         &self,
         all: &mut [Container],
         index: usize,
-        slot: usize,
         to: Endpoint,
+        tls_mode: &TlsMode,
         counters: &mut Counters,
         cx: &mut KernelContext,
-    ) -> Result<DialState, Errno> {
+    ) -> Result<Connection, Errno> {
         let port = to.port;
         let random = usize::from_le_bytes(cx.random_bytes());
         let own = &all[index];
-        let looked_up = own.outgoing.peer_at(to.address);
+        let looked_up = own.network.outgoing.peer_at(to.address);
         let address = looked_up.or(ipv4(to.address));
         let route = address.and_then(|it| own.find_peer(it, random, all, cx.get()));
         let is_for_peer = looked_up.is_some() || route.is_some();
 
         let from = &mut all[index];
-        let connection = from.connections().and_then(|it| it.get(slot).ok());
-        let tls_mode = connection.map(|it| it.tls_mode.clone()).unwrap_or_default();
         let is_for_pod = to.address.is_loopback() && !from.settings.is_node_service(to);
         if !is_for_peer && !is_for_pod {
-            let stream = self.open_stream(from, counters, to, &tls_mode, cx)?;
-            from.links.streams.push(Link { slot, stream, port });
-            return Ok(DialState::Connecting);
+            let stream = self.open_stream(from, counters, to, tls_mode, cx)?;
+            return Ok(Connection::Stream(stream));
         }
 
-        if tls_mode != TlsMode::None {
+        if *tls_mode != TlsMode::None {
             return Err(Errno::NotSupported);
         }
         let pipe = if is_for_peer {
@@ -552,50 +476,61 @@ impl ContainerNetwork {
                     if let Err(why) = from.check_destination(cx, to) {
                         return Err(Self::deny(from, counters, to, &why, cx));
                     }
-                    let stream = self.connect(None, to, &tls_mode, cx)?;
+                    let stream = self.connect(None, to, tls_mode, cx)?;
                     cx.get_mut::<Network>()
                         .tcp_mut()
                         .set_options(stream, TcpOptions::NO_DELAY);
-                    from.links.streams.push(Link { slot, stream, port });
-                    return Ok(DialState::Connecting);
+                    return Ok(Connection::Stream(stream));
                 }
                 PeerRoute::Scheduled(replicas) => {
                     let replica = replicas[random % replicas.len()];
                     let from = &mut all[index];
                     let stream = self.open_peer_stream(from, counters, replica, port, cx)?;
-                    from.links.streams.push(Link { slot, stream, port });
-                    return Ok(DialState::Connecting);
+                    return Ok(Connection::Stream(stream));
                 }
             }
         } else {
             Self::open_pod_pipe(all, index, port)
         };
 
-        let pipe = pipe.ok_or(Errno::ConnectionRefused)?;
-        all[index].links.pipes.push((slot, pipe));
-        Ok(DialState::Done)
+        pipe.map(Connection::Pipe).ok_or(Errno::ConnectionRefused)
     }
 
-    /// Answers the pending name lookup of the container at `index`, if the name is that of a peer.
-    fn look_up_peer(all: &mut [Container], index: usize, cx: &mut KernelContext) -> Option<()> {
-        let HostLookup::Requested(host) = &all[index].connections()?.lookup else {
-            return None;
-        };
-        let host = host.clone();
+    /// Looks `host` up for the container `all[index]`. Returns the answer once there is one.
+    pub(super) fn look_up(
+        all: &mut [Container],
+        index: usize,
+        host: &str,
+        cx: &mut KernelContext,
+    ) -> Option<HostLookup> {
+        match Self::look_up_peer(all, index, host, cx) {
+            Some(address) => Some(HostLookup::Done(host.into(), Some(address.into()))),
+            None => all[index].look_up(host, cx),
+        }
+    }
 
+    /// If `host` is the name of a peer, returns the address by which the container `all[index]` knows that peer.
+    fn look_up_peer(
+        all: &mut [Container],
+        index: usize,
+        host: &str,
+        cx: &mut KernelContext,
+    ) -> Option<Ipv4Addr> {
         let own = &all[index];
         // The host names `store` and `s3` stand for the node's key-value store and its S3 server. For a container that
         // may use these servers, the names take precedence over peers.
-        if own.outgoing.lookup.is_some() || own.settings.resolve_node_service(&host).is_some() {
+        if own.network.outgoing.lookup.is_some()
+            || own.settings.resolve_node_service(host).is_some()
+        {
             return None;
         }
         let random = usize::from_le_bytes(cx.random_bytes());
         let network = cx.get::<Network>();
-        let target = own.resolve_peer(&host, random, all, network)?;
+        let target = own.resolve_peer(host, random, all, network)?;
 
         // The name may also match a `--connect` option for a scheduled service other than the peer. That service then
         // takes precedence, and `look_up` answers the lookup.
-        if let Some(allowed) = own.settings.allowed_host(&host)
+        if let Some(allowed) = own.settings.allowed_host(host)
             && network.directory.entries().service_address(allowed) != target
             && exposed_port(cx.config.current(), allowed).is_some()
         {
@@ -603,16 +538,17 @@ impl ContainerNetwork {
         }
 
         let own = &mut all[index];
-        if !own.outgoing.peers.contains(&target) && own.outgoing.peers.len() < PEERS_MAX {
-            own.outgoing.peers.push(target);
+        if !own.network.outgoing.peers.contains(&target)
+            && own.network.outgoing.peers.len() < PEERS_MAX
+        {
+            own.network.outgoing.peers.push(target);
         }
         let (address, _) = own
+            .network
             .outgoing
             .peer_addresses()
             .find(|(_, peer)| **peer == target)?;
-        own.connections()?.lookup = HostLookup::Done(host, Some(address.into()));
-        own.due = Some(cx.now());
-        Some(())
+        Some(address)
     }
 
     /// Connects to a listener in the container's pod.
@@ -620,11 +556,11 @@ impl ContainerNetwork {
         let own = &all[from].settings;
         let found = all.iter().enumerate().find_map(|(index, other)| {
             let listener = other.settings.listening_ports().position(|it| it == port)?;
-            let is_up = matches!(other.state, State::Running | State::Paused);
+            let is_up = matches!(other.state(), State::Running | State::Paused);
             (is_up && own.shares_with(&other.settings)).then_some((index, listener))
         });
         let (index, listener) = found?;
-        all[index].links.connect(listener, None)
+        all[index].network.connect(listener, None)
     }
 
     /// Connects the container `from` to `port` of a peer that is a WebAssembly replica. `replica` is the address of the
@@ -664,12 +600,13 @@ impl ContainerNetwork {
         cx: &mut KernelContext,
     ) -> Result<StreamId, Errno> {
         let settings = &from.settings;
-        let outgoing = &from.outgoing;
+        let outgoing = &from.network.outgoing;
         let mut destinations = settings.spec.network.destinations.iter();
         let is_listed =
             destinations.any(|it| it.port == to.port && outgoing.has_address(it, to.address));
 
         let network_address = from
+            .network
             .attachment
             .as_ref()
             .filter(|it| cx.get::<Network>().is_neighbour(it, to))
@@ -739,7 +676,7 @@ impl ContainerNetwork {
             "containers",
             format_args!("{}: {why}", from.settings.owner()),
         );
-        from.outgoing.held_until = Some(now + PENALTY);
+        from.network.outgoing.held_until = Some(now + PENALTY);
         Errno::Access
     }
 

@@ -66,7 +66,7 @@ enum Precedence {
 
 /// How a connection reaches a peer.
 #[derive(Clone, Copy)]
-pub(super) enum PeerRoute<'a> {
+pub(crate) enum PeerRoute<'a> {
     /// The peer runs on this node, and has this index in the node's table of containers.
     Local(usize),
     /// The peer is a service of WebAssembly replicas, and is reached by TCP. Each item is the address of a replica's
@@ -314,7 +314,7 @@ impl Container {
         plain.or_else(|| peers.resolve_with_network(host, random))
     }
 
-    pub(super) fn find_peer<'d>(
+    pub(crate) fn find_peer<'d>(
         &self,
         address: Ipv4Addr,
         random: usize,

@@ -20,9 +20,9 @@ use crate::net::network::Network;
 use crate::security::Security;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::Container;
+use crate::workloads::containers::runtime::ProgramError;
 use crate::workloads::containers::service::exposed_port;
 use crate::workloads::containers::shared_paths;
-use crate::workloads::containers::wasm::program::ProgramError;
 use crate::workloads::containers::{ContainerTable, Counters, Lookup};
 use crate::workloads::stdout::{OutputStream, log_time_ns};
 use alloc::format;
@@ -42,20 +42,21 @@ use rayos_oci::{NFS_PORT, NetworkFileSystem};
 use rayos_socket::address::is_host_address;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
+use rayos_tcp::ServicePorts;
 use rayos_workloads::state::{MESH_PORTS, slot_of};
 
 /// The address of the node's TCP listener to which two kinds of connections from Linux containers are redirected: those
 /// to WebAssembly peers, and those to the name server.
-pub(super) const PEER_LISTENER: SocketAddrV4 = SocketAddrV4::new(GATEWAY, TUNNEL_PORT);
+pub(crate) const PEER_LISTENER: SocketAddrV4 = SocketAddrV4::new(GATEWAY, TUNNEL_PORT);
 const DECISIONS_PER_TICK_MAX: usize = 8;
 /// The maximum number of "connection denied" hints that are written to one container's log.
 const HINTS_MAX: u8 = 4;
 
-pub(super) fn endpoint_of(address: SocketAddrV4) -> Endpoint {
+pub(crate) fn endpoint_of(address: SocketAddrV4) -> Endpoint {
     Endpoint::new((*address.ip()).into(), address.port())
 }
 
-pub(super) fn socket_address(endpoint: Endpoint) -> Option<SocketAddrV4> {
+pub(crate) fn socket_address(endpoint: Endpoint) -> Option<SocketAddrV4> {
     Some(SocketAddrV4::new(ipv4(endpoint.address)?, endpoint.port))
 }
 
@@ -111,7 +112,7 @@ impl ContainerTable {
         endpoint.aliases.extend(replica);
         endpoint
             .aliases
-            .extend(container.attachment.as_ref().map(|it| it.address));
+            .extend(container.network.attachment.as_ref().map(|it| it.address));
         for (listener, outer) in settings.direct_ports() {
             let inner = settings.listening_ports().nth(listener);
             endpoint.ports.extend(inner.map(|it| ((TCP, outer), it)));
@@ -123,43 +124,36 @@ impl ContainerTable {
         }
 
         drop(endpoint);
-        self.all[index].endpoint = Some(handle.clone());
+        self.all[index].network.endpoint = Some(handle.clone());
         Ok(handle)
     }
 }
 
 impl Container {
     pub(crate) fn routed_address(&self) -> Option<Ipv4Addr> {
-        Some(self.endpoint.as_ref()?.borrow().address)
-    }
-
-    pub(crate) fn has_due_request(&self) -> bool {
-        let endpoint = self.endpoint.as_ref();
-        self.outgoing.held_until.is_none()
-            && endpoint.is_some_and(|it| !it.borrow().requests.is_empty())
+        Some(self.network.endpoint.as_ref()?.borrow().address)
     }
 
     fn update_endpoint(&mut self) {
-        if let Some(endpoint) = &self.endpoint {
+        if let Some(endpoint) = &self.network.endpoint {
             let mut endpoint = endpoint.borrow_mut();
             endpoint.is_ready = self.is_accepting();
             endpoint.is_allowed = self
                 .checked
                 .is_some_and(|it| it.held.contains(Capability::Net));
             endpoint.set_bandwidth(self.settings.spec.resources.network_bytes_per_s);
-            self.links.meter.bytes += core::mem::take(&mut endpoint.bytes);
+            self.network.meter.bytes += core::mem::take(&mut endpoint.bytes);
             let uploads = core::mem::take(&mut endpoint.uploads);
-            self.links.meter.uploads.bytes += uploads.bytes;
-            self.links.meter.uploads.is_mining |= uploads.is_mining;
+            self.network.meter.uploads.bytes += uploads.bytes;
+            self.network.meter.uploads.is_mining |= uploads.is_mining;
         }
     }
 
     fn take_request(&mut self, now: Instant) -> Option<Vec<u8>> {
-        let endpoint = self.endpoint.as_ref()?;
-        if self.outgoing.held_until.is_some_and(|until| now < until) {
+        if !self.network.outgoing.is_allowed(now) {
             return None;
         }
-        self.outgoing.held_until = None;
+        let endpoint = self.network.endpoint.as_ref()?;
         endpoint.borrow_mut().requests.pop_front()
     }
 }
@@ -353,7 +347,7 @@ impl Reach<'_> {
     }
 
     fn to_neighbour(&self, to: SocketAddrV4) -> Option<Decision> {
-        let attachment = self.own.attachment.as_ref()?;
+        let attachment = self.own.network.attachment.as_ref()?;
         let is_neighbour = self.network.is_neighbour(attachment, endpoint_of(to));
         is_neighbour.then_some(Decision::ForwardFrom(attachment.address, to))
     }
@@ -438,7 +432,10 @@ impl Reach<'_> {
             let server = self.choose(&servers).copied();
             return Some(server.map_or(Decision::Refuse, Decision::Forward));
         }
-        let mut listening = self.all.iter().filter(|it| it.has_ports);
+        let mut listening = self
+            .all
+            .iter()
+            .filter(|it| it.network.open_ports.contains(&port));
         let has_listener = self
             .network
             .directory
@@ -504,7 +501,7 @@ pub(crate) fn is_public_server(cx: &KernelContext, server: Endpoint) -> bool {
 ///
 /// The sender is identified by its source address. The containers of a pod share one address, so a flow is allowed if
 /// any container of the pod may open it.
-pub(super) fn decide(
+pub(crate) fn decide(
     all: &[Container],
     tuple: NatTuple,
     payload: &[u8],
@@ -543,33 +540,40 @@ pub(super) fn decide(
 }
 
 impl ContainerNetwork {
-    /// Takes the packets that the router has handed over, each a DNS query or the first packet of a new flow, and tells
-    /// the router what to do with each.
+    /// Takes the packets of the container `all[index]` that the router has handed over, each a DNS query or the first
+    /// packet of a new flow, and tells the router what to do with each.
     pub(crate) fn route(
         &mut self,
         all: &mut [Container],
+        index: usize,
         counters: &mut Counters,
         cx: &mut KernelContext,
     ) {
-        for index in 0..all.len() {
-            all[index].update_endpoint();
-            all[index].report_contacts(cx.now(), &mut cx.evidence);
-            for _ in 0..DECISIONS_PER_TICK_MAX {
-                let request = all[index].take_request(cx.now());
-                let Some(packet) = request.as_deref().and_then(RoutedPacket::parse) else {
-                    break;
-                };
-                let random = usize::from_le_bytes(cx.random_bytes());
-                let decision = if packet.tuple.protocol == TCP && is_name_server(packet.tuple.to) {
-                    Some(Decision::Forward(PEER_LISTENER))
-                } else {
-                    decide(all, packet.tuple, packet.payload, random, cx)
-                };
-                let to = endpoint_of(packet.tuple.to);
-                let decision = self.enforce(&mut all[index], counters, to, decision, cx);
-                cx.with(|network: &mut Network, cx| network.decide_flow(cx, packet, decision));
-            }
+        all[index].update_endpoint();
+        for _ in 0..DECISIONS_PER_TICK_MAX {
+            let request = all[index].take_request(cx.now());
+            let Some(packet) = request.as_deref().and_then(RoutedPacket::parse) else {
+                break;
+            };
+            let random = usize::from_le_bytes(cx.random_bytes());
+            let decision = if packet.tuple.protocol == TCP && is_name_server(packet.tuple.to) {
+                Some(Decision::Forward(PEER_LISTENER))
+            } else {
+                decide(all, packet.tuple, packet.payload, random, cx)
+            };
+            let to = endpoint_of(packet.tuple.to);
+            let decision = self.enforce(&mut all[index], counters, to, decision, cx);
+            cx.with(|network: &mut Network, cx| network.decide_flow(cx, packet, decision));
         }
+    }
+
+    fn maybe_listen_for_peers(&mut self, network: &mut Network) -> bool {
+        if self.peer_listener.is_none() {
+            let mut ports = ServicePorts::bound_to(GATEWAY.into());
+            let opened = ports.listen(network.tcp_mut(), PEER_LISTENER.port(), super::PORT_BACKLOG);
+            self.peer_listener = opened.is_ok().then_some(ports);
+        }
+        self.peer_listener.is_some()
     }
 
     /// Checks `decision` against the capabilities and the security policy of the container's tenant (the identity that
@@ -585,8 +589,8 @@ impl ContainerNetwork {
     ) -> Decision {
         let Some(decision) = decision else {
             counters.connections_denied += 1;
-            if from.outgoing.hint_count < HINTS_MAX {
-                from.outgoing.hint_count += 1;
+            if from.network.outgoing.hint_count < HINTS_MAX {
+                from.network.outgoing.hint_count += 1;
                 let hint = format!("rayos: {}\n", super::denial_message(to));
                 from.stdout
                     .record(OutputStream::Stderr, log_time_ns(cx), hint.as_bytes());

@@ -8,7 +8,6 @@
 //! being stopped: `detach_full` then disconnects the clients whose queues are full.
 
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::wasm::terminal::LineDiscipline;
 use crate::workloads::stdout::{OutputStream, is_spare};
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
@@ -82,8 +81,6 @@ pub(crate) struct AttachedClients {
     pub needs_client: bool,
     /// A window size that a client has asked for, and that is not yet applied to the terminal.
     pub new_size: Option<WindowSize>,
-    /// The emulated terminal of a WebAssembly program. Linux processes do not use it.
-    pub terminal: LineDiscipline,
 }
 
 const fn queued_size(bytes: &[u8]) -> usize {

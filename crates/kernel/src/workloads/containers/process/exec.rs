@@ -3,7 +3,6 @@
 use super::OnDetach;
 use super::attach::{Attachment, ProcessEvent, ProcessExit};
 use crate::subsystem::*;
-use crate::workloads::containers::container::State;
 use crate::workloads::containers::images::command_task;
 use crate::workloads::containers::service::record::listed_name;
 use crate::workloads::containers::{Containers, Lookup};
@@ -14,6 +13,7 @@ use alloc::vec::Vec;
 use rayos_base::console::Console;
 use rayos_base::report::{Report, Value};
 use rayos_oci::WindowSize;
+use rayos_reconciler::State;
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "containers",
@@ -33,7 +33,7 @@ fn health(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     );
     for container in containers.table.listed() {
         for probe in &container.probes.0 {
-            let health = match container.state {
+            let health = match container.state() {
                 State::Running => probe.state_name(),
                 state => state.name(),
             };

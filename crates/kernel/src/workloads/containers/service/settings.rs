@@ -11,6 +11,7 @@ use crate::workloads::containers::images::stem;
 use crate::workloads::name::{self, Name};
 use alloc::format;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
@@ -21,7 +22,7 @@ use rayos_service::health::Health;
 use rayos_service::lifecycle::RestartPolicy;
 use rayos_service::options::{CommandLine, OptionSet};
 use rayos_service::project::ProjectName;
-use rayos_service::{ServiceSpec, TextForm};
+use rayos_service::{ServiceSpec, TextForm, VmSpec};
 use rayos_workloads::state::{Binding, ReplicaId};
 
 /// How far a program's memory may grow beyond its initial size by default.
@@ -63,6 +64,10 @@ pub struct ContainerSettings {
     /// Whether the container keeps its output and its root disk when it exits. This is true for the containers that
     /// Docker clients create, whose services have a `ContainerRecord`. No command-line option sets it.
     pub is_retained: bool,
+    /// Whether the container runs a cron job. Its exits get no event in the timeline, because `cron` records the result.
+    pub is_job: bool,
+    /// Set if this is a virtual machine.
+    pub vm: Option<Arc<VmSpec>>,
 }
 
 impl ContainerSettings {

@@ -23,8 +23,7 @@ pub(crate) mod initial_files;
 mod mount;
 pub(crate) mod sync;
 
-use super::Lookup;
-use super::container::{Container, InstanceSlot, State};
+use super::{Container, ContainerTable, Lookup};
 use crate::storage::Storage;
 use crate::storage::volume_client::{
     BUFFERS, VolumeClient, VolumeTransfer, VolumeTransferResult, WRITE,
@@ -36,7 +35,7 @@ use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::cell::RefCell;
+use core::cell::{RefCell, RefMut};
 use growth::{GrowthRequest, VolumeGrowth};
 use mount::VolumeLocation;
 pub(crate) use mount::{DiskOptions, storage_names};
@@ -47,6 +46,9 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedSet;
 use rayos_base::subject::UserId;
 use rayos_base::time::{Duration, Instant};
+use rayos_reconciler::State;
+use rayos_service::mounts::VolumeMount;
+use rayos_service::runtime::VolumeFormat;
 use rayos_volumes::{VolumeCaller, VolumeError, VolumeId, VolumeName, VolumeOperation};
 use rayos_wasi::volume::{
     BlockOperation, BlockRequest, CACHE_BYTES_MIN, FileVolume, PAGE_BYTES, VolumeBudget,
@@ -101,12 +103,13 @@ struct OpenVolume {
     /// tree (see `is_claimed`) a chance to use it.
     is_withheld: bool,
     is_frozen: bool,
+    /// Counts the running programs that have mounted the volume: the `Mounts` of each hold a clone of this `Rc`.
+    programs: Rc<()>,
 }
 
 /// Keeps a volume mounted.
-pub struct VolumeHandle {
+struct VolumeHandle {
     volume: SharedVolume,
-    is_closing: bool,
     /// The tree's version (its change counter) when this handle began to close. All changes up to this version must be
     /// on disk before the handle is dropped.
     last_version: Option<u64>,
@@ -124,7 +127,6 @@ impl VolumeHandle {
 
     /// Makes the changes to the volume durable. Returns whether the handle can be dropped now.
     fn poll_close(&mut self) -> bool {
-        self.is_closing = true;
         if self.poll_ready() != Ok(true) {
             return true;
         }
@@ -157,7 +159,7 @@ impl super::Containers {
     /// Returns the volumes that are mounted, or that a container may mount at any moment. If `is_local` is true, only
     /// this node's containers count. Otherwise the running services of the whole cluster count too.
     pub fn volumes_in_use(&self, cx: &KernelContext, is_local: bool) -> Vec<Name> {
-        let alive = self.table.all.iter().filter(|it| it.state.is_alive());
+        let alive = self.table.all.iter().filter(|it| it.is_alive());
         let services = running_services(cx.config.current()).filter(|_| !is_local);
         let wanted = alive
             .flat_map(|it| it.settings.spec.mounts.volumes.clone())
@@ -229,51 +231,15 @@ impl ContainerVolumes {
         };
         Ok(VolumeHandle {
             volume,
-            is_closing: false,
             last_version: None,
         })
     }
 
-    /// Opens a container's volumes. Returns whether all are mounted.
-    pub(super) fn open_all(
-        &mut self,
-        container: &mut Container,
-        cx: &mut KernelContext,
-    ) -> Result<bool, String> {
-        let location = VolumeLocation::of(&container.settings);
-        let user = user_of(cx, &container.settings);
-        container.check_mounts()?;
-        let handles = container
-            .volumes
-            .iter()
-            .map(|it| self.open(&it.volume, location, user, cx));
-        container.mounts = handles.collect::<Result<_, _>>()?;
-
-        let mut are_ready = true;
-        for handle in &container.mounts {
-            let volume = handle.volume.borrow();
-            if let Some(id) = volume.id
-                && let Err(why) = location.check(id)
-            {
-                return Err(format!("volume {}: {why}", volume.name));
-            }
-            if !handle.poll_ready()? {
-                are_ready = false;
-            }
-        }
-        Ok(are_ready)
-    }
-
-    /// Does the volumes' I/O, wakes their programs, and unmounts those that are no longer used.
-    pub(super) fn step(
-        &mut self,
-        containers: &mut [Container],
-        leased: &[(Name, DiskOptions)],
-        cx: &mut KernelContext,
-    ) {
+    /// Does the volumes' I/O, and unmounts those that are no longer used.
+    pub(super) fn step(&mut self, table: &ContainerTable, cx: &mut KernelContext) {
         self.client.step(cx);
         if self.growth.is_due(cx.now()) {
-            let wanted = growth_requests(containers, leased, cx);
+            let wanted = growth_requests(&table.all, &table.machines.leased_volumes(), cx);
             self.growth.step(cx, wanted);
         }
 
@@ -283,7 +249,6 @@ impl ContainerVolumes {
             self.open.rotate_left(1);
 
             for shared in &self.open {
-                let has_program = || containers.iter().any(|it| it.runs_with(shared));
                 let mut volume = shared.borrow_mut();
                 let pool = &cx.get::<Storage>().volumes;
                 let pool_blocks = match volume.id {
@@ -306,19 +271,13 @@ impl ContainerVolumes {
                 // Limit the outstanding requests of each volume. All volumes share `BUFFERS` I/O buffers, and a volume
                 // whose requests hang must not take them all.
                 let requests_max = (BUFFERS / (count + 1)).max(1);
-                if let Err(why) =
-                    volume.step(budget, requests_max, has_program, &mut self.client, cx)
-                {
+                if let Err(why) = volume.step(budget, requests_max, &mut self.client, cx) {
                     let text = format!("volume {}: {}", volume.name, why.text);
                     cx.write_log(Level::Warn, "containers", format_args!("{text}"));
                     volume.failure = Some(text);
                     volume.mounting = None;
                 }
             }
-        }
-
-        for container in containers.iter_mut().filter(|it| !it.mounts.is_empty()) {
-            container.step_mounts(cx.now());
         }
 
         for volume in self.open.extract_if(.., |it| can_unmount(it)) {
@@ -382,18 +341,17 @@ fn growth_requests(
     let mut requests = Vec::new();
     for container in containers {
         let settings = &container.settings;
-        if container.state != State::Running {
+        if container.state() != State::Running {
             continue;
         }
 
         let limit = settings.spec.resources.disk_bytes;
-        let (prefix, local_bytes) = if container.is_linux() {
-            (
+        let (prefix, local_bytes) = match container.features().volume_format {
+            VolumeFormat::Native => (mount::PREFIX, growth::local_wasm_bytes(pool_bytes)),
+            VolumeFormat::Ext4 => (
                 mount::LINUX_PREFIX,
                 growth::local_linux_bytes(pool_bytes, limit),
-            )
-        } else {
-            (mount::PREFIX, growth::local_wasm_bytes(pool_bytes))
+            ),
         };
 
         for name in settings.spec.mounts.volume_names() {
@@ -450,7 +408,6 @@ impl OpenVolume {
         &mut self,
         budget: VolumeBudget,
         requests_max: usize,
-        has_program: impl Fn() -> bool,
         client: &mut VolumeClient,
         cx: &mut KernelContext,
     ) -> Result<(), Failure> {
@@ -477,6 +434,7 @@ impl OpenVolume {
         };
         cx.get::<Storage>().volumes.check_lock(volume)?;
 
+        let has_program = Rc::strong_count(&self.programs) > 1;
         let finished = self
             .requests
             .extract_if(.., |(_, receiver)| receiver.is_ready());
@@ -489,7 +447,7 @@ impl OpenVolume {
                 Err(VolumeError::Damaged { .. }) if request.operation == BlockOperation::Read => {
                     files.on_unreadable(request.blocks);
                 }
-                Err(VolumeError::Unreachable(_)) if !self.is_frozen && has_program() => {
+                Err(VolumeError::Unreachable(_)) if !self.is_frozen && has_program => {
                     self.retries.push(request);
                     self.retry_at = cx.now() + RETRY_DELAY;
                 }
@@ -535,99 +493,134 @@ impl OpenVolume {
     }
 }
 
-impl Container {
-    pub(super) fn mount_points(&self) -> Vec<Mount> {
-        let numbers = self.mounts.iter().map(|it| it.volume.borrow().number);
-        let paths = self.volumes.iter().map(|it| it.path.clone());
+/// The volumes of a WebAssembly program, from its start until its last changes are durable.
+#[derive(Default)]
+pub(super) struct Mounts {
+    handles: Vec<VolumeHandle>,
+    /// While the program runs, the `OpenVolume::programs` of its volumes.
+    uses: Vec<Rc<()>>,
+}
+
+impl Mounts {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.handles.is_empty()
+    }
+
+    /// Opens the container's volumes. Returns whether all are mounted.
+    pub(super) fn poll_open(
+        &mut self,
+        volumes: &mut ContainerVolumes,
+        container: &Container,
+        cx: &mut KernelContext,
+    ) -> Result<bool, String> {
+        let location = VolumeLocation::of(&container.settings);
+        let user = user_of(cx, &container.settings);
+        self.check()?;
+        let wanted = container.volumes.iter();
+        let handles = wanted.map(|it| volumes.open(&it.volume, location, user, cx));
+        self.handles = handles.collect::<Result<_, _>>()?;
+
+        let mut are_ready = true;
+        for handle in &self.handles {
+            let volume = handle.volume.borrow();
+            if let Some(id) = volume.id
+                && let Err(why) = location.check(id)
+            {
+                return Err(format!("volume {}: {why}", volume.name));
+            }
+            are_ready &= handle.poll_ready()?;
+        }
+        Ok(are_ready)
+    }
+
+    /// Drops the volumes that are still being mounted.
+    pub(super) fn cancel_pending(&mut self) {
+        self.handles.retain(|it| it.poll_ready() != Ok(false));
+    }
+
+    /// Returns the mount points for the container's `volumes`, which have been opened.
+    pub(super) fn points(&self, volumes: &[VolumeMount]) -> Vec<Mount> {
+        let numbers = self.volumes().map(|it| it.number);
+        let paths = volumes.iter().map(|it| it.path.clone());
         numbers
             .zip(paths)
             .map(|(number, path)| Mount { number, path })
             .collect()
     }
 
-    /// Whether the container has a WebAssembly program that has mounted `volume`.
-    fn runs_with(&self, volume: &SharedVolume) -> bool {
-        self.is_serving() && self.mounts.iter().any(|it| Rc::ptr_eq(&it.volume, volume))
+    pub(super) fn on_started(&mut self) {
+        self.uses = self.volumes().map(|it| it.programs.clone()).collect();
     }
 
-    /// Drops the volumes that are still being mounted, because such a mount could take a volume over from the
-    /// container's successor. The start opens the volumes again when it continues.
-    pub(super) fn cancel_pending_mounts(&mut self) {
-        self.mounts.retain(|it| it.poll_ready() != Ok(false));
-    }
-
-    fn check_mounts(&self) -> Result<(), String> {
-        for handle in &self.mounts {
+    /// Fails if one of the volumes has failed.
+    pub(super) fn check(&self) -> Result<(), String> {
+        for handle in &self.handles {
             handle.poll_ready()?;
         }
         Ok(())
     }
 
-    fn needs_mounts(&self) -> bool {
-        self.state == State::Starting || !matches!(self.instance, InstanceSlot::Empty)
+    /// Whether the I/O of a volume has advanced, so that the program should be woken.
+    pub(super) fn have_progress(&self) -> bool {
+        self.volumes().any(|it| it.has_progress)
     }
 
-    pub(super) fn has_mounts_to_close(&self) -> bool {
-        !self.needs_mounts() && self.mounts.iter().any(|it| !it.is_closing)
-    }
-
-    fn step_mounts(&mut self, now: Instant) {
-        let is_between_slices = matches!(
-            (self.state, &self.instance),
-            (State::Running | State::Paused, InstanceSlot::Idle(_))
-        );
-        if !self.needs_mounts() {
-            self.mounts.retain_mut(|it| !it.poll_close());
-        } else if is_between_slices && let Err(why) = self.check_mounts() {
-            self.on_program_ended(now, State::Failed, format_args!("{why}"));
-        } else if is_between_slices && self.mounts.iter().any(|it| it.volume.borrow().has_progress)
+    /// Lends the program the file trees for one slice. Returns `false` if any is unavailable.
+    pub(super) fn maybe_lend(&self, wasi: &mut WasiContext) -> bool {
+        if self
+            .volumes()
+            .any(|mut it| it.is_withheld || it.is_frozen || it.tree().is_none())
         {
-            self.due = Some(now);
+            return false;
+        }
+        for mut volume in self.volumes() {
+            if let Some(files) = &mut volume.files
+                && let Some(tree) = files.tree.take()
+            {
+                wasi.files.lend_volume(tree);
+            }
+        }
+        true
+    }
+
+    pub(super) fn take_back(&self, wasi: &mut WasiContext) {
+        for (mut volume, tree) in self.volumes().zip(wasi.files.take_volumes()) {
+            if let Some(files) = &mut volume.files {
+                files.tree = Some(tree);
+            }
         }
     }
-}
 
-/// Lends a program the file trees of its volumes for one slice. Returns `false` if any is unavailable.
-pub(super) fn lend(mounts: &[VolumeHandle], wasi: &mut WasiContext) -> bool {
-    let volumes = || mounts.iter().map(|it| it.volume.borrow_mut());
-    if volumes().any(|mut it| it.is_withheld || it.is_frozen || it.tree().is_none()) {
-        return false;
+    pub(super) fn on_ended(&mut self) {
+        self.uses.clear();
     }
-    for mut volume in volumes() {
-        if let Some(files) = &mut volume.files
-            && let Some(tree) = files.tree.take()
-        {
-            wasi.files.lend_volume(tree);
+
+    /// Releases the inodes that the program left open when it ended.
+    pub(super) fn release(&self, wasi: &WasiContext) {
+        for mut volume in self.volumes() {
+            let OpenVolume { files, number, .. } = &mut *volume;
+            if let Some(files) = files {
+                let inodes = wasi.descriptors.open_inodes();
+                files
+                    .released
+                    .extend(inodes.filter(|it| it.tree() == *number));
+            }
         }
     }
-    true
-}
 
-pub(super) fn take_back(mounts: &[VolumeHandle], wasi: &mut WasiContext) {
-    for (handle, tree) in mounts.iter().zip(wasi.files.take_volumes()) {
-        if let Some(files) = &mut handle.volume.borrow_mut().files {
-            files.tree = Some(tree);
+    /// Makes the changes durable, and drops each volume for which that is done.
+    pub(super) fn poll_close(&mut self) {
+        self.handles.retain_mut(|it| !it.poll_close());
+    }
+
+    /// Marks the volumes as failed, because their file trees are lost or out of date.
+    pub(super) fn abandon(&self, why: &str) {
+        for mut volume in self.volumes() {
+            volume.failure = Some(format!("volume {}: {why}", volume.name));
         }
     }
-}
 
-/// Releases the inodes that a program left open when it ended.
-pub(super) fn release(mounts: &[VolumeHandle], wasi: &WasiContext) {
-    for handle in mounts {
-        let OpenVolume { files, number, .. } = &mut *handle.volume.borrow_mut();
-        if let Some(files) = files {
-            files.released.extend(
-                wasi.descriptors
-                    .open_inodes()
-                    .filter(|it| it.tree() == *number),
-            );
-        }
-    }
-}
-
-/// Marks the volumes as failed, because their file trees are lost or out of date.
-pub(super) fn abandon(mounts: &[VolumeHandle], why: &str) {
-    for mut volume in mounts.iter().map(|it| it.volume.borrow_mut()) {
-        volume.failure = Some(format!("volume {}: {why}", volume.name));
+    fn volumes(&self) -> impl Iterator<Item = RefMut<'_, OpenVolume>> {
+        self.handles.iter().map(|it| it.volume.borrow_mut())
     }
 }

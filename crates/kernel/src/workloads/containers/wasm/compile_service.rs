@@ -2,7 +2,7 @@
 //!
 //! The boot setting `compile-service` names the server, and the key with which the server's signatures are verified.
 
-use super::program::{Program, ProgramError};
+use super::program::{ProgramError, WasmProgram};
 use crate::config::CompileService;
 use crate::security::Security;
 use crate::subsystem::{Failure, TaskContext};
@@ -23,7 +23,7 @@ pub(super) async fn compile(
     service: CompileService,
     digest: Digest,
     module: Vec<u8>,
-) -> Result<Program, Failure> {
+) -> Result<WasmProgram, Failure> {
     let response = request_from_service(cx, service, "", module).await?;
     let (program, compiler) = run_job(cx, move || -> Result<_, ProgramError> {
         let (code, signature) = response.split_last_chunk().ok_or(UNSIGNED)?;
@@ -31,7 +31,7 @@ pub(super) async fn compile(
         let compiler = CodeSignature(*signature)
             .verify(&digest, &code.digest(), &service.key)
             .ok_or(UNSIGNED)?;
-        Ok((Program::from_trusted_code(code)?, compiler))
+        Ok((WasmProgram::from_trusted_code(code)?, compiler))
     })
     .await?;
 

@@ -9,7 +9,7 @@
 //! secret that the node gets from a boot setting or from its TPM.
 
 use super::disk_key::{DiskKey, DiskKeyLookup};
-use super::program::{Program, ProgramError, install_compiler};
+use super::program::{ProgramError, WasmProgram, install_compiler};
 use super::{compile_service, peer_code, sections};
 use crate::cluster::Cluster;
 use crate::security::Security;
@@ -18,6 +18,7 @@ use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::containers::container::Container;
 use crate::workloads::containers::images::{SHORT_DIGEST_BYTES, code_path_of};
 use crate::workloads::containers::linux::image::LinuxImage;
+use crate::workloads::containers::runtime::Program;
 use crate::workloads::containers::{ContainerTable, Containers, Lookup};
 use crate::workloads::loading::{CHECK_FAILED, LOAD_TIMEOUT, code_bytes_max, read_file, run_job};
 use crate::workloads::support_files;
@@ -45,6 +46,8 @@ const LOADS_MAX: usize = 3;
 /// The compiler stays in memory, so it is loaded only if it takes at most 1/8 of the spare heap.
 const COMPILER_HEAP_DIVISOR: usize = 8;
 
+type LoadResult = Result<Rc<dyn Program>, ProgramError>;
+
 /// Loads the programs that containers are waiting for. Only one load reads from the disk at a time. A new load can
 /// start while earlier loads are being compiled or are waiting for other nodes.
 #[derive(Default)]
@@ -71,7 +74,7 @@ enum CompilerState {
 /// the old container is still running.
 pub(crate) struct Preload {
     digest: Digest,
-    result: OnceCell<Result<Program, ProgramError>>,
+    result: OnceCell<LoadResult>,
 }
 
 pub(crate) async fn preload(
@@ -96,7 +99,7 @@ pub(crate) async fn preload(
 struct RunningLoad {
     digest: Digest,
     stage: Rc<Cell<LoadStage>>,
-    result: Receiver<Result<Program, ProgramError>>,
+    result: Receiver<LoadResult>,
     _task: Receiver<Result<(), Failure>>,
 }
 
@@ -127,7 +130,7 @@ impl ProgramLoader {
         &self,
         table: &mut ContainerTable,
         digest: Digest,
-        result: &Result<Program, ProgramError>,
+        result: &LoadResult,
         cx: &mut KernelContext,
     ) {
         table.on_loaded(cx.now(), digest, result);
@@ -263,7 +266,7 @@ impl ProgramLoader {
 }
 
 impl ContainerTable {
-    fn on_loaded(&mut self, now: Instant, digest: Digest, result: &Result<Program, ProgramError>) {
+    fn on_loaded(&mut self, now: Instant, digest: Digest, result: &LoadResult) {
         for container in &mut self.all {
             if container.settings.digest != digest || !container.is_awaiting_program() {
                 continue;
@@ -284,17 +287,21 @@ struct Load {
 }
 
 impl Load {
-    async fn run(&self, cx: &mut TaskContext) -> Result<Program, ProgramError> {
+    /// Chooses the runtime from the program's file, and loads the program for it.
+    async fn run(&self, cx: &mut TaskContext) -> LoadResult {
         let size = cx.with(|kernel, _| kernel.get::<Containers>().programs.size(&self.digest));
         if size.is_none_or(|it| it <= LinuxImage::FILE_BYTES_MAX) {
             let file = self.read_module(cx).await?;
             if let Some(image) = LinuxImage::decode(&file)
                 && image.digest() == self.digest
             {
-                return Ok(Program::from_linux_image(image));
+                return Ok(Rc::new(image));
             }
         }
+        Ok(Rc::new(self.load_wasm(cx).await?))
+    }
 
+    async fn load_wasm(&self, cx: &mut TaskContext) -> Result<WasmProgram, ProgramError> {
         if let Some(program) = self.load_cached(cx).await {
             return Ok(program);
         }
@@ -339,10 +346,10 @@ impl Load {
         })
     }
 
-    async fn load_cached(&self, cx: &mut TaskContext) -> Option<Program> {
+    async fn load_cached(&self, cx: &mut TaskContext) -> Option<WasmProgram> {
         let key = self.key?;
         let file = read_cached(cx, &self.digest).await.ok()?;
-        let load = move || Program::from_trusted_code(key.verify(&file).ok_or(FOREIGN_CODE)?);
+        let load = move || WasmProgram::from_trusted_code(key.verify(&file).ok_or(FOREIGN_CODE)?);
         let result = run_job(cx, load).await;
         if let Err(why) = &result {
             self.log(cx, Level::Warn, format_args!("cached code: {why}"));
@@ -350,7 +357,7 @@ impl Load {
         result.ok()
     }
 
-    async fn load_from_peers(&self, cx: &mut TaskContext, compiler: Digest) -> Option<Program> {
+    async fn load_from_peers(&self, cx: &mut TaskContext, compiler: Digest) -> Option<WasmProgram> {
         // Machine code runs in the kernel, so a node that supplies the code could steal this node's signing key for the
         // notary. The notary is the cluster's ledger, which is meant to withstand dishonest nodes. A ledger with fewer
         // than four members cannot do that anyway, and then `trusts_members` is set. By default, accept code from other
@@ -375,14 +382,14 @@ impl Load {
     }
 
     /// Compiles the module if the compiler is installed, and otherwise gives it to the interpreter.
-    async fn load_module(&self, cx: &mut TaskContext) -> Result<Program, ProgramError> {
+    async fn load_module(&self, cx: &mut TaskContext) -> Result<WasmProgram, ProgramError> {
         let budget_bytes =
             cx.with(|kernel, _| kernel.get::<Containers>().table.load_budget_bytes(kernel));
         let module = self.read_module(cx).await?;
         let spare_bytes = cx.with(|kernel, _| kernel.spare_heap_bytes());
         let budget_bytes = budget_bytes.saturating_sub(module.len()).min(spare_bytes);
 
-        let load = self.verified(module, move |file| Program::load(file, budget_bytes));
+        let load = self.verified(module, move |file| WasmProgram::load(file, budget_bytes));
         let ((program, code), _) = run_job(cx, load).await?;
 
         if let Some(code) = code {
@@ -443,7 +450,7 @@ impl Load {
 
     /// Writes the machine code and its authentication tag to the cache on disk. A failure is not returned, because the
     /// program can run without being cached.
-    async fn cache(&self, cx: &mut TaskContext, program: &Program, mut code: Vec<u8>) {
+    async fn cache(&self, cx: &mut TaskContext, program: &WasmProgram, mut code: Vec<u8>) {
         let (Some(key), Some(digest)) = (self.key, program.code_digest()) else {
             return;
         };

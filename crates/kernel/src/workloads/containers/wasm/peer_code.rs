@@ -11,7 +11,7 @@
 
 use super::disk_key::DiskKey;
 use super::loader::{FOREIGN_CODE, LoadStage, read_cached};
-use super::program::Program;
+use super::program::WasmProgram;
 use crate::cluster::Cluster;
 use crate::cluster::fetch::{Download, Fetch, FetchRequest, FileHeader, Upload};
 use crate::storage::bundle;
@@ -102,7 +102,7 @@ pub(crate) async fn fetch(
     cx: &mut TaskContext,
     compiler: Digest,
     module: Digest,
-) -> Option<(u8, Program, Vec<u8>)> {
+) -> Option<(u8, WasmProgram, Vec<u8>)> {
     let request = FetchRequest::Code { compiler, module };
     let all_nodes = cx.with(|kernel, _| kernel.get::<Cluster>().joined_nodes());
     let own = cx.with(|kernel, _| kernel.config.current().node());
@@ -117,7 +117,7 @@ pub(crate) async fn fetch(
                 continue;
             };
             let load = move || {
-                let program = Program::from_trusted_code(HashedBytes::new(&code))?;
+                let program = WasmProgram::from_trusted_code(HashedBytes::new(&code))?;
                 Ok((node, program, code))
             };
             if let Ok(loaded) = run_job(cx, load).await {

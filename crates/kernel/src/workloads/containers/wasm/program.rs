@@ -1,12 +1,10 @@
 //! A WebAssembly program, run one slice at a time on any core.
 //!
-//! A `Program` is a loaded module or component, and an `Instance` is one execution of it. A *slice* is a turn of a few
+//! A `WasmProgram` is a loaded module or component, and an `Instance` is one execution of it. A *slice* is a turn of a few
 //! milliseconds on a worker core. Between slices the kernel holds the instance, and serves its input and output.
 //!
 //! There are two engines: an interpreter, which starts at once, and a native engine, which runs compiled machine code.
-//! The traits `EngineModule` and `EngineInstance` hide the difference. The image of a Linux container is also wrapped
-//! in a `Program`, so that all containers share one life cycle. But a Linux container runs in a virtual machine, not in
-//! slices.
+//! The traits `EngineModule` and `EngineInstance` hide the difference.
 
 pub use super::footprint::Footprint;
 use super::handler::HttpHandler;
@@ -15,10 +13,9 @@ use super::interpreted;
 pub use super::interpreted::engine as interpreter;
 #[cfg(target_os = "none")]
 use super::native;
-use crate::workloads::containers::linux::image::LinuxImage;
+pub(crate) use crate::workloads::containers::runtime::ProgramError;
 use alloc::boxed::Box;
 use alloc::format;
-use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 #[cfg(not(target_os = "none"))]
@@ -35,12 +32,9 @@ pub(super) const TABLE_ELEMENTS_MAX: usize = 100_000;
 /// Maximum number of tables per module. Compilers normally emit only one, for function pointers.
 pub(super) const TABLES_MAX: usize = 4;
 
-/// Why a program cannot start, or has failed.
-pub type ProgramError = String;
-
 /// A program that was checked and can be started.
 #[derive(Clone)]
-pub struct Program(Arc<dyn EngineModule>);
+pub struct WasmProgram(pub(super) Arc<dyn EngineModule>);
 
 pub struct Instance(Kind);
 
@@ -66,9 +60,6 @@ pub(crate) trait EngineModule: Send + Sync {
     fn is_http_handler(&self) -> bool {
         false
     }
-    fn linux_image(&self) -> Option<&LinuxImage> {
-        None
-    }
     fn exports(&self, name: &str) -> bool;
     fn start(
         &self,
@@ -87,7 +78,7 @@ pub(crate) trait EngineInstance: Send {
     fn renew(self: Box<Self>) -> Box<dyn EngineInstance>;
 }
 
-impl Program {
+impl WasmProgram {
     /// Checks that this node can load the program in `bytes`. The interpreter may use at most `budget_bytes` of the
     /// heap for the check.
     pub fn validate(bytes: &[u8], budget_bytes: usize) -> Result<(), ProgramError> {
@@ -142,36 +133,6 @@ impl Program {
         Err(format!("{} cannot run here", Hex(&code.digest())))
     }
 
-    pub(crate) fn from_linux_image(image: LinuxImage) -> Self {
-        Self(Arc::new(image))
-    }
-
-    pub(crate) fn linux_image(&self) -> Option<&LinuxImage> {
-        self.0.linux_image()
-    }
-
-    /// Name of the engine that runs the program.
-    pub fn engine_name(&self) -> &'static str {
-        if self.linux_image().is_some() {
-            "linux"
-        } else if self.is_compiled() {
-            "native"
-        } else {
-            "interpreter"
-        }
-    }
-
-    /// Whether the program is compiled or is a Linux image. Such a program gets memory pages of its own, whereas an
-    /// interpreted program's memory is allocated on the kernel's heap.
-    pub fn is_compiled(&self) -> bool {
-        self.linux_image().is_some() || self.code_digest().is_some()
-    }
-
-    /// The digest of the program's machine code, if the program was compiled.
-    pub fn code_digest(&self) -> Option<Digest> {
-        self.0.code()
-    }
-
     pub fn is_component(&self) -> bool {
         self.0.is_component()
     }
@@ -188,10 +149,6 @@ impl Program {
 
     pub fn footprint(&self) -> Footprint {
         self.0.footprint()
-    }
-
-    pub(crate) fn exports(&self, name: &str) -> bool {
-        self.0.exports(name)
     }
 
     /// Creates an instance without running it. Its memory may grow to `memory_bytes`.

@@ -171,7 +171,7 @@ fn start_command(
         .replicas(Binding::Cluster)
         .find(|it| it.settings.replica.as_ref().map(|replica| replica.id) == run.replica);
     let container = container
-        .filter(|it| it.state == ContainerState::Running)
+        .filter(|it| it.state() == ContainerState::Running)
         .ok_or("the replica has stopped")?;
     // Refuse a container outside the job's project. This is checked when the command starts, because a job can be
     // created in several ways, and because the service's name may have passed to another project since the job was

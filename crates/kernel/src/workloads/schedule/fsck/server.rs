@@ -11,7 +11,7 @@ use crate::storage::volume_client::{self, change_distributed};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::linux::fsck::{FsckMachine, FsckTicket};
 use crate::workloads::containers::volumes::catalog::key_of_storage;
-use crate::workloads::containers::{ContainerState, Containers, change_local};
+use crate::workloads::containers::{Containers, change_local};
 use crate::workloads::schedule::changes::store;
 use crate::workloads::schedule::directory::forward::{answer, is_down};
 use crate::workloads::schedule::volumes::release_volumes;
@@ -186,10 +186,7 @@ fn check_stopped(cx: &KernelContext, job: &FsckJob) -> Result<(), Failure> {
         let settings = &container.settings;
         let mut mounts = settings.spec.mounts.volumes.iter();
         let has_volume = settings.parent.is_none() && mounts.any(|it| it.volume.as_str() == key);
-        let is_leaving = container.state == ContainerState::Stopping
-            || container.is_retiring
-            || container.draining_since.is_some();
-        if has_volume && container.state.is_alive() && !is_leaving {
+        if has_volume && container.is_alive() && !container.lifecycle.is_leaving() {
             commands.insert(match &settings.replica {
                 Some(replica) => format!("schedule scale {} 0", replica.service),
                 None => format!("containers stop {}", settings.name),

@@ -85,7 +85,7 @@ impl ExecInstance {
         let ExecConfig { replica, spec, .. } = &*self.config;
         if self.status.is_some() {
             return Err("the exec command has already run".into());
-        } else if replica.find(cx)?.state != ContainerState::Running {
+        } else if replica.find(cx)?.state() != ContainerState::Running {
             return Err("the container is not running".into());
         }
         let attachment = Rc::new(process::exec(

@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 use rayos_base::time::Duration;
 use rayos_monitoring::logs::{LogFrame, RecordKind};
 use rayos_oci::{SIGKILL, UsageSample, signal_exit_code};
+use rayos_reconciler::PauseCause;
 use rayos_service::project::ProjectName;
 
 const START_SECONDS_MAX: u64 = 120;
@@ -45,7 +46,7 @@ pub(super) async fn serve(
     }
 
     let name = replica.name.as_str();
-    let now = cx.with(|cx, _| replica.find(cx).map(|_| cx.now()))?;
+    cx.with(|cx, _| replica.find(cx).map(drop))?;
 
     let mut reply = ContainerFrame::Done;
     match request {
@@ -55,7 +56,8 @@ pub(super) async fn serve(
             is_late,
         } => {
             let attachment = cx.with(|cx, _| process::attach(cx, name, has_input))?;
-            let has_ended = cx.with(|cx, _| replica.find(cx).map(|it| it.ended_as.is_some()))?;
+            let has_ended =
+                cx.with(|cx, _| replica.find(cx).map(|it| it.lifecycle.finished().is_some()))?;
             stream.push(&ContainerFrame::Done);
             if replays_log {
                 Box::pin(replay_log(cx, stream, replica)).await?;
@@ -72,12 +74,19 @@ pub(super) async fn serve(
         }
         ProcessRequest::Resize(size) => cx.with(|cx, _| process::resize(cx, name, size))?,
         ProcessRequest::Signal(signal) => cx.with(|cx, _| process::signal(cx, name, signal))?,
-        ProcessRequest::Pause => {
-            cx.with(|cx, _| cx.get_mut::<Containers>().table.find(name)?.pause())?
-        }
-        ProcessRequest::Resume => {
-            cx.with(|cx, _| cx.get_mut::<Containers>().table.find(name)?.resume(now))?
-        }
+        ProcessRequest::Pause => cx.with(|cx, _| {
+            cx.get_mut::<Containers>()
+                .table
+                .find(name)?
+                .pause(PauseCause::User)
+        })?,
+        ProcessRequest::Resume => cx.with(|cx, _| {
+            cx.get_mut::<Containers>()
+                .table
+                .find(name)?
+                .lifecycle
+                .resume()
+        })?,
         ProcessRequest::Restart => restart(cx, replica).await?,
         ProcessRequest::Top => reply = ContainerFrame::Processes(process::top(cx, name).await?),
         ProcessRequest::HealthLog => {
@@ -110,7 +119,7 @@ async fn restart(cx: &mut TaskContext, replica: &ReplicaRef) -> Result<(), Failu
     })?;
     let has_started = |cx: &KernelContext| {
         use ContainerState::{Exited, Failed, Restarting, Running};
-        let state = replica.find(cx).map(|it| it.state);
+        let state = replica.find(cx).map(Container::state);
         matches!(state, Ok(Running | Restarting | Exited | Failed))
     };
     let timeout = Duration::from_secs(grace_seconds + START_SECONDS_MAX);

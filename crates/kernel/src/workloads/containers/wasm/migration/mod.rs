@@ -22,13 +22,14 @@ pub mod saved;
 pub mod wire;
 
 use self::wire::{MigrationMessage, MigrationStream};
+use super::process::WasmProcess;
 use super::program::ProgramError;
-use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::container::State;
-use crate::workloads::containers::container::{Container, InstanceSlot};
+use crate::workloads::containers::container::{Container, Role};
+use crate::workloads::containers::migration::MigrationTicket;
 use crate::workloads::containers::probe::Probes;
+use crate::workloads::containers::runtime::Migration;
 use crate::workloads::containers::{ContainerTable, Lookup};
 use alloc::boxed::Box;
 use alloc::format;
@@ -37,6 +38,7 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::BulkService;
+use rayos_reconciler::State;
 use rayos_wasi::transit::{DirtyPageScanner, EngineMigration, MigrationGoal};
 use rayos_workloads::state::{MigrationOutcome, MigrationStats};
 use saved::{SavedContainer, SavedLinks};
@@ -56,16 +58,7 @@ const TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum time without progress while the program is stopped and clients wait.
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What the scheduler tells one of the two nodes about a migration.
-pub struct MigrationTicket {
-    pub number: u32,
-    pub container: String,
-    pub is_source: bool,
-    pub other_node: u8,
-    pub destination: IpAddr,
-}
-
-pub struct Migration {
+struct WasmMigration {
     side: Side,
     transfer: Transfer,
 }
@@ -78,6 +71,7 @@ enum Side {
 /// State common to both sides.
 struct Transfer {
     ticket: MigrationTicket,
+    destination: IpAddr,
     wire: MigrationStream,
     progress_at: Instant,
     /// The container's health probes. They are moved here while the program is stopped, so that they do not run and
@@ -85,117 +79,45 @@ struct Transfer {
     probes: Option<Probes>,
     failure: Option<ProgramError>,
     outcome: Option<MigrationOutcome>,
-    must_remove: bool,
 }
 
-/// The migration that this node takes part in, if any.
-#[derive(Default)]
-pub struct MigrationSlot(Option<Box<Migration>>);
-
-impl MigrationSlot {
-    pub const fn is_empty(&self) -> bool {
-        self.0.is_none()
-    }
-
-    /// Begins a migration. At the destination, call this in the same iteration of the control loop that adds the
-    /// container. Otherwise the program could start from its beginning before the migration holds it back.
-    pub fn begin(&mut self, now: Instant, ticket: MigrationTicket) {
-        let side = if ticket.is_source {
-            Side::Source(MigrationSource::default())
-        } else {
-            Side::Destination(MigrationDestination::Starting)
-        };
-        let transfer = Transfer {
-            ticket,
-            wire: MigrationStream::default(),
-            progress_at: now,
-            probes: None,
-            failure: None,
-            outcome: None,
-            must_remove: false,
-        };
-        self.0 = Some(Box::new(Migration { side, transfer }));
-    }
-
-    /// Asks to cancel the migration. It may be too late for that; `take_outcome` later tells which node has the
-    /// container.
-    pub fn cancel(&mut self, why: String) {
-        if let Some(migration) = &mut self.0 {
-            migration.transfer.failure.get_or_insert(why);
-        }
-    }
-
-    pub fn take_outcome(&mut self) -> Option<MigrationOutcome> {
-        let transfer = &self.0.as_ref()?.transfer;
-        if transfer.outcome.is_none() || transfer.must_remove {
-            return None;
-        }
-        self.0.take()?.transfer.outcome
-    }
-
-    /// Advances the migration. Call after starting programs and before running their slices.
-    pub(crate) fn step(&mut self, table: &mut ContainerTable, cx: &mut KernelContext) {
-        let Some(migration) = &mut self.0 else {
-            return;
-        };
-        if migration.transfer.outcome.is_none() {
-            let container = table.find(&migration.transfer.ticket.container).ok();
-            migration.step(container, cx);
-        }
-
-        let name = &migration.transfer.ticket.container;
-        if migration.transfer.must_remove {
-            // Detach the log before removing the container. The program goes on running on the other node, so the end
-            // of this copy must not be logged as an exit.
-            if let Ok(container) = table.find(name) {
-                container.stdout.log = None;
-            }
-            let is_removed = match table.find_scheduled(name) {
-                Some(_) => table.maybe_stop_and_remove(cx.now(), name),
-                None => true,
-            };
-            migration.transfer.must_remove = !is_removed;
-        }
-    }
+/// Begins a migration. At the destination, call this in the same tick that adds the container. Otherwise the program
+/// could start from its beginning before the migration holds it back.
+pub(in crate::workloads::containers) fn begin(
+    now: Instant,
+    ticket: MigrationTicket,
+) -> Result<Box<dyn Migration>, &'static str> {
+    let side = if ticket.is_source {
+        Side::Source(MigrationSource::default())
+    } else {
+        Side::Destination(MigrationDestination::Starting)
+    };
+    let destination = ticket.destination;
+    let transfer = Transfer {
+        ticket,
+        destination: destination.ok_or("the destination has left the cluster network")?,
+        wire: MigrationStream::default(),
+        progress_at: now,
+        probes: None,
+        failure: None,
+        outcome: None,
+    };
+    Ok(Box::new(WasmMigration { side, transfer }))
 }
 
-impl Container {
-    /// Whether the container can migrate. A WebAssembly program must be an HTTP handler, or must have been built with
-    /// Asyncify, which lets the program save its own call stack.
-    pub fn can_migrate(&self) -> bool {
-        if self.is_linux() {
-            return self.settings.spec.network.virtual_network.is_none();
-        }
-        let is_prepared = self
-            .program
-            .as_ref()
-            .is_some_and(|it| it.exports(rayos_wasi::transit::ASYNCIFY_STATE));
-        // A container cannot migrate if it has volumes. Nor can it migrate if it is in a virtual network, because its
-        // address in that network belongs to one node.
-        let needs_its_node =
-            !self.volumes.is_empty() || self.settings.spec.network.virtual_network.is_some();
-        !needs_its_node && (self.settings.spec.process.is_handler || is_prepared)
+impl Migration for WasmMigration {
+    fn cancel(&mut self, why: String) {
+        self.transfer.failure.get_or_insert(why);
     }
 
-    /// Chooses the source address for a connection that the container opens to `to`. Returns the container's floating
-    /// address, so that the connection survives a migration. Returns `None` if `to` has no route back to that address,
-    /// or if the container has no floating address on this node.
-    pub(crate) fn floating_source(&self, to: IpAddr, cx: &KernelContext) -> Option<IpAddr> {
-        let network = cx.get::<Network>();
-        let is_node = network.stack().is_local_address(to)
-            || cx
-                .get::<Cluster>()
-                .peers()
-                .any(|it| it.address.address == to);
-        let has_route = network.is_floating(to) || (is_node && network.is_in_floating_subnet(to));
-        self.address
-            .filter(|own| has_route && network.stack().is_local_address(*own))
-    }
-}
-
-impl Migration {
-    fn step(&mut self, mut container: Option<&mut Container>, cx: &mut KernelContext) {
+    fn step(
+        &mut self,
+        table: &mut ContainerTable,
+        cx: &mut KernelContext,
+    ) -> Option<MigrationOutcome> {
         let Self { side, transfer } = self;
+        let name = transfer.ticket.names.first();
+        let mut container = name.and_then(|it| table.workload_mut(it));
         if transfer.failure.is_none() {
             let container = container.as_deref_mut();
             let stepped = match side {
@@ -207,7 +129,7 @@ impl Migration {
 
         let is_on_worker = container
             .as_ref()
-            .is_some_and(|it| matches!(it.instance, InstanceSlot::OnWorker(_)));
+            .is_some_and(|it| it.runtime_status().is_on_core);
         if !is_on_worker && let Some(why) = transfer.failure.take() {
             transfer
                 .wire
@@ -223,13 +145,11 @@ impl Migration {
             cx.with(Network::release_held_segments);
         }
 
-        if let Some(MigrationOutcome::Left(_) | MigrationOutcome::Missed(_)) = transfer.outcome {
-            transfer.must_remove = true;
-        }
         match transfer.outcome {
             None => transfer.flush(cx),
             Some(_) => transfer.wire.close(cx),
         }
+        transfer.outcome.take()
     }
 }
 
@@ -265,7 +185,7 @@ impl Transfer {
     /// Updates this node's routes, so that packets for the container's floating address go to the destination node. The
     /// rest of the cluster learns the new route later, from the scheduler.
     fn move_address(&self, container: &Container, cx: &mut KernelContext) {
-        let route = container.address.map(|it| (it, self.ticket.destination));
+        let route = container.network.address.map(|it| (it, self.destination));
         cx.get_mut::<Network>()
             .update_floating_routes(|routes| routes.extend(route));
         cx.with(Network::release_held_segments);
@@ -289,7 +209,7 @@ enum Stage {
 }
 
 #[derive(Default)]
-pub struct MigrationSource {
+struct MigrationSource {
     stage: Stage,
     passes: u32,
     /// Pages sent in the latest pass.
@@ -309,7 +229,17 @@ impl MigrationSource {
         let now = cx.now();
         transfer.wire.accept(transfer.ticket.other_node, cx)?;
         let message = transfer.receive(cx)?.map(|(message, _)| message);
-        let running = container.filter(|it| it.state == State::Running);
+        let running = match container {
+            Some(container) if container.state() == State::Running => Some(container),
+            // The destination owns the container, but has not yet reported that the program runs. While the copy here is
+            // in the state `Running`, its program stands still. In any other state this node might restart the copy, so
+            // have it removed now.
+            Some(container) if self.stage == Stage::HandedOver => {
+                container.role = Role::Placeholder;
+                None
+            }
+            _ => None,
+        };
 
         match (self.stage, message, running) {
             (Stage::HandedOver, Some(MigrationMessage::Running), _) => {
@@ -319,10 +249,7 @@ impl MigrationSource {
                     connections: self.links.used.len(),
                 })));
             }
-            // The destination now owns the container, but has not yet reported that the program runs. If the copy on
-            // this node is still in state `Running`, its program is frozen, and removing it can wait until that report.
-            // In any other state, this node might restart the copy, so remove it now.
-            (Stage::HandedOver, None, frozen) => transfer.must_remove = frozen.is_none(),
+            (Stage::HandedOver, None, _) => {}
             (_, _, None) => return Err(ENDED.into()),
             (
                 Stage::Offered,
@@ -341,7 +268,8 @@ impl MigrationSource {
             }
             (Stage::Sent, Some(MigrationMessage::Complete), Some(container)) => {
                 transfer.wire.send(&MigrationMessage::Commit, &[]);
-                container.links.reset_all(cx.get_mut::<Network>().tcp_mut());
+                let links = &mut container.wasm().ok_or(ENDED)?.links;
+                links.reset_all(cx.get_mut::<Network>().tcp_mut());
                 transfer.move_address(container, cx);
                 self.stage = Stage::HandedOver;
             }
@@ -370,8 +298,10 @@ impl MigrationSource {
         let now = cx.now();
         // `pipes` are the container's connections within this node, such as that of a health probe in progress. They
         // cannot migrate, so give them up to `STOPPED_TIMEOUT` to finish before the program is stopped.
-        let is_probed =
-            !container.links.pipes.is_empty() && now.since(transfer.progress_at) < STOPPED_TIMEOUT;
+        let has_pipes = container
+            .wasm()
+            .is_some_and(|it| !it.links.pipes.is_empty());
+        let is_probed = has_pipes && now.since(transfer.progress_at) < STOPPED_TIMEOUT;
         let Some(instance) = container.instance() else {
             return Ok(false);
         };
@@ -464,7 +394,8 @@ impl MigrationSource {
             return Ok(Stage::Copied);
         }
         let is_ready = transfer.probes.as_ref().is_some_and(|it| it.is_ready());
-        let (bytes, links) = container.save(is_ready, cx)?;
+        let saved = container.with_process(|it: &mut WasmProcess, own| it.save(own, is_ready, cx));
+        let (bytes, links) = saved.ok_or(ENDED)??;
         transfer.wire.send(&MigrationMessage::State, &bytes);
         self.links = links;
         Ok(Stage::Sent)
@@ -482,17 +413,18 @@ impl MigrationSource {
         }
         if let Some(container) = container {
             let now = cx.now();
-            container
-                .links
-                .restore(now, &self.links, cx.get_mut::<Network>().tcp_mut());
+            let tcp = cx.get_mut::<Network>().tcp_mut();
+            if let Some(process) = container.wasm() {
+                process.links.restore(now, &self.links, tcp);
+            }
             transfer.resume_probes(container);
-            container.thaw(now);
+            container.resume_program(now);
         }
         MigrationOutcome::Kept(why)
     }
 }
 
-pub enum MigrationDestination {
+enum MigrationDestination {
     /// The program is being loaded.
     Starting,
     Receiving,
@@ -512,12 +444,17 @@ impl MigrationDestination {
         cx: &mut KernelContext,
     ) -> Result<(), ProgramError> {
         let container = container.ok_or(ENDED)?;
-        match (&*self, container.state) {
+        match (&*self, container.state()) {
             (Self::Starting, State::Starting) => return Ok(()),
             (Self::Starting, State::Running) => self.send_hello(transfer, container, cx)?,
             (_, State::Running) => {}
             (_, State::Paused | State::Stopping) => return Err(ENDED.into()),
-            _ => return Err(format!("at the destination: {}", container.exit_reason)),
+            _ => {
+                return Err(format!(
+                    "at the destination: {}",
+                    container.lifecycle.reason()
+                ));
+            }
         }
 
         while !matches!(self, Self::Resuming { .. }) {
@@ -604,13 +541,15 @@ impl MigrationDestination {
                 // Start buffering the TCP segments for the container now. Segments that the source forwards may arrive
                 // before `Commit`, and this node restores the container's connections only at `Commit`.
                 cx.get_mut::<Network>()
-                    .hold_segments(container.address.ok_or(ENDED)?);
+                    .hold_segments(container.network.address.ok_or(ENDED)?);
                 transfer.wire.send(&MigrationMessage::Complete, &[]);
             }
             (Self::Complete(saved), MigrationMessage::Commit, _) => {
                 transfer.resume_probes(container);
-                let broken = container.restore(now, *saved, cx.get_mut::<Network>().tcp_mut());
-                container.thaw(now);
+                let tcp = cx.get_mut::<Network>().tcp_mut();
+                let restore = |it: &mut WasmProcess, own: &mut _| it.restore(now, own, *saved, tcp);
+                let broken = container.with_process(restore).ok_or(ENDED)?;
+                container.resume_program(now);
                 transfer.move_address(container, cx);
                 *self = Self::Resuming { broken };
             }

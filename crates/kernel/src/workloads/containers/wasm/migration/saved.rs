@@ -8,22 +8,25 @@ use super::wire::{STATE_COPIES, encode};
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::Lookup;
-use crate::workloads::containers::container::{Container, InstanceSlot};
-use crate::workloads::containers::network::links::{ConnectionLinks, Link, Pipe};
+use crate::workloads::containers::container::Container;
+use crate::workloads::containers::network::links::Pipe;
 use crate::workloads::containers::wasm::handler::HandlerClients;
+use crate::workloads::containers::wasm::links::{ConnectionLinks, Link};
+use crate::workloads::containers::wasm::process::WasmProcess;
 use crate::workloads::containers::wasm::program::{Instance, ProgramError};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
+use rayos_reconciler::SavedLifecycle;
 use rayos_socket::packet::Endpoint;
 use rayos_tcp::{SavedConnection, SavedPort, Tcp};
 use rayos_wasi::transit::{MigrationGoal, SavedCall};
 use rayos_wasi::{DialState, Errno, SavedWasiContext};
 use serde::{Deserialize, Serialize};
 
-/// The data that `Container::save` encodes.
+/// The data that `WasmProcess::save` encodes.
 pub type SavedContainer = (
     SavedWasiContext,
     Option<HandlerClients>,
@@ -38,8 +41,7 @@ pub struct SavedMetadata {
     peers: Vec<Ipv4Addr>,
     /// The indexes, in the program's WASI connection table, of the connections that cannot migrate.
     broken: Vec<usize>,
-    uptime_ns: u64,
-    restarts: u32,
+    lifecycle: SavedLifecycle,
     is_ready: bool,
 }
 
@@ -111,21 +113,36 @@ impl ConnectionLinks {
 }
 
 impl Container {
-    pub fn instance(&mut self) -> Option<&mut Instance> {
-        match &mut self.instance {
-            InstanceSlot::Idle(instance) => Some(instance),
-            _ => None,
-        }
+    pub(super) fn wasm(&mut self) -> Option<&mut WasmProcess> {
+        self.process_as_mut()
+    }
+
+    pub(super) fn instance(&mut self) -> Option<&mut Instance> {
+        self.wasm()?.stage.instance()
     }
 
     /// Lets the program run at once, even if it is over its CPU limit, so that the limit does not extend the downtime.
-    pub(super) const fn run_now(&mut self, now: Instant) {
-        self.due = Some(now);
-        self.throttled_until = now;
+    pub(super) fn run_now(&mut self, now: Instant) {
+        if let Some(process) = self.wasm() {
+            process.due = Some(now);
+            process.throttled_until = now;
+        }
+    }
+
+    /// Registers the credential of a program that has migrated to this node. The program still has `secret` in its
+    /// memory, so the credential must stay the same.
+    pub(super) fn adopt_credential(&mut self, secret: &str, cx: &mut KernelContext) {
+        let variables = self.issue_credential(secret, cx);
+        if let Some(instance) = self.instance() {
+            let environment = instance.wasi_mut().environment.iter_mut();
+            for (old, new) in environment.zip(variables) {
+                *old = new;
+            }
+        }
     }
 
     /// Resumes the program after it was stopped.
-    pub(super) fn thaw(&mut self, now: Instant) {
+    pub(super) fn resume_program(&mut self, now: Instant) {
         let Some(instance) = self.instance() else {
             return;
         };
@@ -137,19 +154,22 @@ impl Container {
         }
         self.run_now(now);
     }
+}
 
+impl WasmProcess {
     /// Saves the container's state. Returns the encoded state, and the saved TCP connections.
     ///
     /// The connections are removed from the node's TCP stack, so the caller must restore them if the migration fails.
     /// From now on, the node buffers the TCP segments that arrive for the container's address.
     pub(super) fn save(
         &mut self,
+        container: &Container,
         is_ready: bool,
         cx: &mut KernelContext,
     ) -> Result<(Vec<u8>, SavedLinks), ProgramError> {
         let now = cx.now();
         let spare_bytes = cx.spare_heap_bytes();
-        let (InstanceSlot::Idle(instance), Some(address)) = (&mut self.instance, self.address)
+        let (Some(instance), Some(address)) = (self.stage.instance(), container.network.address)
         else {
             return Err(super::ENDED.into());
         };
@@ -171,38 +191,43 @@ impl Container {
         }
 
         network.hold_segments(address);
-        let ports = Vec::from_iter(self.settings.node_ports());
+        let ports = Vec::from_iter(container.settings.node_ports());
         let links = self.links.save(now, address, &ports, network.tcp_mut());
 
         let pipes = self.links.pipes.iter().map(|(slot, _)| *slot);
         let wasi = instance.wasi_mut();
         let metadata = SavedMetadata {
             call: wasi.transit.as_ref().and_then(|it| it.call.clone()),
-            resolved: self.outgoing.resolved.clone(),
-            peers: self.outgoing.peers.clone(),
+            resolved: container.network.outgoing.resolved.clone(),
+            peers: container.network.outgoing.peers.clone(),
             broken: pipes
                 .chain(self.links.streams.iter().map(|it| it.slot))
                 .collect(),
-            uptime_ns: now.since(self.started).as_nanos(),
-            restarts: self.restarts,
+            lifecycle: container.lifecycle.save(now),
             is_ready,
         };
 
         let mut bytes = encode(&wasi.save());
         let clients = instance.handler().map(|it| &it.clients);
         bytes.extend(encode(&(clients, &links, metadata)));
-        if let Some(credential) = &self.credential {
+        if let Some(credential) = &container.credential {
             bytes.extend(encode(&credential.secret));
         }
         Ok((bytes, links))
     }
 
     /// Restores a saved container, and returns the number of connections that were broken.
-    pub(super) fn restore(&mut self, now: Instant, saved: SavedContainer, tcp: &mut Tcp) -> usize {
+    pub(super) fn restore(
+        &mut self,
+        now: Instant,
+        container: &mut Container,
+        saved: SavedContainer,
+        tcp: &mut Tcp,
+    ) -> usize {
         let (wasi, clients, links, metadata) = saved;
         self.links.reset_all(tcp);
 
-        if let InstanceSlot::Idle(instance) = &mut self.instance {
+        if let Some(instance) = self.stage.instance() {
             if let Some((handler, clients)) = instance.handler().zip(clients) {
                 handler.adopt_clients(now, clients);
             }
@@ -224,15 +249,14 @@ impl Container {
         }
 
         if metadata.is_ready {
-            for probe in &mut self.probes.0 {
+            for probe in &mut container.probes.0 {
                 probe.record_result(now, true);
             }
         }
 
-        self.restarts = metadata.restarts;
-        self.outgoing.resolved = metadata.resolved;
-        self.outgoing.peers = metadata.peers;
-        self.started = Instant::from_nanos(now.as_nanos().saturating_sub(metadata.uptime_ns));
+        container.lifecycle.on_migrated(now, metadata.lifecycle);
+        container.network.outgoing.resolved = metadata.resolved;
+        container.network.outgoing.peers = metadata.peers;
 
         let lost_links = self.links.restore(now, &links, tcp);
         metadata.broken.len() + lost_links

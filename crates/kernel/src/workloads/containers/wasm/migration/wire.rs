@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The protocol version. Increment it whenever a type changes that is sent between the nodes, such as `SavedContainer`.
-pub const VERSION: u32 = 3;
+pub const VERSION: u32 = 4;
 /// Size of each message's length prefix.
 const LENGTH_BYTES: usize = 4;
 /// The number of copies of a container's state that are in memory while it is encoded or decoded.

@@ -2,7 +2,7 @@
 //!
 //! Limits: a session buffers one query and two answers.
 
-use super::links::Pipe;
+use crate::workloads::containers::network::links::Pipe;
 use alloc::vec::Vec;
 
 const LENGTH_BYTES: usize = 2;

@@ -1,0 +1,130 @@
+//! Freezes containers while the node has no lease from the cluster.
+//!
+//! The reconciler fences a container, and later either lifts the fence or kills the container. A fence freezes the
+//! container, its `exec` commands, and the other containers in its sandbox.
+//!
+//! A freeze is not reported to the cluster: a report arrives only when the freeze is about to end, and would take the
+//! container out of service just then.
+//!
+//! Invariant: a frozen container neither starts nor runs, and none of its deadlines passes.
+
+use super::ContainerTable;
+use super::container::Container;
+use crate::cluster::timeline::{self, EventKind};
+use crate::subsystem::KernelContext;
+use alloc::format;
+use alloc::vec::Vec;
+use rayos_base::time::Instant;
+use rayos_objects::catalog::CatalogTable;
+use rayos_objects::volume::VolumeAttachment;
+use rayos_reconciler::{Exit, State};
+
+/// The ends of the sentences with which the timeline records a pause and a kill.
+const PAUSE_REASON: &str = "because the node has lost its lease";
+pub(super) const KILL_REASON: &str = "because the node had lost its lease, and could not resume it";
+const VOLUME_CHANGED: &str =
+    "a volume was attached elsewhere or restored while the container was paused";
+
+impl ContainerTable {
+    /// Freezes and thaws containers and their sandboxes as the fences require. After a fence has changed or a container
+    /// was killed, this must be called before anything runs again.
+    pub(crate) fn apply_fences(&mut self, cx: &mut KernelContext) {
+        for container in &mut self.all {
+            let is_fenced = container.is_fenced();
+            if let Some(process) = &mut container.process {
+                process.set_fenced(is_fenced, cx);
+            }
+        }
+        self.machines.apply_fences(cx);
+
+        self.has_frozen = false;
+        for index in 0..self.all.len() {
+            let container = &self.all[index];
+            let parent = container.settings.parent.as_ref();
+            let owner = parent.and_then(|it| self.get(it)).unwrap_or(container);
+            if owner.is_fenced() || owner.process.as_ref().is_some_and(|it| it.shares_fence()) {
+                self.has_frozen = true;
+                self.all[index].freeze(cx);
+            } else {
+                self.all[index].thaw(cx);
+            }
+        }
+    }
+}
+
+impl Container {
+    pub const fn is_fenced(&self) -> bool {
+        self.fence.is_some()
+    }
+
+    /// Fences the container. `catalog` is that of the distributed volumes, at the plan's position in the log.
+    pub(crate) fn fence(&mut self, catalog: Option<&CatalogTable>) {
+        self.fence = Some(self.attachments(catalog));
+    }
+
+    /// Lifts the fence. If the attachments of the volumes have changed, the program's caches no longer match the
+    /// volumes, so the program is killed and restarts. A container that is starting or has ended may have its volumes
+    /// mounted too.
+    pub(crate) fn lift_fence(&mut self, now: Instant, catalog: Option<&CatalogTable>) {
+        // The reconciler asks again in its next round.
+        if self.runtime_status().is_on_core {
+            return;
+        }
+
+        let current = self.attachments(catalog);
+        let before = self.fence.take().unwrap_or_default();
+        if before.iter().all(|it| current.contains(it)) {
+            return;
+        }
+
+        if let Some(process) = &mut self.process {
+            process.abandon_volumes(VOLUME_CHANGED);
+        }
+        if self.is_serving() || self.state() == State::Starting {
+            self.end(now, Exit::failed(VOLUME_CHANGED));
+        }
+    }
+
+    /// Returns the current attachments of the container's distributed volumes.
+    fn attachments(&self, catalog: Option<&CatalogTable>) -> Vec<VolumeAttachment> {
+        let names = self.program.iter().flat_map(|it| it.block_volumes(self));
+        names
+            .filter_map(|it| VolumeAttachment::read(catalog?, &it))
+            .collect()
+    }
+
+    /// The container's state as users see it.
+    pub(super) fn shown_state(&self) -> State {
+        match self.state() {
+            State::Running if self.lifecycle.is_frozen() => State::Paused,
+            state => state,
+        }
+    }
+
+    fn freeze(&mut self, cx: &KernelContext) {
+        if self.lifecycle.freeze(cx.now(), self.is_fenced()) {
+            self.probes.cancel();
+            self.record_freeze(cx, EventKind::Paused, PAUSE_REASON);
+        }
+    }
+
+    fn thaw(&mut self, cx: &KernelContext) {
+        let Some(span) = self.lifecycle.thaw(cx.now()) else {
+            return;
+        };
+        self.probes.postpone(span);
+        if let Some(process) = &mut self.process {
+            process.postpone(span);
+        }
+        self.record_freeze(cx, EventKind::Resumed, &format!("after {span}"));
+    }
+
+    fn record_freeze(&self, cx: &KernelContext, kind: EventKind, detail: &str) {
+        if self.is_serving() && self.settings.parent.is_none() {
+            let name = &self.settings.name;
+            let node = cx.config.current().node();
+            let text = format!("{} {name} on node {node} {detail}", kind.name());
+            timeline::record(cx, self.timeline_event(kind, text));
+        }
+    }
+}

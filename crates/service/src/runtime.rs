@@ -1,0 +1,87 @@
+//! The runtimes, and the features in which they differ.
+//!
+//! Code that must treat runtimes differently asks for a feature, and not for the runtime. So a new runtime needs one
+//! more entry here, and no change where the features are used.
+
+use rayos_base::time::Duration;
+
+/// What executes a workload.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum RuntimeKind {
+    #[default]
+    Wasm,
+    /// A Linux container, which runs in a sandbox.
+    Linux,
+    Vm,
+}
+
+/// The file system that a runtime puts on a container's volumes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum VolumeFormat {
+    /// The node's own file system, which the node mounts.
+    Native,
+    Ext4,
+}
+
+pub struct RuntimeFeatures {
+    /// Whether a workload has its own TCP/IP stack. The node then routes packets to all of its ports. Otherwise the node
+    /// listens and connects on its behalf, and only on the declared ports.
+    pub has_network_stack: bool,
+    /// Whether the node sees a workload's connections, and so can wait for their end before a stop.
+    pub shows_clients: bool,
+    pub volume_format: VolumeFormat,
+    /// Whether a workload takes memory from its node as it needs it. Its limit is then optional, and can change while it
+    /// runs. Otherwise the whole limit is reserved at the start.
+    pub has_elastic_memory: bool,
+    /// Whether a fence ends a migration, and leaves the workload on its source. Otherwise a workload whose node loses
+    /// the lease during a migration is killed.
+    pub fence_ends_migration: bool,
+    /// How long a program may take to become ready. After that, the rollout of its service fails.
+    pub ready_timeout: Duration,
+    /// How often a health check runs until it first passes.
+    pub start_interval: Duration,
+    /// How often a container of a Compose project may crash and restart before it is reported as failed.
+    pub startup_retries_max: u32,
+}
+
+const WASM: RuntimeFeatures = RuntimeFeatures {
+    has_network_stack: false,
+    shows_clients: true,
+    volume_format: VolumeFormat::Native,
+    has_elastic_memory: false,
+    fence_ends_migration: false,
+    ready_timeout: Duration::from_secs(60),
+    start_interval: Duration::from_secs(1),
+    startup_retries_max: 0,
+};
+
+const LINUX: RuntimeFeatures = RuntimeFeatures {
+    has_network_stack: true,
+    shows_clients: true,
+    volume_format: VolumeFormat::Ext4,
+    has_elastic_memory: true,
+    fence_ends_migration: true,
+    // A database may be initialising its volume, and ending the container halfway would leave the volume broken.
+    ready_timeout: Duration::from_secs(15 * 60),
+    // This is Docker's default.
+    start_interval: Duration::from_secs(5),
+    // Many applications crash until their database accepts connections. These restarts take about a minute.
+    startup_retries_max: 6,
+};
+
+/// A virtual machine has neither a container's volumes nor probes.
+const VM: RuntimeFeatures = RuntimeFeatures {
+    has_network_stack: true,
+    shows_clients: false,
+    ..WASM
+};
+
+impl RuntimeKind {
+    pub const fn features(self) -> &'static RuntimeFeatures {
+        match self {
+            Self::Wasm => &WASM,
+            Self::Linux => &LINUX,
+            Self::Vm => &VM,
+        }
+    }
+}
