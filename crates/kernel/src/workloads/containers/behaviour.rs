@@ -36,7 +36,7 @@ impl Container {
     pub(crate) fn lasting_name(&self, config: &Configuration) -> Name {
         let settings = &self.settings;
         let resource = ServiceResource::get(config, settings.binding(), settings.service());
-        let record = resource.and_then(|it| it.container);
+        let record = resource.and_then(|it| it.kind.into_record());
         let of_compose = record.and_then(|it| settings.compose_service(&it.labels));
         of_compose.unwrap_or_else(|| settings.service().clone())
     }

@@ -173,7 +173,7 @@ fn restart(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
 
     let name = call.arguments[0];
     let resource = ServiceResource::get(cx.config.current(), binding_of(call, cx), name);
-    if resource.is_some_and(|it| it.cron.is_some()) {
+    if resource.is_some_and(|it| it.kind.job().is_some()) {
         return Err(format!("{name} is a job; use cron run").into());
     }
 

@@ -486,12 +486,16 @@ pub(crate) fn revise(
 
     let service = Service { replicas, template };
     let mut resource = ServiceResource::new(&service)?;
-    resource.container = old.as_ref().and_then(|it| it.container.clone());
+    if let Some(record) = old.as_ref().and_then(|it| it.kind.record()) {
+        resource.kind = resource.kind.with_record(record.clone())?;
+    }
     if definition.replicas.is_none() {
         resource.stopped = old.as_ref().and_then(|it| it.stopped);
     }
-    if let Some(job) = &definition.job {
-        resource.set_job(job.clone(), old.as_ref());
+    if let Some(mut job) = definition.job.clone() {
+        let old_job = old.as_ref().and_then(|it| it.kind.job());
+        job.paused = old_job.is_some_and(|it| it.paused);
+        resource.kind = resource.kind.with_job(job)?;
         // Compare the resources rather than the templates, because a template includes neither a job's schedule nor its
         // `exec` setting.
         change = match &old {

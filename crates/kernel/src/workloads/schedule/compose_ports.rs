@@ -70,7 +70,7 @@ impl PortTable {
                 add(
                     service.settings,
                     is_dormant,
-                    resource.container.unwrap_or_default().labels,
+                    resource.kind.into_record().unwrap_or_default().labels,
                 );
             }
         }

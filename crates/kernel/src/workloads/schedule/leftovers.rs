@@ -97,7 +97,7 @@ fn stale_roots(inventory: &Inventory, cx: &KernelContext) -> Vec<VolumeName> {
 fn retained_ids(config: &Configuration) -> Vec<String> {
     let services = ServiceResource::all(config, Binding::Cluster);
     services
-        .filter_map(|(_, it)| Some(it.container?.id))
+        .filter_map(|(_, it)| Some(it.kind.into_record()?.id))
         .collect()
 }
 

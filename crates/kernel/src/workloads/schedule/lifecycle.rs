@@ -22,7 +22,9 @@ use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::images::defaults;
 pub(crate) use crate::workloads::containers::service::record::ContainerRecord;
-use crate::workloads::containers::service::{ReplicaChange, ServiceDefinition, ServiceResource};
+use crate::workloads::containers::service::{
+    ReplicaChange, ServiceDefinition, ServiceKind, ServiceResource,
+};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -224,7 +226,7 @@ async fn run(
         number = record.run;
         resource.replicas = 1;
         resource.stopped = None;
-        resource.container = Some(record);
+        resource.kind = resource.kind.with_record(record).map_err(Failure::from)?;
         resource.put(config, Binding::Cluster, &view.service);
         Ok(())
     })
@@ -339,7 +341,7 @@ pub(crate) async fn stop(
     let mut change = change.clone();
     change.has_quota = false;
     edit_resource(cx, &change, view, &|mut resource| {
-        if let Some(record) = &mut resource.container {
+        if let ServiceKind::Retained { record, .. } = &mut resource.kind {
             record.stop = Some(options);
         }
         resource.with_replica(view.number, ReplicaChange::Stop)
@@ -399,7 +401,7 @@ pub(crate) async fn remove_duplicate(
     configure(cx, change, Binding::Cluster, &mut |config, _| {
         retained_resource(config, view)?;
         let has_survivor = ServiceResource::all(config, Binding::Cluster)
-            .any(|(_, it)| it.container.is_some_and(|record| record.id == survivor));
+            .any(|(_, it)| it.kind.record().is_some_and(|record| record.id == survivor));
         if !has_survivor {
             return Err(Failure::from("another client is changing the project; try again").into());
         }
@@ -564,7 +566,7 @@ async fn edit_resource(
 /// has since got the service's name.
 fn resource_of(config: &Configuration, view: &ContainerView) -> LifecycleResult<ServiceResource> {
     let resource = ServiceResource::get(config, view.binding(), &view.service);
-    let is_same = |resource: &ServiceResource| match &resource.container {
+    let is_same = |resource: &ServiceResource| match resource.kind.record() {
         Some(record) => record.id == view.id,
         None => view.kind != ContainerKind::Retained,
     };
@@ -583,7 +585,11 @@ fn retained_resource(
         .into());
     }
     let resource = resource_of(config, view)?;
-    let record = resource.container.clone().ok_or(LifecycleError::Removed)?;
+    let record = resource
+        .kind
+        .record()
+        .ok_or(LifecycleError::Removed)?
+        .clone();
     Ok((resource, record))
 }
 
@@ -598,7 +604,7 @@ fn put(
     let mut resource = ServiceResource::new(&Service { replicas, template })?;
     resource.stopped =
         ServiceResource::get(config, Binding::Cluster, name).and_then(|it| it.stopped);
-    resource.container = Some(record);
+    resource.kind = resource.kind.with_record(record)?;
     resource.put(config, Binding::Cluster, name);
     Ok(())
 }
@@ -613,7 +619,7 @@ fn check_name_is_unlisted(cx: &mut TaskContext, name: &str) -> LifecycleResult {
 
 fn check_name_is_free(config: &Configuration, name: &str) -> LifecycleResult {
     let resources = ServiceResource::all(config, Binding::Cluster);
-    let mut records = resources.filter_map(|(_, it)| it.container);
+    let mut records = resources.filter_map(|(_, it)| it.kind.into_record());
     if records.any(|it| it.name == name) {
         return Err(LifecycleError::NameInUse(name.into()));
     }

@@ -52,7 +52,7 @@ fn service_logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
         return Err("the service runs virtual machines; see vm console on their nodes".into());
     }
     let mut source = definition.settings.log_selector(binding);
-    source.container = resource.container.map(|it| key_of(&it.id));
+    source.container = resource.kind.record().map(|it| key_of(&it.id));
     show(cx, source, options, None)
 }
 

@@ -324,7 +324,7 @@ pub(super) fn compose_containers<'a>(
 pub(super) fn container_names(config: &Configuration) -> NamesByService {
     let mut all = SortedMap::new();
     for (service, resource) in ServiceResource::all(config, Binding::Cluster) {
-        if let Some(record) = &resource.container
+        if let Some(record) = resource.kind.record()
             && let Ok(definition) = resource.definition(config, Binding::Cluster, service)
         {
             let compose_service = definition.settings.compose_service(&record.labels);

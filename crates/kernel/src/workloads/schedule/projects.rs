@@ -18,7 +18,7 @@ use crate::storage::commands::volumes::FORCE;
 use crate::storage::volume_client::is_distributed;
 use crate::subsystem::*;
 use crate::workloads::containers::service::record::is_one_off;
-use crate::workloads::containers::service::{ServiceResource, settings_of};
+use crate::workloads::containers::service::{ServiceKind, ServiceResource, settings_of};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
     ContainerSettings, ProjectCatalog, ProjectVolume, Rehearsal, command_task, confirm,
@@ -273,7 +273,7 @@ fn binding_of_unmounted(cx: &KernelContext, volume: &ProjectVolume) -> Binding {
 /// Makes a crashed service, which has no replica to stop, count as stopped on purpose. A new request does that.
 fn acknowledge_crash(config: &mut Configuration, state: &ScheduleState, name: &str) {
     if let Some(mut service) = ServiceResource::get(config, Binding::Cluster, name)
-        && let Some(record) = &mut service.container
+        && let ServiceKind::Retained { record, .. } = &mut service.kind
     {
         record.run = state.next_request(name, record.run);
         service.put(config, Binding::Cluster, name);
@@ -288,7 +288,7 @@ fn replicas_to_start(
     name: &str,
     service: &ServiceResource,
 ) -> Option<usize> {
-    let Some(record) = &service.container else {
+    let Some(record) = service.kind.record() else {
         return service.stopped;
     };
     let retained = state.plan.retained.get(name);
@@ -414,7 +414,7 @@ impl Project {
                     let is_unfinished = completed.count() < service.replicas;
                     service.stopped = is_unfinished.then_some(service.replica_numbers().len());
                     service.replicas = 0;
-                    if let Some(record) = &mut service.container {
+                    if let ServiceKind::Retained { record, .. } = &mut service.kind {
                         record.stop = None;
                     }
                     service.put(config, binding, name);

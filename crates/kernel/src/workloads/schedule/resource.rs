@@ -411,7 +411,7 @@ fn read_jobs(
     let mut job_settings = Vec::new();
     let mut jobs = SortedMap::new();
     for (name, resource) in ServiceResource::all(config, Binding::Cluster) {
-        let Some(settings) = &resource.cron else {
+        let Some(settings) = resource.kind.job() else {
             continue;
         };
         // Skip a job with an invalid definition. `read_services` reports the error.
@@ -445,7 +445,7 @@ fn read_services(
     let mut from_compose = Vec::new();
     for (name, resource) in ServiceResource::all(config, binding) {
         let definition = resource.definition(config, binding, name);
-        if let (Ok(definition), Some(record)) = (&definition, &resource.container) {
+        if let (Ok(definition), Some(record)) = (&definition, resource.kind.record()) {
             from_compose.extend(compose_container(name, &definition.settings, record));
         }
 
@@ -454,7 +454,7 @@ fn read_services(
             Ok(definition) => definition.settings.spec.lifecycle.restart,
             Err(_) => RestartPolicy::Never,
         };
-        let request = resource.container.as_ref().map(|record| RunRequest {
+        let request = resource.kind.record().map(|record| RunRequest {
             container: key_of(&record.id),
             number: record.run,
             has_restart_policy: restart != RestartPolicy::Never,
@@ -478,7 +478,7 @@ fn read_services(
 
         services.push(ConfiguredService {
             name: name.into(),
-            replicas: if resource.cron.is_some() {
+            replicas: if resource.kind.job().is_some() {
                 0
             } else {
                 resource.replicas

@@ -109,7 +109,7 @@ impl ContainerView {
         }
 
         let numbers = resource.replica_numbers();
-        if let Some(record) = resource.container {
+        if let Some(record) = resource.kind.into_record() {
             return Some(vec![Self {
                 id: record.id,
                 name: record.name,

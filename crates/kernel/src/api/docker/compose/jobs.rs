@@ -188,7 +188,7 @@ pub(super) async fn remove_obsolete(
         let is_own = resource.spec.project.as_ref() == Some(project) && project.owns(name);
         let mut jobs = services.iter().filter(|it| it.request.job.is_some());
         let is_spared = spared.iter().any(|it| it.as_str() == name);
-        resource.cron.is_some()
+        resource.kind.job().is_some()
             && is_own
             && !is_spared
             && jobs.all(|it| it.full_name.as_str() != name)

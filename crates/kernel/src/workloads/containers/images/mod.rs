@@ -275,8 +275,7 @@ pub(crate) fn resolve_reference(config: &Configuration, text: &str) -> Result<Im
 /// services that are bound to that node. `config` is the configuration as that node sees it.
 pub(crate) fn configured_digests(config: &Configuration) -> SortedSet<Digest> {
     let used = ServiceResource::all(config, Binding::Node)
-        .filter_map(|(_, container)| container.image)
-        .filter_map(|reference| resolve_reference(config, &reference).ok());
+        .filter_map(|(_, container)| resolve_reference(config, container.kind.image()?).ok());
     let digests = all(config).chain(used).map(|it| it.digest);
     digests.chain(KeptVersions::all_programs(config)).collect()
 }

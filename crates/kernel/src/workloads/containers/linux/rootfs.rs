@@ -38,7 +38,7 @@ fn retained_id(cx: &KernelContext, settings: &ContainerSettings) -> Option<Strin
         .config
         .current()
         .get::<ServiceResource>(settings.service())?;
-    Some(service.container?.id)
+    Some(service.kind.into_record()?.id)
 }
 
 /// Returns the root disk of a retained container, or `None` for any other container.

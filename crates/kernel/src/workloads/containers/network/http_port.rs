@@ -7,9 +7,9 @@
 //! Invariant: a service in a Compose project or a Docker network gets requests from the mesh only if it has
 //! `--http-port`. Exposing a port is not enough, because Docker keeps exposed ports private.
 
-use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::service::record::{Labels, compose_service};
 use crate::workloads::containers::service::settings::ContainerSettings;
+use crate::workloads::containers::service::{ServiceKind, ServiceResource};
 use crate::workloads::name::Name;
 use alloc::format;
 use alloc::string::String;
@@ -145,12 +145,12 @@ pub(crate) fn add_to_mesh(
 ) -> Result<Option<ServedPort>, Failure> {
     let mut members = Vec::new();
     for (key, resource) in
-        ServiceResource::all(config, Binding::Cluster).filter(|(_, it)| it.image.is_some())
+        ServiceResource::all(config, Binding::Cluster).filter(|(_, it)| it.kind.image().is_some())
     {
         let Ok(definition) = resource.definition(config, Binding::Cluster, key) else {
             continue;
         };
-        let record = resource.container.as_ref();
+        let record = resource.kind.record();
         let service = record.and_then(|it| definition.settings.compose_service(&it.labels));
         if service.as_deref().unwrap_or(key) == name {
             members.push((resource, definition.settings));
@@ -170,7 +170,7 @@ pub(crate) fn add_to_mesh(
     forget_unrouted(config);
     let mut needs_restart = false;
     for (mut resource, mut settings) in members {
-        if resource.container.is_some() {
+        if resource.kind.record().is_some() {
             config.put(name, &HttpPortResource { port });
         }
         if settings.served_port() == Some(port) {
@@ -182,7 +182,7 @@ pub(crate) fn add_to_mesh(
         resource.spec.network = settings.spec.network;
         // A container that was created through the Docker API does not restart when its options change, so it would not
         // open the new port. Force a restart by incrementing `run`, which counts the requests to start the container.
-        if let Some(record) = &mut resource.container
+        if let ServiceKind::Retained { record, .. } = &mut resource.kind
             && resource.replicas > 0
         {
             record.run = record.run.saturating_add(1);

@@ -156,7 +156,7 @@ impl RenamedProject<'_> {
         let mut places = Vec::new();
         for service in &self.contents.services {
             let resource = self.saved.get::<ServiceResource>(&service.key.name);
-            let Some(record) = resource.and_then(|it| it.container) else {
+            let Some(record) = resource.and_then(|it| it.kind.into_record()) else {
                 continue;
             };
             let mounts = service.settings.spec.mounts.volumes.iter();

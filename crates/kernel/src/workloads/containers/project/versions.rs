@@ -12,9 +12,9 @@ use super::contents::{ConfiguredService, ProjectCatalog};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::containers::images::{self, Image, ImageResource};
 use crate::workloads::containers::secrets::Secret;
-use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::service::record::{is_one_off, service_with_container};
 use crate::workloads::containers::service::resource::remove_everywhere;
+use crate::workloads::containers::service::{ServiceKind, ServiceResource};
 use crate::workloads::containers::volumes::backup::ProjectParts;
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use alloc::format;
@@ -204,14 +204,14 @@ impl ProjectVersion {
             let Some(mut service) = service_at(config, key) else {
                 continue;
             };
-            let record = service.container.as_ref();
+            let record = service.kind.record();
             if record.is_some_and(|it| is_one_off(&it.labels)) {
                 continue;
             }
 
             // A configuration file may refer to an image only by its name, which a pull gives to another program.
-            if service.image.is_some() {
-                service.image = Some(images::pinned_reference(&settings.image, &settings.digest));
+            if let Some(image) = service.kind.image_mut() {
+                *image = images::pinned_reference(&settings.image, &settings.digest);
                 version.images.push(Image {
                     name: settings.image.clone(),
                     digest: settings.digest,
@@ -354,7 +354,7 @@ fn stop(service: &mut ServiceResource) {
         service.stopped = Some(service.replica_numbers().len());
         service.replicas = 0;
     }
-    if let Some(record) = &mut service.container {
+    if let ServiceKind::Retained { record, .. } = &mut service.kind {
         record.run = record.run.min(1);
         record.stop = None;
     }
@@ -364,9 +364,9 @@ fn stop(service: &mut ServiceResource) {
 /// remembers the count. It would ignore a request to restart that has a lower number, and take a higher number for the
 /// request of a client.
 pub(crate) fn keep_run_count(before: &Configuration, draft: &mut Configuration, key: &ResourceKey) {
-    if let Some(old) = service_at(before, key).and_then(|it| it.container)
+    if let Some(old) = service_at(before, key).and_then(|it| it.kind.into_record())
         && let Some(mut service) = service_at(draft, key)
-        && let Some(record) = &mut service.container
+        && let ServiceKind::Retained { record, .. } = &mut service.kind
         && record.id == old.id
     {
         record.run = old.run;
@@ -384,7 +384,7 @@ fn check_names_are_free(
     let holder = if config.raw(key).is_some() {
         Some(key.name.clone())
     } else {
-        let record = saved.container;
+        let record = saved.kind.into_record();
         record.and_then(|it| service_with_container(config, &it.name))
     };
     match holder {

@@ -15,18 +15,20 @@
 //! that runs on a schedule.
 
 pub(super) mod docker_syntax;
+mod kind;
 pub(crate) mod record;
 pub(super) mod resource;
 pub(crate) mod settings;
 
-use self::record::ContainerRecord;
+use self::kind::CANNOT_BE_RETAINED;
+pub(crate) use self::kind::ServiceKind;
 use self::resource::node_views;
 use self::settings::{ContainerSettings, NAME_OPTION, take_options};
 use super::images::{ImageResource, image_with_digest, pinned_reference, resolve_reference};
 use crate::workloads::vm::settings::{OPTIONS as VM_OPTIONS, VmSettings};
 use alloc::format;
 use alloc::rc::Rc;
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cell::OnceCell;
@@ -52,8 +54,7 @@ pub(crate) const REPLICAS_OPTION: &[OptionSpec<Option<usize>>] = choices! { it, 
 const DEFAULT_MEMORY_BYTES: u64 = 2 << 20;
 const VOLUMES_STAY: &str = "a virtual machine with a disk, even a distributed one, must be pinned to a node; add --node NUMBER";
 
-/// A service as the configuration stores it. Its replicas are virtual machines if `vm` is set, and containers
-/// otherwise.
+/// A service as the configuration stores it.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ServiceResource {
     #[serde(default = "one")]
@@ -67,14 +68,8 @@ pub(crate) struct ServiceResource {
     /// The number that Docker clients see for each replica, such as the 2 in `shop-web-2`. `None` stands for 1, 2, 3
     /// and so on. See `replica_numbers`.
     numbers: Option<Vec<usize>>,
-    /// Set if the service is retained: it stands for one Docker container, which stays on its node after it exits.
-    pub container: Option<ContainerRecord>,
-    /// The schedule, if the service is a job. A job runs only at the scheduled times, and never while `replicas` is 0.
-    pub cron: Option<JobSettings>,
-    /// Either `NAME:TAG`, which means whichever image currently has that name, or `NAME:TAG@sha256:DIGEST`.
-    pub image: Option<String>,
-    /// The options of `vm create`.
-    pub vm: Option<OptionMap>,
+    #[serde(flatten)]
+    pub kind: ServiceKind,
     #[serde(flatten)]
     pub spec: ServiceSpec,
 }
@@ -179,7 +174,7 @@ impl ServiceResource {
         let Some(mut service) = Self::get(config, binding, name) else {
             return false;
         };
-        if let Some(record) = &mut service.container {
+        if let ServiceKind::Retained { record, .. } = &mut service.kind {
             record.stop = None;
             if replicas > service.replicas {
                 record.run = record.run.saturating_add(1);
@@ -233,25 +228,25 @@ impl ServiceResource {
         Some(self)
     }
 
-    const fn with_spec(spec: ServiceSpec, replicas: usize) -> Self {
+    const fn of_kind(kind: ServiceKind, spec: ServiceSpec, replicas: usize) -> Self {
         Self {
             replicas,
             retry: None,
             stopped: None,
             numbers: None,
-            container: None,
-            cron: None,
-            image: None,
-            vm: None,
+            kind,
             spec,
         }
     }
 
     /// Returns a service that runs containers with these settings, which must be valid.
     pub(super) fn of_container(settings: &ContainerSettings, replicas: usize) -> Self {
-        let mut resource = Self::with_spec(settings.spec.clone(), replicas);
-        resource.image = Some(pinned_reference(&settings.image, &settings.digest));
-        resource
+        let image = pinned_reference(&settings.image, &settings.digest);
+        Self::of_kind(
+            ServiceKind::Containers { image },
+            settings.spec.clone(),
+            replicas,
+        )
     }
 
     pub(crate) fn new(service: &Service) -> Result<Self, Failure> {
@@ -260,31 +255,20 @@ impl ServiceResource {
         // Validate it again, because an invalid value might be impossible to read back from the configuration.
         template.spec.validate()?;
 
-        let mut resource = Self::with_spec(ServiceSpec::clone(&template.spec), service.replicas);
-        if let Some(vm) = &template.vm {
-            resource.vm = Some(OptionMap::from_assignments(&vm.spelling));
-        } else {
-            resource.image = Some(pinned_reference(&template.image, &template.digest));
-        }
-        Ok(resource)
-    }
-
-    /// Makes the service a job with the schedule `job`. `old` is the service that this one replaces. If `old` is a
-    /// paused job, the new job is paused too.
-    pub(crate) fn set_job(&mut self, mut job: JobSettings, old: Option<&Self>) {
-        job.paused = old
-            .and_then(|it| it.cron.as_ref())
-            .is_some_and(|it| it.paused);
-        if job.exec.is_some() {
-            self.image = None;
-        }
-        self.cron = Some(job);
+        let kind = match &template.vm {
+            Some(vm) => ServiceKind::Machines(OptionMap::from_assignments(&vm.spelling)),
+            None => ServiceKind::Containers {
+                image: pinned_reference(&template.image, &template.digest),
+            },
+        };
+        let spec = ServiceSpec::clone(&template.spec);
+        Ok(Self::of_kind(kind, spec, service.replicas))
     }
 
     /// Whether the service stands for a Docker container that is not meant to run. Such a service holds no ports or
     /// addresses.
     pub(crate) const fn is_dormant(&self) -> bool {
-        self.container.is_some() && self.replicas == 0
+        matches!(self.kind, ServiceKind::Retained { .. }) && self.replicas == 0
     }
 
     /// Validates the service, and resolves its image.
@@ -294,43 +278,47 @@ impl ServiceResource {
         binding: Binding,
         name: &str,
     ) -> Result<ServiceDefinition, Failure> {
-        if self.vm.is_some() && (self.image.is_some() || self.cron.is_some()) {
-            return Err("a service of virtual machines has neither an image nor cron".into());
+        let of_image = |image: &str| self.image_definition(config, binding, name, image);
+        match (&self.kind, binding) {
+            (ServiceKind::Containers { image }, _) => of_image(image),
+            (ServiceKind::Retained { image, record }, Binding::Cluster) => {
+                record.check()?;
+                let mut definition = of_image(image)?;
+                definition.settings.is_retained = true;
+                definition.needs.is_exclusive = true;
+                Ok(definition)
+            }
+            (ServiceKind::Job { image, job }, _) => {
+                let mut definition = of_image(image)?;
+                definition.become_job(job.clone())?;
+                Ok(definition)
+            }
+            (ServiceKind::ExecJob(job), _) => {
+                let mut definition = self.container_definition(config, binding, name, "")?;
+                definition.become_job(job.clone())?;
+                Ok(definition)
+            }
+            (ServiceKind::Machines(options), Binding::Cluster) => {
+                let machine = VmSettings::parse(name, &options.to_words(&[VM_OPTIONS])?)?;
+                ServiceDefinition::of_machine(machine, self.spec.clone())
+            }
+            (ServiceKind::Unknown, Binding::Cluster) => {
+                Err("missing image; for a virtual machine, set vm.kernel".into())
+            }
+            (ServiceKind::Retained { .. }, Binding::Node) => Err(CANNOT_BE_RETAINED.into()),
+            (ServiceKind::Machines(_) | ServiceKind::Unknown, Binding::Node) => {
+                Err("missing image".into())
+            }
         }
-        let Some(job) = &self.cron else {
-            return self.definition_without_job(config, binding, name);
-        };
-
-        let mut definition = match self.image {
-            Some(_) => self.definition_without_job(config, binding, name)?,
-            None => self.container_definition(config, binding, name, "")?,
-        };
-        if self.container.is_some() {
-            return Err("a Docker container cannot be a job".into());
-        }
-        definition.become_job(job.clone())?;
-        Ok(definition)
     }
 
-    fn definition_without_job(
+    fn image_definition(
         &self,
         config: &Configuration,
         binding: Binding,
         name: &str,
+        reference: &str,
     ) -> Result<ServiceDefinition, Failure> {
-        if let Some(record) = &self.container {
-            record.check()?;
-            if binding == Binding::Node || self.image.is_none() {
-                return Err("only the cluster's services of containers can be retained".into());
-            }
-        }
-
-        let Some(reference) = &self.image else {
-            return match binding {
-                Binding::Cluster => self.machine_definition(name),
-                Binding::Node => Err("missing image".into()),
-            };
-        };
         let image = match binding {
             // A service that can run on any node must not use an image that only this node has. So look the name up in
             // the configuration's view for node number 0, which has only the cluster-wide resources.
@@ -340,22 +328,12 @@ impl ServiceResource {
 
         let mut definition = self.container_definition(config, binding, name, &image.name)?;
         definition.settings.digest = image.digest;
-        definition.settings.is_retained = self.container.is_some();
-        definition.needs.is_exclusive |= definition.settings.is_retained;
         definition.adopt_image_defaults(config);
         Ok(definition)
     }
 
-    fn machine_definition(&self, name: &str) -> Result<ServiceDefinition, Failure> {
-        let Some(options) = &self.vm else {
-            return Err("missing image; for a virtual machine, set vm.kernel".into());
-        };
-        let machine = VmSettings::parse(name, &options.to_words(&[VM_OPTIONS])?)?;
-        ServiceDefinition::of_machine(machine, self.spec.clone())
-    }
-
     /// Validates a service of containers and returns its definition, from the cache if possible. `image` is the image's
-    /// name, without the digest that `self.image` may have.
+    /// name, without the digest that `self.kind` may have.
     fn container_definition(
         &self,
         config: &Configuration,
@@ -366,8 +344,9 @@ impl ServiceResource {
         // The cached definition belongs to the service as it is stored in `config`. `self` may be an edited copy, so
         // use the cache only if `self` has the same image and specification.
         let stored = DecodedService::get(config, binding, name);
-        let stored =
-            stored.filter(|it| it.resource.image == self.image && it.resource.spec == self.spec);
+        let stored = stored.filter(|it| {
+            it.resource.kind.image() == self.kind.image() && it.resource.spec == self.spec
+        });
         if let Some(definition) = stored.as_ref().and_then(|it| it.validated.get()) {
             return Ok(definition.clone());
         }
@@ -774,7 +753,7 @@ pub(crate) fn running_services(config: &Configuration) -> impl Iterator<Item = C
 /// be a Compose service whose containers a Docker client has created; the port of the first such container is returned.
 pub(super) fn exposed_port(config: &Configuration, name: &str) -> Option<u16> {
     let is_member = |resource: &ServiceResource| {
-        let container = resource.container.as_ref();
+        let container = resource.kind.record();
         let project = resource.spec.project.as_ref();
         let service = container.and_then(|it| record::compose_service(project, &it.labels));
         service.is_some_and(|it| it.as_str() == name)

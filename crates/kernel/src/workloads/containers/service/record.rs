@@ -128,7 +128,7 @@ pub(crate) fn service_of_container(config: &Configuration, name: &str) -> Option
 /// Returns the service whose container has the Docker name `name`.
 pub(crate) fn service_with_container(config: &Configuration, name: &str) -> Option<String> {
     DecodedService::all(config, Binding::Cluster).find_map(|(service, stored)| {
-        let record = stored.resource.container.as_ref()?;
+        let record = stored.resource.kind.record()?;
         (record.name == name).then(|| String::from(service))
     })
 }
@@ -141,7 +141,7 @@ pub(crate) fn listed_name(cx: &KernelContext, name: &str) -> String {
         let resource =
             ServiceResource::get(cx.config.current(), Binding::Cluster, settings.service());
         resource
-            .and_then(|it| it.container)
+            .and_then(|it| it.kind.into_record())
             .is_some_and(|it| it.name == name)
     };
     let mut retained = table

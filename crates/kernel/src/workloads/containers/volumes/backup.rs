@@ -133,7 +133,7 @@ impl ProjectParts {
             self.services.push(key.clone());
             if key.node.is_none()
                 && let Some(resource) = config.get::<ServiceResource>(&key.name)
-                && let Some(record) = resource.container
+                && let Some(record) = resource.kind.record()
             {
                 self.services
                     .push(config.key(InitialFiles::KIND, &record.id));

@@ -7,7 +7,7 @@ use crate::security::users::Scope;
 use crate::subsystem::*;
 use crate::workloads::containers::command_task;
 use crate::workloads::containers::service::settings::take_options;
-use crate::workloads::containers::service::{ServiceDefinition, ServiceResource};
+use crate::workloads::containers::service::{ServiceDefinition, ServiceKind, ServiceResource};
 use crate::workloads::logs;
 use crate::workloads::schedule::changes::{deploy, edit_schedule, run_options, store};
 use crate::workloads::schedule::commands::{NO_SERVICE, warn};
@@ -199,7 +199,10 @@ fn pause_or_resume(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Comma
     let verb = call.action.name;
     let edit = move |config: &mut Configuration, _: &ScheduleState| -> Result<String, Failure> {
         let mut resource = ServiceResource::get(config, Binding::Cluster, &name).ok_or(NO_JOB)?;
-        resource.cron.as_mut().ok_or(NO_JOB)?.paused = verb == "pause";
+        let (ServiceKind::Job { job, .. } | ServiceKind::ExecJob(job)) = &mut resource.kind else {
+            return Err(NO_JOB.into());
+        };
+        job.paused = verb == "pause";
         resource.put(config, Binding::Cluster, &name);
         Ok(format!("{verb}d {name}"))
     };
@@ -209,8 +212,8 @@ fn pause_or_resume(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Comma
 fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = String::from(call.arguments[0]);
     let edit = move |config: &mut Configuration, _: &ScheduleState| -> Result<String, Failure> {
-        let resource = ServiceResource::get(config, Binding::Cluster, &name);
-        resource.and_then(|it| it.cron).ok_or(NO_JOB)?;
+        let resource = ServiceResource::get(config, Binding::Cluster, &name).ok_or(NO_JOB)?;
+        resource.kind.job().ok_or(NO_JOB)?;
         ServiceResource::remove(config, Binding::Cluster, &name);
         Ok(format!("deleted {name}"))
     };

@@ -162,8 +162,9 @@ fn start_command(
     let run = &active.run;
     let config = cx.config.current();
     let resource = ServiceResource::get(config, Binding::Cluster, job).ok_or(NO_JOB)?;
-    let settings = resource.definition(config, Binding::Cluster, job)?.settings;
-    let service = resource.cron.and_then(|it| it.exec).ok_or(NO_JOB)?;
+    let definition = resource.definition(config, Binding::Cluster, job)?;
+    let settings = definition.settings;
+    let service = definition.job.and_then(|it| it.exec).ok_or(NO_JOB)?;
 
     let container = cx
         .get::<Containers>()
