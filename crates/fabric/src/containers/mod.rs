@@ -31,7 +31,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use core::ops::Range;
 use rayos_base::digest::sha256;
@@ -131,6 +131,8 @@ pub struct ContainerEndpoint {
     pub contacts: ContactWatch,
     /// The IP packets that wait for a decision.
     pub requests: VecDeque<Vec<u8>>,
+    /// Set whenever the endpoint has had traffic, so that its owner looks at the counters and the requests.
+    pub has_traffic: Rc<Cell<bool>>,
     bucket: Option<TokenBucket>,
     failover: NameServerFailover,
 }
@@ -153,6 +155,7 @@ impl ContainerEndpoint {
             return false;
         }
         self.bytes += bytes;
+        self.has_traffic.set(true);
         true
     }
 
@@ -168,6 +171,7 @@ impl ContainerEndpoint {
         if self.requests.len() < REQUESTS_MAX && queued_bytes < REQUEST_BYTES_MAX {
             let (mut frame, _) = packet.to_frame(true);
             self.requests.push_back(frame.split_off(ETHERNET_BYTES));
+            self.has_traffic.set(true);
         }
     }
 }
@@ -351,6 +355,7 @@ impl ContainerRouter {
             uploads: UploadStats::default(),
             contacts: ContactWatch::default(),
             requests: VecDeque::new(),
+            has_traffic: Rc::default(),
             bucket: None,
             failover: NameServerFailover::default(),
         }));

@@ -8,6 +8,7 @@ mod nas;
 mod network;
 mod reach;
 mod rehearsal;
+mod sleep;
 
 use crate::cluster::address::{IPV4, Site};
 use crate::{assert_contains, lan_node};

@@ -52,6 +52,7 @@ struct SocketTable {
     next_port: u32,
     /// Whether the guest has no receive buffer. It notifies the device when it adds one.
     is_starved: bool,
+    has_received: bool,
     is_closed: bool,
 }
 
@@ -227,6 +228,11 @@ impl Vsock {
         self.0.borrow_mut().is_closed = true;
     }
 
+    /// Returns whether the guest has sent a packet since the last call.
+    pub fn take_has_received(&self) -> bool {
+        core::mem::take(&mut self.0.borrow_mut().has_received)
+    }
+
     #[inline]
     pub fn has_packets(&self) -> bool {
         let table = self.0.borrow();
@@ -259,6 +265,7 @@ impl Vsock {
         let data = data.get(..length as usize)?;
 
         let mut table = self.0.borrow_mut();
+        table.has_received = true;
         let is_new = !table.sockets.contains_key(&ports);
         if is_new && (kind != OP_REQUEST << 16 | TYPE_STREAM || table.backlog.len() == BACKLOG_MAX)
         {

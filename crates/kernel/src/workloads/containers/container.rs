@@ -12,6 +12,7 @@ use super::process::attach::AttachedClients;
 use super::runtime::{Process, Program, ProgramError, RuntimeStatus};
 use super::service::settings::ContainerSettings;
 use super::tenants::{RightsSnapshot, SharedTenant};
+use super::wakeup::Wakeup;
 use crate::security::accounts::WorkloadCredential;
 use crate::workloads::stdout::StdoutBuffer;
 use alloc::boxed::Box;
@@ -64,6 +65,7 @@ pub struct Container {
     pub(super) program: Option<Rc<dyn Program>>,
     /// The current process, or else the last one.
     pub(super) process: Option<Box<dyn Process>>,
+    pub(super) wakeup: Wakeup,
     pub(super) starter: Option<Starter>,
     pub(super) unreported_exit: Option<UnreportedExit>,
     /// Set while the container must not act, because the node has lost its lease. It holds the attachments that the
@@ -97,6 +99,7 @@ impl Container {
             revision: None,
             lifecycle: Lifecycle::new(now),
             process: None,
+            wakeup: Wakeup::default(),
             starter: None,
             unreported_exit: None,
             fence: None,
@@ -148,6 +151,7 @@ impl Container {
 
     fn on_started(&mut self, now: Instant) {
         self.lifecycle.on_started(now);
+        self.wake();
         self.clients.on_started(1);
         self.network.outgoing = Default::default();
         self.apply_bandwidth_limit();
@@ -355,7 +359,8 @@ impl Container {
         result
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
+    /// When the container needs its next turn, if no event comes first.
+    pub(super) fn own_deadline(&self) -> Option<Instant> {
         let is_frozen = self.lifecycle.is_frozen();
         let own = match self.state() {
             _ if self.unreported_exit.is_some() => return Some(Instant::ZERO),

@@ -103,6 +103,7 @@ impl Container {
 
     fn freeze(&mut self, cx: &KernelContext) {
         if self.lifecycle.freeze(cx.now(), self.is_fenced()) {
+            self.wake();
             self.probes.cancel();
             self.record_freeze(cx, EventKind::Paused, PAUSE_REASON);
         }
@@ -112,6 +113,7 @@ impl Container {
         let Some(span) = self.lifecycle.thaw(cx.now()) else {
             return;
         };
+        self.wake();
         self.probes.postpone(span);
         if let Some(process) = &mut self.process {
             process.postpone(span);

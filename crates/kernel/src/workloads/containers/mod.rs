@@ -62,6 +62,7 @@ mod throttle;
 mod time_zone;
 mod vm;
 pub(crate) mod volumes;
+mod wakeup;
 pub mod wasm;
 
 pub(super) use self::commands::{confirm, resolve_image, wait_for_program};
@@ -158,6 +159,8 @@ counters! {
         started,
         /// Programs that ended with an error.
         failed,
+        /// Turns that ticks have given to containers.
+        steps,
         /// Program time slices executed.
         slices,
         /// Failed probe attempts.
@@ -203,6 +206,7 @@ pub struct Containers {
     network: network::ContainerNetwork,
     pub(super) memory: MemoryBudget,
     pub throttle: throttle::ContainerThrottle,
+    conditions: wakeup::NodeConditions,
     counters: Counters,
     /// How often a container has ended with a failure. `Counters::failed` leaves out the Docker containers that have
     /// failed and will not restart; this number includes them.
@@ -301,8 +305,8 @@ impl Containers {
     /// Returns the memory that compiled WebAssembly programs have reserved but not yet allocated. This memory looks
     /// free, but must not be given to the virtual machines of Linux containers.
     fn unallocated_bytes(&self) -> usize {
-        let all = self.table.all.iter();
-        let fixed = all.filter(|it| it.uses_engine(true) && !it.features().has_elastic_memory);
+        let awake = self.table.all.iter().filter(|it| !it.is_asleep());
+        let fixed = awake.filter(|it| it.uses_engine(true) && !it.features().has_elastic_memory);
         let unallocated = fixed.map(|it| it.reserved_bytes.saturating_sub(it.memory_bytes));
         unallocated.sum::<usize>() * 100 / self.memory.overcommit_percent.max(100)
     }
@@ -378,9 +382,11 @@ impl ContainerTable {
         own.filter(move |it| it.settings.binding() == binding)
     }
 
-    /// Like `find`, but also finds a virtual machine.
+    /// Returns a container or virtual machine for a change, and wakes it.
     pub(super) fn workload_mut(&mut self, name: &str) -> Option<&mut Container> {
-        self.all.iter_mut().find(|it| it.settings.name == *name)
+        let container = self.all.iter_mut().find(|it| it.settings.name == *name)?;
+        container.wake();
+        Some(container)
     }
 
     pub(super) fn remove_workload(&mut self, name: &str) {
@@ -388,8 +394,7 @@ impl ContainerTable {
     }
 
     pub(super) fn find(&mut self, name: &str) -> Result<&mut Container, &'static str> {
-        let mut all = self.all.iter_mut().filter(|it| it.is_listed());
-        let found = all.find(|container| container.settings.name.as_str() == name);
+        let found = self.workload_mut(name).filter(|it| it.is_listed());
         found.ok_or(Self::UNKNOWN)
     }
 

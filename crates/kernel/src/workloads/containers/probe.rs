@@ -185,6 +185,12 @@ impl Probes {
         }
     }
 
+    /// Whether an attempt is in progress, or its connection is still open.
+    pub(super) fn have_attempts(&self) -> bool {
+        let mut all = self.0.iter();
+        all.any(|it| it.attempt.is_some() || it.draining.is_some())
+    }
+
     /// Cancels the attempts in progress, because the program has ended or is paused.
     pub fn cancel(&mut self) {
         for probe in &mut self.0 {

@@ -85,6 +85,11 @@ pub(super) trait Process: Any {
     /// When `step` must be called at the latest.
     fn next_deadline(&self, container: &Container) -> Option<Instant>;
 
+    /// Whether the running process sets the container's `WakeFlag` for all that `step` has to react to.
+    fn may_sleep(&self, _container: &Container) -> bool {
+        false
+    }
+
     /// Tells the program to end. Returns the exit if the program ends at once; otherwise `step` returns it later.
     fn stop(
         &mut self,

@@ -1,7 +1,8 @@
 //! The subsystem's tick: starts containers, and serves their processes.
 //!
 //! A *tick* is one pass of the kernel's control loop, which must never block. So slow work, such as loading a program,
-//! is polled in later ticks. `step_container` does everything that one container needs.
+//! is polled in later ticks. `step_container` does everything that one container needs, and `wakeup.rs` decides
+//! which containers need it.
 
 use super::container::{Role, UnreportedExit};
 use super::runtime::{Host, Process};
@@ -27,6 +28,7 @@ impl Containers {
     /// Advances one container. Returns `false` if it was a temporary one, and has been removed.
     fn step_container(&mut self, index: usize, cx: &mut KernelContext) -> bool {
         let now = cx.now();
+        self.counters.steps += 1;
         self.open_log(index, cx);
 
         self.table.stop_if_orphaned(index, now);
@@ -42,6 +44,7 @@ impl Containers {
 
         self.advance_start(index, cx);
         self.report_exit(index, cx);
+        self.table.all[index].maybe_sleep(now);
         !self.table.maybe_collect(index)
     }
 
@@ -210,11 +213,14 @@ impl Subsystem for Containers {
         }
         self.table.machines.step(cx);
         self.accept_redirected(cx);
+        self.wake_all_on_change(cx);
+        self.network.has_pipe_activity = false;
 
         // A step may add the temporary container of a probe, which then has its turn in this tick too.
         let mut index = 0;
-        while index < self.table.all.len() {
-            if self.step_container(index, cx) {
+        let now = cx.now();
+        while let Some(container) = self.table.all.get_mut(index) {
+            if !container.take_turn(now) || self.step_container(index, cx) {
                 index += 1;
             }
         }
@@ -250,6 +256,7 @@ impl Subsystem for Containers {
         if self.loader.is_due(&self.table, &self.disk_key, cx)
             || self.disk_key.is_due()
             || self.table.is_dirty
+            || self.network.has_pipe_activity
         {
             return Some(Instant::ZERO);
         }

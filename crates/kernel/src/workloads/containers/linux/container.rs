@@ -207,7 +207,8 @@ impl LinuxContainer {
 
         let root = rootfs::root_disk(cx, &settings);
         let limits = container.initial_limits(cx);
-        let member = Member::of_container(cx, &settings, root, container.tenant(), limits);
+        let mut member = Member::of_container(cx, &settings, root, container.tenant(), limits);
+        member.wake_flag = container.wakeup.flag.clone();
         let member = Rc::new(member);
         self.member = Rc::downgrade(&member);
 
@@ -525,6 +526,15 @@ impl Process for LinuxContainer {
             _ => [None, None],
         };
         own.into_iter().flatten().chain(of_network).min()
+    }
+
+    /// The node's listeners and streams, and attached clients, raise no events.
+    fn may_sleep(&self, container: &Container) -> bool {
+        self.process().is_ok_and(|it| it.execs.is_empty())
+            && container.clients.is_empty()
+            && self.splices.is_empty()
+            && container.network.backlog.is_empty()
+            && container.settings.direct_ports().next().is_none()
     }
 
     fn stop(

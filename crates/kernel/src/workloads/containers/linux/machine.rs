@@ -413,6 +413,7 @@ impl SharedMachine {
         let waiting = Vec::from_iter(waiting);
         for member in &self.members {
             member.is_evicted.set(true);
+            member.wake_flag.set(true);
         }
         waiting
     }
@@ -617,6 +618,13 @@ impl SharedMachine {
         init.sandbox
             .set_tenants(self.containers().map(|it| it.tenant));
         let (busy, memory_bytes) = init.sandbox.supervise(cx, limits)?;
+
+        let has_received = init.sandbox.vsock.take_has_received();
+        if has_received || busy != self.busy || memory_bytes != init.usage.get().memory_bytes {
+            for member in &self.members {
+                member.wake_flag.set(true);
+            }
+        }
 
         let is_shared = self.members.len() > 1;
         let mut unclaimed_ns = busy.as_nanos().saturating_sub(self.busy.as_nanos());

@@ -14,6 +14,7 @@ use super::trust::TrustDomain;
 use super::{INIT_LIMITS, INIT_TIMEOUT, Init, NO_ANSWER, PROTOCOL_ERROR, check_event, receive};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::volumes::{DiskOptions, storage_names};
+use crate::workloads::containers::wakeup::WakeFlag;
 use crate::workloads::containers::{ContainerSettings, Containers, Lookup};
 use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
@@ -103,6 +104,8 @@ pub(crate) struct Member {
     pub(super) ends_machine: Cell<bool>,
     pub(super) kill_deadline: Cell<Option<Instant>>,
     pub(super) failure: OnceCell<String>,
+    /// Wakes the member's container, if it has one.
+    pub(super) wake_flag: WakeFlag,
 }
 
 /// Keeps a volume mounted and writable.
@@ -149,7 +152,7 @@ impl VolumeLease {
 }
 
 impl Member {
-    const fn new(disk_options: DiskOptions, limits: SandboxLimits) -> Self {
+    fn new(disk_options: DiskOptions, limits: SandboxLimits) -> Self {
         Self {
             container: None,
             image: None,
@@ -165,6 +168,7 @@ impl Member {
             ends_machine: Cell::new(false),
             kill_deadline: Cell::new(None),
             failure: OnceCell::new(),
+            wake_flag: WakeFlag::default(),
         }
     }
 
@@ -306,6 +310,7 @@ impl Member {
     /// or its machine is ending.
     pub(super) fn fail(&self, why: &str) {
         self.failure.get_or_init(|| why.into());
+        self.wake_flag.set(true);
         self.phase.set(MemberPhase::Ended);
     }
 

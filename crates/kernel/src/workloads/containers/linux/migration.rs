@@ -583,7 +583,8 @@ fn restore_process(
 
     let settings = &container.settings;
     let limits = container.initial_limits(cx);
-    let member = Member::of_container(cx, settings, root, container.tenant(), limits);
+    let mut member = Member::of_container(cx, settings, root, container.tenant(), limits);
+    member.wake_flag = container.wakeup.flag.clone();
     for (claim, (_, slot)) in member.disks.iter().zip(&saved.disks) {
         claim.slot.set(*slot);
     }

@@ -60,7 +60,7 @@ const fn caller_of(remote: Option<Endpoint>, is_mesh_port: bool) -> IpAddr {
 
 impl Splices {
     pub(super) const fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.all.is_empty() && self.dns_sessions.is_empty()
     }
 
     /// Serves the splices, or resets them if the container has left the network.
@@ -86,11 +86,7 @@ impl Splices {
             moved.is_some()
         });
         self.dns_sessions = sessions;
-
-        // The other end of a pipe may have had its turn in this tick already.
-        if has_changed {
-            cx.request_tick();
-        }
+        host.node.network.has_pipe_activity |= has_changed;
     }
 
     /// Opens a TCP connection to the container, at its IP `address`, for each client and each pipe that is waiting to
@@ -280,6 +276,7 @@ impl Containers {
 }
 
 fn splices_of(container: &mut Container) -> Option<&mut Splices> {
+    container.wake();
     Some(&mut container.process_as_mut::<LinuxContainer>()?.splices)
 }
 

@@ -197,6 +197,9 @@ pub(super) struct ContainerNetwork {
     /// The node's TCP listener that takes the connections of Linux containers to WebAssembly peers and to the name
     /// server. It is opened for the first such connection.
     pub peer_listener: Option<ServicePorts>,
+    /// Whether a pipe has changed in this tick. Another tick is then needed, because the container at the other end may
+    /// have had its turn already.
+    pub has_pipe_activity: bool,
 }
 
 impl ContainerSettings {
@@ -324,6 +327,7 @@ impl Container {
             _ if self.features().has_network_stack => self.settings.listening_ports().count(),
             declared => declared?,
         };
+        self.wake();
         self.network.connect(listener, Some(port))
     }
 
@@ -560,6 +564,7 @@ impl ContainerNetwork {
             (is_up && own.shares_with(&other.settings)).then_some((index, listener))
         });
         let (index, listener) = found?;
+        all[index].wake();
         all[index].network.connect(listener, None)
     }
 

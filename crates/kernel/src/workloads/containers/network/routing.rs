@@ -97,6 +97,7 @@ impl ContainerTable {
             .ok_or("too many Linux containers")?;
 
         let mut endpoint = handle.borrow_mut();
+        endpoint.has_traffic = container.wakeup.flag.clone();
         endpoint.lan = settings.lan_mac().map(|it| LanLink::new(it.0));
         let mounts = &settings.spec.mounts;
         let has_nfs = mounts

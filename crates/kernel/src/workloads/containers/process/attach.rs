@@ -234,6 +234,10 @@ impl AttachedClients {
         });
     }
 
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
     pub(crate) fn is_abandoned(&self) -> bool {
         self.needs_client && self.have_left()
     }

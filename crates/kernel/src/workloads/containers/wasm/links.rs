@@ -54,7 +54,7 @@ impl ConnectionLinks {
         cx: &mut KernelContext,
     ) -> bool {
         let now = cx.now();
-        let network = &host.node.network;
+        let network = &mut host.node.network;
         let container = &mut host.node.table.all[host.index];
         let is_paused = container.state() == State::Paused;
         let mut has_changed = false;
@@ -63,10 +63,9 @@ impl ConnectionLinks {
             has_changed |= self.accept_proxied(now, connections, container, &network.ports, cx);
         }
 
-        // The container at the other end of a pipe may have had its turn in this tick already.
         if self.exchange_pipes(connections, &mut container.network.backlog) {
             has_changed = true;
-            cx.request_tick();
+            network.has_pipe_activity = true;
         }
         network.with_streams(cx, |io| {
             if container.is_accepting() {
@@ -126,7 +125,7 @@ impl ConnectionLinks {
                 }
                 Connection::Pipe(pipe) => {
                     self.pipes.push((slot, pipe));
-                    cx.request_tick();
+                    node.network.has_pipe_activity = true;
                     DialState::Done
                 }
             });

@@ -43,6 +43,9 @@ impl SliceScheduler {
 
         for offset in 0..count {
             let container = &mut all[(self.round_robin + offset) % count];
+            if container.is_asleep() {
+                continue;
+            }
             container.with_process(|process: &mut WasmProcess, container| {
                 has_urgent |= process.maybe_start_slice(container, cx) && !process.is_cpu_bound();
 
@@ -70,7 +73,7 @@ impl SliceScheduler {
 impl Containers {
     /// Takes the instances back whose slices have ended.
     pub(in crate::workloads::containers) fn collect_slices(&mut self, cx: &mut KernelContext) {
-        for container in &mut self.table.all {
+        for container in self.table.all.iter_mut().filter(|it| !it.is_asleep()) {
             container.with_process(|process: &mut WasmProcess, container| {
                 let Stage::OnWorker(receiver) = &process.stage else {
                     return;
