@@ -233,8 +233,9 @@ impl Lifecycle {
         match self.phase {
             Phase::Idle => self.phase = Phase::Pending(None),
             Phase::Stopping(_) => self.phase = Phase::Stopping(StopCause::Superseded),
-            _ => {}
+            _ => return,
         }
+        self.run.is_resumable = false;
     }
 
     /// Begins the run of a retained replica that has ended. `is_resumed` says that the cluster brings the container
@@ -268,7 +269,7 @@ impl Lifecycle {
 
     pub fn start(&mut self) -> Result<(), &'static str> {
         match self.phase {
-            Phase::Idle => {}
+            Phase::Idle => self.run.is_resumable = false,
             Phase::Pending(_) => self.forget_reason(),
             _ => return Err("the container is already running"),
         }
@@ -473,6 +474,7 @@ impl Lifecycle {
         self.started = Some(Instant::from_nanos(started_ns));
         self.run.starts = saved.starts;
         self.run.restarts = saved.restarts;
+        self.run.retries = saved.restarts;
 
         let exit = |code| Exit::new(Outcome::Stopped, Some(code), "");
         self.last_exit = saved.exit_code.map(exit);

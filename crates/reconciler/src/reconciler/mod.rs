@@ -224,10 +224,16 @@ impl<'a> Reconciler<'a> {
         retained: &RetainedReplica,
     ) -> Option<Action> {
         let lifecycle = workload.lifecycle;
+        // The container has outlived a plan that did not have it. As long as it retires, it holds back other starts.
+        if lifecycle.assignment() == Assignment::Retiring {
+            return Some(Action::Assign(Assignment::Enabled));
+        }
+
         let is_same_run = lifecycle.run_number() == retained.status.run;
+        let is_alive = lifecycle.state().is_alive();
         // No run begins during a migration, because the other node may be running it. This node can have the container
         // without its run, if it has rebooted and has then followed an older plan.
-        if !is_same_run && self.is_migrating(retained) {
+        if !is_same_run && !is_alive && self.is_migrating(retained) {
             return None;
         }
 
@@ -244,7 +250,6 @@ impl<'a> Reconciler<'a> {
             return Some(Action::Update(self.replica_of(service, retained)?));
         }
 
-        let is_alive = lifecycle.state().is_alive();
         match action {
             RunAction::Run if is_same_run => None,
             // This node has missed the plans that ended the previous run.
