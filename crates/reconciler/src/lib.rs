@@ -16,7 +16,8 @@
 //! lifecycle.start().unwrap();
 //! lifecycle.on_started(now);
 //!
-//! lifecycle.on_exit(now, Exit::with_code(1), RestartPolicy::Always);
+//! let delays = Duration::from_secs(1)..=Duration::from_secs(60);
+//! lifecycle.on_exit(now, Exit::with_code(1), RestartPolicy::Always, &delays);
 //! assert_eq!(lifecycle.state(), State::Restarting);
 //! assert_eq!(lifecycle.restart_at(), Some(now + Duration::from_secs(1)));
 //! ```

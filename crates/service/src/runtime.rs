@@ -3,6 +3,7 @@
 //! Code that must treat runtimes differently asks for a feature, and not for the runtime. So a new runtime needs one
 //! more entry here, and no change where the features are used.
 
+use core::ops::RangeInclusive;
 use rayos_base::time::Duration;
 
 /// What executes a workload.
@@ -40,6 +41,8 @@ pub struct RuntimeFeatures {
     pub ready_timeout: Duration,
     /// How often a health check runs until it first passes.
     pub start_interval: Duration,
+    /// The first and the longest delay before a restart. It doubles each time that the program ends soon after starting.
+    pub restart_delays: RangeInclusive<Duration>,
     /// How often a container of a Compose project may crash and restart before it is reported as failed.
     pub startup_retries_max: u32,
 }
@@ -52,6 +55,7 @@ const WASM: RuntimeFeatures = RuntimeFeatures {
     fence_ends_migration: false,
     ready_timeout: Duration::from_secs(60),
     start_interval: Duration::from_secs(1),
+    restart_delays: Duration::from_secs(1)..=Duration::from_secs(60),
     startup_retries_max: 0,
 };
 
@@ -65,6 +69,7 @@ const LINUX: RuntimeFeatures = RuntimeFeatures {
     ready_timeout: Duration::from_secs(15 * 60),
     // This is Docker's default.
     start_interval: Duration::from_secs(5),
+    restart_delays: WASM.restart_delays,
     // Many applications crash until their database accepts connections. These restarts take about a minute.
     startup_retries_max: 6,
 };
@@ -73,6 +78,7 @@ const LINUX: RuntimeFeatures = RuntimeFeatures {
 const VM: RuntimeFeatures = RuntimeFeatures {
     has_network_stack: true,
     shows_clients: false,
+    restart_delays: Duration::from_secs(5)..=Duration::from_secs(5),
     ..WASM
 };
 

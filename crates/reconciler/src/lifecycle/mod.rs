@@ -28,6 +28,7 @@ use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::String;
 use core::mem::replace;
+use core::ops::RangeInclusive;
 use rayos_base::fixed::Text;
 use rayos_base::time::{Duration, Instant};
 use rayos_service::lifecycle::RestartPolicy;
@@ -37,14 +38,13 @@ use serde::{Deserialize, Serialize};
 pub const NOT_RUNNING: &str = "the container is not running";
 /// The exit code of a program that SIGKILL has ended.
 const KILLED_CODE: u8 = 137;
-/// The initial delay before a restart. It doubles each time that the program ends soon after starting.
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// The uptime after which the delay is `BACKOFF_MIN` again.
+/// The uptime after which the delay before a restart is the shortest again.
 const BACKOFF_RESET: Duration = Duration::from_secs(60);
 /// How often a container is restarted on the mere prediction of a leak. A program that only grows to a plateau near its
 /// limit would otherwise be restarted on its way there, for ever.
 const UNPROVEN_RESTARTS_MAX: u32 = 3;
+/// The time for the node to close the connections of a program that it restarts preventively.
+const PREVENTION_DELAY: Duration = Duration::from_secs(1);
 /// A preventive restart after this much uptime begins their count anew.
 const PREVENTION_RESET: Duration = Duration::from_secs(24 * 3600);
 
@@ -348,7 +348,13 @@ impl Lifecycle {
     }
 
     /// Records the end of the process or of the start, and applies the restart policy.
-    pub fn on_exit(&mut self, now: Instant, exit: Exit, policy: RestartPolicy) {
+    pub fn on_exit(
+        &mut self,
+        now: Instant,
+        exit: Exit,
+        policy: RestartPolicy,
+        delays: &RangeInclusive<Duration>,
+    ) {
         let is_lost_in_freeze =
             exit.is_failure() && exit.code.is_none() && self.freeze.is_some_and(|it| it.was_fenced);
         let exit = self.classify(exit);
@@ -363,13 +369,14 @@ impl Lifecycle {
 
         self.phase = match self.phase {
             Phase::Stopping(StopCause::Superseded) => Phase::Pending(None),
-            // The delay lets the node close the connections of the ended program.
             Phase::Stopping(StopCause::Prevention) => Phase::Backoff {
-                until: now + BACKOFF_MIN,
+                until: now + PREVENTION_DELAY,
             },
             Phase::Stopping(_) => Phase::Idle,
             _ if exit.outcome == Outcome::Recycled => Phase::Backoff { until: now },
-            _ if is_lost_in_freeze || self.is_restarted_by(policy, &exit) => self.back_off(now),
+            _ if is_lost_in_freeze || self.is_restarted_by(policy, &exit) => {
+                self.back_off(now, delays)
+            }
             _ => Phase::Idle,
         };
         self.last_exit = Some(exit);
@@ -410,13 +417,13 @@ impl Lifecycle {
         }
     }
 
-    fn back_off(&mut self, now: Instant) -> Phase {
+    fn back_off(&mut self, now: Instant, delays: &RangeInclusive<Duration>) -> Phase {
         // After a failed start, `started` is the time of an earlier start.
         if self.has_process() && now.since(self.started()) >= BACKOFF_RESET {
             self.run.streak = 0;
         }
 
-        let delay = BACKOFF_MIN.doubled(self.run.streak).min(BACKOFF_MAX);
+        let delay = delays.start().doubled(self.run.streak).min(*delays.end());
         self.run.streak += 1;
         self.run.retries += 1;
         Phase::Backoff { until: now + delay }

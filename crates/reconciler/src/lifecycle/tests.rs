@@ -3,6 +3,7 @@ use super::*;
 use Event::*;
 use RestartPolicy::{Always, Never, OnFailure, OnNodeFailure};
 use core::num::NonZeroU32;
+use rayos_service::runtime::RuntimeKind::{Linux, Wasm};
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
@@ -54,6 +55,7 @@ impl Subject {
 
     /// Applies the events. One that the life cycle refuses must change nothing.
     fn after(mut self, events: &[Event]) -> Self {
+        let delays = &Linux.features().restart_delays;
         for event in events {
             let Self {
                 now,
@@ -69,9 +71,11 @@ impl Subject {
                 Pause => _ = lifecycle.pause(PauseCause::User),
                 Resume => _ = lifecycle.resume(),
                 Stop(cause) => _ = lifecycle.stop(*now, cause),
-                Exits(code) => lifecycle.on_exit(*now, Exit::with_code(code), *policy),
-                Ends(how) => lifecycle.on_exit(*now, Exit::new(how, None, "ended"), *policy),
-                Lost => lifecycle.on_exit(*now, Exit::failed("lost"), *policy),
+                Exits(code) => lifecycle.on_exit(*now, Exit::with_code(code), *policy, delays),
+                Ends(how) => {
+                    lifecycle.on_exit(*now, Exit::new(how, None, "ended"), *policy, delays)
+                }
+                Lost => lifecycle.on_exit(*now, Exit::failed("lost"), *policy, delays),
                 Freeze(is_fenced) => _ = lifecycle.freeze(*now, is_fenced),
                 Thaw => _ = lifecycle.thaw(*now),
                 Migrate => {
@@ -198,8 +202,6 @@ fn the_delay_doubles_until_the_program_stays_up_for_a_minute() {
 
 #[test]
 fn a_linux_service_of_a_project_may_crash_for_a_minute() {
-    use rayos_service::runtime::RuntimeKind::{Linux, Wasm};
-
     let mut subject = Subject::running(Always);
     for _ in 0..8 {
         subject = subject.after(&[Exits(1)]);

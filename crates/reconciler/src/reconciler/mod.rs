@@ -121,6 +121,10 @@ impl<'a> Reconciler<'a> {
                 Some(Planned::Retained { service, retained }) => {
                     self.follow_retained(workload, service, retained)
                 }
+                // The plan gives a virtual machine its time to shut down. Once the plan has dropped it, that time is over.
+                None if workload.has_clients.is_none() => {
+                    self.retire_with(workload, StopOptions::KILL)
+                }
                 None => self.retire(workload),
             };
 
@@ -281,6 +285,10 @@ impl<'a> Reconciler<'a> {
     }
 
     fn retire(&self, workload: &Workload<'_>) -> Option<Action> {
+        self.retire_with(workload, StopOptions::default())
+    }
+
+    fn retire_with(&self, workload: &Workload<'_>, options: StopOptions) -> Option<Action> {
         let lifecycle = workload.lifecycle;
         if lifecycle.assignment() != Assignment::Retiring {
             return Some(Action::Assign(Assignment::Retiring));
@@ -297,7 +305,7 @@ impl<'a> Reconciler<'a> {
         if lacks_lease || workload.is_fenced {
             return Some(Action::Kill);
         }
-        stop(lifecycle, StopOptions::default())
+        stop(lifecycle, options)
     }
 
     /// Decides whether a pending workload starts. `leaving` are the workloads that are retiring, or may be about to.

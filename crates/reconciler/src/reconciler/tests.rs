@@ -62,8 +62,9 @@ struct Container {
 
 impl Container {
     fn end(&mut self, now: Instant) {
+        let delays = Duration::ZERO..=Duration::ZERO;
         self.lifecycle
-            .on_exit(now, Exit::with_code(0), RestartPolicy::Never);
+            .on_exit(now, Exit::with_code(0), RestartPolicy::Never, &delays);
         self.cleanup = Cleanup::Exit;
     }
 
@@ -419,6 +420,7 @@ fn a_replica_drains_for_as_long_as_it_has_clients() {
         ]);
     }
     Node::running(Ordinary).check(&[(&[Clients(None), Leaves], "retire stop")]);
+    Node::running(Ordinary).check(&[(&[Clients(None), Dropped], "retire sigkill")]);
     Node::running(Ordinary).check(&[(&[Exits, DONE, Leaves], "retire remove")]);
     Node::running(Exclusive).check(&[(&[Leaves], "retire stop"), (&[LeaseLost], "kill")]);
 }

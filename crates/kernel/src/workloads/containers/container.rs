@@ -238,7 +238,8 @@ impl Container {
             self.process = Some(process);
         }
         let policy = self.settings.spec.lifecycle.restart;
-        self.lifecycle.on_exit(now, exit, policy);
+        let delays = &self.features().restart_delays;
+        self.lifecycle.on_exit(now, exit, policy, delays);
         self.unreported_exit = Some(UnreportedExit::Ended);
 
         // The temporary container of an `exec` command tells its clients later, once its writes are durable.

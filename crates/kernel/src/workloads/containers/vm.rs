@@ -201,8 +201,12 @@ impl Process for VmProcess {
         }
     }
 
-    fn stop(&mut self, now: Instant, _: &ContainerSettings, _: StopOptions) -> Option<Exit> {
-        self.begin_stop(now + DRAIN_MAX, Some(Exit::stopped(None)));
+    fn stop(&mut self, now: Instant, _: &ContainerSettings, options: StopOptions) -> Option<Exit> {
+        let kill_at = match options {
+            StopOptions::KILL => Instant::ZERO,
+            _ => now + DRAIN_MAX,
+        };
+        self.begin_stop(kill_at, Some(Exit::stopped(None)));
         let must_wait = matches!(self.stage, Stage::Stopping { kill_at, .. } if now < kill_at);
         (!must_wait).then(|| Exit::stopped(None))
     }

@@ -522,6 +522,10 @@ impl Process for LinuxContainer {
         let own = match &self.stage {
             _ if container.lifecycle.is_frozen() => [None, None],
             Stage::Starting { task, .. } => [task.is_ready().then_some(Instant::ZERO), None],
+            // The container has been resumed, and the init has yet to be told.
+            Stage::Running(process) if process.is_frozen && container.state() != State::Paused => {
+                [Some(Instant::ZERO), None]
+            }
             Stage::Running(process) => [process.kill_at, process.watchdog.next_deadline()],
             _ => [None, None],
         };

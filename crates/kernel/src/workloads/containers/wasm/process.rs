@@ -468,7 +468,8 @@ impl Process for WasmProcess {
             } else {
                 Condition::Initializing
             },
-            is_on_core: matches!(self.stage, Stage::OnWorker(_)),
+            // The exit of the last slice must not be replaced before `step` has returned it.
+            is_on_core: matches!(self.stage, Stage::OnWorker(_)) || self.exit.is_some(),
             is_cpu_bound: self.is_cpu_bound(),
             has_connections: self.links.has_clients(self.program.is_http_handler()),
             memory_bytes: container.memory_bytes as u64,
