@@ -44,6 +44,7 @@ registry! {
     cluster::objects => ObjectStore,
     cluster::rescue => Rescue,
     certificates => Certificates,
+    workloads::networking => Networking,
     workloads::schedule => Scheduler,
     mesh::balancer => Balancers,
     mesh::gateway => Mesh,

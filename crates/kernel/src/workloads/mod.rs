@@ -16,6 +16,7 @@ pub(crate) mod limits;
 pub mod load;
 mod loading;
 pub(crate) mod logs;
+pub mod networking;
 pub(crate) mod real_time;
 pub(crate) mod reclaim;
 pub mod schedule;

@@ -6,7 +6,7 @@
 
 use super::commands::{NO_SERVICE, SERVICE, binding_of};
 use super::resource::SchedulerResource;
-use super::{Lookup, Scheduler, confinement, inventory, ports};
+use super::{Lookup, Scheduler, confinement, inventory};
 use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::cluster::objects::{DEFAULT_REPLICAS, has_placement_map, start_storage};
 use crate::storage::Storage;
@@ -20,6 +20,7 @@ use crate::workloads::containers::service::{
 };
 use crate::workloads::containers::wasm::loader::Preload;
 use crate::workloads::containers::{self, ContainerSettings, command_task, image_task};
+use crate::workloads::networking::ports;
 use crate::workloads::vm;
 use alloc::boxed::Box;
 use alloc::format;

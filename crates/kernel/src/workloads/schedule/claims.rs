@@ -16,6 +16,7 @@ use crate::subsystem::KernelContext;
 use crate::workloads::containers::service::{ServiceDefinition, ServiceResource};
 use crate::workloads::containers::{CONTAINERS_MAX, Containers, ImageResource};
 use crate::workloads::demand::{Demand, is_uncharged};
+use crate::workloads::networking::{ports, udp_ports};
 use crate::workloads::vm::{GUESTS_MAX, Guests};
 use alloc::format;
 use alloc::vec::Vec;
@@ -53,9 +54,9 @@ impl Scheduler {
         }
 
         for binding in [Binding::Cluster, Binding::Node] {
-            for settings in super::ports::port_holders(config, binding) {
+            for settings in ports::port_holders(config, binding) {
                 let key = ServiceResource::key(config, binding, &settings.name);
-                let claim = super::udp_ports::claim(settings.spec.network.udp_ports().count());
+                let claim = udp_ports::claim(settings.spec.network.udp_ports().count());
                 claims.entry(key).or_default().extend(claim);
             }
         }
@@ -81,7 +82,7 @@ impl Scheduler {
                 continue;
             }
             if !service.is_dormant() {
-                own.extend(super::ports::claims(
+                own.extend(ports::claims(
                     &template,
                     definition.is_linux,
                     nodes.len(),
@@ -225,7 +226,7 @@ fn replica_demand(cx: &KernelContext, template: &ServiceTemplate, is_linux: bool
     Demand {
         cpu_percent: resources.cpu_percent as usize,
         real_time_percent: resources.real_time_percent as usize,
-        ports: super::ports::listener_count(template),
+        ports: ports::listener_count(template),
         disk_bytes: resources.disk_bytes as usize,
         network_bytes_per_s: resources.network_bytes_per_s as usize,
         ..Demand::of_container(cx, bytes, is_linux)

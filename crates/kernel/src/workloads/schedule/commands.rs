@@ -9,6 +9,7 @@ use super::overview::ServiceState;
 use super::{Lookup, Scheduler};
 use crate::subsystem::*;
 use crate::workloads::containers::service::{ServiceDefinition, ServiceResource};
+use crate::workloads::networking::ports;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -199,7 +200,7 @@ pub(super) fn warn(cx: &KernelContext, report: &mut Report) {
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     list_services("services", &Scheduler::view(cx, Binding::Cluster), report);
-    super::ports::report(&cx.get::<Scheduler>().state, report);
+    ports::report(&cx.get::<Scheduler>().state, report);
     let bound = Scheduler::view(cx, Binding::Node);
     if !bound.desired.services.is_empty() {
         list_services("bound to this node", &bound, report);

@@ -8,9 +8,6 @@
 //! A project is *confined* once such a user has chosen a host name, an address or a port in it. The project then gets
 //! an `AddressBlock`: a range of virtual IP addresses to which only this project's host names resolve.
 
-use super::networks::HOST_NETWORK;
-use super::ports::{self, container_names};
-use super::udp_ports;
 use super::{Lookup, Scheduler};
 use crate::net::directory::KnownProjects;
 use crate::security::users::{Scope, User, outside_limits, socket_holder};
@@ -27,6 +24,9 @@ use crate::workloads::containers::service::{
 use crate::workloads::containers::shared_paths::SharedPath;
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{ContainerSettings, ImageResource};
+use crate::workloads::networking::networks::HOST_NETWORK;
+use crate::workloads::networking::ports::{self, container_names};
+use crate::workloads::networking::{Networking, udp_ports};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cell::LazyCell;
@@ -247,7 +247,9 @@ fn check_container_name(
     };
 
     let mut projects = KnownProjects::default();
-    projects.all.clone_from(&cx.get::<Scheduler>().projects.all);
+    projects
+        .all
+        .clone_from(&cx.get::<Networking>().projects.all);
     // Add the projects that are assigned to users. Such a project may have no services, volumes or networks yet, and
     // would then be missing from the list.
     let of_users = draft.all::<User>().flat_map(|(_, it)| it.projects);

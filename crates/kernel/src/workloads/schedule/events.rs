@@ -6,7 +6,6 @@
 //!
 //! Limits: the kept events take at most 1/`HEAP_DIVISOR` of the heap, and at most `BYTES_MAX`.
 
-use super::networks::NetworkView;
 use super::view::{ContainerKind, ContainerView};
 use super::{Lookup, Scheduler};
 use crate::subsystem::KernelContext;
@@ -14,6 +13,7 @@ use crate::workloads::containers::ImageResource;
 use crate::workloads::containers::images::has_name;
 use crate::workloads::containers::images::image_name::NameParts;
 use crate::workloads::containers::service::record::{Labels, label_bytes};
+use crate::workloads::networking::networks::NetworkView;
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::string::String;

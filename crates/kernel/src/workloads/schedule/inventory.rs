@@ -20,6 +20,7 @@ use crate::workloads::containers::service::record::{key_of, service_name};
 use crate::workloads::containers::{ContainerSettings, Containers};
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::net::Ipv4Addr;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource};
@@ -281,4 +282,15 @@ pub(super) fn identify_container(
         subject: subject.as_ref().map_or(service, |it| it.as_str()).into(),
         twin_created_unix_ns: twin.map(|it| it.created_unix_ns),
     }
+}
+
+/// Returns the IPv4 address that a running container has on the LAN.
+pub(crate) fn lan_address(cx: &KernelContext, settings: &ContainerSettings) -> Option<Ipv4Addr> {
+    let mac = settings.lan_mac()?;
+    let state = &cx.get::<Scheduler>().state;
+    let mut reports = state
+        .reports
+        .iter()
+        .filter(|(node, _)| !state.is_lost(**node));
+    reports.find_map(|(_, report)| report.lan_addresses.get(&mac.0).copied())
 }

@@ -18,13 +18,11 @@
 //! - A *machine* is a virtual machine: one of a user, or one in which Linux containers run.
 //! - A *user with limits* may use only certain projects and a share of the cluster's resources.
 
-mod address;
 mod amend;
 mod bound;
 pub(crate) mod changes;
 mod claims;
 mod commands;
-pub(crate) mod compose_ports;
 mod confinement;
 mod cron;
 pub mod directory;
@@ -34,16 +32,13 @@ mod fsck;
 pub mod gauge;
 pub mod images;
 pub(crate) mod inventory;
-pub(crate) mod lan;
 mod leftovers;
 pub(crate) mod lifecycle;
 mod logs;
 pub(crate) mod maintenance;
 mod moves;
-pub(crate) mod networks;
 mod outage;
 pub(crate) mod overview;
-pub(crate) mod ports;
 mod power_off;
 mod projects;
 mod reconciler;
@@ -55,7 +50,6 @@ pub(crate) mod rollout;
 mod runs;
 mod shared_paths;
 mod subsystem;
-mod udp_ports;
 pub(crate) mod usage;
 mod view;
 pub(crate) mod volumes;
@@ -69,6 +63,7 @@ use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::uses;
 use crate::workloads::containers::Containers;
+use crate::workloads::networking::Networking;
 use crate::workloads::real_time::RealTime;
 use crate::workloads::vm::Guests;
 pub(crate) use cron::report_jobs;
@@ -76,4 +71,4 @@ pub use moves::{drain_this_node, has_replicas_here, movable_replicas};
 pub(crate) use power_off::power_off_cluster;
 pub use subsystem::{ENTRY, Scheduler};
 
-uses!(Scheduler: Security, Storage, Network, Cluster, Containers, Guests, RealTime, Database, Notary, ObjectStore);
+uses!(Scheduler: Security, Storage, Network, Cluster, Containers, Guests, RealTime, Database, Notary, ObjectStore, Networking);

@@ -11,7 +11,7 @@ use super::commands::{service_state, warn};
 use super::overview::ServiceState;
 use super::rollout::{wait_for, wait_for_run};
 use super::volumes::{delete_storage, release_volumes};
-use super::{Lookup, Scheduler, networks};
+use super::{Lookup, Scheduler};
 use crate::cluster::objects::{check_no_snapshots, has_placement_map};
 use crate::storage::Storage;
 use crate::storage::commands::volumes::FORCE;
@@ -25,6 +25,7 @@ use crate::workloads::containers::{
     storage_names,
 };
 use crate::workloads::logs;
+use crate::workloads::networking::networks;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;

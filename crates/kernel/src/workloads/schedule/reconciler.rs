@@ -10,6 +10,7 @@ use crate::workloads::containers::{
     Container, ContainerSettings, ContainerTable, Containers, ScheduledReplica,
 };
 use crate::workloads::name::Name;
+use crate::workloads::networking::ports;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -247,7 +248,7 @@ fn settings_for(
             service: Name::truncated(&replica.service),
             id: replica.id,
         });
-        super::ports::assign(&mut settings, template, replica.id);
+        ports::assign(&mut settings, template, replica.id);
     }
 
     if let Some(vm) = &mut settings.vm {

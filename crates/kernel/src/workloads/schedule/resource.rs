@@ -9,9 +9,7 @@
 //!
 //! Invariant: the desired state depends only on replicated data, so every leader plans the same.
 
-use super::address::AddressResource;
 use super::bound::BoundServices;
-use super::ports::{NamesByService, compose_containers};
 use super::{Lookup, Scheduler};
 use crate::net::directory::KnownProjects;
 use crate::security::users::{ClosedSocket, User, projects_of_limited_operators};
@@ -25,6 +23,10 @@ use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
     ContainerSettings, ContainerTable, Containers, HttpPortResource, ImageResource, grants,
 };
+use crate::workloads::networking::Networking;
+use crate::workloads::networking::address::AddressResource;
+use crate::workloads::networking::ports::{self, NamesByService, compose_containers};
+use crate::workloads::networking::{lan, networks, udp_ports};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -157,11 +159,11 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
         check_pods_are_own(config, &definitions)?;
     }
     check_addresses(config, binding, &definitions)?;
-    super::networks::check(config)?;
-    super::lan::check(config)?;
+    networks::check(config)?;
+    lan::check(config)?;
     super::shared_paths::check(config)?;
-    super::udp_ports::check(config)?;
-    super::ports::check(config)
+    udp_ports::check(config)?;
+    ports::check(config)
 }
 
 /// Checks that each fixed address is in a subnet of its network, and that no two services there have the same one.
@@ -182,7 +184,7 @@ fn check_addresses(
 
         let memberships = settings.spec.network.memberships.iter();
         for joined in memberships.filter(|it| !it.addresses.is_empty()) {
-            super::networks::NetworkView::of_member(config, settings, &joined.network)
+            networks::NetworkView::of_member(config, settings, &joined.network)
                 .check_addresses(&joined.addresses)
                 .map_err(|why| service_error(config, binding, &settings.name, why))?;
         }
@@ -356,12 +358,14 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     }
 
     let bound = read_services(config, Binding::Node, &mut errors);
-    let names = super::ports::container_names(config);
+    let names = ports::container_names(config);
     let (jobs, job_settings) = read_jobs(config, &names, &mut errors);
 
+    let networking = cx.get_mut::<Networking>();
+    networking.container_names = names;
+    networking.projects = known_projects(config, &services);
+
     let outcome = cx.with(|scheduler: &mut Scheduler, cx| {
-        scheduler.container_names = names;
-        scheduler.projects = known_projects(config, &services);
         scheduler.cron.table.jobs = jobs;
         scheduler.inventory.jobs = job_settings;
         scheduler.reconfigure(services);

@@ -16,7 +16,6 @@
 //! when the status of one of its *bound* containers has changed. A bound container belongs to one node, and is not
 //! placed by the leader.
 
-use super::address::{self, AddressAgent};
 use super::bound::BoundServices;
 use super::cron::{self, CronAgent};
 use super::directory::server::DirectoryServer;
@@ -36,12 +35,12 @@ use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, SystemResult, TableUpdate};
 use crate::cluster::objects::catalog_of;
 use crate::cluster::timeline;
-use crate::net::directory::KnownProjects;
 use crate::net::network::Network;
 use crate::subsystem::{
     CommandRequest, ConfigDisk, Failure, KernelContext, Subsystem, SubsystemEntry, WorkloadRules,
 };
 use crate::workloads::containers::{ContainerState, Containers};
+use crate::workloads::networking::Networking;
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -52,7 +51,6 @@ use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::{Receiver, Sender};
-use rayos_base::sorted::SortedSet;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Claims, Configuration, ResourceKey};
@@ -73,7 +71,6 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::changes::COMMANDS,
         super::amend::COMMANDS,
         super::moves::COMMANDS,
-        super::lan::COMMANDS,
         super::shared_paths::COMMANDS,
         removal::COMMANDS,
         super::overview::COMMANDS,
@@ -82,10 +79,9 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         crate::workloads::logs::COMMANDS,
         super::directory::commands::COMMANDS,
         super::fsck::COMMANDS,
-        address::COMMANDS,
         cron::COMMANDS,
     ],
-    controllers: &[resource::CONTROLLER, address::CONTROLLER],
+    controllers: &[resource::CONTROLLER],
     limits: &[rayos_workloads::LIMITS],
     ..SubsystemEntry::with_constructor(|cx| {
         super::remote::listen(cx);
@@ -137,22 +133,17 @@ pub struct Scheduler {
     pub(super) reader: ScheduleReader,
     pub(super) services: Vec<ConfiguredService>,
     pub(super) update_turn: Option<UpdateTurn>,
-    pub(super) container_names: super::ports::NamesByService,
-    pub(super) projects: KnownProjects,
     /// Whether the configuration has changed since the last round.
     is_reconfigured: bool,
     pub(super) bound: BoundServices,
     pub(super) execs: ExecTable,
     pub(super) directories: DirectoryServer,
-    pub(super) address: AddressAgent,
     pub(super) cron: CronAgent,
     pub(super) inventory: Inventory,
     cleanup: Option<Receiver<Result<(), Failure>>>,
     finishing_removal: Option<Receiver<Result<(), Failure>>>,
     /// A random number that identifies this boot of the node, for `NodeReport::boot`.
     boot: Option<u64>,
-    /// The nodes that may have failed. This node avoids sending requests to their replicas.
-    suspected: SortedSet<NodeNumber>,
     outage: OutageAgent,
     pub(super) power_off: PowerOffAgent,
     migrator: Migrator,
@@ -387,21 +378,7 @@ impl Scheduler {
             }
         }
 
-        let transport = cx.get::<Cluster>().transport();
-        let suspected = transport
-            .map(|it| it.suspected_nodes(now))
-            .unwrap_or_default();
-        if has_changed || suspected != self.suspected {
-            self.suspected = suspected;
-            super::ports::update_network(
-                &self.state,
-                node(cx),
-                &self.container_names,
-                &self.projects,
-                &self.suspected,
-                cx.get_mut(),
-            );
-        }
+        cx.with(|it: &mut Networking, cx| it.follow(&self.state, has_changed, cx));
     }
 
     /// Records the changes of the plan in the cluster's timeline of events. Every node tracks the changes, because it
@@ -771,8 +748,11 @@ impl Subsystem for Scheduler {
         if self.bound.due.is_some_and(|due| due <= cx.now()) {
             self.follow_bound(cx);
         }
-        if self.address.due.is_some_and(|due| due <= cx.now()) {
-            self.address.round(&self.state.desired.drained, cx);
+
+        // The address has its turn here, because it needs the drained nodes that the round has just read.
+        let address_due = cx.get::<Networking>().address.due;
+        if address_due.is_some_and(|due| due <= cx.now()) {
+            cx.with(|it: &mut Networking, cx| it.address.round(&self.state.desired.drained, cx));
         }
     }
 
@@ -790,7 +770,8 @@ impl Subsystem for Scheduler {
         if self.directories.needs_tick {
             return Some(Instant::ZERO);
         }
-        let others = self.bound.due.into_iter().chain(self.address.due);
+        let address_due = cx.get::<Networking>().address.due;
+        let others = self.bound.due.into_iter().chain(address_due);
         if self.is_active || self.is_reconfigured || cx.get::<Database>().is_running() {
             others.chain(self.due).min()
         } else {
@@ -805,16 +786,11 @@ impl Subsystem for Scheduler {
             && !self.directories.needs_tick
     }
 
-    fn stop_workloads(&mut self, cx: &KernelContext) {
-        self.address.begin_shutdown(cx);
-    }
-
     fn are_workloads_stopped(&self) -> bool {
-        !self.address.delays_shutdown && !self.power_off.delays_shutdown()
+        !self.power_off.delays_shutdown()
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
-        self.address.visit_warnings(visit);
         self.cron.visit_warnings(visit);
         if let Some(warning) = self.images.standby.warning() {
             visit("containers images", format_args!("{warning}"));

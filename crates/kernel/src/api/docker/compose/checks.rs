@@ -8,7 +8,7 @@ use crate::api::docker::mounts::mount_points;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::images::defaults;
 use crate::workloads::containers::volumes::anonymous::unmounted_image_paths;
-use crate::workloads::schedule::compose_ports::PortTable;
+use crate::workloads::networking::compose_ports::PortTable;
 use crate::workloads::schedule::inventory::{self, ContainerView};
 use crate::workloads::schedule::lifecycle::LifecycleError;
 use alloc::boxed::Box;

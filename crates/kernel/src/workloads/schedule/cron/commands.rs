@@ -9,9 +9,10 @@ use crate::workloads::containers::command_task;
 use crate::workloads::containers::service::settings::take_options;
 use crate::workloads::containers::service::{ServiceDefinition, ServiceKind, ServiceResource};
 use crate::workloads::logs;
+use crate::workloads::networking::Networking;
+use crate::workloads::networking::ports::compose_containers;
 use crate::workloads::schedule::changes::{deploy, edit_schedule, run_options, store};
 use crate::workloads::schedule::commands::{NO_SERVICE, warn};
-use crate::workloads::schedule::ports::compose_containers;
 use crate::workloads::schedule::{Lookup, Scheduler};
 use alloc::boxed::Box;
 use alloc::format;
@@ -101,7 +102,7 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let mut definition = ServiceDefinition::from_line(Binding::Cluster, &image, line)?;
 
     if let Some(exec) = &mut job.exec {
-        let names = &cx.get::<Scheduler>().container_names;
+        let names = &cx.get::<Networking>().container_names;
         if let Some(container) = names.get(exec.as_str()) {
             exec.clone_from(&container.mesh_service);
         }

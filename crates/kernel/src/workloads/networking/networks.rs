@@ -30,7 +30,7 @@ use rayos_socket::address::Prefix;
 pub(crate) const HOST_NETWORK: &str = "host";
 const BUILT_IN: [&str; 3] = [BRIDGE_NETWORK, HOST_NETWORK, NO_NETWORK];
 
-pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
+pub(crate) fn check(config: &Configuration) -> Result<(), ResourceError> {
     for (index, (key, network)) in config.all::<ContainerNetworkResource>().enumerate() {
         let why = if index >= NETWORKS_MAX {
             format!("too many networks (at most {NETWORKS_MAX}); run docker network prune")
@@ -45,7 +45,7 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
 }
 
 /// Removes the networks of a project that no container joins.
-pub(super) fn remove_unused(config: &mut Configuration, project: &ProjectName) {
+pub(crate) fn remove_unused(config: &mut Configuration, project: &ProjectName) {
     let mut keys = Vec::new();
     for (key, network) in config.all::<ContainerNetworkResource>() {
         if network.project.as_deref() == Some(project.as_str()) {

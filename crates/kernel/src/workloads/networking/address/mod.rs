@@ -13,13 +13,13 @@
 mod commands;
 
 use super::Lookup;
-use super::subsystem::node;
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, FieldCondition, SystemResult, TableUpdate};
+use crate::cluster::streams::local_node;
 use crate::net::Network;
 use crate::subsystem::{ConfigDisk, KernelContext};
 use alloc::vec::Vec;
-pub(super) use commands::{AddressResource, COMMANDS, CONTROLLER};
+pub(crate) use commands::{AddressResource, COMMANDS, CONTROLLER};
 use core::net::IpAddr;
 use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
@@ -65,7 +65,7 @@ enum FlowLocation {
 }
 
 #[derive(Default)]
-pub(super) struct AddressAgent {
+pub(crate) struct AddressAgent {
     /// When `round` is to run next. `None` while the cluster has no address.
     pub due: Option<Instant>,
     claim: Option<AddressClaim>,
@@ -91,7 +91,7 @@ pub(super) struct AddressAgent {
 }
 
 impl AddressAgent {
-    pub(super) fn round(&mut self, drained: &SortedSet<NodeNumber>, cx: &mut KernelContext) {
+    pub(crate) fn round(&mut self, drained: &SortedSet<NodeNumber>, cx: &mut KernelContext) {
         let now = cx.now();
         self.due = Some(now + ROUND);
         self.poll_request(cx);
@@ -131,7 +131,7 @@ impl AddressAgent {
         };
         self.request = None;
         self.claim
-            .take_if(|it| record(cx) != Some(it.record(node(cx))));
+            .take_if(|it| record(cx) != Some(it.record(local_node(cx))));
         if !matches!(reply, Ok(Ok(_))) {
             self.retry_at = cx.now() + RENEW_INTERVAL;
         } else if let Some(claim) = &mut self.claim {
@@ -148,7 +148,7 @@ impl AddressAgent {
         let database = cx.get::<Database>();
         let before = self.watched.take();
         if let Some(AddressRecord::Claimed { node: holder, id }) = record(cx)
-            && holder != node(cx)
+            && holder != local_node(cx)
             && database.is_leader()
         {
             let mut heard_at = match before {
@@ -170,7 +170,7 @@ impl AddressAgent {
         cx: &mut KernelContext,
     ) -> Option<TableUpdate> {
         let now = cx.now();
-        let own = node(cx);
+        let own = local_node(cx);
         let is_eligible = interface.is_some() && self.is_willing(drained, cx);
 
         if !is_eligible && let Some(claim) = self.claim.take() {
@@ -212,8 +212,8 @@ impl AddressAgent {
         // A node that is drained for maintenance gives up the address, but only if some other node is not drained.
         // Otherwise no node would hold the address, and the admin would be locked out.
         let mut members = cx.get::<Database>().member_roles();
-        let is_relieved =
-            drained.contains(&node(cx)) && members.any(|(member, _)| !drained.contains(&member));
+        let is_relieved = drained.contains(&local_node(cx))
+            && members.any(|(member, _)| !drained.contains(&member));
         !is_relieved && self.stop_deadline.is_none() && cx.config.disk == ConfigDisk::Loaded
     }
 
@@ -248,7 +248,7 @@ impl AddressAgent {
         match self.flows {
             _ if self.is_held => self.flows = FlowLocation::Here,
             FlowLocation::Here => {
-                if let Some(next) = holder(cx).filter(|it| *it != node(cx)) {
+                if let Some(next) = holder(cx).filter(|it| *it != local_node(cx)) {
                     cx.with(|network: &mut Network, cx| network.hand_over_cluster_flows(cx, next));
                     self.flows = FlowLocation::Copied(now + FLOW_LINGER);
                 }
@@ -277,7 +277,7 @@ impl AddressAgent {
     fn update_shutdown(&mut self, cx: &KernelContext) {
         self.delays_shutdown = self.stop_deadline.is_some_and(|end| cx.now() < end)
             && is_store_available(cx)
-            && (self.claim.is_some() || holder(cx) == Some(node(cx)) || is_predecessor(cx));
+            && (self.claim.is_some() || holder(cx) == Some(local_node(cx)) || is_predecessor(cx));
     }
 
     pub(super) fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
@@ -303,7 +303,7 @@ impl AddressAgent {
 }
 
 fn release(claim: AddressClaim, interface: Option<usize>, cx: &KernelContext) -> TableUpdate {
-    let own = node(cx);
+    let own = local_node(cx);
     let is_own = FieldCondition::Equals(state::encode(&claim.record(own)));
     let update = TableUpdate::new(TABLE).require(RECORD, is_own);
     let Some(released) = claim.release(cx.now()) else {
@@ -320,7 +320,7 @@ fn release(claim: AddressClaim, interface: Option<usize>, cx: &KernelContext) ->
 /// has connections.
 fn acquire(claim: &AddressClaim, interface: usize, cx: &KernelContext) -> TableUpdate {
     let identity = encode_own_identity(interface, cx);
-    let update = if_unchanged(RECORD, cx).put(RECORD, state::encode(&claim.record(node(cx))));
+    let update = if_unchanged(RECORD, cx).put(RECORD, state::encode(&claim.record(local_node(cx))));
     let update = match field(CLAIMANT, cx) {
         Some(last) if last != identity && reachable_predecessor(cx).is_none() => {
             update.put(PREDECESSOR, last)
@@ -332,7 +332,7 @@ fn acquire(claim: &AddressClaim, interface: usize, cx: &KernelContext) -> TableU
 
 fn encode_own_identity(interface: usize, cx: &KernelContext) -> Vec<u8> {
     let mac = cx.get::<Network>().stack().interfaces[interface].mac.0;
-    state::encode(&(node(cx), mac))
+    state::encode(&(local_node(cx), mac))
 }
 
 fn is_store_available(cx: &KernelContext) -> bool {
@@ -379,7 +379,7 @@ fn reachable_predecessor(cx: &KernelContext) -> Option<[u8; 6]> {
 }
 
 fn is_predecessor(cx: &KernelContext) -> bool {
-    predecessor(cx).is_some_and(|(former, _)| former == node(cx))
+    predecessor(cx).is_some_and(|(former, _)| former == local_node(cx))
 }
 
 /// The number of this node's connections at the cluster's address, including the flows of Linux containers.

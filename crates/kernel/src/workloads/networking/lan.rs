@@ -1,9 +1,7 @@
-//! Who may have an address on the LAN, and which one a container has.
+//! Who may have an address on the LAN.
 //!
 //! A container on the LAN is outside the firewall and the rules between projects, so a limited user needs a grant.
 
-use super::Lookup;
-use super::subsystem::Scheduler;
 use crate::security::users::User;
 use crate::subsystem::*;
 use crate::workloads::containers::ContainerSettings;
@@ -11,7 +9,6 @@ use crate::workloads::containers::service::ServiceResource;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::Ipv4Addr;
 use rayos_base::report::Report;
 use rayos_config::{Configuration, ResourceError};
 use rayos_workloads::state::Binding;
@@ -64,7 +61,7 @@ fn set_grant(call: &Call, cx: &mut KernelContext, may_use_lan: bool) -> CommandR
 }
 
 /// Checks that no two links have the same address.
-pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
+pub(crate) fn check(config: &Configuration) -> Result<(), ResourceError> {
     let mut earlier = Vec::<ContainerSettings>::new();
     for binding in [Binding::Cluster, Binding::Node] {
         for (name, resource) in ServiceResource::all(config, binding) {
@@ -113,15 +110,4 @@ fn conflict(first: &ContainerSettings, second: &ContainerSettings) -> Option<Str
     Some(format!(
         "another container has the MAC address {mac}; stop that one, or choose another with mac_address"
     ))
-}
-
-/// Returns the IPv4 address that a running container has on the LAN.
-pub(crate) fn lan_address(cx: &KernelContext, settings: &ContainerSettings) -> Option<Ipv4Addr> {
-    let mac = settings.lan_mac()?;
-    let state = &cx.get::<Scheduler>().state;
-    let mut reports = state
-        .reports
-        .iter()
-        .filter(|(node, _)| !state.is_lost(**node));
-    reports.find_map(|(_, report)| report.lan_addresses.get(&mac.0).copied())
 }

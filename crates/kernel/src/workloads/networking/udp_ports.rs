@@ -17,7 +17,7 @@ use rayos_workloads::state::Binding;
 
 /// Returns what a node needs this UDP port for. Port 53 is not reserved, so that a service may replace the cluster's
 /// name server.
-pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
+pub(crate) fn reserved_for(port: u16) -> Option<&'static str> {
     match port {
         68 => Some("DHCP"),
         HTTPS_PORT | MESH_TLS_PORT => Some("HTTP/3"),
@@ -31,7 +31,7 @@ pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
 
 /// Checks that no service publishes a UDP port that is reserved or already in use. `config` is the configuration as one
 /// node sees it.
-pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
+pub(crate) fn check(config: &Configuration) -> Result<(), ResourceError> {
     let mut users = SortedMap::<u16, Option<String>>::new();
     for (name, balancer) in config.all::<BalancerResource>().filter(|(_, it)| it.udp) {
         users.insert(balancer.port.get(), Some(format!("load balancer {name}")));
@@ -68,6 +68,6 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
 
 /// Returns how much a service with `count` published UDP ports counts towards `PUBLISHED_PORTS_MAX`, or `None` if
 /// `count` is 0.
-pub(super) fn claim(count: usize) -> Option<Claim> {
+pub(crate) fn claim(count: usize) -> Option<Claim> {
     (count > 0).then(|| Claim::new("published UDP ports", PUBLISHED_PORTS_MAX, count))
 }

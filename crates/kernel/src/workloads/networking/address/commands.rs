@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::net::Network;
 use crate::subsystem::*;
-use crate::workloads::schedule::{Lookup, Scheduler};
+use crate::workloads::networking::{Lookup, Networking};
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -85,7 +85,7 @@ fn checked_addresses(config: &Configuration) -> Result<AddressResource, Resource
 
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Result<(), ResourceError> {
     let resource = checked_addresses(config)?;
-    let agent = &mut cx.get_mut::<Scheduler>().address;
+    let agent = &mut cx.get_mut::<Networking>().address;
     if resource.all().is_empty() {
         *agent = AddressAgent::default();
     } else {
@@ -110,7 +110,7 @@ fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     if cluster.configured().is_empty() {
         return Ok(());
     }
-    let agent = &cx.get::<Scheduler>().address;
+    let agent = &cx.get::<Networking>().address;
     let state = if cluster.is_held(cx.now()) {
         "holding"
     } else if agent.claim.is_some() {

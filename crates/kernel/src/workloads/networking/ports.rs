@@ -57,7 +57,7 @@ use rayos_workloads::{BALANCED_PORTS_MAX, PUBLISHED_PORTS_MAX};
 const BALANCED_LINUX_PORTS_MAX: usize = 4;
 
 /// Returns what a node needs this TCP port for.
-pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
+pub(crate) fn reserved_for(port: u16) -> Option<&'static str> {
     match port {
         22 => Some("SSH"),
         80 | 443 | 9100 => Some("the API"),
@@ -73,7 +73,7 @@ pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
 }
 
 /// Returns the services that occupy their published ports: all except stopped Docker containers.
-pub(super) fn port_holders(
+pub(crate) fn port_holders(
     config: &Configuration,
     binding: Binding,
 ) -> impl Iterator<Item = ContainerSettings> {
@@ -93,7 +93,7 @@ pub(super) fn conflict(user: Option<String>, service: &ContainerSettings, port: 
     }
 }
 
-pub(super) fn is_linux(config: &Configuration, service: &ContainerSettings) -> bool {
+pub(crate) fn is_linux(config: &Configuration, service: &ContainerSettings) -> bool {
     // An image whose tag has moved is not listed any more. Only Linux services have a reservation.
     let has_reservation = service.spec.resources.memory_reservation_bytes.is_some();
     image_with_digest(config, service.digest).map_or(has_reservation, |it| it.is_linux)
@@ -120,7 +120,7 @@ pub(super) fn reserved_error(
 }
 
 /// Checks that nothing else uses a port that a scheduled service publishes.
-pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
+pub(crate) fn check(config: &Configuration) -> Result<(), ResourceError> {
     let mut services = Vec::from_iter(port_holders(config, Binding::Cluster));
     check_loopback_ports(config, &services)?;
     services.retain(|it| it.spec.network.tcp_ports().next().is_some());
@@ -196,7 +196,7 @@ fn check_loopback_ports(
 
 /// Returns how much a service's published ports count towards the cluster's limits. Each port with a load balancer
 /// takes a TCP listener on every node.
-pub(super) fn claims(
+pub(crate) fn claims(
     template: &ServiceTemplate,
     is_linux: bool,
     node_count: usize,
@@ -266,7 +266,7 @@ pub(crate) fn ipv6_warning(cx: &KernelContext, ports: &[PortMapping]) -> Option<
 }
 
 /// The number of listeners that a replica takes on its node.
-pub(super) fn listener_count(template: &ServiceTemplate) -> usize {
+pub(crate) fn listener_count(template: &ServiceTemplate) -> usize {
     let mut count = usize::from(template.is_served) + usize::from(template.has_proxy_port());
     let network = &template.spec.network;
     if network.virtual_network.is_some() {
@@ -276,13 +276,13 @@ pub(super) fn listener_count(template: &ServiceTemplate) -> usize {
 }
 
 /// Sets the ports of the node at which the mesh, and the load balancers and peers, reach this replica.
-pub(super) fn assign(settings: &mut ContainerSettings, template: &ServiceTemplate, id: ReplicaId) {
+pub(crate) fn assign(settings: &mut ContainerSettings, template: &ServiceTemplate, id: ReplicaId) {
     settings.mesh_port = template.is_served.then_some(port_of(id));
     settings.proxy_port = template.has_proxy_port().then_some(proxy_port_of(id));
 }
 
 /// Adds a table of the published ports, if there are any.
-pub(super) fn report(state: &ScheduleState, report: &mut Report) {
+pub(crate) fn report(state: &ScheduleState, report: &mut Report) {
     for (name, service) in &state.desired.services {
         let rollout = state.plan.rollouts.get(name);
         let template = rollout.map_or(&service.template, |it| &it.target);
@@ -299,7 +299,7 @@ pub(super) fn report(state: &ScheduleState, report: &mut Report) {
 }
 
 /// The names of a Docker container, which its `ServiceTemplate` does not include.
-pub(super) struct ContainerNames {
+pub(crate) struct ContainerNames {
     pub name: String,
     pub short_id: String,
     /// The name under which the mesh knows the container. All containers of one Compose service have the same name
@@ -307,11 +307,11 @@ pub(super) struct ContainerNames {
     pub mesh_service: String,
 }
 
-pub(super) type NamesByService = SortedMap<String, ContainerNames>;
+pub(crate) type NamesByService = SortedMap<String, ContainerNames>;
 
 /// Returns the cluster's services for the containers of the Compose service `service`, one for each container. The
 /// names of these services change when `docker compose` recreates the containers.
-pub(super) fn compose_containers<'a>(
+pub(crate) fn compose_containers<'a>(
     names: &'a NamesByService,
     service: &'a str,
 ) -> impl Iterator<Item = &'a String> {
@@ -321,7 +321,7 @@ pub(super) fn compose_containers<'a>(
     own.map(|(name, _)| name)
 }
 
-pub(super) fn container_names(config: &Configuration) -> NamesByService {
+pub(crate) fn container_names(config: &Configuration) -> NamesByService {
     let mut all = SortedMap::new();
     for (service, resource) in ServiceResource::all(config, Binding::Cluster) {
         if let Some(record) = resource.kind.record()
