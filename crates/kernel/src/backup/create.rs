@@ -14,7 +14,7 @@ use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::linux::backup::PinnedLayer;
 use crate::workloads::containers::{Containers, volume_groups};
-use crate::workloads::schedule::directory::sync::sync_volumes;
+use crate::workloads::volumes::directory::sync::sync_volumes;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::Rc;

@@ -3,7 +3,7 @@
 use super::Lookup;
 use crate::cluster::kv::Database;
 use crate::subsystem::*;
-use crate::workloads::schedule;
+use crate::workloads::nodes;
 use alloc::boxed::Box;
 use rayos_base::machine::PowerAction;
 use rayos_base::report::Report;
@@ -48,7 +48,7 @@ fn power_off(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comman
     if call.has(DRAIN) || call.has(FORCE) {
         return Err("--cluster cannot be combined with --drain or --force".into());
     }
-    schedule::power_off_cluster(cx)
+    nodes::power_off_cluster(cx)
 }
 
 fn switch(
@@ -65,15 +65,15 @@ fn switch(
         check_majority(kernel)?;
     }
 
-    match (call.text(DRAIN), schedule::movable_replicas(kernel).count()) {
+    match (call.text(DRAIN), nodes::movable_replicas(kernel).count()) {
         (None, 1..) if !is_forced => Err(
             "this node runs scheduled containers; add --drain to migrate or replace them first, or --force".into(),
         ),
-        (Some(_), _) if schedule::has_replicas_here(kernel) => Ok(CommandOutcome::Wait(Task::new(
+        (Some(_), _) if nodes::has_replicas_here(kernel) => Ok(CommandOutcome::Wait(Task::new(
             DRAIN_TIMEOUT,
             TaskPurpose::Power(action),
             async move |mut cx| {
-                schedule::drain_this_node(&mut cx).await?;
+                nodes::drain_this_node(&mut cx).await?;
                 if !is_forced {
                     cx.with(|kernel, _| check_majority(kernel))?;
                 }

@@ -17,12 +17,16 @@ pub mod load;
 mod loading;
 pub(crate) mod logs;
 pub mod networking;
+pub mod nodes;
+pub mod operations;
 pub(crate) mod real_time;
 pub(crate) mod reclaim;
+pub mod remote;
 pub mod schedule;
 pub(crate) mod snapshots;
 pub(crate) mod stdout;
 pub(crate) mod support_files;
 pub mod vm;
+pub mod volumes;
 
 pub(crate) use rayos_service::name;

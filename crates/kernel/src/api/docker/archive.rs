@@ -3,10 +3,10 @@
 use super::exchange::Exchange;
 use crate::subsystem::{ConfigChange, TaskContext};
 use crate::workloads::containers::volumes::initial_files::{INITIAL_BYTES_MAX, InitialFiles};
-use crate::workloads::schedule::inventory::{ContainerKind, ContainerView};
-use crate::workloads::schedule::remote::{
+use crate::workloads::remote::{
     self, ContainerFrame, ContainerRequest, ContainerStream, unexpected_frame,
 };
+use crate::workloads::schedule::inventory::{ContainerKind, ContainerView};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;

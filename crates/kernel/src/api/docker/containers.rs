@@ -8,7 +8,7 @@ use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use crate::workloads::containers::images::catalog::FoundImage;
 use crate::workloads::containers::{ContainerSettings, limit_to_author};
 use crate::workloads::networking::ports::ipv6_warning;
-use crate::workloads::schedule::lifecycle::{self, ContainerRecord};
+use crate::workloads::operations::container::{self, ContainerRecord};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -175,7 +175,7 @@ impl NewContainer {
 
         let mut record = cx.with(|kernel, _| {
             let generated = generated_name(&image.name, &kernel.random_bytes::<4>());
-            lifecycle::new_record(kernel, name.unwrap_or(&generated))
+            container::new_record(kernel, name.unwrap_or(&generated))
         });
         record.requested = config.requested;
         record.auto_remove = json::flag(json::field(body, "HostConfig"), "AutoRemove")?;
@@ -223,7 +223,7 @@ impl NewContainer {
             Ok(())
         };
 
-        let result = lifecycle::create(cx, change, &self.record, &self.settings, &mut edit).await;
+        let result = container::create(cx, change, &self.record, &self.settings, &mut edit).await;
 
         // If `complete` has failed, return its original error. `result` holds the same error as a `Failure`, which has
         // lost the HTTP status that the client expects.
@@ -284,7 +284,7 @@ async fn update(
             warnings = new.warnings;
             check(settings, record, view.is_linux)
         };
-    lifecycle::update(cx, &change, &view, &mut edit).await?;
+    container::update(cx, &change, &view, &mut edit).await?;
     exchange.reply_json(StatusCode::OK, &json!({ "Warnings": warnings }));
     Ok(())
 }

@@ -4,11 +4,11 @@ use super::caller::ApiCaller;
 use super::exchange::Exchange;
 use super::networking::reassign_ports;
 use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::operations::container::{self, LifecycleError, WaitCondition};
+use crate::workloads::remote::sizes::RootSizes;
+use crate::workloads::remote::{self, ContainerRequest, ProcessRequest, ReplicaRef};
 use crate::workloads::schedule::events::{Event, EventLog};
 use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
-use crate::workloads::schedule::lifecycle::{self, LifecycleError, WaitCondition};
-use crate::workloads::schedule::remote::sizes::RootSizes;
-use crate::workloads::schedule::remote::{self, ContainerRequest, ProcessRequest, ReplicaRef};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::ToString;
@@ -83,7 +83,7 @@ pub(super) async fn start(
         return Ok(StatusCode::NOT_MODIFIED);
     }
     Box::pin(reassign_ports(cx, &change, &view)).await?;
-    lifecycle::start(cx, &change, &view).await?;
+    container::start(cx, &change, &view).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -99,7 +99,7 @@ pub(super) async fn stop(
     if is_stopped(&view) {
         return Ok(StatusCode::NOT_MODIFIED);
     }
-    lifecycle::stop(cx, &change, &view, options).await?;
+    container::stop(cx, &change, &view, options).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -121,7 +121,7 @@ async fn restart(
         return Ok(StatusCode::NO_CONTENT);
     }
     Box::pin(reassign_ports(cx, &change, &view)).await?;
-    lifecycle::restart(cx, &change, &view, options).await?;
+    container::restart(cx, &change, &view, options).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -133,7 +133,7 @@ pub(super) async fn rename(
 ) -> Result<StatusCode, ApiError> {
     let view = caller.find_container(cx, reference).await?;
     let change = caller.authorize(view.project.as_deref())?;
-    lifecycle::rename(cx, &change, &view, name).await?;
+    container::rename(cx, &change, &view, name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -156,7 +156,7 @@ async fn delete(
             view.name
         )));
     }
-    lifecycle::remove(cx, &change, &view, query.flag("v")).await?;
+    container::remove(cx, &change, &view, query.flag("v")).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -208,7 +208,7 @@ async fn wait(
     // Send the response headers before waiting. `docker run` calls this endpoint first, and starts the container only
     // after it has received the headers.
     exchange.start_stream(JSON_CONTENT_TYPE);
-    let status = lifecycle::wait(cx, &view, condition).await;
+    let status = container::wait(cx, &view, condition).await;
     let result = json!({ "StatusCode": status.exit_code.unwrap_or(0) });
     exchange.write_json(cx, &result).await
 }
@@ -235,7 +235,7 @@ async fn prune(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiE
         // Check the current state, because the container may have been started while others were removed.
         if cx.with(|kernel, _| inventory::get(kernel, &view.id).is_some_and(is_stopped)) {
             let change = exchange.caller.authorize(view.project.as_deref())?;
-            match lifecycle::remove(cx, &change, &view, false).await {
+            match container::remove(cx, &change, &view, false).await {
                 Ok(()) => {
                     deleted.push(view.id);
                     reclaimed_bytes = reclaimed_bytes.saturating_add(bytes);

@@ -21,9 +21,9 @@ use crate::workloads::containers::volumes::catalog::{
 };
 use crate::workloads::containers::{ContainerSettings, Rehearsal};
 use crate::workloads::name::Name;
-use crate::workloads::schedule::directory::client::{DIRECTORY_MODE, PROJECTS_PATH, ProjectFile};
 use crate::workloads::schedule::inventory::ContainerView;
-use crate::workloads::schedule::volumes;
+use crate::workloads::volumes;
+use crate::workloads::volumes::directory::client::{DIRECTORY_MODE, PROJECTS_PATH, ProjectFile};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};

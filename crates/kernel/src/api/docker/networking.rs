@@ -12,8 +12,8 @@ use crate::workloads::containers::network::peers::{ConfinedProject, NO_NETWORK};
 use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
 use crate::workloads::networking::compose_ports::PortTable;
 use crate::workloads::networking::networks::{self, HOST_NETWORK, NetworkView};
+use crate::workloads::operations::container;
 use crate::workloads::schedule::inventory::{ContainerView, lan_address};
-use crate::workloads::schedule::lifecycle;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -142,7 +142,7 @@ pub(super) async fn ensure_pod(
     let short = &owner.id[..NAME_BYTES_MAX];
     let in_project = owner.settings.name_in_project(short);
     let pod = in_project.or_else(|| name::parse(short));
-    lifecycle::update(cx, change, owner, &mut |_, theirs, _| {
+    container::update(cx, change, owner, &mut |_, theirs, _| {
         theirs.spec.placement.pod.clone_from(&pod);
         Ok(())
     })
@@ -306,7 +306,7 @@ pub(super) async fn reassign_ports(
         PortTable::maybe_reassign(kernel.config.current(), &mut draft, &is_fixed)
     });
     if is_needed {
-        lifecycle::update(cx, change, view, &mut |config, settings, _| {
+        container::update(cx, change, view, &mut |config, settings, _| {
             PortTable::maybe_reassign(config, settings, &is_fixed);
             Ok(())
         })

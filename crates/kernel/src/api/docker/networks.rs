@@ -7,8 +7,8 @@ use crate::security::users::Scope;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::network::resource::ContainerNetworkResource;
 use crate::workloads::networking::networks::{self, NetworkView};
+use crate::workloads::operations::container;
 use crate::workloads::schedule::inventory::{self, ContainerView};
-use crate::workloads::schedule::lifecycle;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -347,7 +347,7 @@ async fn set_endpoint(
 ) -> Result<(), ApiError> {
     let container = exchange.caller.find_container(cx, reference).await?;
     let change = exchange.caller.authorize(container.project.as_deref())?;
-    lifecycle::update(cx, &change, &container, &mut |config, settings, record| {
+    container::update(cx, &change, &container, &mut |config, settings, record| {
         match &endpoint {
             Some(endpoint) => {
                 networking::connect(network, endpoint, settings, &mut record.requested)?

@@ -2,7 +2,7 @@
 
 use super::exchange::Exchange;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::schedule::remote::{ContainerFrame, ContainerStream, unexpected_frame};
+use crate::workloads::remote::{ContainerFrame, ContainerStream, unexpected_frame};
 use rayos_docker::ApiError;
 use rayos_docker::streams::{DetachKeys, OutputEncoder};
 

@@ -6,12 +6,13 @@ use super::relay::{Relay, RelayEnd};
 use crate::cluster::streams::member_nodes;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::logs::{LogClient, LogRead};
-use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
-use crate::workloads::schedule::lifecycle::{self, LifecycleError, WaitCondition};
-use crate::workloads::schedule::remote::{
+use crate::workloads::operations::container::{self, LifecycleError, WaitCondition};
+use crate::workloads::operations::execs::{exec_node, new_exec_id};
+use crate::workloads::remote::{
     self, ContainerFrame, ContainerRequest, ContainerStream, ExecConfig, ExecKey, ExecRequest,
     ExecState, ProcessRequest, ReplicaRef, unexpected_frame,
 };
+use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::ToString;
@@ -255,7 +256,7 @@ async fn follow_start(
         view = match (end, cx.with(|cx, _| inventory::get(cx, &view.id).cloned())) {
             (RelayEnd::Withdrawn, Some(current)) => current,
             (RelayEnd::Withdrawn, None) => {
-                let last = lifecycle::wait(cx, &view, WaitCondition::Removed).await;
+                let last = container::wait(cx, &view, WaitCondition::Removed).await;
                 if last.starts > view.status.starts {
                     let text = "the container was removed before its output was read";
                     exchange.write_now(&relay.encoder.encode_error(text));
@@ -288,8 +289,8 @@ async fn kill(cx: &mut TaskContext, exchange: &Exchange, name: &str) -> ApiResul
     }
     let has_sibling = cx.with(|kernel, _| inventory::has_sibling(kernel, &view));
     // Send the signal to the container's node. Skip that for `SIGKILL` to a container that was created through the
-    // Docker API (`Retained`), because `lifecycle::stop` below kills such a container itself. Any other container needs
-    // the signal, because `lifecycle::stop` would stop it gracefully.
+    // Docker API (`Retained`), because `container::stop` below kills such a container itself. Any other container needs
+    // the signal, because `container::stop` would stop it gracefully.
     if signal != SIGKILL || view.kind != ContainerKind::Retained {
         call(cx, &view, ProcessRequest::Signal(signal)).await?;
     }
@@ -299,7 +300,7 @@ async fn kill(cx: &mut TaskContext, exchange: &Exchange, name: &str) -> ApiResul
     if signal != SIGKILL || has_sibling {
         return Ok(());
     }
-    match Box::pin(lifecycle::stop(cx, &change, &view, StopOptions::KILL)).await {
+    match Box::pin(container::stop(cx, &change, &view, StopOptions::KILL)).await {
         Err(LifecycleError::Failed(failure)) => Err(failure.into()),
         _ => Ok(()),
     }
@@ -427,7 +428,7 @@ impl<'a> ExecRef<'a> {
         exchange: &Exchange,
         id: &'a str,
     ) -> ApiResult<(Self, Box<ExecConfig>, ExecState)> {
-        if let Some(node) = cx.with(|cx, _| remote::exec_node(cx, id)) {
+        if let Some(node) = cx.with(|cx, _| exec_node(cx, id)) {
             let exec = Self { id, node };
             if let ContainerFrame::Exec(config, state) = exec.call(cx, ExecRequest::Inspect).await?
                 && exchange
@@ -471,7 +472,7 @@ async fn create_exec(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) 
     let caller = cx.caller();
     cx.with(|cx, _| access::authorize(cx, caller, "containers exec", &summary))?;
 
-    let id = cx.with(|cx, _| remote::new_exec_id(cx, node));
+    let id = cx.with(|cx, _| new_exec_id(cx, node));
     let exec = ExecRef { id: &id, node };
     exec.call(cx, ExecRequest::Create(config)).await?;
     exchange.reply_json(StatusCode::CREATED, &json!({ "Id": id }));

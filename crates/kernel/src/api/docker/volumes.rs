@@ -12,7 +12,8 @@ use crate::workloads::containers::service::record::Labels;
 use crate::workloads::containers::volumes::catalog::{
     self, ANONYMOUS_LABEL, VolumeEntry, VolumeResource,
 };
-use crate::workloads::schedule::{inventory, volumes};
+use crate::workloads::schedule::inventory;
+use crate::workloads::volumes;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};

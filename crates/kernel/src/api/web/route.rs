@@ -2,7 +2,7 @@
 
 use super::page::{self, Asset};
 use crate::subsystem;
-use crate::workloads::schedule::directory::client::PROJECTS_PATH;
+use crate::workloads::volumes::directory::client::PROJECTS_PATH;
 use rayos_http::Method;
 
 pub(super) const COMMANDS_PATH: &str = "/api/v1";

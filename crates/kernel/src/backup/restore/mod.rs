@@ -25,8 +25,8 @@ use crate::subsystem::{ChangeError, ConfigChange, Failure, KernelContext, TaskCo
 use crate::workloads::containers::linux::backup::PinnedLayer;
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::{Containers, keep_run_count};
-use crate::workloads::schedule::directory::sync::unsynced_note;
-use crate::workloads::schedule::volumes::release_volumes;
+use crate::workloads::volumes::directory::sync::unsynced_note;
+use crate::workloads::volumes::release_volumes;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::Rc;

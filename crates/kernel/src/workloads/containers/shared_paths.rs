@@ -12,13 +12,16 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::{SortedMap, SortedSet};
-use rayos_config::{Configuration, Kind, Resource};
+use rayos_config::{Configuration, Kind, Resource, ResourceError};
 use rayos_oci::{NetworkFileSystem, NetworkMount};
-use rayos_service::mounts::{SharedMount, relative_to};
+use rayos_service::TextForm;
+use rayos_service::mounts::{SharedMount, is_absolute_path, relative_to};
 use rayos_service::name::Name;
 use rayos_service::project::ProjectName;
 use rayos_workloads::shared_path::FileServers;
 use serde::{Deserialize, Serialize};
+
+const SHARED_PATHS_MAX: usize = 64;
 
 /// Its name is the path.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -165,4 +168,32 @@ pub(super) fn resolve(cx: &KernelContext, mount: &SharedMount) -> Result<Network
     };
     let subpath = relative_to(source, path).unwrap_or_default();
     Ok(whole.mounted_at(&mount.path, subpath, mount.is_read_only))
+}
+
+pub(crate) fn check(config: &Configuration) -> Result<(), ResourceError> {
+    let mut earlier = Vec::<&str>::new();
+    for (path, shared) in config.all::<SharedPath>() {
+        let is_nested = |other: &str| {
+            relative_to(path, other)
+                .or_else(|| relative_to(other, path))
+                .is_some()
+        };
+        let why = if !is_absolute_path(path) || path.contains(':') {
+            "expected an absolute path, such as /mnt/media".into()
+        } else if shared.nas_mount(path).is_some_and(|it| !it.is_valid()) {
+            "expected a share such as nas:/media or //nas/media".into()
+        } else if earlier.len() == SHARED_PATHS_MAX {
+            format!("too many shared paths (at most {SHARED_PATHS_MAX})")
+        } else if let Some(other) = earlier
+            .iter()
+            .find(|it| is_nested(it) || server_of(it) == server_of(path))
+        {
+            format!("it collides with the shared path {other}")
+        } else {
+            earlier.push(path);
+            continue;
+        };
+        return Err(config.error::<SharedPath>(path, why));
+    }
+    Ok(())
 }

@@ -44,7 +44,7 @@ use rayos_workloads::state::{
 pub(super) const RUN_OPTIONS: Argument = options_of!(run_options());
 
 /// The options of a service of containers.
-pub(super) fn run_options() -> Vec<OptionSpec<()>> {
+pub(crate) fn run_options() -> Vec<OptionSpec<()>> {
     let mut options = scheduling_options();
     options.extend(NAME_OPTION.iter().map(OptionSpec::erased));
     options.extend(option_table(OptionSet::Bound));
@@ -74,18 +74,18 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 )];
 
 /// Runs the scheduler once, so that it reads the latest changes, and returns this node's copy of the scheduler's state.
-pub(super) fn refreshed_state(cx: &mut KernelContext) -> &ScheduleState {
+pub(crate) fn refreshed_state(cx: &mut KernelContext) -> &ScheduleState {
     cx.with(Scheduler::round);
     &cx.get::<Scheduler>().state
 }
 
-pub(super) async fn store(cx: &mut TaskContext, request: TableUpdate) -> Result<(), Failure> {
+pub(crate) async fn store(cx: &mut TaskContext, request: TableUpdate) -> Result<(), Failure> {
     kv::update(cx, request).await?;
     cx.with(|kernel, _| kernel.with(Scheduler::round));
     Ok(())
 }
 
-pub(super) fn store_and_report(request: TableUpdate, done: String) -> CommandResult {
+pub(crate) fn store_and_report(request: TableUpdate, done: String) -> CommandResult {
     command_task(async move |mut cx| {
         store(&mut cx, request).await?;
         cx.print_line(format_args!("{done}"));
@@ -130,7 +130,7 @@ pub(crate) async fn commit(
     Ok(())
 }
 
-pub(super) fn edit_schedule(
+pub(crate) fn edit_schedule(
     call: &Call,
     cx: &KernelContext,
     binding: Binding,
@@ -152,7 +152,7 @@ fn run(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 /// Creates or updates one service, without waiting for its replicas.
-pub(super) fn deploy(
+pub(crate) fn deploy(
     call: &Call,
     cx: &KernelContext,
     mut definition: ServiceDefinition,
@@ -180,7 +180,7 @@ pub(super) fn deploy(
 /// Fetches a service's image and prepares its storage before the service is changed, so that no replica is stopped for
 /// a replacement that cannot start. The returned `Preload`, if any, keeps the compiled program loaded until it is
 /// dropped.
-pub(super) async fn prepare(
+pub(crate) async fn prepare(
     cx: &mut TaskContext,
     subject: Subject,
     change: &ConfigChange,
@@ -408,7 +408,7 @@ named_enum! {
 }
 
 /// Creates or updates the resource of a service, and returns the text that the command prints, such as "created web".
-pub(super) fn revise_and_describe(
+pub(crate) fn revise_and_describe(
     config: &mut Configuration,
     state: &ScheduleState,
     definition: &ServiceDefinition,

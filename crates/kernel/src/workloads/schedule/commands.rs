@@ -25,8 +25,8 @@ use rayos_workloads::state::{
     Binding, NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service, replica_name,
 };
 
-pub(super) const NO_SERVICE: &str = "no such service; see schedule status";
-pub(super) const SERVICE: Argument = required("SERVICE", ArgumentKind::Service);
+pub(crate) const NO_SERVICE: &str = "no such service; see schedule status";
+pub(crate) const SERVICE: Argument = required("SERVICE", ArgumentKind::Service);
 
 pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
@@ -48,7 +48,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
 
 /// Returns whether the service that a command names is scheduled in the cluster or bound to this node. If there is one
 /// of each with that name, the command means the cluster's.
-pub(super) fn binding_of(call: &Call, cx: &KernelContext) -> Binding {
+pub(crate) fn binding_of(call: &Call, cx: &KernelContext) -> Binding {
     let name = call.text(0).unwrap_or_default();
     let exists = |binding| ServiceResource::get(cx.config.current(), binding, name).is_some();
     if exists(Binding::Node) && !exists(Binding::Cluster) {
@@ -97,7 +97,7 @@ pub(super) fn is_failing(state: &ScheduleState, replica: &Replica) -> bool {
     state.crash_of(replica).is_some() || retried_exit(state, replica).is_some()
 }
 
-pub(super) fn service_state(state: &ScheduleState, name: &str, service: &Service) -> ServiceState {
+pub(crate) fn service_state(state: &ScheduleState, name: &str, service: &Service) -> ServiceState {
     let Some(rollout) = state.plan.rollouts.get(name) else {
         return ServiceState::Pending;
     };
@@ -175,7 +175,7 @@ pub(super) fn idle_containers(state: &ScheduleState) -> Vec<IdleContainer<'_>> {
 }
 
 /// Adds a warning to a command's output for each of this node's problems, such as lost contact with the cluster.
-pub(super) fn warn(cx: &KernelContext, report: &mut Report) {
+pub(crate) fn warn(cx: &KernelContext, report: &mut Report) {
     let Scheduler {
         state,
         leases,

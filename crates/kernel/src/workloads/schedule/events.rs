@@ -73,7 +73,7 @@ impl EventLog {
         self.ring.get(number.checked_sub(self.first)? as usize)
     }
 
-    pub(super) fn final_status(&self, id: &str) -> Option<&RunStatus> {
+    pub(crate) fn final_status(&self, id: &str) -> Option<&RunStatus> {
         self.ring.iter().rfind(|it| it.id == id)?.status.as_ref()
     }
 

@@ -31,7 +31,7 @@ pub(crate) use rayos_workloads::run::RunStatus;
 use rayos_workloads::state::{Binding, NodeNumber, ScheduleState};
 
 #[derive(Default)]
-pub(super) struct Inventory {
+pub(crate) struct Inventory {
     /// The containers of each service. The key is a hash of the service's entry in the configuration, so that an entry
     /// is parsed only when it changes.
     services: SortedMap<Digest, Vec<ContainerView>>,
@@ -49,7 +49,7 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
-    pub(super) fn containers(&self) -> impl Iterator<Item = &ContainerView> + Clone {
+    pub(crate) fn containers(&self) -> impl Iterator<Item = &ContainerView> + Clone {
         self.services.values().flatten()
     }
 

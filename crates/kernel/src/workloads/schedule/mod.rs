@@ -18,48 +18,32 @@
 //! - A *machine* is a virtual machine: one of a user, or one in which Linux containers run.
 //! - A *user with limits* may use only certain projects and a share of the cluster's resources.
 
-mod amend;
 mod bound;
 pub(crate) mod changes;
 mod claims;
-mod commands;
+pub(crate) mod commands;
 mod confinement;
-mod cron;
-pub mod directory;
-pub(crate) mod evacuation;
+pub(crate) mod cron;
 pub(crate) mod events;
-mod fsck;
 pub mod gauge;
 pub mod images;
 pub(crate) mod inventory;
-mod leftovers;
-pub(crate) mod lifecycle;
-mod logs;
-pub(crate) mod maintenance;
-mod moves;
 mod outage;
 pub(crate) mod overview;
-mod power_off;
-mod projects;
+pub(crate) mod power;
 mod reconciler;
 mod referral;
-pub mod remote;
-mod removal;
-mod resource;
+pub(crate) mod resource;
 pub(crate) mod rollout;
 mod runs;
-mod shared_paths;
 mod subsystem;
 pub(crate) mod usage;
 mod view;
-pub(crate) mod volumes;
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
-use crate::cluster::notary::Notary;
 use crate::cluster::objects::ObjectStore;
 use crate::net::Network;
-use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::uses;
 use crate::workloads::containers::Containers;
@@ -67,8 +51,7 @@ use crate::workloads::networking::Networking;
 use crate::workloads::real_time::RealTime;
 use crate::workloads::vm::Guests;
 pub(crate) use cron::report_jobs;
-pub use moves::{drain_this_node, has_replicas_here, movable_replicas};
-pub(crate) use power_off::power_off_cluster;
 pub use subsystem::{ENTRY, Scheduler};
+pub(crate) use subsystem::{IDLE_ROUND, ROUND, RoundCursor, node, record_of_service};
 
-uses!(Scheduler: Security, Storage, Network, Cluster, Containers, Guests, RealTime, Database, Notary, ObjectStore, Networking);
+uses!(Scheduler: Storage, Network, Cluster, Containers, Guests, RealTime, Database, ObjectStore, Networking);

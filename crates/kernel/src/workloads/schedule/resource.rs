@@ -18,7 +18,7 @@ use crate::workloads::containers::network::peers::ConfinedProject;
 use crate::workloads::containers::network::resource::ContainerNetworkResource;
 use crate::workloads::containers::service::record::{ContainerRecord, is_one_off, key_of};
 use crate::workloads::containers::service::{ServiceDefinition, ServiceResource, all_services};
-use crate::workloads::containers::shared_paths::{SharedPath, file_servers};
+use crate::workloads::containers::shared_paths::{self, SharedPath, file_servers};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
     ContainerSettings, ContainerTable, Containers, HttpPortResource, ImageResource, grants,
@@ -74,7 +74,7 @@ const SERVICES_BYTES_MAX: usize = rayos_redis::STORE_STRING_BYTES_MAX / 4;
 
 #[derive(PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-pub(super) struct SchedulerResource {
+pub(crate) struct SchedulerResource {
     pub strategy: PlacementStrategy,
     pub cpu_percent: u64,
     pub drained: SortedSet<NodeNumber>,
@@ -161,7 +161,7 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     check_addresses(config, binding, &definitions)?;
     networks::check(config)?;
     lan::check(config)?;
-    super::shared_paths::check(config)?;
+    shared_paths::check(config)?;
     udp_ports::check(config)?;
     ports::check(config)
 }

@@ -20,7 +20,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits until a service's replicas match its configuration. Returns `None` on success, and otherwise the reason why
 /// the rollout has failed or stalled.
-pub(super) async fn wait_for(
+pub(crate) async fn wait_for(
     cx: &mut TaskContext,
     binding: Binding,
     name: &str,

@@ -17,20 +17,16 @@
 //! placed by the leader.
 
 use super::bound::BoundServices;
-use super::cron::{self, CronAgent};
-use super::directory::server::DirectoryServer;
+use super::cron::CronAgent;
 use super::gauge::{ResourceGauge, linux_memory};
 use super::images::{ImageReplicator, reported_images, reported_unpacked};
 use super::inventory::{Inventory, identify_container};
-use super::leftovers::LeftoverCollector;
 use super::outage::{self, OutageAgent};
-use super::power_off::PowerOffAgent;
+use super::power::PowerStage;
 use super::reconciler::{Mover, ReconcileOutcome, ReconcileRound, savable_replicas};
-use super::remote::ExecTable;
-use super::removal;
 use super::resource::{self, ConfiguredService};
 use super::runs::{bound_runs, replica_runs};
-use super::{Lookup, confinement, lifecycle, referral};
+use super::{Lookup, confinement, referral};
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, SystemResult, TableUpdate};
 use crate::cluster::objects::catalog_of;
@@ -69,38 +65,22 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
         super::commands::COMMANDS,
         super::changes::COMMANDS,
-        super::amend::COMMANDS,
-        super::moves::COMMANDS,
-        super::shared_paths::COMMANDS,
-        removal::COMMANDS,
         super::overview::COMMANDS,
-        super::projects::COMMANDS,
-        super::logs::COMMANDS,
-        crate::workloads::logs::COMMANDS,
-        super::directory::commands::COMMANDS,
-        super::fsck::COMMANDS,
-        cron::COMMANDS,
     ],
     controllers: &[resource::CONTROLLER],
     limits: &[rayos_workloads::LIMITS],
     ..SubsystemEntry::with_constructor(|cx| {
-        super::remote::listen(cx);
-        super::directory::forward::listen(cx);
-        super::fsck::listen(cx);
-        crate::workloads::logs::listen(cx);
         timeline::identify_containers_with(cx, identify_container);
         Box::<Scheduler>::default()
     })
 };
 
 /// The interval between scheduling rounds. Running one in every tick would be wasteful.
-pub(super) const ROUND: Duration = Duration::from_millis(50);
+pub(crate) const ROUND: Duration = Duration::from_millis(50);
 /// Interval at which a node without services checks for new ones.
-const IDLE_ROUND: Duration = Duration::from_millis(500);
+pub(crate) const IDLE_ROUND: Duration = Duration::from_millis(500);
 /// After this long without a change, a node with services runs a round only to renew its lease.
 const REST_AFTER: Duration = Duration::from_secs(2);
-/// How long the leader may take to remove ended containers with their volumes.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The options of the background job that computes a plan. The job has priority over the programs of containers.
 const PLANNING: JobOptions = JobOptions {
     priority: 2,
@@ -125,8 +105,8 @@ counters! {
 
 #[derive(Default)]
 pub struct Scheduler {
-    pub(super) state: ScheduleState,
-    pub(super) leases: NodeLeases,
+    pub(in crate::workloads) state: ScheduleState,
+    pub(in crate::workloads) leases: NodeLeases,
     pub(super) images: ImageReplicator,
     /// The error, if any, that keeps this node from reading or writing the schedule.
     pub(super) problem: Option<String>,
@@ -136,38 +116,63 @@ pub struct Scheduler {
     /// Whether the configuration has changed since the last round.
     is_reconfigured: bool,
     pub(super) bound: BoundServices,
-    pub(super) execs: ExecTable,
-    pub(super) directories: DirectoryServer,
-    pub(super) cron: CronAgent,
-    pub(super) inventory: Inventory,
-    cleanup: Option<Receiver<Result<(), Failure>>>,
-    finishing_removal: Option<Receiver<Result<(), Failure>>>,
+    pub(in crate::workloads) cron: CronAgent,
+    pub(in crate::workloads) inventory: Inventory,
     /// A random number that identifies this boot of the node, for `NodeReport::boot`.
     boot: Option<u64>,
     outage: OutageAgent,
-    pub(super) power_off: PowerOffAgent,
+    pub(in crate::workloads) power: PowerStage,
     migrator: Migrator,
     gauge: ResourceGauge,
     /// Commands that wait for the state to change.
-    pub(super) watchers: Vec<Sender<()>>,
-    due: Option<Instant>,
-    is_active: bool,
-    last_round: Instant,
-    inputs: RoundInputs,
-    /// When `inputs` last changed.
-    changed_at: Instant,
-    reported: Option<(Instant, NodeReport)>,
-    /// Whether this node has been the only node of the cluster since it sent its last report.
-    has_been_alone: bool,
-    reporting: Option<Receiver<SystemResult>>,
+    pub(in crate::workloads) watchers: Vec<Sender<()>>,
+    timer: RoundTimer,
+    reporter: Reporter,
     planning: Planning,
     plan_observer: PlanObserver,
     problem_observer: ProblemObserver,
     /// Whether the state has changed since a plan was last computed.
     is_stale: bool,
     counters: Counters,
-    leftovers: LeftoverCollector,
-    pub(super) fsck_cleanup: super::fsck::FsckCleanup,
+}
+
+/// Decides when the next round runs.
+#[derive(Default)]
+struct RoundTimer {
+    due: Option<Instant>,
+    /// Whether the last round had services, containers or images to look after.
+    is_active: bool,
+    last_round: Instant,
+    round_count: u64,
+    inputs: RoundInputs,
+    /// When `inputs` last changed.
+    changed_at: Instant,
+}
+
+impl RoundTimer {
+    /// Ends the rest if a round has something to react to.
+    fn watch_inputs(&mut self, cx: &KernelContext) {
+        let inputs = RoundInputs::read(cx);
+        if inputs != self.inputs {
+            self.inputs = inputs;
+            self.changed_at = cx.now();
+            self.due = self.due.min(Some(self.last_round + ROUND));
+        }
+    }
+}
+
+/// Lets a later subsystem work once after each round, without a timer.
+///
+/// That subsystem may be idle. A round that sees a change wakes it at once, and any other within 20 ms.
+#[derive(Default)]
+pub(crate) struct RoundCursor(u64);
+
+impl RoundCursor {
+    /// Returns whether a round has run since the last call.
+    pub(crate) fn maybe_advance(&mut self, cx: &KernelContext) -> bool {
+        let count = cx.get::<Scheduler>().timer.round_count;
+        core::mem::replace(&mut self.0, count) != count
+    }
 }
 
 /// The changes that need a prompt round, in a form that is cheap to compare in every tick. Any other change is noticed
@@ -189,6 +194,28 @@ impl RoundInputs {
     }
 }
 
+/// Writes this node's reports, one at a time.
+#[derive(Default)]
+struct Reporter {
+    /// The last report that has renewed the lease, and when.
+    sent: Option<(Instant, NodeReport)>,
+    /// Whether this node has been the only node of the cluster since it sent its last report.
+    has_been_alone: bool,
+    writing: Option<Receiver<SystemResult>>,
+}
+
+impl Reporter {
+    fn is_due(&self, now: Instant, report: &NodeReport) -> bool {
+        let sent = self.sent.as_ref();
+        sent.is_none_or(|(at, last)| now >= *at + HEARTBEAT_INTERVAL || last != report)
+    }
+
+    fn write(&mut self, heartbeat: u64, report: &NodeReport, cx: &mut KernelContext) {
+        let update = state::report_update(node(cx), heartbeat, report);
+        self.writing = Some(write(update, cx));
+    }
+}
+
 #[derive(Default)]
 enum Planning {
     #[default]
@@ -198,7 +225,7 @@ enum Planning {
 }
 
 /// Returns this node's number. A machine that is not in a cluster counts as node 1.
-pub(super) fn node(cx: &KernelContext) -> NodeNumber {
+pub(crate) fn node(cx: &KernelContext) -> NodeNumber {
     cx.get::<Cluster>().node_id().unwrap_or(1)
 }
 
@@ -206,7 +233,7 @@ impl Scheduler {
     pub(super) fn reconfigure(&mut self, services: Vec<ConfiguredService>) {
         self.services = services;
         self.is_reconfigured = true;
-        self.due = Some(Instant::ZERO);
+        self.timer.due = Some(Instant::ZERO);
     }
 
     /// Sets which node is having its kernel updated, and treats that node as drained. The configuration is not changed,
@@ -217,11 +244,10 @@ impl Scheduler {
         self.read(cx);
     }
 
-    pub(super) fn round(&mut self, cx: &mut KernelContext) {
+    pub(in crate::workloads) fn round(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         self.read(cx);
         self.inventory.refresh(&self.state, cx);
-        self.clean_up(cx);
         self.images.reconcile(&self.state, cx);
 
         let ScheduleState { desired, plan, .. } = &self.state;
@@ -236,17 +262,15 @@ impl Scheduler {
             .workloads(Binding::Cluster)
             .next()
             .is_some();
-        self.is_active = has_work
+        self.timer.is_active = has_work
             || is_held
             || has_containers
             || !self.images.is_idle()
             || !self.migrator.known.is_empty();
 
-        if self.is_active {
-            let boot = self.boot(cx);
-            self.power_off.round(&self.state, boot, is_held, cx);
+        if self.timer.is_active {
             let mut report = self.follow(cx);
-            self.power_off.amend(&mut report, cx);
+            self.power.amend(&mut report, cx);
             if has_work {
                 self.report(report, cx);
             }
@@ -263,11 +287,8 @@ impl Scheduler {
         if !has_work {
             self.report_bound(cx);
         }
-        self.leftovers.step(&self.inventory, cx);
-        self.fsck_cleanup.step(cx);
-        self.finish_removal(cx);
 
-        let mut due = if self.is_active {
+        let mut due = if self.timer.is_active {
             now + ROUND
         } else {
             // Timers that end at multiples of their periods share a tick.
@@ -275,67 +296,22 @@ impl Scheduler {
         };
         if is_held && let Some(expiry) = self.leases.expiry() {
             if self.may_rest(now)
-                && let Some((reported_at, _)) = self.reported
+                && let Some((reported_at, _)) = self.reporter.sent
             {
                 due = due.max(reported_at + HEARTBEAT_INTERVAL);
             }
             due = due.min(expiry);
         }
-        self.due = Some(due);
-        self.last_round = now;
+        self.timer.due = Some(due);
+        self.timer.last_round = now;
+        self.timer.round_count += 1;
     }
 
     /// Only a node that is alone comes to rest, because the heartbeats of others change the store.
     fn may_rest(&self, now: Instant) -> bool {
-        now >= self.changed_at + REST_AFTER
+        now >= self.timer.changed_at + REST_AFTER
             && self.images.is_idle()
             && self.state.desired.power_offs.is_empty()
-    }
-
-    /// Ends the rest if a round has something to react to.
-    fn watch_inputs(&mut self, cx: &KernelContext) {
-        let inputs = RoundInputs::read(cx);
-        if inputs != self.inputs {
-            self.inputs = inputs;
-            self.changed_at = cx.now();
-            self.due = self.due.min(Some(self.last_round + ROUND));
-        }
-    }
-
-    fn clean_up(&mut self, cx: &mut KernelContext) {
-        self.cleanup.take_if(|it| it.is_ready());
-        let may_begin = self.cleanup.is_none()
-            && self.leases.may_plan(cx.now())
-            && cx.get::<Database>().is_leader();
-        if may_begin
-            && self
-                .inventory
-                .containers()
-                .any(|it| lifecycle::needs_cleanup(&self.state, it))
-        {
-            self.cleanup = Some(cx.start_task(CLEANUP_TIMEOUT, async |mut cx| {
-                if lifecycle::clean_up(&mut cx).await.is_err() {
-                    cx.sleep(IDLE_ROUND).await;
-                }
-                Ok(())
-            }));
-        }
-    }
-
-    fn finish_removal(&mut self, cx: &mut KernelContext) {
-        self.finishing_removal.take_if(|it| it.is_ready());
-        if self.finishing_removal.is_none()
-            && cx.get::<Database>().is_leader()
-            && let Some(node) = removal::unfinished_removal(cx)
-        {
-            let task = cx.start_task(removal::STEP_TIMEOUT, async move |mut cx| {
-                if removal::finish(&mut cx, node).await.is_err() {
-                    cx.sleep(IDLE_ROUND).await;
-                }
-                Ok(())
-            });
-            self.finishing_removal = Some(task);
-        }
     }
 
     fn read(&mut self, cx: &mut KernelContext) {
@@ -379,6 +355,15 @@ impl Scheduler {
         }
 
         cx.with(|it: &mut Networking, cx| it.follow(&self.state, has_changed, cx));
+
+        if let (PowerStage::Expected(until), Some(boot)) = (self.power, self.boot)
+            && now < until
+            && self.state.is_powering_off(node(cx), boot)
+        {
+            let text = format_args!("the cluster is powering off");
+            cx.write_log(Level::Warn, "power", text);
+            self.power = PowerStage::StoppingContainers;
+        }
     }
 
     /// Records the changes of the plan in the cluster's timeline of events. Every node tracks the changes, because it
@@ -480,7 +465,10 @@ impl Scheduler {
 
     /// Returns the state of either the cluster's services or those bound to this node, with their replicas' latest
     /// statuses.
-    pub(super) fn view(cx: &KernelContext, binding: Binding) -> Cow<'_, ScheduleState> {
+    pub(in crate::workloads) fn view(
+        cx: &KernelContext,
+        binding: Binding,
+    ) -> Cow<'_, ScheduleState> {
         let scheduler = cx.get::<Self>();
         if binding == Binding::Cluster {
             return Cow::Borrowed(&scheduler.state);
@@ -490,7 +478,7 @@ impl Scheduler {
         Cow::Owned(bound.state)
     }
 
-    pub(super) fn boot(&mut self, cx: &mut KernelContext) -> u64 {
+    pub(in crate::workloads) fn boot(&mut self, cx: &mut KernelContext) -> u64 {
         *self
             .boot
             .get_or_insert_with(|| u64::from_le_bytes(cx.random_bytes()))
@@ -573,20 +561,17 @@ impl Scheduler {
 
     fn report(&mut self, report: NodeReport, cx: &mut KernelContext) {
         let now = cx.now();
-        if let Some(receiver) = &self.reporting
+        if let Some(receiver) = &self.reporter.writing
             && let Some(reply) = receiver.try_recv()
         {
-            self.reporting = None;
+            self.reporter.writing = None;
             self.on_written(reply.ok());
         }
 
-        let is_due = self
-            .reported
-            .as_ref()
-            .is_none_or(|(at, last)| now >= *at + HEARTBEAT_INTERVAL || *last != report);
+        let is_due = self.reporter.is_due(now, &report);
         let is_alone = is_only_member(cx);
-        self.has_been_alone &= is_alone;
-        if !is_due || self.reporting.is_some() {
+        self.reporter.has_been_alone &= is_alone;
+        if !is_due || self.reporter.writing.is_some() {
             return;
         }
 
@@ -594,18 +579,18 @@ impl Scheduler {
             self.problem.is_none() && self.state.reports.get(&node(cx)) == Some(&report);
         // The only node of a cluster renews its lease without writing a report. No other node would read the report,
         // and the writes would wear out the disk.
-        let is_renewed =
-            is_stored && self.has_been_alone && self.leases.maybe_renew_alone(now, node(cx));
+        let is_renewed = is_stored
+            && self.reporter.has_been_alone
+            && self.leases.maybe_renew_alone(now, node(cx));
         if !is_renewed {
             let heartbeat = u64::from_le_bytes(cx.random_bytes());
             self.leases.on_heartbeat_sent(now, heartbeat);
-            let update = state::report_update(node(cx), heartbeat, &report);
-            self.reporting = Some(write(update, cx));
-            self.has_been_alone = is_alone;
+            self.reporter.write(heartbeat, &report, cx);
+            self.reporter.has_been_alone = is_alone;
             self.counters.reports += 1;
         }
 
-        self.reported = Some((now, report));
+        self.reporter.sent = Some((now, report));
     }
 
     /// Sends a report while the cluster has no services, if the status of a container bound to this node has changed.
@@ -616,12 +601,11 @@ impl Scheduler {
         let is_known = stored.map_or(bound.is_empty(), |it| it.bound == *bound);
         let database = cx.get::<Database>();
         let has_readers = database.has_leader() && database.member_roles().nth(1).is_some();
-        self.reporting.take_if(|it| it.is_ready());
-        if !is_known && has_readers && self.reporting.is_none() {
+        self.reporter.writing.take_if(|it| it.is_ready());
+        if !is_known && has_readers && self.reporter.writing.is_none() {
             let report = self.follow(cx);
             let heartbeat = u64::from_le_bytes(cx.random_bytes());
-            let update = state::report_update(node(cx), heartbeat, &report);
-            self.reporting = Some(write(update, cx));
+            self.reporter.write(heartbeat, &report, cx);
             self.counters.reports += 1;
         }
     }
@@ -654,7 +638,7 @@ impl Scheduler {
     /// see no services and stop them all. While the cluster powers off, the plan stays as it is for the next boot.
     fn is_planner(&self, cx: &KernelContext) -> bool {
         cx.config.disk == ConfigDisk::Loaded
-            && !self.power_off.has_begun()
+            && !self.power.has_begun()
             && self.leases.may_plan(cx.now())
             && cx.get::<Database>().is_leader()
     }
@@ -732,7 +716,7 @@ fn log_changes(before: &ScheduleState, plan: &Plan, cx: &KernelContext) {
 }
 
 /// Adds an event whose subject is a service to the timeline of its project.
-pub(super) fn record_of_service(cx: &KernelContext, mut event: TimelineEvent) {
+pub(crate) fn record_of_service(cx: &KernelContext, mut event: TimelineEvent) {
     event.project = confinement::project_of(cx.config.current(), &event.subject);
     timeline::record(cx, event);
 }
@@ -741,8 +725,7 @@ impl Subsystem for Scheduler {
     /// Runs a round if one is due. The control loop calls this before it runs the containers. So if this machine has
     /// been paused and its lease has expired meanwhile, the scheduler notices that before any container runs again.
     fn receive(&mut self, cx: &mut KernelContext) {
-        self.directories.needs_tick = false;
-        if self.due.is_none_or(|due| due <= cx.now()) {
+        if self.timer.due.is_none_or(|due| due <= cx.now()) {
             self.round(cx);
         }
         if self.bound.due.is_some_and(|due| due <= cx.now()) {
@@ -757,8 +740,8 @@ impl Subsystem for Scheduler {
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
-        if self.is_active {
-            self.watch_inputs(cx);
+        if self.timer.is_active {
+            self.timer.watch_inputs(cx);
         }
         self.cron.execs.step(cx);
         if cx.get::<Cluster>().node_id().is_some() {
@@ -767,27 +750,24 @@ impl Subsystem for Scheduler {
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        if self.directories.needs_tick {
-            return Some(Instant::ZERO);
-        }
         let address_due = cx.get::<Networking>().address.due;
         let others = self.bound.due.into_iter().chain(address_due);
-        if self.is_active || self.is_reconfigured || cx.get::<Database>().is_running() {
-            others.chain(self.due).min()
+        if self.timer.is_active || self.is_reconfigured || cx.get::<Database>().is_running() {
+            others.chain(self.timer.due).min()
         } else {
             others.min()
         }
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        !self.is_active
-            && self.bound.due.is_none()
-            && self.images.is_idle()
-            && !self.directories.needs_tick
+        !self.timer.is_active && self.bound.due.is_none() && self.images.is_idle()
     }
 
     fn are_workloads_stopped(&self) -> bool {
-        !self.power_off.delays_shutdown()
+        !matches!(
+            self.power,
+            PowerStage::ShuttingDown | PowerStage::WaitingForOthers
+        )
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
@@ -796,14 +776,6 @@ impl Subsystem for Scheduler {
             visit("containers images", format_args!("{warning}"));
         }
         outage::visit_warnings(&self.state, visit);
-        if let Some(name) = &self.leftovers.oversized {
-            visit(
-                "storage status",
-                format_args!(
-                    "the files of {name} fill the pool; save them with docker cp, and use docker rm"
-                ),
-            );
-        }
     }
 
     fn complete_change(
@@ -811,7 +783,6 @@ impl Subsystem for Scheduler {
         cx: &KernelContext,
         draft: &mut Configuration,
     ) -> Result<(), Failure> {
-        super::shared_paths::check_servers_stay(&self.state, cx.config.current(), draft)?;
         confinement::assign_addresses(cx.config.current(), draft)
     }
 

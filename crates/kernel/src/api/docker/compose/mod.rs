@@ -28,8 +28,8 @@ use crate::workloads::containers::linux::replication::wait_for_copies;
 use crate::workloads::containers::{PulledImages, image_of};
 use crate::workloads::name::{NAME_BYTES_MAX, Name};
 use crate::workloads::networking::networks;
+use crate::workloads::operations::container;
 use crate::workloads::schedule::inventory::{self, ContainerView};
-use crate::workloads::schedule::lifecycle;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
@@ -100,7 +100,7 @@ async fn deploy(
     // Whatever can be checked or fetched in advance comes before the first change to a container.
     let mut services = Box::pin(prepare(cx, &client.project, requests.services)).await?;
     Box::pin(source.check_binds(cx, &client.project, &services)).await?;
-    lifecycle::check_cluster(cx).await?;
+    container::check_cluster(cx).await?;
     // A node that is cut off must not report "unchanged" from what it knew before.
     ConfigChange::catch_up(cx).await?;
     Box::pin(get_images(cx, client, &mut services)).await?;

@@ -7,8 +7,8 @@
 use super::PreparedService;
 use crate::storage::commands::files;
 use crate::subsystem::{Failure, TaskContext};
-use crate::workloads::schedule::directory::client::{PROJECTS_PATH, ProjectFile};
-use crate::workloads::schedule::directory::server::is_local;
+use crate::workloads::volumes::directory::client::{PROJECTS_PATH, ProjectFile};
+use crate::workloads::volumes::directory::server::is_local;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};

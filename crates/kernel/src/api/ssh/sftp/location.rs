@@ -5,7 +5,7 @@ use super::{files, projects, volumes};
 use crate::security::users::Scope;
 use crate::storage::commands;
 use crate::subsystem::{CommandRequest, TaskContext};
-use crate::workloads::schedule::directory::{self, client::ProjectFile};
+use crate::workloads::volumes::directory::{self, client::ProjectFile};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;

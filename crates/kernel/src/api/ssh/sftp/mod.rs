@@ -15,7 +15,7 @@ mod volumes;
 
 use super::SSH_OPEN_FILES_MAX;
 use crate::subsystem::{KernelContext, SharedPipe, TaskContext};
-use crate::workloads::schedule::directory::client::{DIRECTORY_MODE, PROJECTS_PATH};
+use crate::workloads::volumes::directory::client::{DIRECTORY_MODE, PROJECTS_PATH};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::Rc;

@@ -4,7 +4,7 @@
 
 use super::error::SftpError;
 use crate::subsystem::TaskContext;
-use crate::workloads::schedule::directory::client::{FILE_MODE, ProjectFile};
+use crate::workloads::volumes::directory::client::{FILE_MODE, ProjectFile};
 use alloc::vec::Vec;
 use rayos_fat::FatError;
 use rayos_oci::files::{PathOperation, PathStat, StatChange};

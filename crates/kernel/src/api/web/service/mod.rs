@@ -20,7 +20,7 @@ use crate::subsystem::{self, CommandCatalog, OCTET_STREAM, SharedPipe};
 use crate::workloads::containers::{
     Containers, IMAGE_TIMEOUT, MANIFEST_MEDIA_TYPE, SECRET_BYTES_MAX,
 };
-use crate::workloads::schedule::directory::client::PROJECTS_PATH;
+use crate::workloads::volumes::directory::client::PROJECTS_PATH;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;

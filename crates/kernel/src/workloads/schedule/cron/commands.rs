@@ -35,7 +35,7 @@ const RUN: &[OptionSpec<Option<u64>>] = choices! { it, word;
     "--run NUMBER" "only this run of cron show", "a number" => *it = Some(word.parse().ok()?);
 };
 
-pub(in crate::workloads::schedule) const COMMANDS: CommandTable = &[command(
+pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "cron",
     "run containers or commands on a schedule",

@@ -23,7 +23,7 @@ use rayos_workloads::run::{RunState, RunStatus};
 use rayos_workloads::state::Binding;
 
 #[derive(Default)]
-pub(in crate::workloads::schedule) struct JobExecs(Vec<JobExec>);
+pub(crate) struct JobExecs(Vec<JobExec>);
 
 struct JobExec {
     job: String,

@@ -14,7 +14,7 @@ use crate::cluster::timeline::{self, EventKind, TimelineEvent};
 use crate::subsystem::KernelContext;
 use alloc::format;
 use alloc::string::String;
-pub(super) use commands::COMMANDS;
+pub(crate) use commands::COMMANDS;
 pub(crate) use commands::report_jobs;
 use core::fmt::Arguments;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
@@ -24,7 +24,7 @@ use rayos_cron::{ClusterTime, JOB_TABLE, JobTable, Run, RunResult};
 use rayos_workloads::state::ScheduleState;
 
 #[derive(Default)]
-pub(super) struct CronAgent {
+pub(crate) struct CronAgent {
     pub table: JobTable,
     pub execs: execs::JobExecs,
     writing: Option<Receiver<SystemResult>>,
