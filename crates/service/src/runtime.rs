@@ -5,9 +5,10 @@
 
 use core::ops::RangeInclusive;
 use rayos_base::time::Duration;
+use serde::{Deserialize, Serialize};
 
 /// What executes a workload.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum RuntimeKind {
     #[default]
     Wasm,
@@ -25,9 +26,23 @@ pub enum VolumeFormat {
 }
 
 pub struct RuntimeFeatures {
+    /// Whether users know a workload as a container. Otherwise it is a virtual machine, which has no image, and takes
+    /// neither a container's slot nor the containers' memory.
+    pub is_container: bool,
+    /// The platform that Docker's clients are told.
+    pub platform: &'static str,
+    /// Whether an image has layers, which become a container's root file system. Otherwise the image is one program.
+    pub has_layers: bool,
+    /// Whether a container runs in a sandbox. That is a virtual machine, which the container shares with those that have
+    /// the same volumes, and which migrates as a whole.
+    pub has_sandbox: bool,
+    /// Whether a program gets a signal, and time to end, when it is stopped.
+    pub has_stop_signal: bool,
     /// Whether a workload has its own TCP/IP stack. The node then routes packets to all of its ports. Otherwise the node
     /// listens and connects on its behalf, and only on the declared ports.
     pub has_network_stack: bool,
+    /// Whether a replica has an address that the container routers of all nodes lead to, wherever the replica runs.
+    pub is_routed: bool,
     /// Whether the node sees a workload's connections, and so can wait for their end before a stop.
     pub shows_clients: bool,
     pub volume_format: VolumeFormat,
@@ -48,7 +63,13 @@ pub struct RuntimeFeatures {
 }
 
 const WASM: RuntimeFeatures = RuntimeFeatures {
+    is_container: true,
+    platform: "wasi",
+    has_layers: false,
+    has_sandbox: false,
+    has_stop_signal: false,
     has_network_stack: false,
+    is_routed: false,
     shows_clients: true,
     volume_format: VolumeFormat::Native,
     has_elastic_memory: false,
@@ -60,7 +81,13 @@ const WASM: RuntimeFeatures = RuntimeFeatures {
 };
 
 const LINUX: RuntimeFeatures = RuntimeFeatures {
+    is_container: true,
+    platform: "linux",
+    has_layers: true,
+    has_sandbox: true,
+    has_stop_signal: true,
     has_network_stack: true,
+    is_routed: true,
     shows_clients: true,
     volume_format: VolumeFormat::Ext4,
     has_elastic_memory: true,
@@ -76,6 +103,7 @@ const LINUX: RuntimeFeatures = RuntimeFeatures {
 
 /// A virtual machine has neither a container's volumes nor probes.
 const VM: RuntimeFeatures = RuntimeFeatures {
+    is_container: false,
     has_network_stack: true,
     shows_clients: false,
     restart_delays: Duration::from_secs(5)..=Duration::from_secs(5),

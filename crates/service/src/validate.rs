@@ -188,7 +188,7 @@ fn check_mounts(mounts: &Mounts) -> Checked {
     check_linux_values("tmpfs", tmpfs)?;
     check_values("secret", secrets, VALUES_MAX)?;
     check_linux_values("fstab", network_mounts)?;
-    check_texts("localtime", localtime.as_slice(), 1, is_linux_word)?;
+    check_texts("localtime", localtime.as_slice(), 1, is_plain_word)?;
     check_linux_values("shared", shared)?;
     check_texts(
         "docker-socket",
@@ -289,8 +289,8 @@ fn check_names(network: &Network) -> Checked {
         return refuse("mac-address", "--mac-address needs --lan".into());
     }
     check_values("dns", name_servers, ALIASES_MAX)?;
-    check_texts("dns-search", dns_search, ALIASES_MAX, is_linux_word)?;
-    check_texts("dns-option", dns_options, ALIASES_MAX, is_linux_word)?;
+    check_texts("dns-search", dns_search, ALIASES_MAX, is_plain_word)?;
+    check_texts("dns-option", dns_options, ALIASES_MAX, is_plain_word)?;
     check_values("metrics", metrics.as_slice(), 1)
 }
 
@@ -329,7 +329,7 @@ fn check_security(security: &Security) -> Checked {
 }
 
 /// Whether the text can be one word of a file in `/etc`.
-fn is_linux_word(text: &str) -> bool {
+fn is_plain_word(text: &str) -> bool {
     (1..=LINUX_VALUE_BYTES_MAX).contains(&text.len())
         && text.bytes().all(|it| it.is_ascii_graphic())
 }

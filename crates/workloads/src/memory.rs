@@ -147,7 +147,7 @@ impl ScheduleState {
     }
 
     pub(crate) fn replica_need(&self, replica: &Replica) -> Option<u64> {
-        if !self.is_linux(replica.revision) {
+        if !replica.needs.features().has_elastic_memory {
             return None;
         }
         let reported = self.reported_need(replica);
@@ -208,9 +208,10 @@ pub(crate) fn record_needs(state: &mut ScheduleState) {
 }
 
 fn next_record(state: &ScheduleState, service: &str) -> Option<MemoryRecord> {
-    let revision = state.plan.rollouts.get(service)?.target.revision;
+    let target = &state.plan.rollouts.get(service)?.target;
+    let revision = target.revision;
     let is_job = state.desired.jobs.contains(service);
-    if !state.is_linux(revision) || is_job || state.wanted_running(service) == 0 {
+    if !target.needs.features().has_elastic_memory || is_job || state.wanted_running(service) == 0 {
         return None;
     }
 
@@ -250,7 +251,7 @@ pub(crate) struct MachineNeed<'a> {
 impl<'a> MachineNeed<'a> {
     pub(crate) fn new(state: &'a ScheduleState, request: PlacementRequest<'a>) -> Self {
         let mut requests = Vec::new();
-        if state.is_linux(request.revision) {
+        if request.needs.features().has_elastic_memory {
             requests.push(request);
             let machine = ColocationGroup::with_dormant(&state.plan, &[request.needs]);
             for (name, rollout) in &state.plan.rollouts {
@@ -333,9 +334,9 @@ impl ScheduleState {
     /// Returns a node whose containers would not fit in the memory of the other nodes if it failed.
     pub fn node_without_spare_room(&self) -> Option<NodeNumber> {
         let mut present = self.reports.keys().filter(|it| !self.gone.contains(*it));
-        let fits = |node, is_linux| {
-            let sizes = self.group_sizes(node, is_linux);
-            can_pack(sizes, self.available_elsewhere(node, is_linux))
+        let fits = |node, is_elastic| {
+            let sizes = self.group_sizes(node, is_elastic);
+            can_pack(sizes, self.available_elsewhere(node, is_elastic))
         };
         let node = present.find(|node| !fits(**node, true) || !fits(**node, false))?;
         Some(*node)
@@ -348,10 +349,10 @@ impl ScheduleState {
         })
     }
 
-    /// The memory of each group of Linux or of WebAssembly containers that must leave `node` together.
-    fn group_sizes(&self, node: NodeNumber, is_linux: bool) -> Vec<u64> {
+    /// The memory of each group of containers that must leave `node` together, either with elastic memory or without.
+    fn group_sizes(&self, node: NodeNumber, is_elastic: bool) -> Vec<u64> {
         let mut rest = Vec::from_iter(self.containers_on(node));
-        rest.retain(|it| self.is_linux(it.revision) == is_linux);
+        rest.retain(|it| it.needs.features().has_elastic_memory == is_elastic);
 
         let mut sizes = Vec::new();
         while let Some(last) = rest.pop() {
@@ -363,23 +364,23 @@ impl ScheduleState {
         sizes
     }
 
-    /// The memory that each node except `failed` has available for Linux or for WebAssembly containers.
-    fn available_elsewhere(&self, failed: NodeNumber, is_linux: bool) -> Vec<u64> {
+    /// The memory that each node except `failed` has available for containers with elastic memory, or without.
+    fn available_elsewhere(&self, failed: NodeNumber, is_elastic: bool) -> Vec<u64> {
         let mut available = Vec::new();
         for (&node, report) in &self.reports {
             if node == failed || self.gone.contains(&node) || self.desired.drained.contains(&node) {
                 continue;
             }
 
-            let mut bytes = if is_linux {
+            let mut bytes = if is_elastic {
                 report.memory.room_bytes
             } else {
                 report.capacity.memory_bytes
             };
             for replica in self.containers_on(node) {
-                let taken_bytes = if self.is_linux(replica.revision) == is_linux {
+                let taken_bytes = if replica.needs.features().has_elastic_memory == is_elastic {
                     self.expected_bytes(replica)
-                } else if !is_linux && report.linux_memory == LinuxMemory::Shared {
+                } else if !is_elastic && report.linux_memory == LinuxMemory::Shared {
                     replica.needs.resources.memory_bytes
                 } else {
                     0
@@ -408,19 +409,20 @@ fn can_pack(mut sizes: Vec<u64>, mut available: Vec<u64>) -> bool {
 mod tests {
     use super::*;
     use crate::state::ReplicaPhase;
+    use rayos_service::runtime::RuntimeKind;
 
     const MIB: u64 = 1 << 20;
 
     /// Node 1 is to run replica 7, whose predecessor needed 200 MiB.
     fn state() -> ScheduleState {
         let mut state = ScheduleState::default();
-        state.desired.linux_revisions.insert(0);
         state.plan.replicas.push(Replica {
             id: 7,
             service: "db".into(),
             node: 1,
             ..Replica::default()
         });
+        state.plan.replicas[0].needs.runtime = RuntimeKind::Linux;
         state.plan.rollouts.entry("db".into()).or_default().memory = Some(MemoryRecord {
             revision: 0,
             bytes: 200 * MIB,

@@ -122,10 +122,6 @@ impl<'a> PlacementRequest<'a> {
         }
     }
 
-    fn is_linux(self, state: &ScheduleState) -> bool {
-        state.is_linux(self.revision)
-    }
-
     fn image(self, state: &ScheduleState) -> Option<u64> {
         let rollout = state.plan.rollouts.get(self.service)?;
         let template = rollout
@@ -145,7 +141,7 @@ impl<'a> PlacementRequest<'a> {
         state: &ScheduleState,
         ignored: &dyn Fn(&Replica) -> bool,
     ) -> Vec<CandidateNode> {
-        let is_linux = self.is_linux(state);
+        let features = self.needs.features();
         let image = self.image(state);
         let placed = state.plan.replicas.iter().filter(|it| !ignored(it));
         let counts = |it: &Rollout| it.is_stable() || !self.omits_new_members;
@@ -168,7 +164,9 @@ impl<'a> PlacementRequest<'a> {
             if self.needs.is_machine() {
                 capacity.memory_bytes = report.machine_bytes;
                 capacity.containers = u64::MAX;
-            } else if is_linux && let LinuxMemory::Separate(bytes) = report.linux_memory {
+            } else if features.has_sandbox
+                && let LinuxMemory::Separate(bytes) = report.linux_memory
+            {
                 capacity.memory_bytes = bytes;
             }
             let is_saturated = |of: Dimension| of(&report.load) > of(&report.capacity) / 10 * 9;
@@ -192,10 +190,10 @@ impl<'a> PlacementRequest<'a> {
         });
         let mut nodes: Vec<_> = nodes.collect();
 
-        let reserve = |node: &mut CandidateNode, needs: &Requirements, revision: u32| {
+        let reserve = |node: &mut CandidateNode, needs: &Requirements| {
             let mut taken = needs.resources;
-            let is_apart =
-                node.linux_memory != LinuxMemory::Shared && state.is_linux(revision) != is_linux;
+            let is_apart = node.linux_memory != LinuxMemory::Shared
+                && needs.features().has_sandbox != features.has_sandbox;
             if is_apart || needs.is_machine() != self.needs.is_machine() {
                 taken.memory_bytes = 0;
             }
@@ -208,8 +206,8 @@ impl<'a> PlacementRequest<'a> {
                     continue;
                 };
                 let node = &mut nodes[index];
-                reserve(node, &replica.needs, replica.revision);
-                if is_linux && state.is_linux(replica.revision) {
+                reserve(node, &replica.needs);
+                if features.has_elastic_memory && replica.needs.features().has_elastic_memory {
                     let bytes = state.expected_bytes(replica);
                     node.load.memory_bytes = node.load.memory_bytes.saturating_add(bytes);
                     node.available_bytes = node.available_bytes.saturating_sub(bytes);
@@ -239,7 +237,7 @@ impl<'a> PlacementRequest<'a> {
             };
             if needs_room && state.wanted_running(name) > 0 {
                 for node in &mut nodes {
-                    reserve(node, &target.needs, target.revision);
+                    reserve(node, &target.needs);
                 }
             }
         }
@@ -247,7 +245,7 @@ impl<'a> PlacementRequest<'a> {
         for node in &mut nodes {
             node.rejection = self.rejection(state, node);
         }
-        if is_linux {
+        if features.has_elastic_memory {
             self.check_available_memory(state, ignored, &mut nodes);
         }
         nodes
@@ -291,7 +289,7 @@ impl<'a> PlacementRequest<'a> {
         state: &ScheduleState,
         is_allowed: &dyn Fn(NodeNumber) -> bool,
     ) -> Option<u64> {
-        if !self.is_linux(state) {
+        if !self.needs.features().has_elastic_memory {
             return None;
         }
 
@@ -392,7 +390,9 @@ impl<'a> PlacementRequest<'a> {
             Pinned
         } else if candidate.is_pod_elsewhere {
             Pod
-        } else if candidate.linux_memory == LinuxMemory::Unavailable && self.is_linux(state) {
+        } else if candidate.linux_memory == LinuxMemory::Unavailable
+            && self.needs.features().has_sandbox
+        {
             Virtualization
         } else if candidate.has_conflict {
             Group
@@ -461,14 +461,15 @@ impl<'a> PlacementRequest<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rayos_service::runtime::RuntimeKind;
 
     /// Returns a Linux service that reserves 2 bytes, and two nodes whose replicas use `used_bytes` of 100.
     fn linux_cluster(used_bytes: [u64; 2]) -> (ScheduleState, ServiceTemplate) {
         let mut template = ServiceTemplate::default();
         template.needs.resources.containers = 1;
         template.needs.resources.memory_bytes = 2;
+        template.needs.runtime = RuntimeKind::Linux;
         let mut state = ScheduleState::default();
-        state.desired.linux_revisions.insert(template.revision);
         for (node, bytes) in (1..).zip(used_bytes) {
             let report = state.reports.entry(node).or_default();
             report.capacity.containers = 9;
@@ -479,6 +480,10 @@ mod tests {
                 id: node.into(),
                 service: "web".into(),
                 node,
+                needs: Requirements {
+                    runtime: RuntimeKind::Linux,
+                    ..Requirements::default()
+                },
                 ..Replica::default()
             });
         }
@@ -563,14 +568,17 @@ mod tests {
             containers,
             ..Resources::NONE
         };
-        let needs = |bytes| Requirements {
+        let needs = |service: &str, bytes| Requirements {
             resources: resources(bytes, 1),
+            runtime: match service {
+                "db" => RuntimeKind::Linux,
+                _ => RuntimeKind::Wasm,
+            },
             ..Requirements::default()
         };
 
         let revision_of = |service: &str| u32::from(service == "db");
         let mut state = ScheduleState::default();
-        state.desired.linux_revisions.insert(revision_of("db"));
         for (node, memory) in (1..).zip([
             LinuxMemory::Unavailable,
             LinuxMemory::Shared,
@@ -584,7 +592,7 @@ mod tests {
                     service: service.into(),
                     revision: revision_of(service),
                     node,
-                    needs: needs(bytes),
+                    needs: needs(service, bytes),
                     ..Replica::default()
                 });
             }
@@ -595,7 +603,7 @@ mod tests {
                 PlacementRequest {
                     service,
                     revision: revision_of(service),
-                    needs: &needs(200),
+                    needs: &needs(service, 200),
                     omits_new_members: false,
                 }
                 .rejection_on(&state, node)

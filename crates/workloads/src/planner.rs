@@ -42,7 +42,6 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
     planner.end_migrations();
     planner.choose_versions();
     retained::follow_requests(&mut planner.state);
-    planner.record_linux_revisions();
     for id in stray_replicas(&planner.state) {
         planner.stop(id);
     }
@@ -125,7 +124,7 @@ impl Plan {
 /// Returns the replicas that migrate as one with `replica`, including that replica. Linux containers that share volumes
 /// run in one virtual machine, even if only a stopped service connects them.
 fn migration_group<'a>(state: &'a ScheduleState, replica: &'a Replica) -> Vec<&'a Replica> {
-    if !state.is_linux(replica.revision) {
+    if !replica.needs.features().has_sandbox {
         return Vec::from([replica]);
     }
     let group = ColocationGroup::with_dormant(&state.plan, &[&replica.needs]);
@@ -151,12 +150,12 @@ pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'s
 
 /// Like `migration_blocker`, but ignores the replicas that share a virtual machine with `replica`.
 pub(crate) fn own_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
-    let is_linux = state.is_linux(replica.revision);
+    let has_sandbox = replica.needs.features().has_sandbox;
     let report = state.reports.get(&replica.node);
     let rollout = state.plan.rollouts.get(&replica.service);
     let reason = if replica.needs.node.is_some() {
         "--node pins it to its node"
-    } else if !is_linux && state.plan.retained_of(replica).is_some() {
+    } else if !has_sandbox && state.plan.retained_of(replica).is_some() {
         "it is retained"
     } else if state.desired.jobs.contains(&replica.service) {
         "it is a job"
@@ -174,7 +173,7 @@ pub(crate) fn own_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'
         || report.is_some_and(|it| it.savable.contains(&replica.id))
     {
         return None;
-    } else if is_linux {
+    } else if has_sandbox {
         "it has --network"
     } else {
         "it has --volume or --network, or its program cannot be saved; see cargo xtask migratable"
@@ -194,7 +193,7 @@ pub fn restarted_by_drain(state: &ScheduleState) -> SortedMap<&str, &'static str
         let is_moved = replica.needs.can_change_node() && !is_job;
         let is_settled =
             state.is_ready(replica) && state.is_current(replica) && replica.migration.is_none();
-        if state.is_linux(replica.revision)
+        if replica.needs.features().has_sandbox
             && is_moved
             && is_settled
             && let Some(why) = own_blocker(state, replica)
@@ -212,7 +211,7 @@ pub fn restarted_by_drain(state: &ScheduleState) -> SortedMap<&str, &'static str
 
 /// Whether the replica's address can follow it to the node `to`. That of a Linux container is routed to any node.
 fn is_routable(state: &ScheduleState, replica: &Replica, to: NodeNumber) -> bool {
-    state.is_linux(replica.revision) || state.migration_address(replica.node, to).is_some()
+    replica.needs.features().is_routed || state.migration_address(replica.node, to).is_some()
 }
 
 /// Returns the reason, if any, why a replica that must leave its node is replaced instead of migrated.
@@ -220,11 +219,12 @@ pub fn evacuation_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'
     if let Some(why) = migration_blocker(state, replica) {
         return Some(why);
     }
-    if state.is_linux(replica.revision) {
+    let features = replica.needs.features();
+    if features.is_routed {
         return None;
     }
     // Such a replica finishes its requests while its successor takes the new ones.
-    let can_drain = !replica.needs.is_machine() && !replica.needs.is_exclusive;
+    let can_drain = features.shows_clients && !replica.needs.is_exclusive;
     if can_drain && state.cluster_address(replica.node).is_none() {
         return Some("a migration would reset its connections; see cluster address add");
     }
@@ -442,15 +442,6 @@ impl Planner {
             advance_rollout(&self.state, name, &service.template, &mut rollout);
             self.state.plan.rollouts.insert(name.clone(), rollout);
         }
-    }
-
-    fn record_linux_revisions(&mut self) {
-        let plan = &self.state.plan;
-        let templates = plan.rollouts.values().flat_map(Rollout::templates);
-        let revisions = templates
-            .map(|it| it.revision)
-            .chain(plan.replicas.iter().map(|it| it.revision));
-        self.state.plan.linux_revisions = revisions.filter(|it| self.state.is_linux(*it)).collect();
     }
 
     fn count(&self, service: &str, predicate: fn(&ScheduleState, &Replica) -> bool) -> usize {

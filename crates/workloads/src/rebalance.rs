@@ -119,7 +119,7 @@ fn open_nodes(state: &ScheduleState) -> SortedMap<NodeNumber, NodeMemory> {
         let room_bytes = report.memory.room_bytes;
         let is_open = state.has_current_report(node) && !state.desired.drained.contains(&node);
         if is_open && room_bytes > 0 {
-            let needed_bytes = total_bytes(state, linux_replicas(state, node));
+            let needed_bytes = total_bytes(state, elastic_replicas(state, node));
             nodes.insert(
                 node,
                 NodeMemory {
@@ -132,10 +132,10 @@ fn open_nodes(state: &ScheduleState) -> SortedMap<NodeNumber, NodeMemory> {
     nodes
 }
 
-fn linux_replicas(state: &ScheduleState, node: NodeNumber) -> impl Iterator<Item = &Replica> {
+fn elastic_replicas(state: &ScheduleState, node: NodeNumber) -> impl Iterator<Item = &Replica> {
     state
         .containers_on(node)
-        .filter(|it| state.is_linux(it.revision))
+        .filter(|it| it.needs.features().has_elastic_memory)
 }
 
 fn total_bytes<'a>(state: &ScheduleState, replicas: impl Iterator<Item = &'a Replica>) -> u64 {
@@ -148,7 +148,7 @@ fn movable_units(state: &ScheduleState) -> Vec<Unit> {
     let can_migrate = |it: &&Replica| it.migration.is_none() && own_blocker(state, it).is_none();
     let mut units = Vec::new();
     for node in open_nodes(state).into_keys() {
-        let mut rest = Vec::from_iter(linux_replicas(state, node));
+        let mut rest = Vec::from_iter(elastic_replicas(state, node));
         while let Some(last) = rest.pop() {
             let mut members = Vec::from([last]);
             if let Some(group) = preferred_group(state, &last.service) {

@@ -29,6 +29,7 @@ use rayos_redis::state::value::Hash;
 use rayos_service::lifecycle::Dependency;
 use rayos_service::name::NAME_BYTES_MAX;
 use rayos_service::placement::{GroupPolicy, Placement};
+use rayos_service::runtime::{RuntimeFeatures, RuntimeKind};
 use rayos_service::{ServiceSpec, VmSpec};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -156,12 +157,17 @@ pub struct Requirements {
     pub is_exclusive: bool,
     /// Its distributed volumes. The replicas that have one in common are never on two nodes.
     pub volumes: Vec<String>,
+    pub runtime: RuntimeKind,
 }
 
 impl Requirements {
+    pub const fn features(&self) -> &'static RuntimeFeatures {
+        self.runtime.features()
+    }
+
     /// Whether this is a virtual machine, which uses no container slot or container memory.
     pub const fn is_machine(&self) -> bool {
-        self.resources.containers == 0
+        !self.features().is_container
     }
 
     pub fn can_change_node(&self) -> bool {
@@ -215,8 +221,13 @@ impl ServiceTemplate {
             spec.resources.log_age = None;
         }
 
+        // The runtime follows from the program. A node may no longer know it once the image has lost its name, and that
+        // must replace no replica.
+        let mut needs = self.needs.clone();
+        needs.runtime = RuntimeKind::default();
+
         let program = (&self.image, self.digest, &self.vm);
-        encode(&(&self.name, &self.needs, program, spec))
+        encode(&(&self.name, needs, program, spec))
     }
 }
 
@@ -229,8 +240,6 @@ pub struct Service {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DesiredState {
     pub services: SortedMap<String, Service>,
-    /// The revisions of `services` whose images are for Linux.
-    pub linux_revisions: SortedSet<u32>,
     pub drained: SortedSet<NodeNumber>,
     /// A drained node that is about to reboot.
     pub rebooting: Option<NodeNumber>,
@@ -431,9 +440,6 @@ pub struct Plan {
     pub last_migration: u32,
     /// The most recent migrations.
     pub past_migrations: Vec<PastMigration>,
-    /// The revisions of rollouts and replicas whose images are for Linux. The configuration knows only the latest
-    /// version of a service, which is not the one that runs after a rollback.
-    pub linux_revisions: SortedSet<u32>,
     /// By service.
     pub retained: SortedMap<String, RetainedReplica>,
     /// How the retained containers that were removed last have ended, for nodes that have skipped plans.
@@ -616,19 +622,13 @@ impl ScheduleState {
     pub fn container_capacity(&self, report: &NodeReport) -> Resources {
         let mut capacity = report.capacity;
         let mut rollouts = self.plan.rollouts.values();
-        let has_linux = rollouts.any(|it| self.is_linux(it.target.revision));
+        let has_sandboxes = rollouts.any(|it| it.target.needs.features().has_sandbox);
         if let LinuxMemory::Separate(bytes) = report.linux_memory
-            && has_linux
+            && has_sandboxes
         {
             capacity.memory_bytes = capacity.memory_bytes.saturating_add(bytes);
         }
         capacity
-    }
-
-    /// Whether the image of this version of a service is for Linux.
-    pub fn is_linux(&self, revision: u32) -> bool {
-        self.desired.linux_revisions.contains(&revision)
-            || self.plan.linux_revisions.contains(&revision)
     }
 
     pub fn status(&self, replica: &Replica) -> Option<&ReplicaStatus> {

@@ -6,7 +6,7 @@ use super::commands::{ACCESS, BackupOptions, SELECT};
 use super::{NO_BACKUP, backend};
 use crate::subsystem::*;
 use crate::workloads::containers::linux::fetch::{
-    FETCH_TIMEOUT, FileFetch, is_linux_volume, possible_names, unknown_name,
+    FETCH_TIMEOUT, FileFetch, is_ext4_volume, possible_names, unknown_name,
 };
 use crate::workloads::containers::linux::overlay::{BlockRead, BlockSource, OverlayDisk};
 use alloc::boxed::Box;
@@ -161,7 +161,7 @@ impl SavedVolumes {
             };
             // Nodes may have unrelated local volumes of the same name. This node's own is preferred.
             let is_preferred = node == Some(self.own_node) || !self.by_name.contains_key(&name);
-            if is_preferred && is_linux_volume(&name) {
+            if is_preferred && is_ext4_volume(&name) {
                 let volume = SavedVolume {
                     number,
                     node,

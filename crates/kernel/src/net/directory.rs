@@ -104,8 +104,8 @@ pub(crate) struct ScrapeTarget {
 pub(crate) struct PublishedPort {
     pub service: String,
     /// If so, the container router takes the IPv4 clients, and replicas get no PROXY header.
-    pub is_linux: bool,
-    /// The proxy ports of the ready replicas, or for Linux their own ports.
+    pub is_routed: bool,
+    /// The proxy ports of the ready replicas, or their own ports if they are routed.
     pub replicas: Vec<Endpoint>,
 }
 

@@ -676,7 +676,7 @@ impl ConfigChange {
         let schemas = cx.config.schemas();
         let rules = cx.workload_rules();
         let is_exempt = |config: &Configuration, key: &ResourceKey| {
-            !self.has_linux_quota() && rules.is_some_and(|it| it.is_linux_service(config, key))
+            !self.has_linux_quota() && rules.is_some_and(|it| it.is_elastic_service(config, key))
         };
         draft.charge_to(&self.payer, old, schemas, machine_claims, &is_exempt)
     }

@@ -37,10 +37,10 @@ pub trait WorkloadRules {
     /// See `Resource::claims` for fixed tables.
     fn add_claims(&self, cx: &KernelContext, config: &Configuration, claims: &mut Claims);
 
-    /// Whether this resource is a service of Linux containers.
+    /// Whether this resource is a service whose containers have elastic memory, as Linux's do.
     ///
     /// Only users with projects are charged for those.
-    fn is_linux_service(&self, config: &Configuration, key: &ResourceKey) -> bool;
+    fn is_elastic_service(&self, config: &Configuration, key: &ResourceKey) -> bool;
 
     /// The project of a service of the cluster.
     fn project_of_service(&self, config: &Configuration, service: &str) -> Option<String>;

@@ -3,6 +3,7 @@
 use crate::storage::bundle;
 use crate::subsystem::KernelContext;
 use rayos_config::{Claim, Configuration, ResourceKey};
+use rayos_service::runtime::RuntimeKind;
 
 /// An amount of each resource that workloads compete for. Tenant numbers are limited too, but need no field, because
 /// each container and each virtual machine takes exactly one.
@@ -31,15 +32,15 @@ impl Demand {
         }
     }
 
-    /// The demand of a container with `bytes` of memory. A Linux container also counts as a virtual machine, because it
-    /// runs in one.
-    pub(super) fn of_container(cx: &KernelContext, bytes: usize, is_linux: bool) -> Self {
+    /// The demand of a container with `bytes` of memory. Its sandbox, if it has one, counts as a virtual machine.
+    pub(super) fn of_container(cx: &KernelContext, bytes: usize, runtime: RuntimeKind) -> Self {
+        let has_sandbox = runtime.features().has_sandbox;
         let mut demand = Self {
             containers: 1,
-            machines: if is_linux { 1 } else { 0 },
+            machines: usize::from(has_sandbox),
             ..Self::default()
         };
-        if is_linux || bundle::has_compiler(cx) {
+        if has_sandbox || bundle::has_compiler(cx) {
             demand.memory_bytes = bytes;
         } else {
             demand.heap_bytes = bytes;

@@ -6,6 +6,7 @@ use crate::planner::next_plan;
 use crate::progress::{RolloutProgress, rollout_progress};
 use crate::state::*;
 use rayos_base::prng::Prng;
+use rayos_service::runtime::RuntimeKind;
 use std::collections::BTreeMap;
 
 const MIB: u64 = 1 << 20;
@@ -59,10 +60,10 @@ impl Cluster {
         template.needs.resources.containers = 1;
         template.needs.resources.memory_bytes = 24 * MIB;
         template.needs.is_exclusive = true;
+        template.needs.runtime = RuntimeKind::Linux;
         template.needs.volumes.push(name[..1].into());
 
         let desired = &mut self.state.desired;
-        desired.linux_revisions.insert(template.revision);
         let service = desired.services.entry(name.into()).or_default();
         service.replicas = 1;
         service.template = template;
@@ -337,7 +338,6 @@ fn a_stop_or_a_new_version_forgets_the_measurement() {
     cluster.state = waiting;
     let desired = &mut cluster.state.desired;
     desired.services.get_mut("a").unwrap().template.revision = 99;
-    desired.linux_revisions.insert(99);
     cluster.settle();
     assert!(cluster.node_of("a").is_some());
 }
@@ -378,8 +378,9 @@ fn spare_room_for_webassembly_is_what_available_nodes_have_not_reserved() {
     cluster.run("b", 1, 24);
     cluster.run("x", 2, 24);
     let state = &mut cluster.state;
-    state.desired.linux_revisions.clear();
-    state.plan.linux_revisions.clear();
+    for replica in &mut state.plan.replicas {
+        replica.needs.runtime = RuntimeKind::Wasm;
+    }
     assert_eq!(state.node_without_spare_room(), None);
 
     state.desired.drained.insert(3);

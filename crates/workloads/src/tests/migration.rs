@@ -5,15 +5,19 @@ use super::retained::{create, retained, settle, start};
 use crate::run::RunState;
 use crate::state::{MigrationResult, NodeNumber};
 use rayos_base::prng::Prng;
+use rayos_service::runtime::RuntimeKind;
 
 const NAMES: [&str; 2] = ["db", "worker"];
 
 /// Starts Linux containers on node 1 that share a volume.
 fn cluster(seed: u64, names: &[&str], has_restart_policy: bool) -> Model {
     let mut model = Model::new(Prng::new(seed), 3, None);
-    model.update_desired(|desired| desired.linux_revisions.extend([1]));
     for name in names {
         create(&mut model, name, has_restart_policy, &["data"]);
+        model.update_desired(|desired| {
+            let service = desired.services.get_mut(*name).unwrap();
+            service.template.needs.runtime = RuntimeKind::Linux;
+        });
         start(&mut model, name);
     }
     model.nodes.iter_mut().for_each(|it| it.leads = true);

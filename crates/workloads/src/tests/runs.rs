@@ -9,6 +9,7 @@ use crate::state::*;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use rayos_service::placement::GroupPolicy;
+use rayos_service::runtime::RuntimeKind;
 use std::collections::BTreeSet;
 
 pub(super) fn service(group: &str, replicas: usize, memory_bytes: u64) -> Service {
@@ -363,8 +364,10 @@ fn nodes_after_a_rollback(linux_revision: u32) -> Vec<NodeNumber> {
     fn deploy(state: &mut ScheduleState, revision: u32, is_linux: bool, status: &ReplicaStatus) {
         let mut web = service("web", 1, 1);
         web.template.revision = revision;
+        if is_linux {
+            web.template.needs.runtime = RuntimeKind::Linux;
+        }
         state.desired.services.insert("web".into(), web);
-        state.desired.linux_revisions = is_linux.then_some(revision).into_iter().collect();
         settle(state);
         for replica in state
             .plan

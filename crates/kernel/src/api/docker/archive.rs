@@ -204,7 +204,7 @@ impl RemoteCopy {
         operation: ArchiveOperation,
     ) -> Result<Self, ApiError> {
         let name = &container.name;
-        if !container.is_linux {
+        if !container.runtime.features().has_layers {
             return Err(ApiError::unsupported(
                 "cannot copy the files of a WebAssembly container; use containers volumes import or export in the shell",
             ));

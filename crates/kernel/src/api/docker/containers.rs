@@ -21,6 +21,7 @@ use rayos_docker::mounts::RequestedMounts;
 use rayos_docker::{ApiError, ContainerRoute, SHORT_ID_DIGITS, StatusCode, json};
 use rayos_service::lifecycle::RestartPolicy;
 use rayos_service::project::ProjectName;
+use rayos_service::runtime::RuntimeKind;
 use serde_json::{Value, json};
 
 pub(super) async fn handle(
@@ -107,7 +108,7 @@ pub(super) async fn plan(
     let subject = cx.caller();
     let has_default_memory = new.settings.memory_bytes().is_none();
     limit_to_author(cx, subject, &change, &mut new.settings).await?;
-    if new.image.is_linux && change.has_linux_quota() {
+    if new.image.runtime.features().has_elastic_memory && change.has_linux_quota() {
         let warnings = new.settings.quota_warnings(has_default_memory);
         new.warnings.extend(warnings);
     }
@@ -169,7 +170,8 @@ impl NewContainer {
         image: FoundImage,
     ) -> Result<Self, ApiError> {
         let config = ContainerConfig::parse(body, &image.config)?;
-        if image.is_linux && config.command(&image.config).is_empty() {
+        let features = image.runtime.features();
+        if features.has_layers && config.command(&image.config).is_empty() {
             return Err(ApiError::bad_request("no command specified"));
         }
 
@@ -190,8 +192,10 @@ impl NewContainer {
         if lacks_restart_policy(body) && !record.auto_remove {
             settings.spec.lifecycle.restart = RestartPolicy::OnNodeFailure;
         }
-        if image.is_linux {
+        if features.has_elastic_memory {
             settings.pin_reservation();
+        }
+        if features.has_network_stack {
             let hostname = &mut settings.spec.network.hostname;
             hostname.get_or_insert_with(|| record.id[..SHORT_ID_DIGITS].into());
         }
@@ -230,7 +234,7 @@ impl NewContainer {
         self.warnings.extend(completed?);
         result?;
 
-        if self.image.is_linux {
+        if self.image.runtime.features().is_routed {
             let warning = cx.with(|kernel, _| ipv6_warning(kernel, &ports));
             self.warnings.extend(warning);
         }
@@ -261,7 +265,7 @@ impl NewContainer {
         )?;
 
         mounts.create_volumes(config)?;
-        check(settings, record, self.image.is_linux)?;
+        check(settings, record, self.image.runtime)?;
         Ok(warnings)
     }
 }
@@ -282,7 +286,7 @@ async fn update(
             settings.spec = new.spec;
             record.requested = new.requested;
             warnings = new.warnings;
-            check(settings, record, view.is_linux)
+            check(settings, record, view.runtime)
         };
     container::update(cx, &change, &view, &mut edit).await?;
     exchange.reply_json(StatusCode::OK, &json!({ "Warnings": warnings }));
@@ -295,14 +299,14 @@ async fn update(
 fn check(
     settings: &ContainerSettings,
     record: &ContainerRecord,
-    is_linux: bool,
+    runtime: RuntimeKind,
 ) -> Result<(), Failure> {
     if record.auto_remove && settings.spec.lifecycle.restart != RestartPolicy::Never {
         return Err(Failure::malformed(format_args!(
             "a container with AutoRemove cannot have a restart policy"
         )));
     }
-    settings.check_image_kind(is_linux)
+    settings.check_image_kind(runtime)
 }
 
 fn to_failure(error: &ApiError) -> Failure {

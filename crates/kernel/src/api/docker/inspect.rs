@@ -119,7 +119,7 @@ fn describe(
         "Image": image_id_text(cx, view),
         "RestartCount": view.status.restarts,
         "Driver": "rayos",
-        "Platform": if view.is_linux { "linux" } else { "wasi" },
+        "Platform": view.runtime.features().platform,
     });
 
     answer["State"] = state_json(&view.status);
@@ -127,7 +127,7 @@ fn describe(
     answer["Config"]["Image"] = config.image_reference(&view.settings.image).into();
     answer["HostConfig"] = config.host_config_json();
     answer["HostConfig"]["AutoRemove"] = view.auto_remove.into();
-    if view.is_linux {
+    if view.runtime.features().has_sandbox {
         answer["HostConfig"]["ShmSize"] = config.spec.resources.shm_bytes_or_default().into();
     }
 

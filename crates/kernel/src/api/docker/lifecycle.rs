@@ -182,7 +182,7 @@ fn stop_options(query: &Query, view: &ContainerView) -> Result<StopOptions, ApiE
         }
     };
     let own_seconds = view.settings.spec.process.grace_seconds();
-    let has_other_timeout = view.is_linux
+    let has_other_timeout = view.runtime.features().has_stop_signal
         && options
             .seconds
             .is_some_and(|it| u64::from(it) != own_seconds);

@@ -481,7 +481,7 @@ pub(super) fn address(
     let is_main = |it: &IpAddr| matches!(it, IpAddr::V4(address) if !address.is_link_local());
     let fixed = membership.addresses.iter().copied().find(is_main);
     let own = match view.replica_id {
-        Some(id) if view.is_linux => replica_address(slot_of(id)),
+        Some(id) if view.runtime.features().is_routed => replica_address(slot_of(id)),
         _ => virtual_address(config, view),
     };
     fixed.or(Some(own.into()))

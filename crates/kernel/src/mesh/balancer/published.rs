@@ -49,7 +49,7 @@ fn plan(port: u16, published: &PublishedPort) -> BalancerPlan {
                 ..BalancePolicy::default()
             },
             timeout: IDLE_TIMEOUT,
-            sends_proxy_header: !published.is_linux,
+            sends_proxy_header: !published.is_routed,
             ..ProxySettings::default()
         },
         servers: Vec::new(),
@@ -58,7 +58,7 @@ fn plan(port: u16, published: &PublishedPort) -> BalancerPlan {
 
 /// A replica takes the PROXY header for the first byte, so silent clients must be kept from its few slots here.
 fn first_byte_timeout(port: &PublishedPort) -> Option<Duration> {
-    (!port.is_linux).then_some(FIRST_BYTE_TIMEOUT)
+    (!port.is_routed).then_some(FIRST_BYTE_TIMEOUT)
 }
 
 impl Balancer {

@@ -136,8 +136,8 @@ impl Network {
             return false;
         }
         let router = self.container_router.borrow();
-        let is_linux = ipv4(to.address).is_some_and(|it| router.local_address(it).is_some());
-        if is_linux || !self.stack.is_local_address(to.address) {
+        let is_routed = ipv4(to.address).is_some_and(|it| router.local_address(it).is_some());
+        if is_routed || !self.stack.is_local_address(to.address) {
             return true;
         }
         let mut listeners = self.tcp.listeners();

@@ -252,7 +252,7 @@ pub(crate) async fn limit_to_author(
     }
 
     let image = defaults::read(cx, settings.digest).await?;
-    if !image.is_linux || change.has_linux_quota() {
+    if !image.runtime().features().has_elastic_memory || change.has_linux_quota() {
         let bytes = cx.with(|kernel, _| default_memory_of_user(kernel, &image));
         settings.spec.resources.memory_bytes = Some(bytes as u64);
     }
@@ -262,7 +262,7 @@ pub(crate) async fn limit_to_author(
 /// Returns the default memory limit of a container that is created by a user with a quota. The limit is charged to the
 /// user's quota before the program is loaded, so it cannot be derived from the loaded program.
 fn default_memory_of_user(cx: &KernelContext, image: &ImageResource) -> usize {
-    let is_compiled = image.is_linux || bundle::has_compiler(cx);
+    let is_compiled = image.runtime().features().has_sandbox || bundle::has_compiler(cx);
     // Read the node's fixed memory budget. `Containers::budget_bytes` would not do, because its result changes as
     // volumes are opened, and the same Compose file must always give the same limit.
     let memory = &cx.get::<Containers>().memory;

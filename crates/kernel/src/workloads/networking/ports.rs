@@ -23,8 +23,9 @@ use crate::net::network::Network;
 use crate::net::tls::NODE_TLS_PORT;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::ContainerSettings;
-use crate::workloads::containers::images::image_with_digest;
-use crate::workloads::containers::service::{ServiceResource, all_containers, settings_where};
+use crate::workloads::containers::service::{
+    ServiceResource, all_containers, runtime_of, settings_where,
+};
 use crate::workloads::demand::Demand;
 use alloc::format;
 use alloc::string::String;
@@ -93,10 +94,8 @@ pub(super) fn conflict(user: Option<String>, service: &ContainerSettings, port: 
     }
 }
 
-pub(crate) fn is_linux(config: &Configuration, service: &ContainerSettings) -> bool {
-    // An image whose tag has moved is not listed any more. Only Linux services have a reservation.
-    let has_reservation = service.spec.resources.memory_reservation_bytes.is_some();
-    image_with_digest(config, service.digest).map_or(has_reservation, |it| it.is_linux)
+pub(crate) fn is_routed(config: &Configuration, service: &ContainerSettings) -> bool {
+    runtime_of(config, service).features().is_routed
 }
 
 /// Returns why a scheduled service cannot publish a port that the nodes need for `purpose`, unless it can.
@@ -106,7 +105,7 @@ pub(super) fn reserved_error(
     port: &str,
     purpose: &str,
 ) -> Option<String> {
-    if !is_linux(config, service) {
+    if !is_routed(config, service) {
         return Some(format!(
             "port {port} is reserved for {purpose}; publish another"
         ));
@@ -142,12 +141,12 @@ pub(crate) fn check(config: &Configuration) -> Result<(), ResourceError> {
     let mut balanced_count = 0;
     for service in &services {
         let name = service.name.as_str();
-        let is_linux = is_linux(config, service);
+        let is_routed = is_routed(config, service);
         for port in service.spec.network.tcp_ports().map(|it| it.node) {
             count += 1;
-            balanced_count += usize::from(!is_linux);
+            balanced_count += usize::from(!is_routed);
             let reserved = reserved_for(port);
-            let why = if is_web_port(port) && !is_linux {
+            let why = if is_web_port(port) && !is_routed {
                 format!(
                     "port {port} is shared; expose the HTTP port instead, then run: mesh routes add {name} --host HOST --to {name}"
                 )
@@ -196,18 +195,14 @@ fn check_loopback_ports(
 
 /// Returns how much a service's published ports count towards the cluster's limits. Each port with a load balancer
 /// takes a TCP listener on every node.
-pub(crate) fn claims(
-    template: &ServiceTemplate,
-    is_linux: bool,
-    node_count: usize,
-    cluster: Demand,
-) -> Vec<Claim> {
+pub(crate) fn claims(template: &ServiceTemplate, node_count: usize, cluster: Demand) -> Vec<Claim> {
     let count = template.ports.len();
     if count == 0 {
         return Vec::new();
     }
+    let is_routed = template.needs.features().is_routed;
     let mut claims = Vec::from([Claim::new("published ports", PUBLISHED_PORTS_MAX, count)]);
-    if !is_linux {
+    if !is_routed {
         claims.push(Claim::new(
             "published ports of WebAssembly",
             BALANCED_PORTS_MAX,
@@ -216,7 +211,7 @@ pub(crate) fn claims(
     }
 
     let demand = Demand {
-        ports: balanced_ports(template.ports.keys(), is_linux).count() * node_count,
+        ports: balanced_ports(template.ports.keys(), is_routed).count() * node_count,
         ..Demand::default()
     };
     claims.extend(demand.claims(cluster));
@@ -229,9 +224,9 @@ pub(crate) fn claims(
 /// `check`, so reserved ports are left out here too.
 fn balanced_ports<'a>(
     ports: impl Iterator<Item = &'a u16>,
-    is_linux: bool,
+    is_routed: bool,
 ) -> impl Iterator<Item = u16> {
-    let count_max = if is_linux {
+    let count_max = if is_routed {
         BALANCED_LINUX_PORTS_MAX
     } else {
         usize::MAX
@@ -255,7 +250,7 @@ pub(crate) fn ipv6_warning(cx: &KernelContext, ports: &[PortMapping]) -> Option<
     for port in balanced_ports(tcp.iter(), true) {
         let ahead = others
             .iter()
-            .filter(|&(other, it)| !tcp.contains(other) && (!it.is_linux || *other < port));
+            .filter(|&(other, it)| !tcp.contains(other) && (!it.is_routed || *other < port));
         if ahead.count() + balanced.len() < BALANCED_PORTS_MAX {
             balanced.push(port);
         }
@@ -419,9 +414,11 @@ const fn routed_address(replica: &Replica) -> Ipv4Addr {
     replica_address(slot_of(replica.id))
 }
 
-/// Whether this is a Linux replica that may be running.
-fn is_routed(state: &ScheduleState, replica: &Replica) -> bool {
-    state.is_linux(replica.revision) && !state.is_lost(replica.node) && !state.is_completed(replica)
+/// Whether this is a routed replica that may be running.
+fn has_route(state: &ScheduleState, replica: &Replica) -> bool {
+    replica.needs.features().is_routed
+        && !state.is_lost(replica.node)
+        && !state.is_completed(replica)
 }
 
 fn container_routes(
@@ -430,12 +427,12 @@ fn container_routes(
     suspected: &SortedSet<NodeNumber>,
     entries: &DirectoryEntries,
 ) -> ClusterRoutes {
-    let replicas = state.plan.replicas.iter().filter(|it| is_routed(state, it));
+    let replicas = state.plan.replicas.iter().filter(|it| has_route(state, it));
     let mut published = SortedMap::new();
     let mut application_ports = SortedMap::new();
     let mut loopback_ports = SortedMap::new();
-    for (name, template, is_linux) in publishers(state) {
-        if !is_linux {
+    for (name, template, is_routed) in publishers(state) {
+        if !is_routed {
             continue;
         }
         let replicas = serving_linux_replicas(state, suspected, name);
@@ -481,12 +478,12 @@ fn container_routes(
     }
 
     // A replica whose source is lost is included, because the source may have handed it over already.
-    let linux = state
+    let routed = state
         .plan
         .replicas
         .iter()
-        .filter(|it| state.is_linux(it.revision));
-    let migrations = linux.filter_map(|it| Some((routed_address(it), it.migration?.to)));
+        .filter(|it| it.needs.features().is_routed);
+    let migrations = routed.filter_map(|it| Some((routed_address(it), it.migration?.to)));
     ClusterRoutes {
         own_node,
         replicas: replicas.map(|it| (routed_address(it), it.node)).collect(),
@@ -557,7 +554,7 @@ fn serving_linux_replicas<'a>(
     } else {
         Vec::from_iter(serving_replicas(state, suspected, service))
     };
-    replicas.retain(|it| is_routed(state, it));
+    replicas.retain(|it| has_route(state, it));
     let versions = replicas.into_iter().filter_map(|replica| {
         Some((
             routed_address(replica),
@@ -605,11 +602,11 @@ fn linux_replicas(
     let mut services = SortedMap::<String, Vec<Ipv4Addr>>::new();
     let mut ready_services = SortedMap::<String, Vec<Ipv4Addr>>::new();
     for (name, rollout) in &state.plan.rollouts {
-        if !state.is_linux(rollout.target.revision) {
+        if !rollout.target.needs.features().is_routed {
             continue;
         }
         let is_suitable =
-            |it: &&Replica| is_routed(state, it) && has_scope(state, it, &rollout.target);
+            |it: &&Replica| has_route(state, it) && has_scope(state, it, &rollout.target);
 
         // Also list a Compose container under the name of its Compose service, so that this name resolves to all
         // containers of that service. If a service of the cluster has the same name, that service keeps the name.
@@ -667,7 +664,7 @@ fn reachable_address(
     replica: &Replica,
 ) -> Option<IpAddr> {
     let own = address_of(replica.id);
-    if network.is_floating(own) && !state.is_linux(replica.revision) {
+    if network.is_floating(own) && !replica.needs.features().is_routed {
         return Some(own);
     }
     state.reports.get(&replica.node)?.address
@@ -729,7 +726,7 @@ fn scrape_targets(
             return None;
         }
 
-        let endpoint = if state.is_linux(replica.revision) {
+        let endpoint = if replica.needs.features().is_routed {
             Endpoint::new(routed_address(replica).into(), metrics.port)
         } else {
             // A WebAssembly replica can be scraped only at the port that it serves to the mesh. Its other ports expect
@@ -773,7 +770,7 @@ fn proxy_ports(
         // If the service was updated again before this replica was replaced, the plan no longer has the replica's
         // version. Such a replica counts as suitable.
         if state.plan.template(replica).is_none_or(&is_suitable)
-            && !state.is_linux(replica.revision)
+            && !replica.needs.features().is_routed
             && let Some(address) = reachable_address(state, network, replica)
         {
             endpoints.push(Endpoint::new(address, proxy_port_of(replica.id)));
@@ -782,7 +779,7 @@ fn proxy_ports(
     endpoints
 }
 
-/// Returns the versions of services that publish ports, and whether each service runs Linux. If two have the same port,
+/// Returns the versions of services that publish ports, and whether each service is routed. If two have the same port,
 /// the first gets it.
 ///
 /// After an automatic rollback, a service runs an older version, whose ports may differ from those in the
@@ -801,8 +798,8 @@ fn publishers(state: &ScheduleState) -> impl Iterator<Item = (&String, &ServiceT
             return None;
         }
         let rollout = state.plan.rollouts.get(name);
-        let is_linux = state.is_linux(rollout.map_or(template, |it| &it.target).revision);
-        Some((name, template, is_linux))
+        let running = rollout.map_or(template, |it| &it.target);
+        Some((name, template, running.needs.features().is_routed))
     })
 }
 
@@ -813,12 +810,12 @@ fn published_ports(
     network: &Network,
 ) -> SortedMap<u16, PublishedPort> {
     let mut published = SortedMap::<u16, PublishedPort>::new();
-    for (name, template, is_linux) in publishers(state) {
-        for port in balanced_ports(template.ports.keys(), is_linux) {
+    for (name, template, is_routed) in publishers(state) {
+        for port in balanced_ports(template.ports.keys(), is_routed) {
             if published.contains_key(&port) {
                 continue;
             }
-            let replicas = if is_linux {
+            let replicas = if is_routed {
                 let replicas = serving_linux_replicas(state, suspected, name);
                 let servers = linux_servers(&replicas, TCP, port).into_iter();
                 Vec::from_iter(servers.map(|it| Endpoint::new((*it.ip()).into(), it.port())))
@@ -832,7 +829,7 @@ fn published_ports(
                 port,
                 PublishedPort {
                     service,
-                    is_linux,
+                    is_routed,
                     replicas,
                 },
             );
@@ -843,7 +840,7 @@ fn published_ports(
     while published.len() > BALANCED_PORTS_MAX {
         let last = published
             .iter()
-            .max_by_key(|(port, it)| (it.is_linux, **port));
+            .max_by_key(|(port, it)| (it.is_routed, **port));
         let port = last.map_or(0, |(port, _)| *port);
         published.remove(&port);
     }
@@ -871,7 +868,7 @@ fn peers(
         let routed = state
             .plan
             .replicas_of(name)
-            .filter(|it| is_routed(state, it) && has_scope(state, it, &rollout.target));
+            .filter(|it| has_route(state, it) && has_scope(state, it, &rollout.target));
         let peer = PeerService {
             name: container.map_or(name, |it| &it.name).clone(),
             scope,

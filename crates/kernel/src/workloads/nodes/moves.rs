@@ -160,8 +160,8 @@ fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
     let node = node(call, 1, state)?;
     let id = chosen.id;
     let name = chosen.name();
-    let is_linux = state.is_linux(chosen.revision);
-    let timeout = if is_linux {
+    let has_sandbox = chosen.needs.features().has_sandbox;
+    let timeout = if has_sandbox {
         MIGRATION_TIMEOUT
     } else {
         COMMAND_TIMEOUT
@@ -171,7 +171,7 @@ fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
     schedule::record_of_service(kernel, event);
 
     Ok(CommandOutcome::wait(timeout, async move |mut cx| {
-        if is_linux {
+        if has_sandbox {
             cx.set_progress(format!("migrating {name} to node {node}"));
         }
         match request_migration(&mut cx, id, &name, node).await? {

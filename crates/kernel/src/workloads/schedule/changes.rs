@@ -224,7 +224,7 @@ pub(crate) async fn prepare(
     containers::volumes::anonymous::mount_or_warn(cx, definition, &image)?;
     warn_of_ipv6(cx, definition);
     definition.adopt_defaults_of(Some(&image));
-    if definition.is_linux && definition.has_quota {
+    if definition.needs.features().has_elastic_memory && definition.has_quota {
         let settings = &definition.settings;
         for warning in settings.quota_warnings(definition.has_default_memory) {
             cx.print_line(format_args!("note: {warning}"));
@@ -254,7 +254,7 @@ fn warn_of_ipv6(cx: &mut TaskContext, definition: &ServiceDefinition) {
     let settings = &definition.settings;
     let network = &settings.spec.network;
     let warning = cx.with(|kernel, _| match definition.needs.binding {
-        Binding::Cluster if ports::is_linux(kernel.config.current(), settings) => {
+        Binding::Cluster if ports::is_routed(kernel.config.current(), settings) => {
             ports::ipv6_warning(kernel, &network.ports)
         }
         _ => ipv4_only_warning(network.udp_ports()),

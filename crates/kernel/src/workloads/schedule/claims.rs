@@ -14,14 +14,12 @@ use crate::cluster::kv::Database;
 use crate::storage::bundle;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::service::{ServiceDefinition, ServiceResource};
-use crate::workloads::containers::{CONTAINERS_MAX, Containers, ImageResource};
+use crate::workloads::containers::{CONTAINERS_MAX, Containers};
 use crate::workloads::demand::{Demand, is_uncharged};
 use crate::workloads::networking::{ports, udp_ports};
 use crate::workloads::vm::{GUESTS_MAX, Guests};
-use alloc::format;
 use alloc::vec::Vec;
-use rayos_base::digest::Hex;
-use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Claims, Configuration, Resource, ResourceKey};
 use rayos_proxy::BALANCERS_MAX;
 use rayos_tcp::limits::TCP_LISTENERS_MAX;
@@ -82,20 +80,15 @@ impl Scheduler {
                 continue;
             }
             if !service.is_dormant() {
-                own.extend(ports::claims(
-                    &template,
-                    definition.is_linux,
-                    nodes.len(),
-                    cluster,
-                ));
+                own.extend(ports::claims(&template, nodes.len(), cluster));
             }
 
-            let mut replica = replica_demand(cx, &template, definition.is_linux);
+            let mut replica = replica_demand(cx, &template);
             // Claim the larger of what the new version and the last working (`stable`) version need, because a failed
             // update is rolled back to the stable version.
             let rollout = self.state.plan.rollouts.get(name);
             if let Some(stable) = rollout.and_then(|it| it.stable.as_ref()) {
-                let stable = replica_demand(cx, stable, self.state.is_linux(stable.revision));
+                let stable = replica_demand(cx, stable);
                 replica = replica.combine(stable, usize::max);
             }
             own.extend(replica.times(service.replicas).claims(cluster));
@@ -148,31 +141,27 @@ impl Scheduler {
 
 /// Returns the memory, real time and ports that each service bound to this node needs here.
 fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<ResourceKey, Demand> {
-    let images = config.all::<ImageResource>().map(|(_, image)| image);
-    let linux_images = images.filter(|image| image.is_linux);
-    let linux_digests = SortedSet::from_iter(linux_images.map(|image| image.sha256));
     let mut demands = SortedMap::new();
     for (name, resource) in ServiceResource::all(config, Binding::Node) {
-        let Ok(ServiceDefinition { settings, .. }) =
-            resource.definition(config, Binding::Node, name)
+        let Ok(ServiceDefinition {
+            settings, needs, ..
+        }) = resource.definition(config, Binding::Node, name)
         else {
             continue;
         };
         let key = ServiceResource::key(config, Binding::Node, name);
         let container = cx.get::<Containers>().table.get(name);
-        let is_linux = linux_digests.contains(&format!("{}", Hex(&settings.digest)));
 
         // Count at least what the container has reserved, because a running container keeps its memory when its limit
         // is lowered.
         let reserved_bytes = container.map_or(0, |it| it.reserved_bytes);
-        let has_reservation = settings.spec.resources.memory_reservation_bytes.is_some();
-        let needed_bytes = if is_linux || has_reservation {
+        let needed_bytes = if needs.features().has_elastic_memory {
             settings.linux_reserved_bytes()
         } else {
             settings.memory_bytes().unwrap_or(0)
         };
         let bytes = needed_bytes.max(reserved_bytes);
-        let mut demand = Demand::of_container(cx, bytes, is_linux);
+        let mut demand = Demand::of_container(cx, bytes, needs.runtime);
         demand.real_time_percent = settings.spec.resources.real_time_percent() as usize;
         demand.ports = settings.spec.network.tcp_ports().count();
         if settings.spec.network.virtual_network.is_some() {
@@ -189,7 +178,10 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
         let stays_off =
             config.raw(&key) == current.raw(&key) || (resource.replicas == 0 && keeps_limit);
         if is_off && stays_off && is_uncharged(current, &key) {
-            demand = Demand::of_container(cx, 0, false);
+            demand = Demand {
+                containers: 1,
+                ..Demand::default()
+            };
         }
         demands.insert(key, demand);
     }
@@ -217,7 +209,7 @@ fn reported_capacity(cx: &KernelContext, report: &NodeReport, own: Demand) -> De
     capacity
 }
 
-fn replica_demand(cx: &KernelContext, template: &ServiceTemplate, is_linux: bool) -> Demand {
+fn replica_demand(cx: &KernelContext, template: &ServiceTemplate) -> Demand {
     let resources = &template.needs.resources;
     let bytes = resources.memory_bytes as usize;
     if template.needs.is_machine() {
@@ -229,6 +221,6 @@ fn replica_demand(cx: &KernelContext, template: &ServiceTemplate, is_linux: bool
         ports: ports::listener_count(template),
         disk_bytes: resources.disk_bytes as usize,
         network_bytes_per_s: resources.network_bytes_per_s as usize,
-        ..Demand::of_container(cx, bytes, is_linux)
+        ..Demand::of_container(cx, bytes, template.needs.runtime)
     }
 }

@@ -421,15 +421,21 @@ fn resources(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 fn place(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let state = &cx.get::<Scheduler>().state;
     let ServiceDefinition {
-        settings, needs, ..
-    } = &ServiceDefinition::parse(Binding::Cluster, "container", call.arguments)?;
-    // Placement depends on whether the image is a Linux image, but `schedule place` takes no image. So use the version
+        settings,
+        mut needs,
+        ..
+    } = ServiceDefinition::parse(Binding::Cluster, "container", call.arguments)?;
+    // Placement depends on the image's runtime, but `schedule place` takes no image. So use the runtime and the version
     // of the existing service with that name, if there is one.
     let service = state.desired.services.get(settings.name.as_str());
+    let known = service.map(|it| it.template.needs.runtime);
+    let of_containers = known.filter(|it| it.features().is_container);
+    needs.runtime = of_containers.unwrap_or_default();
+
     let request = PlacementRequest {
         service: &settings.name,
         revision: service.map_or(0, |it| it.template.revision),
-        needs,
+        needs: &needs,
         omits_new_members: false,
     };
     let chosen = request.choose_node(state, &|_| true);

@@ -49,10 +49,11 @@ pub(super) fn project_of(config: &Configuration, service: &str) -> Option<String
     project_name(&definition_at(config, &key).ok()??.settings)
 }
 
-pub(super) fn is_linux_service(config: &Configuration, key: &ResourceKey) -> bool {
+pub(super) fn is_elastic_service(config: &Configuration, key: &ResourceKey) -> bool {
     key.kind == ServiceResource::KIND.name
-        && definition_at(config, key)
-            .is_ok_and(|definition| definition.is_some_and(|it| it.is_linux))
+        && definition_at(config, key).is_ok_and(|definition| {
+            definition.is_some_and(|it| it.needs.features().has_elastic_memory)
+        })
 }
 
 /// If a user with limits creates a service without a project, puts it into that user's only project. Fails unless the
@@ -396,7 +397,8 @@ fn excess_options(
     require(owns(&needs.group), "--group", &needs.group);
     require(needs.priority == 0, "--priority", &needs.priority);
     // A container without a limit borrows memory, for which no share is charged.
-    if definition.is_linux && !definition.is_exec_job() && settings.memory_bytes().is_none() {
+    let is_elastic = needs.features().has_elastic_memory;
+    if is_elastic && !definition.is_exec_job() && settings.memory_bytes().is_none() {
         require(!user.has_quota(), "--memory", &"without a limit");
     }
     if let Some(mode) = &network.lan {

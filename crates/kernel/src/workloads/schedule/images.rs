@@ -22,7 +22,7 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::BulkService;
 use rayos_service::lifecycle::RestartPolicy;
-use rayos_workloads::state::{NodeNumber, ScheduleState, ServiceTemplate, short_id};
+use rayos_workloads::state::{NodeNumber, Plan, ScheduleState, ServiceTemplate, short_id};
 
 /// How long a new image is searched for before that counts as a failure. The node that has it may still be starting.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,14 +68,14 @@ fn container_templates(state: &ScheduleState) -> impl Iterator<Item = &ServiceTe
 /// Returns the short IDs of the services' images that this node has completely. A Linux image counts only if the node
 /// has all its layers.
 pub(super) fn reported_images(state: &ScheduleState, cx: &KernelContext) -> SortedSet<u64> {
-    let linux = container_templates(state).filter(|it| state.is_linux(it.revision));
-    let linux: SortedSet<Digest> = linux.map(|it| it.digest).collect();
+    let layered = container_templates(state).filter(|it| it.needs.features().has_layers);
+    let layered: SortedSet<Digest> = layered.map(|it| it.digest).collect();
     let programs = &cx.get::<Containers>().programs;
     programs
         .scheduled
         .iter()
         .filter(|it| programs.contains(it))
-        .filter(|it| !linux.contains(*it) || replication::has_layers(cx, it))
+        .filter(|it| !layered.contains(*it) || replication::has_layers(cx, it))
         .map(short_id)
         .collect()
 }
@@ -95,11 +95,19 @@ fn failover_images(state: &ScheduleState, node: NodeNumber) -> SortedSet<Digest>
             .any(|it| !state.is_completed(it));
         let fails_over = template.spec.lifecycle.restart != RestartPolicy::Never
             && template.needs.node.is_none_or(|it| it == node);
-        if is_running && fails_over && state.is_linux(template.revision) {
+        if is_running && fails_over && template.needs.features().has_layers {
             images.insert(template.digest);
         }
     }
     images
+}
+
+/// Whether any version or replica in the plan has an image with layers.
+fn uses_layers(plan: &Plan) -> bool {
+    let templates = plan.rollouts.values().flat_map(|it| it.templates());
+    let of_replicas = plan.replicas.iter().map(|it| &it.needs);
+    let mut needs = templates.map(|it| &it.needs).chain(of_replicas);
+    needs.any(|it| it.features().has_layers)
 }
 
 impl ImageReplicator {
@@ -112,7 +120,7 @@ impl ImageReplicator {
             programs.expire(cx.get::<Database>().has_leader(), cx);
         });
 
-        replication::reconcile(cx, !state.plan.linux_revisions.is_empty());
+        replication::reconcile(cx, uses_layers(&state.plan));
         let own = cx.config.current().node();
         self.standby.step(cx, &|| failover_images(state, own));
         let missing = Containers::missing_programs(cx);

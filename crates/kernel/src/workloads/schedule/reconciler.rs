@@ -23,7 +23,6 @@ use rayos_oci::start_failure_code;
 use rayos_reconciler::{Action, Assignment, Cleanup, Reconciler, StopCause, Workload};
 use rayos_service::ServiceSpec;
 use rayos_service::lifecycle::RestartPolicy;
-use rayos_service::runtime::RuntimeKind;
 use rayos_workloads::migrator::WorkloadMigration;
 use rayos_workloads::run::{RunState, RunStatus};
 use rayos_workloads::state::{
@@ -401,14 +400,7 @@ impl WorkloadMigration for Mover<'_> {
             },
             destination: state.migration_address(replica.node, migration.to),
         };
-        let runtime = if replica.needs.is_machine() {
-            RuntimeKind::Vm
-        } else if state.is_linux(replica.revision) {
-            RuntimeKind::Linux
-        } else {
-            RuntimeKind::Wasm
-        };
-        let active = ActiveMigration::new(self.now, runtime, ticket)?;
+        let active = ActiveMigration::new(self.now, replica.needs.runtime, ticket)?;
 
         if is_source && !group.iter().all(|it| self.has(it)) {
             return Err("the container has stopped".into());

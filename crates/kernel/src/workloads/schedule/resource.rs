@@ -274,7 +274,8 @@ fn check_sharing(
             definition.has_distributed_volumes() || other.has_distributed_volumes();
         // Linux containers that share a volume run in the same virtual machine, so they must trust each other. A
         // container that compromises the kernel of that machine gets access to all volumes and networks of the machine.
-        let share_kernel = is_same_node && (definition.is_linux || other.is_linux);
+        let has_sandbox = |it: &ServiceDefinition| it.needs.features().has_sandbox;
+        let share_kernel = is_same_node && (has_sandbox(definition) || has_sandbox(other));
         let trust_each_other =
             is_same_project && own.spec.security.tenant == theirs.spec.security.tenant;
         let condition = if is_distributed && !are_placed_alike {
@@ -331,7 +332,7 @@ fn check_replicas(
         "too many replicas: a service with --pod can have 1".into()
     } else if definition.has_distributed_volumes() {
         "too many replicas: a service with --volume and without --node can have 1".into()
-    } else if definition.is_linux && !settings.spec.mounts.volumes.is_empty() {
+    } else if definition.has_ext4_volumes() {
         "too many replicas: a Linux service with --volume can have 1".into()
     } else {
         return Ok(());
@@ -453,7 +454,6 @@ fn read_services(
             from_compose.extend(compose_container(name, &definition.settings, record));
         }
 
-        let is_linux = definition.as_ref().is_ok_and(|it| it.is_linux);
         let restart = match &definition {
             Ok(definition) => definition.settings.spec.lifecycle.restart,
             Err(_) => RestartPolicy::Never,
@@ -487,7 +487,6 @@ fn read_services(
             } else {
                 resource.replicas
             },
-            is_linux,
             request,
             template,
             resume_after: ResumeWait::default(),
@@ -524,7 +523,6 @@ fn compose_container(
 pub(super) struct ConfiguredService {
     name: String,
     replicas: usize,
-    is_linux: bool,
     /// For a container that the Docker API has created: the last start that a client has requested, and how to stop the
     /// container. `None` for other services.
     request: Option<RunRequest>,
@@ -588,9 +586,6 @@ impl Scheduler {
             let running = known.into_iter().flatten().find(is_same);
 
             if let Some(template) = running.or(wanted).cloned() {
-                if service.is_linux {
-                    desired.linux_revisions.insert(template.revision);
-                }
                 if let Some(request) = service.request {
                     desired.retained.insert(service.name.clone(), request);
                     let wait = service.resume_after.clone();
@@ -611,6 +606,7 @@ impl Scheduler {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rayos_service::runtime::RuntimeKind;
 
     #[test]
     fn a_volume_puts_no_other_project_or_tenant_into_a_machine() {
@@ -618,7 +614,7 @@ mod tests {
             let mut definition =
                 ServiceDefinition::parse(Binding::Cluster, "a", &["--volume=v:/v", option])
                     .unwrap();
-            definition.is_linux = true;
+            definition.needs.runtime = RuntimeKind::Linux;
             definition
         };
         let users = VolumeUsers::from([("v".into(), Vec::from([0]))]);

@@ -843,8 +843,8 @@ impl WorkloadRules for Scheduler {
         self.add_workload_claims(cx, config, claims);
     }
 
-    fn is_linux_service(&self, config: &Configuration, key: &ResourceKey) -> bool {
-        confinement::is_linux_service(config, key)
+    fn is_elastic_service(&self, config: &Configuration, key: &ResourceKey) -> bool {
+        confinement::is_elastic_service(config, key)
     }
 
     fn project_of_service(&self, config: &Configuration, service: &str) -> Option<String> {

@@ -16,6 +16,7 @@ use rayos_base::digest::{Hex, sha256};
 use rayos_base::sorted::SortedMap;
 use rayos_config::Configuration;
 use rayos_docker::RequestedSettings;
+use rayos_service::runtime::RuntimeKind;
 use rayos_workloads::run::{RunState, RunStatus};
 use rayos_workloads::state::{Binding, NodeNumber, ReplicaId, ScheduleState, replica_name};
 
@@ -51,7 +52,7 @@ pub(crate) struct ContainerView {
     pub created_unix_ns: u64,
     /// The settings of the container's service.
     pub settings: Rc<ContainerSettings>,
-    pub is_linux: bool,
+    pub runtime: RuntimeKind,
     pub auto_remove: bool,
     /// Whether the configuration asks for the container to run.
     pub is_enabled: bool,
@@ -93,7 +94,7 @@ impl ContainerView {
             labels: Rc::default(),
             requested: Rc::default(),
             created_unix_ns: 0,
-            is_linux: definition.is_linux,
+            runtime: definition.needs.runtime,
             settings: Rc::new(definition.settings),
             auto_remove: false,
             is_enabled: resource.replicas > 0,

@@ -9,7 +9,7 @@ use crate::storage::commands::files::is_storage_ready;
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::*;
 use crate::workloads::containers::linux::fetch::{
-    FETCH_TIMEOUT, FileFetch, is_linux_volume, possible_names, unknown_name,
+    FETCH_TIMEOUT, FileFetch, is_ext4_volume, possible_names, unknown_name,
 };
 use crate::workloads::containers::linux::overlay::{BlockRead, BlockSource, OverlayDisk};
 use crate::workloads::vm::ChunkCursor;
@@ -110,7 +110,7 @@ fn snapshot_names(cx: &KernelContext) -> SnapshotNames {
         }
     }
 
-    all.retain(|volume, _| is_linux_volume(volume) || volume == DELETED);
+    all.retain(|volume, _| is_ext4_volume(volume) || volume == DELETED);
     all
 }
 

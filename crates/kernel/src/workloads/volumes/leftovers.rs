@@ -76,7 +76,9 @@ impl LeftoverCollector {
 }
 
 fn oversized_container(inventory: &Inventory, cx: &KernelContext) -> Option<String> {
-    inventory.containers().find(|it| it.is_linux)?;
+    inventory
+        .containers()
+        .find(|it| it.runtime.features().has_layers)?;
     roots_filling_pool(cx).into_iter().find_map(|root| {
         let mut views = inventory.containers();
         let view = views.find(|it| RootDisk::retained_name(&it.id, &it.settings.digest) == root)?;

@@ -375,7 +375,8 @@ async fn check_image(
     }
 
     let request = &service.request;
-    if !request.files.is_empty() && (!found.is_linux || request.job.is_some()) {
+    let takes_files = found.runtime.features().has_layers && request.job.is_none();
+    if !request.files.is_empty() && !takes_files {
         return Err("secrets and configs with content or environment need a Linux container without cron; use the label rayos.secret".into());
     }
     archive_of(&request.files).map(drop)

@@ -78,11 +78,10 @@ pub(super) async fn find(
     let entry = entry_of(&catalog, reference)?;
     let Image { name, digest } = entry.image.clone();
     let contents = ImageContents::wait(cx, &digest).await?;
-    let is_linux = matches!(contents, ImageContents::Linux(_));
     Ok(FoundImage {
         name,
         digest,
-        is_linux,
+        runtime: contents.runtime(),
         config: contents.config(&digest)["config"].clone(),
     })
 }

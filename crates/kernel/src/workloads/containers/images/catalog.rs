@@ -27,6 +27,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex};
 use rayos_base::subject::Subject;
 use rayos_config::{Configuration, Resource};
+use rayos_service::runtime::RuntimeKind;
 use serde_json::{Value, json};
 
 const NOT_ARRIVED: &str = "the image has not reached this node; see status";
@@ -39,7 +40,7 @@ pub(crate) struct FoundImage {
     /// The image's name. `ContainerSettings` refers to an image by this name and `digest`.
     pub name: String,
     pub digest: Digest,
-    pub is_linux: bool,
+    pub runtime: RuntimeKind,
     /// The object `config` of the OCI configuration, with `Cmd`, `Env`, `Labels` and so on.
     pub config: Value,
 }
@@ -291,6 +292,13 @@ impl ImageContents {
             return Ok(Self::Linux(Box::new(image)));
         }
         Ok(Self::Module { size })
+    }
+
+    pub(crate) const fn runtime(&self) -> RuntimeKind {
+        match self {
+            Self::Linux(_) => RuntimeKind::Linux,
+            Self::Module { .. } => RuntimeKind::Wasm,
+        }
     }
 
     /// Returns the OCI configuration of the program with this digest.

@@ -47,6 +47,7 @@ use rayos_base::time::Duration;
 use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError, Row};
 use rayos_fat::files::{FileError, append_chunk};
 use rayos_policy::{Object, Verb};
+use rayos_service::runtime::RuntimeKind;
 use rayos_workloads::state::Binding;
 use serde::{Deserialize, Serialize};
 
@@ -94,7 +95,7 @@ pub(crate) struct ImageResource {
     #[serde(rename = "memory-mib", skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<NonZeroU32>,
     #[serde(default, rename = "linux", skip_serializing_if = "core::ops::Not::not")]
-    pub is_linux: bool,
+    pub has_layers: bool,
     /// The name of the secret with which nodes log in to the registry when they fetch the layers of a Linux image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
@@ -110,6 +111,14 @@ pub(crate) struct ImageResource {
 }
 
 impl ImageResource {
+    pub(crate) const fn runtime(&self) -> RuntimeKind {
+        if self.has_layers {
+            RuntimeKind::Linux
+        } else {
+            RuntimeKind::Wasm
+        }
+    }
+
     pub(super) fn id(&self) -> Option<Digest> {
         digest_of(self.id.as_ref()?)
     }

@@ -158,7 +158,9 @@ impl LinuxContainer {
     ) -> Result<Stage, ProgramError> {
         host.authorize(cx)?;
         let settings = host.container().settings.clone();
-        settings.check_image_kind(true).map_err(|it| it.text)?;
+        settings
+            .check_image_kind(RuntimeKind::Linux)
+            .map_err(|it| it.text)?;
 
         if let Some(parent) = &settings.parent {
             let parent = host.node.table.get(parent);

@@ -53,7 +53,7 @@ enum MachineMessage {
     Archive(ArchiveEvent),
 }
 
-pub(crate) fn is_linux_volume(storage_name: &str) -> bool {
+pub(crate) fn is_ext4_volume(storage_name: &str) -> bool {
     let [_, prefix] = storage_names("");
     storage_name.starts_with(&prefix)
 }

@@ -380,7 +380,7 @@ impl LinuxImage {
         let secret = self.secret.as_ref().map(|it| it.name().into());
         ImageResource {
             memory_mib: NonZeroU32::new((MEMORY_BYTES_DEFAULT >> 20) as u32),
-            is_linux: true,
+            has_layers: true,
             volumes: declared_volumes(self.config.as_bytes()),
             secret,
             manifest: manifest.map(|it| format!("{}", Hex(&it))),

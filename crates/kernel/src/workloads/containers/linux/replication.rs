@@ -85,7 +85,7 @@ pub(crate) fn reconcile(cx: &mut KernelContext, has_linux_service: bool) {
 
 fn has_linux_image(cx: &KernelContext) -> bool {
     let mut images = cx.config.current().all::<ImageResource>();
-    images.any(|(_, image)| image.is_linux)
+    images.any(|(_, image)| image.has_layers)
 }
 
 async fn run_round(cx: &mut TaskContext) -> Result<(), Failure> {
@@ -155,7 +155,7 @@ pub(crate) async fn wait_for_copies(cx: &mut TaskContext, wanted: &[(&str, Diges
 async fn needs_copy(cx: &mut TaskContext, digest: Digest) -> bool {
     let image = cx.with(|cx, _| images::image_with_digest(cx.config.current(), digest));
     let is_alone = cx.with(|cx, _| cx.get::<Cluster>().joined_nodes().is_empty());
-    if is_alone || image.is_none_or(|it| !it.is_linux) {
+    if is_alone || image.is_none_or(|it| !it.has_layers) {
         return false;
     }
     let wanted = 2 - usize::from(cx.with(|cx, _| has_layers(cx, &digest)));

@@ -40,6 +40,7 @@ use rayos_cron::JobSettings;
 use rayos_service::lifecycle::RestartPolicy;
 use rayos_service::options::{CommandLine, OptionSet};
 use rayos_service::placement::Placement;
+use rayos_service::runtime::{RuntimeKind, VolumeFormat};
 use rayos_service::{ServiceSpec, VmSpec};
 use rayos_workloads::state::{Binding, Requirements, Resources, Service, ServiceTemplate, encode};
 use rayos_workloads::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVICE_OPTIONS_BYTES_MAX};
@@ -418,7 +419,6 @@ pub(crate) struct ServiceDefinition {
     /// placement.
     pub vm: Option<Arc<VmSpec>>,
     pub has_default_memory: bool,
-    pub is_linux: bool,
     /// Whether the user who defines the service is charged for Linux containers. By default those have no memory limit,
     /// but the containers of such a user get one.
     pub has_quota: bool,
@@ -486,6 +486,7 @@ impl ServiceDefinition {
 
         // `Self::new` has computed the needs of a container. Replace them with those of a virtual machine.
         definition.settings.spec.resources.memory_bytes = None;
+        definition.needs.runtime = RuntimeKind::Vm;
         definition.needs.resources.containers = 0;
         definition.needs.resources.memory_bytes = vm.memory_bytes as u64;
         definition.needs.is_exclusive |= vm.has_disk_or_mac();
@@ -501,22 +502,22 @@ impl ServiceDefinition {
             check_has_no_placement(&settings.spec)?;
         }
 
+        let runtime = marked_runtime(&settings);
+
         // A service that the cluster schedules needs a memory size now, because the scheduler chooses its nodes before
         // any node has loaded its program. So a fixed default is used if the options give none.
         let resources = &mut settings.spec.resources;
         let has_default_memory = binding == Binding::Cluster && resources.memory_bytes.is_none();
-        let is_linux = resources.memory_reservation_bytes.is_some();
-        if has_default_memory && !is_linux {
+        if has_default_memory && !runtime.features().has_elastic_memory {
             resources.memory_bytes = Some(DEFAULT_MEMORY_BYTES);
         }
 
         let mut definition = Self {
-            needs: requirements_of(binding, &settings, is_linux),
+            needs: requirements_of(binding, &settings, runtime),
             settings,
             replicas: None,
             vm: None,
             has_default_memory,
-            is_linux,
             has_quota: false,
             job: None,
         };
@@ -570,27 +571,31 @@ impl ServiceDefinition {
         !self.settings.spec.mounts.volumes.is_empty() && self.needs.can_change_node()
     }
 
+    /// Whether the service has volumes with ext4, which only one virtual machine can mount at a time.
+    pub(crate) fn has_ext4_volumes(&self) -> bool {
+        let is_ext4 = self.needs.features().volume_format == VolumeFormat::Ext4;
+        is_ext4 && !self.settings.spec.mounts.volumes.is_empty()
+    }
+
     /// Applies the defaults of the service's image, if the configuration lists that image. See `adopt_defaults_of`.
     pub(crate) fn adopt_image_defaults(&mut self, config: &Configuration) {
         let image = image_with_digest(config, self.settings.digest);
         self.adopt_defaults_of(image.as_ref());
     }
 
-    /// Applies what follows from the service's image: its default memory limit, and whether it is a Linux image. A
-    /// Linux service with volumes also becomes exclusive: an old replica must end before its replacement starts.
+    /// Applies what follows from the service's image: its default memory limit, and its runtime. A service with ext4
+    /// volumes also becomes exclusive: an old replica must end before its replacement starts.
     ///
     /// For a service that is being created or updated, get `image` from `images::defaults::read`. For a service that is
     /// read from the configuration, `image` may be `None`, because the defaults were applied before it was stored.
     pub(crate) fn adopt_defaults_of(&mut self, image: Option<&ImageResource>) {
-        // `image` is `None` if the image is no longer listed in the configuration. Keep the current `is_linux` then.
+        // `image` is `None` if the image is no longer listed in the configuration. Keep the current runtime then.
         // Otherwise the service's template would change, and its replicas would be replaced.
-        self.is_linux = image.map_or(self.is_linux, |it| it.is_linux);
+        self.needs.runtime = image.map_or(self.needs.runtime, ImageResource::runtime);
         if self.needs.binding == Binding::Node {
             return;
         }
-        // The volumes of a Linux container are ext4 file systems, which only one virtual machine can mount at a time.
-        // So an old replica must end before its replacement starts.
-        self.needs.is_exclusive |= self.is_linux && !self.settings.spec.mounts.volumes.is_empty();
+        self.needs.is_exclusive |= self.has_ext4_volumes();
         let Some(image) = image else {
             return;
         };
@@ -601,7 +606,7 @@ impl ServiceDefinition {
             self.settings.spec.resources.memory_bytes = Some(bytes);
             self.needs.resources.memory_bytes = bytes;
         }
-        if image.is_linux {
+        if self.needs.features().has_elastic_memory {
             if self.has_default_memory && !self.has_quota {
                 self.settings.spec.resources.memory_bytes = None;
             }
@@ -646,11 +651,29 @@ impl ServiceDefinition {
     }
 }
 
+/// Returns the runtime of a service of containers.
+pub(crate) fn runtime_of(config: &Configuration, settings: &ContainerSettings) -> RuntimeKind {
+    let image = image_with_digest(config, settings.digest);
+    image.map_or_else(|| marked_runtime(settings), |it| it.runtime())
+}
+
+/// Returns the runtime of a service whose image is not listed, perhaps because its tag has moved. See `pin_reservation`.
+const fn marked_runtime(settings: &ContainerSettings) -> RuntimeKind {
+    match settings.spec.resources.memory_reservation_bytes {
+        Some(_) => RuntimeKind::Linux,
+        None => RuntimeKind::Wasm,
+    }
+}
+
 /// Returns what a container with these settings needs of its node, apart from volumes.
-fn requirements_of(binding: Binding, settings: &ContainerSettings, is_linux: bool) -> Requirements {
+fn requirements_of(
+    binding: Binding,
+    settings: &ContainerSettings,
+    runtime: RuntimeKind,
+) -> Requirements {
     let limits = &settings.spec.resources;
     let placement = &settings.spec.placement;
-    let memory_bytes = if is_linux {
+    let memory_bytes = if runtime.features().has_elastic_memory {
         settings.linux_reserved_bytes() as u64
     } else {
         limits.memory_bytes.unwrap_or(0)
@@ -682,6 +705,7 @@ fn requirements_of(binding: Binding, settings: &ContainerSettings, is_linux: boo
             || is_in_scheduled_pod
             || settings.spec.network.lan.is_some(),
         volumes: Vec::new(),
+        runtime,
     }
 }
 
@@ -780,7 +804,7 @@ mod tests {
         let mut config = Configuration::new(0);
         let image = ImageResource {
             sha256: "0".repeat(64),
-            is_linux: true,
+            has_layers: true,
             ..ImageResource::default()
         };
         config.put("db:1", &image);
@@ -799,6 +823,18 @@ mod tests {
             definition.template(0)
         };
         assert_eq!(template(&config), template(&Configuration::new(0)));
+    }
+
+    #[test]
+    fn a_bound_service_keeps_its_version_when_its_image_loses_its_name() {
+        let mut definition = ServiceDefinition::parse(Binding::Node, "db:1", &[]).unwrap();
+        let unlisted = definition.template(0);
+        definition.adopt_defaults_of(Some(&ImageResource {
+            has_layers: true,
+            ..ImageResource::default()
+        }));
+        assert_eq!(definition.needs.runtime, RuntimeKind::Linux);
+        assert_eq!(definition.template(0).content(), unlisted.content());
     }
 
     fn content_of(line: &str) -> Vec<u8> {

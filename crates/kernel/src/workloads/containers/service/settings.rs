@@ -22,6 +22,7 @@ use rayos_service::health::Health;
 use rayos_service::lifecycle::RestartPolicy;
 use rayos_service::options::{CommandLine, OptionSet};
 use rayos_service::project::ProjectName;
+use rayos_service::runtime::RuntimeKind;
 use rayos_service::{ServiceSpec, TextForm, VmSpec};
 use rayos_workloads::state::{Binding, ReplicaId};
 
@@ -177,13 +178,15 @@ impl ContainerSettings {
     }
 
     /// Fails if a Linux image has an option that only WebAssembly programs take, or the other way round.
-    pub(crate) fn check_image_kind(&self, is_linux: bool) -> Result<(), Failure> {
-        if is_linux && self.spec.process.is_handler {
+    pub(crate) fn check_image_kind(&self, runtime: RuntimeKind) -> Result<(), Failure> {
+        if runtime == RuntimeKind::Linux && self.spec.process.is_handler {
             return Err(Failure::malformed(format_args!(
                 "--handler is for WebAssembly modules"
             )));
         }
-        if !is_linux && let Some(feature) = self.spec.linux_only_feature() {
+        if runtime != RuntimeKind::Linux
+            && let Some(feature) = self.spec.linux_only_feature()
+        {
             return Err(Failure::malformed(format_args!(
                 "{feature} is for Linux images"
             )));

@@ -335,7 +335,9 @@ impl Process for WasmProcess {
         }
 
         let settings = &container.settings;
-        settings.check_image_kind(false).map_err(|it| it.text)?;
+        settings
+            .check_image_kind(RuntimeKind::Wasm)
+            .map_err(|it| it.text)?;
         if settings.spec.process.is_handler && settings.spec.process.is_interactive {
             return Err("the input of a --handler is its request; leave out --interactive".into());
         }
