@@ -4,6 +4,7 @@
 
 mod clippy;
 mod cycles;
+mod fields;
 mod finding;
 mod first_line;
 mod folds;
@@ -14,6 +15,7 @@ mod length;
 mod names;
 mod orphans;
 mod paths;
+mod runtimes;
 mod shortcuts;
 mod skips;
 mod source;
@@ -49,7 +51,7 @@ type Rule = (
 );
 
 /// Fast rules first, rules that compile last.
-const RULES: [Rule; 13] = [
+const RULES: [Rule; 15] = [
     (layers::NAME, layers::check),
     (cycles::NAME, cycles::check),
     (unsafe_code::NAME, unsafe_code::check),
@@ -58,6 +60,8 @@ const RULES: [Rule; 13] = [
     (skips::NAME, skips::check),
     (folds::NAME, folds::check),
     (length::NAME, length::check),
+    (fields::NAME, fields::check),
+    (runtimes::NAME, runtimes::check),
     (first_line::NAME, first_line::check),
     (names::NAME, names::check),
     (orphans::NAME, orphans::check),
