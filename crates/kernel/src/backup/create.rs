@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::cluster::kv::backup as store;
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::linux::backup::PinnedLayer;
+use crate::workloads::containers::images::backup::PinnedLayer;
 use crate::workloads::containers::{Containers, volume_groups};
 use crate::workloads::volumes::directory::sync::sync_volumes;
 use alloc::boxed::Box;

@@ -24,7 +24,7 @@ mod vsock;
 pub(crate) use vcpu::{SimVcpu, VcpuClock};
 
 use rayos_base::digest::{Hex, sha256};
-use rayos_kernel::workloads::containers::linux::archive::{HEADER_BYTES, TarHeader};
+use rayos_kernel::workloads::containers::images::archive::{HEADER_BYTES, TarHeader};
 use rayos_oci::RUNTIME_SIGNATURE;
 use serde_json::json;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -7,7 +7,7 @@ use crate::net::network::Network;
 use crate::security::commands::user::{TOKEN_LIFETIME, edit_user, expiry_after};
 use crate::security::users::{NEVER, SecretHash, User};
 use crate::subsystem::*;
-use crate::workloads::containers::linux::archive::{HEADER_BYTES, TarHeader};
+use crate::workloads::containers::images::archive::{HEADER_BYTES, TarHeader};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

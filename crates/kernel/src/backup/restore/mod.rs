@@ -22,7 +22,7 @@ use crate::security::users::{describe_revived, exclude_revoked};
 use crate::storage::commands::files::access_file;
 use crate::storage::volume_client::change_distributed;
 use crate::subsystem::{ChangeError, ConfigChange, Failure, KernelContext, TaskContext};
-use crate::workloads::containers::linux::backup::PinnedLayer;
+use crate::workloads::containers::images::backup::PinnedLayer;
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::{Containers, keep_run_count};
 use crate::workloads::volumes::directory::sync::unsynced_note;

@@ -2,7 +2,7 @@
 
 use crate::backup::{Lookup, volumes};
 use crate::subsystem::{Failure, KernelContext};
-use crate::workloads::containers::linux::backup::layers_of;
+use crate::workloads::containers::images::backup::layers_of;
 use crate::workloads::containers::{
     Containers, ProjectCatalog, ProjectParts, pull_secret_key, storage_names,
 };

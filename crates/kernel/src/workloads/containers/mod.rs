@@ -24,9 +24,9 @@
 //! |---|---|
 //! | `service` | what the user asks for: definitions of services, and their stored form |
 //! | `project` | the names in a project, and what belongs to it |
-//! | `images` | the names of programs, their files, and pulls from registries |
+//! | `images` | the names of programs, their files and layers, pulls from registries, and copies between nodes |
 //! | `wasm` | the WebAssembly runtime |
-//! | `linux` | the runtime of Linux containers: their sandboxes and layers |
+//! | `linux` | the runtime of Linux containers: their sandboxes and disks |
 //! | `vm.rs` | the runtime of scheduled virtual machines |
 //! | `network` | ports, peers and outgoing connections |
 //! | `volumes` | the file systems that outlast a container |
@@ -71,7 +71,7 @@ pub(super) use self::container::Container;
 pub use self::images::IMAGE_TIMEOUT;
 pub(crate) use self::images::prefetch::PulledImages;
 pub use self::images::pull::MANIFEST_MEDIA_TYPE;
-pub(super) use self::images::{ImageResource, command_task, configured_digests, image_task};
+pub(super) use self::images::{ImageResource, command_task, image_task};
 pub(crate) use self::network::http_port::{HttpPortResource, add_to_mesh, routes_to};
 pub(crate) use self::project::contents::{ProjectCatalog, ProjectVolume};
 pub(crate) use self::project::rehearsal::Rehearsal;
@@ -188,13 +188,13 @@ pub struct Containers {
     pub served: Vec<(String, Vec<u8>)>,
     volumes: ContainerVolumes,
     loader: ProgramLoader,
-    layers: linux::layers::LayerStore,
-    replicator: linux::replication::LayerReplicator,
-    image_progress: Vec<Weak<linux::progress::ImageProgress>>,
+    layers: images::layers::LayerStore,
+    replicator: images::replication::LayerReplicator,
+    image_progress: Vec<Weak<images::progress::ImageProgress>>,
     /// Counts the image layers that are being downloaded from registries. Each download holds a clone of this `Rc`, so
     /// the reference count gives their number.
     downloading: Rc<()>,
-    unpacking: linux::unpack_queue::UnpackQueue,
+    unpacking: images::unpack_queue::UnpackQueue,
     pub(super) fscks: linux::fsck::FsckTable,
     /// The tasks that want to read a program's file, oldest first. They take turns: each task owns the `Rc` of its
     /// entry, and may read once all earlier tasks have dropped theirs.

@@ -4,8 +4,8 @@
 //!
 //! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
 
+use super::images::layers;
 use super::images::{ImageResource, command_task, image_with_digest};
-use super::linux::layers;
 use super::runtime::ProgramError;
 use super::service::resource::remove_everywhere;
 use super::service::{all_containers, all_services};

@@ -4,10 +4,10 @@
 //! container* is one that the Docker API has created; it is a service of its own.
 
 use super::changes::RUN_OPTIONS;
-use super::images::{FetchFailure, nodes_with_image};
 use super::overview::ServiceState;
 use super::{Lookup, Scheduler};
 use crate::subsystem::*;
+use crate::workloads::containers::images::replicator::{FetchFailure, nodes_with_image};
 use crate::workloads::containers::service::{ServiceDefinition, ServiceResource};
 use crate::workloads::networking::ports;
 use alloc::format;

@@ -26,7 +26,6 @@ mod confinement;
 pub(crate) mod cron;
 pub(crate) mod events;
 pub mod gauge;
-pub mod images;
 pub(crate) mod inventory;
 mod outage;
 pub(crate) mod overview;

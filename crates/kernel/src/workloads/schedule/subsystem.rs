@@ -19,7 +19,6 @@
 use super::bound::BoundServices;
 use super::cron::CronAgent;
 use super::gauge::{ResourceGauge, linux_memory};
-use super::images::{ImageReplicator, reported_images, reported_unpacked};
 use super::inventory::{Inventory, identify_container};
 use super::outage::{self, OutageAgent};
 use super::power::PowerStage;
@@ -34,6 +33,9 @@ use crate::cluster::timeline;
 use crate::net::network::Network;
 use crate::subsystem::{
     CommandRequest, ConfigDisk, Failure, KernelContext, Subsystem, SubsystemEntry, WorkloadRules,
+};
+use crate::workloads::containers::images::replicator::{
+    ImageReplicator, reported_images, reported_unpacked,
 };
 use crate::workloads::containers::{ContainerState, Containers};
 use crate::workloads::networking::Networking;
@@ -248,7 +250,8 @@ impl Scheduler {
         let now = cx.now();
         self.read(cx);
         self.inventory.refresh(&self.state, cx);
-        self.images.reconcile(&self.state, cx);
+        let has_leader = cx.get::<Database>().has_leader();
+        self.images.reconcile(&self.state, has_leader, cx);
 
         let ScheduleState { desired, plan, .. } = &self.state;
         let has_services =

@@ -2,7 +2,7 @@
 
 use crate::subsystem::*;
 use crate::workloads::containers::images::canonical_name;
-use crate::workloads::containers::linux::image::LinuxImage;
+use crate::workloads::containers::images::linux_image::LinuxImage;
 use crate::workloads::containers::service::{
     ServiceDefinition, ServiceResource, all_containers, all_services,
 };

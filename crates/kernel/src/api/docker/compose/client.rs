@@ -12,7 +12,7 @@ use crate::api::docker::caller::ApiCaller;
 use crate::api::docker::volumes::{self, VolumeTable};
 use crate::api::docker::{containers, lifecycle, networking, networks};
 use crate::subsystem::{ConfigChange, Failure, Permit, TaskContext};
-use crate::workloads::containers::linux::archive::{HEADER_BYTES, TarHeader};
+use crate::workloads::containers::images::archive::{HEADER_BYTES, TarHeader};
 use crate::workloads::containers::service::record::is_one_off;
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::operations::container::{remove, remove_duplicate};

@@ -24,7 +24,7 @@ use super::volumes::VolumeTable;
 use crate::security::users::Scope;
 use crate::subsystem::*;
 use crate::workloads::containers::images::image_task;
-use crate::workloads::containers::linux::replication::wait_for_copies;
+use crate::workloads::containers::images::replication::wait_for_copies;
 use crate::workloads::containers::{PulledImages, image_of};
 use crate::workloads::name::{NAME_BYTES_MAX, Name};
 use crate::workloads::networking::networks;

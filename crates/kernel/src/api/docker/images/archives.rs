@@ -3,12 +3,12 @@
 use super::{ImageAuthor, entry_of, visible, wait_for_copy, write_status};
 use crate::api::docker::exchange::Exchange;
 use crate::subsystem::TaskContext;
+use crate::workloads::containers::images::archive::{ArchivedImage, SAVED_IMAGES_MAX};
 use crate::workloads::containers::images::catalog;
+use crate::workloads::containers::images::linux_image::LinuxImage;
+use crate::workloads::containers::images::load::{ArchiveLoader, LayerImport};
+use crate::workloads::containers::images::save::ArchiveSaver;
 use crate::workloads::containers::images::untagged_name;
-use crate::workloads::containers::linux::archive::{ArchivedImage, SAVED_IMAGES_MAX};
-use crate::workloads::containers::linux::image::LinuxImage;
-use crate::workloads::containers::linux::load::{ArchiveLoader, LayerImport};
-use crate::workloads::containers::linux::save::ArchiveSaver;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::ToString;

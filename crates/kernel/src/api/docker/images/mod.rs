@@ -13,8 +13,8 @@ use crate::workloads::containers::images::catalog::{
     self, CatalogEntry, FoundImage, ImageCatalog, ImageContents,
 };
 use crate::workloads::containers::images::image_name::NameParts;
+use crate::workloads::containers::images::replication::wait_for_copies;
 use crate::workloads::containers::images::{self, DIGEST_RESERVED, Image};
-use crate::workloads::containers::linux::replication::wait_for_copies;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};

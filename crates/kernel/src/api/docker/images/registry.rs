@@ -10,7 +10,7 @@ use crate::workloads::containers::images::pull::{
     Blob, ImageReference, ManifestTarget, ReceivedBytes, RegistryClient, RemoteManifest,
     parse_manifest,
 };
-use crate::workloads::containers::linux::scratch::is_wasm;
+use crate::workloads::containers::images::scratch::is_wasm;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;

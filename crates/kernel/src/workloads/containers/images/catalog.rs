@@ -11,11 +11,11 @@
 //! Invariant: a limited user changes only private names, and sees them without their prefix.
 
 use super::image_name::{NameParts, digest_of};
+use super::layers::POLL_INTERVAL;
+use super::linux_image::{LinuxImage, RUNTIME_IMAGE};
 use super::{DecodedImage, Image, ImageResource};
 use crate::security::users::{Scope, outside_limits};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
-use crate::workloads::containers::linux::image::{LinuxImage, RUNTIME_IMAGE};
-use crate::workloads::containers::linux::layers::POLL_INTERVAL;
 use crate::workloads::containers::service::resource::remove_everywhere;
 use crate::workloads::containers::service::{all_containers, all_services};
 use crate::workloads::containers::{Containers, Lookup};

@@ -6,20 +6,33 @@
 //!
 //! Limits: `IMAGES_MAX` names.
 
+pub mod archive;
+pub(crate) mod backup;
 pub(crate) mod catalog;
 pub(crate) mod defaults;
+pub(super) mod download;
 pub mod image_name;
+pub(super) mod layers;
+pub mod linux_image;
+pub(crate) mod load;
 pub(super) mod prefetch;
 pub(super) mod program_files;
+pub(super) mod progress;
 pub mod pull;
+pub(crate) mod replication;
+pub(crate) mod replicator;
+pub(crate) mod save;
+pub(crate) mod scratch;
+pub(crate) mod standby;
+pub mod tar;
 pub mod transport;
+pub(super) mod unpack_queue;
 
 use self::catalog::namespace_of;
 use self::image_name::{ImageName, NameParts, digest_of, parse_name};
-use super::linux::image::{RUNTIME_IMAGE, unpacked_bytes};
-use super::linux::layers;
-use super::linux::load::{is_archive, load_archive};
-use super::linux::replication::wait_for_copies;
+use self::linux_image::{RUNTIME_IMAGE, unpacked_bytes};
+use self::load::{is_archive, load_archive};
+use self::replication::wait_for_copies;
 use super::service::resource::remove_everywhere;
 use super::service::{ServiceResource, all_containers};
 use super::wasm::program::WasmProgram;
@@ -282,7 +295,7 @@ pub(crate) fn resolve_reference(config: &Configuration, text: &str) -> Result<Im
 
 /// Returns the digests of the programs that a node needs for its images, for the snapshots of projects, and for the
 /// services that are bound to that node. `config` is the configuration as that node sees it.
-pub(crate) fn configured_digests(config: &Configuration) -> SortedSet<Digest> {
+fn configured_digests(config: &Configuration) -> SortedSet<Digest> {
     let used = ServiceResource::all(config, Binding::Node)
         .filter_map(|(_, container)| resolve_reference(config, container.kind.image()?).ok());
     let digests = all(config).chain(used).map(|it| it.digest);

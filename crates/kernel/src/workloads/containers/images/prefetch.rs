@@ -3,10 +3,10 @@
 //! Limits: one command runs at most `PULLS_MAX` pulls at a time.
 
 use super::catalog::find_within_limits;
+use super::layers::POLL_INTERVAL;
 use super::pull::pull_by_name;
 use super::{IMAGE_TIMEOUT, Image};
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
-use crate::workloads::containers::linux::layers::POLL_INTERVAL;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::oneshot::{Receiver, channel};

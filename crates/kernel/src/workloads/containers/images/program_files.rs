@@ -10,12 +10,12 @@
 //! Invariant: a program's file is named after its SHA-256, so reassigning a name never affects a running container.
 
 use super::image_name::digest_of;
+use super::linux_image::{LinuxImage, SIGNATURE};
 use super::{FOLDER, code_path_of, path_of};
 use crate::cluster::fetch::{Download, FileHeader, Upload};
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::linux::image::{LinuxImage, SIGNATURE};
 use crate::workloads::containers::service::resource::node_views;
 use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::loading::{CHECK_ESTIMATE, LOAD_TIMEOUT, read_file, run_file_task};
@@ -188,8 +188,8 @@ pub(crate) async fn remove_unused(cx: &mut TaskContext, time: Option<Instant>) {
             let _ = files::execute_as(cx, FileOwner::KERNEL, &path, FileAction::Remove, &[]).await;
         }
     }
-    crate::workloads::containers::linux::image::delete_unused_snapshots(cx).await;
-    crate::workloads::containers::linux::layers::collect(cx, Duration::ZERO).await;
+    super::linux_image::delete_unused_snapshots(cx).await;
+    super::layers::collect(cx, Duration::ZERO).await;
 }
 
 /// Returns the owner of a program's file or of its machine code. The owner decides whose disk quota is charged.

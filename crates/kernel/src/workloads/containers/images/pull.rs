@@ -11,6 +11,10 @@
 use super::image_name::{
     DEFAULT_TAG, DOCKER_HUB, ImageName, NameParts, parse_digest, parse_name, split_host,
 };
+use super::layers::{self, NameGuard};
+use super::linux_image::{ImageOrigin, LinuxImage};
+use super::replication::has_layers;
+use super::scratch::{extract_program, is_wasm, program_layer};
 use super::transport::{RegistryTransport, basic_auth_header, bearer_header};
 use super::{
     DecodedImage, Image, ProgramOrigin, command_task, image_task, read_program, report_stored,
@@ -18,10 +22,6 @@ use super::{
 };
 use crate::storage::commands::files::{STDIN, access_file};
 use crate::subsystem::*;
-use crate::workloads::containers::linux::image::{ImageOrigin, LinuxImage};
-use crate::workloads::containers::linux::layers::{self, NameGuard};
-use crate::workloads::containers::linux::replication::has_layers;
-use crate::workloads::containers::linux::scratch::{extract_program, is_wasm, program_layer};
 use crate::workloads::containers::network::routing::is_public_server;
 use crate::workloads::containers::{Containers, Lookup};
 use alloc::boxed::Box;

@@ -6,12 +6,12 @@
 //! Invariant: a token goes only to the origin that has asked for it, and the password only to the registry that the
 //! user has named, or to that registry's token server.
 
+use super::layers::POLL_INTERVAL;
 use crate::clients::NetClients;
 use crate::clients::commands::check_capability;
 use crate::clients::download::{ServerFilter, check_fetch, stream_body};
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::Lookup;
-use crate::workloads::containers::linux::layers::POLL_INTERVAL;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;

@@ -4,13 +4,13 @@
 //! sandbox, and a kill ends it, because the init is not trusted to do either for a single container.
 
 use super::health::Watchdog;
-use super::image::LinuxImage;
 use super::member::Member;
 use super::resources::MEMORY_BYTES_MIN;
 use super::splices::Splices;
 use super::stdio::{ExecProcess, output_of};
 use super::{LinuxProcess, MachineUsage, NO_ANSWER, next_event, rootfs};
 use crate::subsystem::{Failure, KernelContext};
+use crate::workloads::containers::images::linux_image::LinuxImage;
 use crate::workloads::containers::probe::ProbeSettings;
 use crate::workloads::containers::process::attach::AttachedClients;
 use crate::workloads::containers::runtime::{

@@ -7,12 +7,12 @@
 //! copy runs in the container's virtual machine if the container is running. A container that starts during the copy
 //! joins the copy's virtual machine.
 
-use super::image::LinuxImage;
 use super::member::{DiskName, Member};
 use super::rootfs::root_disk;
 use super::{INIT_LIMITS, receive};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::images::catalog::ImageContents;
+use crate::workloads::containers::images::linux_image::LinuxImage;
 use crate::workloads::containers::{ContainerSettings, Containers, Lookup};
 use crate::workloads::vm::sandbox::RootDisk;
 use alloc::boxed::Box;

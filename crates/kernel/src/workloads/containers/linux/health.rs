@@ -14,7 +14,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3 * REPORT_INTERVAL_SECONDS_MA
 /// the default.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(super) struct ImageHealthcheck {
+pub(crate) struct ImageHealthcheck {
     test: Option<Vec<String>>,
     interval: u64,
     timeout: u64,
@@ -24,7 +24,7 @@ pub(super) struct ImageHealthcheck {
 }
 
 impl ImageHealthcheck {
-    pub(super) fn to_probe(&self) -> Probe {
+    pub(crate) fn to_probe(&self) -> Probe {
         let action = match self.test.as_deref().unwrap_or_default() {
             [form, command @ ..] if form == "CMD" => ProbeAction::Exec(command.to_vec()),
             [form, script, ..] if form == "CMD-SHELL" => {

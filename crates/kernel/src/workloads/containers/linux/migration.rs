@@ -14,11 +14,12 @@ use super::failpoint::{self, MigrationStep};
 use super::member::{DiskName, Member, MemberPhase};
 use super::stdio::FlowControl;
 use super::trust::TrustDomain;
-use super::{INIT_LIMITS, Init, LinuxProcess, image, rootfs};
+use super::{INIT_LIMITS, Init, LinuxProcess, rootfs};
 use crate::net::Network;
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::container::{Container, Role};
+use crate::workloads::containers::images::linux_image;
 use crate::workloads::containers::migration::MigrationTicket;
 use crate::workloads::containers::probe::SavedProbe;
 use crate::workloads::containers::runtime::Migration;
@@ -428,7 +429,7 @@ struct ArrivingMachine {
 
 async fn receive(cx: &mut TaskContext, transfer: &MachineTransfer) -> Result<(), Failure> {
     let ticket = &transfer.ticket;
-    let runtime = Box::pin(image::runtime(cx)).await?;
+    let runtime = Box::pin(linux_image::runtime(cx)).await?;
     let mut users = Vec::new();
     let mut retained_roots = Vec::new();
     for name in &ticket.names {

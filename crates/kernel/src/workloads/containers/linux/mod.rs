@@ -12,44 +12,31 @@
 //! - A *root disk* is a container's writable clone of its unpacked image.
 //! - A *report* is an event in which the init tells the node a container's resource usage or listening ports.
 
-pub mod archive;
-pub(crate) mod backup;
 mod container;
 pub(crate) mod copy;
 mod dns_session;
-mod download;
 pub(super) mod failpoint;
 pub(crate) mod fetch;
 pub(crate) mod files;
 pub(crate) mod fsck;
-mod health;
-pub mod image;
+pub(super) mod health;
 mod inspect;
-pub(super) mod layers;
-pub(crate) mod load;
 pub(super) mod machine;
 pub(crate) mod member;
 pub(crate) mod migration;
 pub(crate) mod overlay;
-pub(super) mod progress;
-pub(crate) mod replication;
-mod resources;
+pub(super) mod resources;
 pub(crate) mod rootfs;
-pub(crate) mod save;
-pub(crate) mod scratch;
 mod sharing;
 mod shutdown;
 pub(crate) mod socket;
 mod space;
 mod splices;
-pub(crate) mod standby;
 mod stdio;
-pub mod tar;
 mod trust;
-pub(super) mod unpack_queue;
+mod unpack;
 
 use self::health::Watchdog;
-use self::image::LinuxImage;
 use self::member::{Member, MemberPhase};
 use self::migration::MachineTransfer;
 use self::socket::SocketAcceptor;
@@ -58,6 +45,7 @@ use super::{ContainerSettings, Lookup};
 use crate::net::network::Network;
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::images::linux_image::{self, LinuxImage};
 use crate::workloads::vm::sandbox::{Sandbox, SandboxLimits};
 use alloc::boxed::Box;
 use alloc::rc::{Rc, Weak};
@@ -78,10 +66,10 @@ use rayos_workloads::run::StopOptions;
 use serde::de::DeserializeOwned;
 
 /// The memory of a virtual machine that runs no container, and only unpacks layers or serves files.
-const INIT_MEMORY_BYTES: usize = 128 << 20;
+pub(super) const INIT_MEMORY_BYTES: usize = 128 << 20;
 const INIT_LIMITS: SandboxLimits = SandboxLimits::of_init(INIT_MEMORY_BYTES);
 /// How long the init may make no progress. Filling a new volume or replaying a journal can be slow.
-const INIT_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const INIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The extra time that a stopping container gets after its grace period, to flush its volumes. When this time is up,
 /// the node kills the container.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
@@ -222,7 +210,7 @@ impl Init {
 
     async fn boot(&self, cx: &mut TaskContext) -> Result<(), Failure> {
         // Box these large futures, or each caller's stack frame would hold copies of them.
-        let runtime = Box::pin(image::runtime(cx)).await?;
+        let runtime = Box::pin(linux_image::runtime(cx)).await?;
         Box::pin(self.sandbox.boot(cx, runtime)).await
     }
 

@@ -18,7 +18,7 @@ use rayos_workloads::state::ReplicaId;
 pub(super) const MEMORY_BYTES_MIN: usize = 6 << 20;
 const RESERVATION_BYTES_MIN: usize = 8 << 20;
 /// The memory limit of a Linux container that has no `--memory`, if a user with projects defines its service.
-pub(super) const MEMORY_BYTES_DEFAULT: usize = 256 << 20;
+pub(crate) const MEMORY_BYTES_DEFAULT: usize = 256 << 20;
 
 impl ContainerSettings {
     fn reservation_bytes(&self) -> usize {

@@ -4,12 +4,12 @@
 //! *retained*: it keeps its root disk when it exits. Any other container gets a new root disk at each start. The *init*
 //! is the first process in the container's virtual machine, and mounts the disks.
 
-use super::image::{LinuxImage, snapshot_of};
-use super::layers;
 use super::member::{DiskName, Member};
-use super::unpack_queue::UnpackShare;
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::images::layers;
+use crate::workloads::containers::images::linux_image::{LinuxImage, snapshot_of};
+use crate::workloads::containers::images::unpack_queue::UnpackShare;
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::volumes::initial_files::InitialFiles;
 use crate::workloads::containers::{ContainerSettings, Containers, Lookup};

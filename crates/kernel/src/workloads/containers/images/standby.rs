@@ -5,13 +5,13 @@
 //!
 //! Limits: one image at a time, and only with memory and pool space to spare.
 
-use super::INIT_MEMORY_BYTES;
-use super::image::{LinuxImage, snapshot_of, unpacked_images};
+use super::linux_image::{LinuxImage, snapshot_of, unpacked_images};
 use super::replication::has_layers;
 use super::unpack_queue::UnpackShare;
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::images::{self, SHORT_DIGEST_BYTES};
+use crate::workloads::containers::linux::INIT_MEMORY_BYTES;
 use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::loading::LOAD_TIMEOUT;
 use crate::workloads::vm::sandbox::change_pool;

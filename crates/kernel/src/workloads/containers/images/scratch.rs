@@ -3,10 +3,10 @@
 //! The *program* is the image's `.wasm` file. The node stores only that file. So an image is refused if it has other
 //! files, arguments, `ENV` or `VOLUME`, because these would be lost.
 
+use super::pull::Blob;
 use super::tar::{TarItem, TarReader};
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::Containers;
-use crate::workloads::containers::images::pull::Blob;
 use crate::workloads::loading::CHECK_ESTIMATE;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -2,8 +2,8 @@
 //!
 //! Only the outer archive is parsed. Its layers stay opaque.
 
-use crate::workloads::containers::images::image_name::parse_digest;
-use crate::workloads::containers::images::pull::{Blob, LAYERS_MAX};
+use super::image_name::parse_digest;
+use super::pull::{Blob, LAYERS_MAX};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;

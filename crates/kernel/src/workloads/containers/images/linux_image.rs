@@ -1,34 +1,26 @@
-//! Linux images: what the cluster stores of one, and how a node unpacks it.
+//! Linux images: what the cluster stores of one, and where a node keeps it.
 //!
 //! An image exists in three forms. Its *program file* is an encoded `LinuxImage`: the configuration and the list of
 //! layers. The *layers* are stored as they were downloaded. The *snapshot* is the unpacked file system in the node's
 //! storage *pool*. Each container gets a clone of the snapshot as its *root disk*.
-//!
-//! Layers are untrusted archives, so the RayOS kernel never parses one. It streams them to the *init*, the first
-//! process of a temporary virtual machine. The init unpacks them onto an empty disk, within limits on time and space.
-//!
-//! Invariant: an image's snapshot exists only if all layers have matched their digests.
 
 use super::download::download_layers;
-use super::health::ImageHealthcheck;
-use super::progress::ImageProgress;
-use super::replication::copy_layers;
-use super::resources::MEMORY_BYTES_DEFAULT;
+use super::image_name::ImageName;
+use super::layers;
+use super::pull::{Blob, MANIFEST_BYTES_MAX, RegistryClient, RegistrySecret};
 use super::unpack_queue::UnpackShare;
-use super::{INIT_LIMITS, INIT_TIMEOUT, Init, layers};
+use super::{Image, ImageResource};
 use crate::storage::commands::files::is_storage_ready;
-use crate::storage::{Storage, bundle, volume_client};
+use crate::storage::{Storage, bundle};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
-use crate::workloads::containers::images::image_name::{ImageName, NameParts};
-use crate::workloads::containers::images::pull::{
-    Blob, MANIFEST_BYTES_MAX, RegistryClient, RegistrySecret,
-};
-use crate::workloads::containers::images::{Image, ImageResource};
+use crate::workloads::containers::linux::INIT_TIMEOUT;
+use crate::workloads::containers::linux::health::ImageHealthcheck;
+use crate::workloads::containers::linux::resources::MEMORY_BYTES_DEFAULT;
 use crate::workloads::containers::probe::{ProbeKind, ProbeSettings};
 use crate::workloads::containers::{ContainerSettings, Containers};
 use crate::workloads::containers::{Lookup, images};
 use crate::workloads::support_files;
-use crate::workloads::vm::sandbox::{LinuxRuntime, RootDisk, change_pool};
+use crate::workloads::vm::sandbox::{LinuxRuntime, change_pool};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
@@ -36,10 +28,9 @@ use alloc::vec::Vec;
 use core::num::NonZeroU32;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::sorted::SortedMap;
-use rayos_base::subject::{Subject, UserId};
-use rayos_base::time::Duration;
+use rayos_base::subject::UserId;
 use rayos_boot::BundledFile;
-use rayos_oci::{ContainerSpec, Event, HostRequest};
+use rayos_oci::ContainerSpec;
 use rayos_service::health::{Health, Probe};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 use serde::{Deserialize, Serialize};
@@ -48,14 +39,6 @@ use serde::{Deserialize, Serialize};
 pub const RUNTIME_IMAGE: &str = "linux-runtime:latest";
 pub(crate) const SIGNATURE: &[u8; 8] = b"RAYOCI02";
 const VOLUMES_MAX: usize = 15;
-/// The base size of a root disk. The full size is this plus `EXPANSION` times the size of the image's compressed
-/// layers. The disk is sparse, so unused space costs nothing.
-const ROOT_BYTES: u64 = 16 << 30;
-const EXPANSION: u64 = 4;
-/// Sets the timeout for unpacking, which is the root disk's size divided by this rate. The init's limits on a layer's
-/// bytes and entries do not bound the time, because an attacker can make a single entry slow to unpack, for example
-/// with chains of symbolic links.
-const UNPACK_BYTES_PER_S_MIN: u64 = 4 << 20;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct LinuxImage {
@@ -163,7 +146,7 @@ impl ImageProcess {
     }
 
     /// Combines the image's parameters with the container's, as Docker does.
-    pub(super) fn into_spec(self, settings: &ContainerSettings) -> ContainerSpec {
+    pub(crate) fn into_spec(self, settings: &ContainerSettings) -> ContainerSpec {
         let own = &settings.spec.process;
         let (mut arguments, command) = match &own.entrypoint {
             Some(entrypoint) => (entrypoint.clone(), None),
@@ -271,7 +254,7 @@ pub fn unpacked_bytes(cx: &KernelContext, digest: &Digest) -> Option<u64> {
 /// Returns the Linux kernel and the init with which virtual machines boot. They normally come bundled with the RayOS
 /// kernel. If this node has no such bundled file, the cluster's image `RUNTIME_IMAGE` is used, and is first created if
 /// it does not exist.
-pub(super) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failure> {
+pub(crate) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failure> {
     cx.poll_each_tick(|cx| (!bundle::is_pending(cx)).then_some(()))
         .await;
     if let Some(digest) = cx.with(|cx, _| bundle::trusted_digest(cx, BundledFile::LinuxRuntime)) {
@@ -303,14 +286,6 @@ pub(super) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failur
         digest: image.digest,
         image_path: Some(images::path_of(&image.digest)),
     })
-}
-
-/// Waits for any task that is unpacking the image. Returns the lock for creating the image's snapshot, or `None` if the
-/// snapshot exists.
-async fn lock_if_missing(cx: &mut TaskContext, digest: &Digest) -> Option<layers::NameGuard> {
-    let lock = layers::lock(cx, &snapshot_of(digest)).await;
-    let is_missing = cx.with(|cx, _| unpacked_bytes(cx, digest)).is_none();
-    is_missing.then_some(lock)
 }
 
 impl LinuxImage {
@@ -387,92 +362,6 @@ impl LinuxImage {
             id: Some(format!("{}", Hex(&self.id()))),
             ..ImageResource::default()
         }
-    }
-
-    /// Makes sure that the image's snapshot exists.
-    pub(super) async fn unpack(
-        &self,
-        cx: &mut TaskContext,
-        name: &str,
-        share: UnpackShare,
-    ) -> Result<(), Failure> {
-        let user = share.user();
-        let digest = self.digest();
-        cx.with(|cx, _| cx.machine.check_virtualization())?;
-        cx.poll_each_tick(|cx| {
-            let found = cx
-                .get::<Storage>()
-                .volumes
-                .volume_named(VolumeOwner::Containers, "");
-            (found != Err(rayos_volumes::VolumeError::Mounting)).then_some(())
-        })
-        .await;
-        if lock_if_missing(cx, &digest).await.is_none() {
-            return Ok(());
-        }
-
-        if let Err(why) = copy_layers(cx, name, &self.layers, user).await {
-            if self.repository.is_empty() {
-                return Err(format!("a layer is missing: {}", why.text).into());
-            }
-            let mut registry =
-                cx.with(|cx, _| RegistryClient::new(cx, Subject::KERNEL, self.secret.as_ref()))?;
-            let namespace = NameParts::parse(name).and_then(|it| it.namespace);
-            registry.limit_to(namespace.map(String::from));
-            download_layers(cx, &registry, name, self, &share).await?;
-        }
-
-        let progress = ImageProgress::start(cx, format!("unpacking {name}"), &self.layers);
-        // Wait in the node's queue for unpacking first, and lock the image only afterwards. In the opposite order,
-        // other users who need this image would be blocked for as long as this user waits in the queue.
-        let _turn = share.wait_for_turn(cx).await;
-        let Some(_lock) = lock_if_missing(cx, &digest).await else {
-            return Ok(());
-        };
-
-        let root = cx.with(|cx, _| RootDisk::new(cx));
-        let mut init = cx.with(|cx, _| Init::new(cx, "unpack", INIT_LIMITS));
-        let layer_sizes = Vec::from_iter(self.layers.iter().map(|it| it.size));
-        let volume = root.name().clone();
-        let bytes = ROOT_BYTES + EXPANSION * layer_sizes.iter().sum::<u64>();
-        let timeout = Duration::from_secs(bytes / UNPACK_BYTES_PER_S_MIN);
-        init.unpack_deadline = Some(cx.with(|cx, _| cx.now()) + timeout);
-        change_pool(
-            cx,
-            volume_client::creation(&volume, bytes.next_multiple_of(1 << 20), user),
-        )
-        .await?;
-        init.boot(cx).await?;
-        init.sandbox.attach_disk(cx, &volume).await?;
-        let stream = init.request(&HostRequest::Unpack { layer_sizes });
-        for (number, layer) in (1..).zip(&self.layers) {
-            if stream.is_peer_finished() {
-                break;
-            }
-            let send = async |cx: &mut TaskContext, chunk: &[u8]| {
-                if !stream.is_peer_finished() {
-                    stream.write_all(chunk);
-                }
-                progress.advance(cx, chunk.len() as u64);
-                init.wait(cx, || {
-                    let can_continue = stream.has_room() || stream.is_peer_finished();
-                    Ok(can_continue.then_some(()))
-                })
-                .await
-            };
-            let result = layers::read(cx, layer, 0, send).await;
-            result.map_err(|why| format!("layer {number}: {}", why.text))?;
-        }
-        init.expect_event(cx, &stream, Event::Exited(0)).await?;
-        change_pool(
-            cx,
-            VolumeChange::Snapshot {
-                volume,
-                name: snapshot_of(&digest),
-                user,
-            },
-        )
-        .await
     }
 }
 

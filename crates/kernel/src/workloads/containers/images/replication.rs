@@ -7,13 +7,13 @@
 //! Limits: in the background, a node copies one layer at a time, and never asks a registry.
 
 use super::layers::{self, LayerWriter};
+use super::program_files;
 use super::progress::ImageProgress;
+use super::pull::Blob;
 use crate::cluster::Cluster;
 use crate::cluster::fetch::{Download, Fetch, FetchRequest, FileHeader, Upload};
 use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::images::program_files;
-use crate::workloads::containers::images::pull::Blob;
 use crate::workloads::containers::images::{self, ImageResource, SHORT_DIGEST_BYTES};
 use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::loading::LOAD_TIMEOUT;
@@ -190,7 +190,7 @@ fn missing_layers(cx: &KernelContext, image: &Digest) -> Vec<Blob> {
 }
 
 /// Fetches the layers that this node lacks from other nodes.
-pub(super) async fn copy_layers(
+pub(crate) async fn copy_layers(
     cx: &mut TaskContext,
     name: &str,
     wanted: &[Blob],

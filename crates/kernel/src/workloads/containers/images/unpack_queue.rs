@@ -5,8 +5,8 @@
 //! share for each project. A share normally has one task in the queue at a time. The tasks in the queue run in
 //! parallel, and wait for each other only if memory is short.
 
-use super::INIT_MEMORY_BYTES;
 use crate::subsystem::TaskContext;
+use crate::workloads::containers::linux::INIT_MEMORY_BYTES;
 use crate::workloads::containers::{Containers, Lookup};
 use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
@@ -20,7 +20,7 @@ const SECOND_PLACE_FREE_BYTES: u64 = 4 * INIT_MEMORY_BYTES as u64;
 /// Identifies for whom an image is downloaded and unpacked: the pulls of one user, or the container starts of one user
 /// in one Compose project.
 #[derive(Clone, PartialEq)]
-pub(super) enum UnpackShare {
+pub(crate) enum UnpackShare {
     Pull(Option<UserId>),
     /// The start of a container, with the owner of its service and its Compose project. The owner alone would not do:
     /// an administrator may own services in many projects. A user of one project could give such a service a huge
@@ -67,13 +67,13 @@ impl UnpackQueue {
 
 impl UnpackShare {
     /// The user whose disk quota the image counts towards.
-    pub(super) const fn user(&self) -> Option<UserId> {
+    pub(crate) const fn user(&self) -> Option<UserId> {
         let (Self::Pull(user) | Self::Start(user, _) | Self::Standby(user)) = self;
         *user
     }
 
     /// Waits until this share may unpack an image. The turn lasts until the result is dropped.
-    pub(super) async fn wait_for_turn(self, cx: &mut TaskContext) -> Ticket {
+    pub(crate) async fn wait_for_turn(self, cx: &mut TaskContext) -> Ticket {
         let joined = cx.poll_each_tick(|cx| {
             let free_bytes = cx.memory().free_bytes;
             let queue = &mut cx.get_mut::<Containers>().unpacking;

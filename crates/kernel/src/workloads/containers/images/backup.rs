@@ -1,11 +1,11 @@
 //! Saves the layers of Linux images in a backup, and restores them.
 
-use super::image::LinuxImage;
 use super::layers::{self, LayerWriter, NameGuard};
+use super::linux_image::LinuxImage;
+use super::pull::Blob;
 use super::replication::copy_layers;
 use crate::storage::volume_client::CHUNK_BYTES;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::images::pull::Blob;
 use crate::workloads::containers::{Containers, Lookup};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

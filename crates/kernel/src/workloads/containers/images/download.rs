@@ -7,14 +7,15 @@
 //! Limits: `IMAGE_DOWNLOADS_MAX` downloads at a time for one image, `PULL_DOWNLOADS_MAX` for all pulls together, and
 //! `NODE_DOWNLOADS_MAX` for the whole node.
 
-use super::image::LinuxImage;
+use super::catalog::ImageCatalog;
 use super::layers::{self, LayerWriter, POLL_INTERVAL};
+use super::linux_image::LinuxImage;
 use super::progress::ImageProgress;
+use super::pull::{Blob, RegistryClient};
 use super::unpack_queue::UnpackShare;
 use crate::security::users::Scope;
 use crate::subsystem::{Failure, TaskContext};
-use crate::workloads::containers::images::catalog::ImageCatalog;
-use crate::workloads::containers::images::pull::{Blob, RegistryClient};
+use crate::workloads::containers::linux::INIT_TIMEOUT;
 use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::loading::LOAD_TIMEOUT;
 use alloc::collections::VecDeque;
@@ -69,7 +70,7 @@ async fn hidden_layers(cx: &mut TaskContext, wanted: &[Blob]) -> Vec<Blob> {
 
 /// Downloads the layers of `image` that this node lacks. A stored layer is downloaded again if it belongs to no image
 /// that the caller may see, to prove that the caller has access to it.
-pub(super) async fn download_layers(
+pub(crate) async fn download_layers(
     cx: &mut TaskContext,
     registry: &RegistryClient,
     name: &str,
@@ -171,7 +172,7 @@ impl LayerDownload {
         cx: &mut TaskContext,
         writer: &mut LayerWriter,
     ) -> Result<(), Failure> {
-        let grace_end = cx.with(|cx, _| cx.now() + super::INIT_TIMEOUT);
+        let grace_end = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
         let progress = &self.progress;
         let received = self.registry.received.clone();
         let digest = self.layer.digest;

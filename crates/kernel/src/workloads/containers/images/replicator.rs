@@ -3,14 +3,12 @@
 //! Limits: a node fetches one image at a time.
 //! Invariant: an image is stored only if it matches its digest.
 
-use super::Lookup;
+use super::standby::StandbyImages;
+use super::{configured_digests, linux_image, replication};
 use crate::cluster::Cluster;
 use crate::cluster::fetch::{Fetch, FetchRequest, Upload};
-use crate::cluster::kv::Database;
 use crate::subsystem::{KernelContext, TaskContext};
-use crate::workloads::containers::linux::standby::StandbyImages;
-use crate::workloads::containers::linux::{image, replication};
-use crate::workloads::containers::{Containers, configured_digests};
+use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::loading::LOAD_TIMEOUT;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -37,7 +35,7 @@ type TaskResult = Receiver<Result<(), Failure>>;
 pub struct ImageReplicator {
     fetch: Option<(Digest, TaskResult)>,
     uploads: Vec<TaskResult>,
-    pub(super) standby: StandbyImages,
+    pub(crate) standby: StandbyImages,
     /// The images that could not be fetched, with the reason and the time of the last failure.
     pub failures: SortedMap<Digest, FetchFailure>,
 }
@@ -67,7 +65,7 @@ fn container_templates(state: &ScheduleState) -> impl Iterator<Item = &ServiceTe
 
 /// Returns the short IDs of the services' images that this node has completely. A Linux image counts only if the node
 /// has all its layers.
-pub(super) fn reported_images(state: &ScheduleState, cx: &KernelContext) -> SortedSet<u64> {
+pub(crate) fn reported_images(state: &ScheduleState, cx: &KernelContext) -> SortedSet<u64> {
     let layered = container_templates(state).filter(|it| it.needs.features().has_layers);
     let layered: SortedSet<Digest> = layered.map(|it| it.digest).collect();
     let programs = &cx.get::<Containers>().programs;
@@ -80,8 +78,11 @@ pub(super) fn reported_images(state: &ScheduleState, cx: &KernelContext) -> Sort
         .collect()
 }
 
-pub(super) fn reported_unpacked(cx: &KernelContext) -> SortedSet<u64> {
-    image::unpacked_images(cx).iter().map(short_id).collect()
+pub(crate) fn reported_unpacked(cx: &KernelContext) -> SortedSet<u64> {
+    linux_image::unpacked_images(cx)
+        .iter()
+        .map(short_id)
+        .collect()
 }
 
 /// Returns the Linux images of the running services that may fail over to `node`.
@@ -112,12 +113,12 @@ fn uses_layers(plan: &Plan) -> bool {
 
 impl ImageReplicator {
     /// Protects the images of services from deletion, lets unused images expire, and starts fetching a missing one.
-    pub fn reconcile(&mut self, state: &ScheduleState, cx: &mut KernelContext) {
+    pub fn reconcile(&mut self, state: &ScheduleState, has_leader: bool, cx: &mut KernelContext) {
         let templates = container_templates(state);
         cx.with(|Containers { programs, .. }: &mut Containers, cx| {
             programs.scheduled = templates.map(|it| it.digest).collect();
             programs.step(cx);
-            programs.expire(cx.get::<Database>().has_leader(), cx);
+            programs.expire(has_leader, cx);
         });
 
         replication::reconcile(cx, uses_layers(&state.plan));

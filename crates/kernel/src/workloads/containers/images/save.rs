@@ -1,12 +1,12 @@
 //! Produces the archive of `docker save`, one chunk at a time.
 
 use super::archive::{HEADER_BYTES, TarHeader};
+use super::catalog::{ImageContents, read_program};
 use super::layers::{self, NameGuard};
+use super::pull::Blob;
 use super::replication::copy_layers;
 use super::tar::padding;
 use crate::subsystem::{Failure, TaskContext};
-use crate::workloads::containers::images::catalog::{ImageContents, read_program};
-use crate::workloads::containers::images::pull::Blob;
 use crate::workloads::containers::images::{self, Image};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;

@@ -4,16 +4,16 @@
 //! and together they may have up to `DOCUMENTS_BYTES_MAX` bytes.
 
 use super::archive::{ArchiveIndex, ArchivedImage, HEADER_BYTES, TarHeader};
-use super::image::LinuxImage;
+use super::image_name::ImageName;
 use super::layers::{self, LayerWriter, NameGuard};
+use super::linux_image::LinuxImage;
+use super::pull::{Blob, LAYERS_MAX, MANIFEST_BYTES_MAX};
 use super::scratch::{WASM_SIGNATURE, extract_program, program_layer};
 use super::tar::{FileChunk, GZIP_SIGNATURE, TOO_LARGE, TarItem, TarReader};
+use super::{Image, store_image};
 use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use crate::workloads::containers::Containers;
-use crate::workloads::containers::images::image_name::ImageName;
-use crate::workloads::containers::images::pull::{Blob, LAYERS_MAX, MANIFEST_BYTES_MAX};
-use crate::workloads::containers::images::{Image, store_image};
 use crate::workloads::loading::CHECK_ESTIMATE;
 use alloc::boxed::Box;
 use alloc::vec::Vec;

@@ -4,7 +4,7 @@
 //! is not checked, because the files of an image are verified by their SHA-256 digests.
 
 use super::archive::{HEADER_BYTES, INVALID, TarEntryKind, TarHeader};
-use crate::workloads::containers::images::pull::{LAYERS_MAX, MANIFEST_BYTES_MAX};
+use super::pull::{LAYERS_MAX, MANIFEST_BYTES_MAX};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;

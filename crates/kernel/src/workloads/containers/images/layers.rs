@@ -12,13 +12,13 @@
 //! Limits: layers count towards a user's disk quota like any volume, and must leave an eighth of the pool free.
 //! Invariant: a volume gets a layer's name only once it is durable, and that name is computed from what was written.
 
-use super::image::LinuxImage;
+use super::linux_image::LinuxImage;
+use super::program_files;
+use super::pull::Blob;
 use super::replication;
 use crate::storage::Storage;
 use crate::storage::volume_client::{self, CHUNK_BYTES};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::images::program_files;
-use crate::workloads::containers::images::pull::Blob;
 use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::vm::{ChunkCursor, change_volumes};
 use alloc::boxed::Box;
@@ -235,7 +235,7 @@ impl LayerWriter {
 }
 
 /// Reads a stored layer from the offset `start` to its end, and passes each chunk to `consume`.
-pub(super) async fn read(
+pub(crate) async fn read(
     cx: &mut TaskContext,
     layer: &Blob,
     mut start: u64,

@@ -1,7 +1,7 @@
 //! Progress reports for downloading, copying and unpacking images.
 
+use super::pull::Blob;
 use crate::subsystem::{ProgressLine, TaskContext};
-use crate::workloads::containers::images::pull::Blob;
 use crate::workloads::containers::{Containers, Lookup};
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
@@ -18,7 +18,7 @@ pub(crate) struct ImageProgress {
 impl ImageProgress {
     /// Starts a progress report such as `pulling nginx: 3 of 70 MiB`. The user whose command runs this task sees the
     /// report. The `containers` command shows it too, until the returned value is dropped.
-    pub(super) fn start(cx: &mut TaskContext, activity: String, layers: &[Blob]) -> Rc<Self> {
+    pub(crate) fn start(cx: &mut TaskContext, activity: String, layers: &[Blob]) -> Rc<Self> {
         let progress = Rc::new(Self {
             activity,
             done_bytes: Cell::new(0),
@@ -34,7 +34,7 @@ impl ImageProgress {
         progress
     }
 
-    pub(super) fn advance(&self, cx: &mut TaskContext, bytes: u64) {
+    pub(crate) fn advance(&self, cx: &mut TaskContext, bytes: u64) {
         self.done_bytes.set(self.done_bytes.get() + bytes);
         let now = cx.with(|cx, _| cx.now());
         self.line.set(now, self.to_string());
