@@ -1,6 +1,7 @@
 //! Crafted frames through the router and a real stack.
 
 mod handover;
+mod lan;
 mod sources;
 
 use super::*;
