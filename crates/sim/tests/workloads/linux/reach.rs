@@ -36,6 +36,13 @@ impl Home {
         self.wait_for("ps | where state=ready", name);
     }
 
+    /// Waits for longer than a process takes to report that it is alive.
+    fn has_live_process(&mut self) -> bool {
+        let before = self.count(&Action::Alive);
+        self.site.wait(6000);
+        self.count(&Action::Alive) > before
+    }
+
     /// The ports that containers with the host's network have at `localhost`.
     fn localhost_ports(&mut self) -> Vec<u16> {
         self.site.wait(1000);
@@ -121,6 +128,25 @@ fn a_version_that_was_rolled_back_to_ends_when_its_grant_is_revoked() {
         home.site.world.exec_ok(0, grant);
         home.wait_for("ps | where state=ready", "shop-web");
     }
+}
+
+#[test]
+fn a_container_that_is_stopping_ends_when_its_grant_is_revoked() {
+    let mut home = Home::with_one_node();
+    home.create_user_with_token("ann", "--role operator --project shop");
+    home.site.world.exec_ok(0, "user lan grant ann");
+    let options = "--project shop --lan macvlan --lan-ip 10.77.0.70 --stop-timeout 5m";
+    home.run_idle_service("shop-web", options);
+
+    // The script ignores the stop signal.
+    home.site.world.exec_ok(0, "schedule remove shop-web");
+    home.site.wait(1000);
+    assert_eq!(home.count(&Action::GotStopSignal), 1);
+    assert!(home.has_live_process());
+
+    home.site.world.exec_ok(0, "user lan revoke ann");
+    home.site.wait(1000);
+    assert!(!home.has_live_process());
 }
 
 #[test]
