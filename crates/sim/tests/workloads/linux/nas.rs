@@ -62,6 +62,24 @@ fn a_running_container_follows_its_nas_to_a_new_address() {
 }
 
 #[test]
+fn the_option_defaults_drops_the_options_that_would_stay() {
+    let mut home = Home::with_one_node();
+    let _old = home.start_player("-- 'repeat; sleep 1; trap; exit 0'");
+    let add = "project shared add /mnt/media --from 10.77.0.97:/media";
+
+    // The option `addr` overrides the host, and stays while the host does.
+    let world = &mut home.site.world;
+    world.exec_ok(0, &format!("{add} --options addr=10.77.0.98"));
+    let _other = home.accept_mount(98);
+    let world = &mut home.site.world;
+    let answer = world.exec_ok(0, add);
+    assert!(!answer.contains("restart"), "{answer}");
+
+    world.exec_ok(0, &format!("{add} --options defaults,hard"));
+    let _new = home.accept_mount(97);
+}
+
+#[test]
 fn a_container_that_waits_for_its_nas_follows_it_and_stops_at_once() {
     let mut home = Home::with_one_node();
     let _nas = home.start_player("--volume records:/data --restart always -- 'sleep 1; exit 3'");
