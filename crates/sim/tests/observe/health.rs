@@ -487,11 +487,17 @@ fn a_wiped_replica_is_repaired_and_the_loss_of_all_is_named() {
     site.lab
         .run("diststore put notes/a text; diststore put notes/unread text");
     site.wipe_replicas(0);
-    // The repair of two objects is over before `status` could name it.
+    // With fast peers, the repair of two objects would be over before `status` could name it. Nothing is written
+    // meanwhile, because a replica that misses a write is degraded too.
+    (1..3).for_each(|node| site.slow_down(node, POOL, 1));
     assert!((0..SECONDS_MAX).any(|_| {
-        site.work();
-        site.lab.run("log warn").contains("damaged chunks")
+        site.s3("GET", "/notes/a", "");
+        site.lab.wait_ms(400);
+        site.problems().contains("distributed storage is degraded")
     }));
+    assert_contains(&site.lab.run("log warn"), "damaged chunks");
+
+    (1..3).for_each(|node| site.disk(node).set_faults(DiskFaults::default()));
     assert!((0..SECONDS_MAX).any(|_| {
         site.lab.wait_ms(1000);
         !site.problems().contains("distributed storage")
