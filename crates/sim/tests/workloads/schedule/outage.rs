@@ -125,7 +125,6 @@ fn a_cluster_powers_off_in_order_and_waits_for_its_last_node() {
 }
 
 #[test]
-#[ignore = "simulates five minutes of a cluster"]
 fn the_containers_of_a_node_that_stays_off_after_a_power_off_start_after_5_minutes() {
     let mut world = cluster(&Segment::new(0));
     assert_contains(&world.exec_ok(1, "poweroff --cluster"), "powering off");
