@@ -90,10 +90,11 @@ step_absent_server() {
     ssh "$ADDRESS" project shared add /srv/music
     project player <<END
 command: player
-volumes: [/srv/music:/music, /cache]
+volumes: [/srv/music/live:/music/concerts/live, /srv/music:/music, /cache]
 END
     compose player up -d
-    docker exec player-app-1 sh -c 'echo song > /music/a.mp3'
+    docker exec player-app-1 sh -c 'echo song > /music/a.mp3; echo encore > /music/concerts/live/b.mp3'
+    is encore docker exec player-app-1 cat /music/live/b.mp3
 
     has 'serves /srv/music to player-app-1' exits 1 ssh "$ADDRESS" schedule scale shared_srv_music-nfs 0
     docker pause shared_srv_music-nfs-1
@@ -103,6 +104,7 @@ END
     eventually lacks 'does not answer' ssh "$ADDRESS" status problems
 
     # No open file, unmount or mount that waits for the server holds up a stop. Each would take over a minute.
+    # That includes the inner share, whose path leads through the outer one.
     docker exec -d player-app-1 sh -c 'while echo line; do sleep 1; done > /music/log'
     eventually has line docker exec player-app-1 cat /music/log
     docker pause shared_srv_music-nfs-1
