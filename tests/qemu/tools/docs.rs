@@ -449,11 +449,23 @@ mod interop {
 
     #[test]
     fn the_tutorial_can_be_followed() -> anyhow::Result<()> {
-        clusters::follow("docs/tutorial.md")
+        let outputs = clusters::follow("docs/tutorial.md")?;
+
+        // A request whose answer is lost counts too. So the counter may skip numbers, but must never go back.
+        let mut last_count = 0;
+        for output in &outputs {
+            let digits = output.trim_matches(|it: char| !it.is_ascii_digit());
+            let count = digits.parse().unwrap_or(0);
+            let is_visit = output.contains("visitor");
+            anyhow::ensure!(count >= last_count + u32::from(is_visit), "{outputs:?}");
+            last_count = count;
+        }
+        anyhow::ensure!(last_count > 0, "the tutorial counts no visitor");
+        Ok(())
     }
 
     #[test]
     fn the_jobs_of_the_readme_can_be_followed() -> anyhow::Result<()> {
-        clusters::follow("README.md")
+        clusters::follow("README.md").map(drop)
     }
 }

@@ -22,7 +22,8 @@ use super::COMMAND_WITHIN;
 const CONDITION_WITHIN: Duration = Duration::from_secs(120);
 const HOST_PROMPT: &str = "$ ";
 
-pub fn follow(page: &str) -> anyhow::Result<()> {
+/// Returns what the commands of the blocks with the option `varies` have printed, in order.
+pub fn follow(page: &str) -> anyhow::Result<Vec<String>> {
     // This may download crates, which is impossible inside the namespace.
     xtask::compile::host_compiler()?;
     let mut reader = Reader {
@@ -35,16 +36,23 @@ pub fn follow(page: &str) -> anyhow::Result<()> {
     std::fs::create_dir(directory.join("target"))?;
     let examples = workspace::root().join("examples");
     std::os::unix::fs::symlink(examples, directory.join("examples"))?;
+
+    let mut varying = Vec::new();
     for block in Document::read(page).blocks() {
         if block.language == "cluster" {
             let is_command = |it: &str| it.starts_with(HOST_PROMPT) || node_command(it).is_some();
+            let numbers_vary = block.has_option("varies");
             block.follow(is_command, CONDITION_WITHIN, |line, shown| {
-                reader.check(line, shown)
+                let output = reader.check(line, shown, numbers_vary)?;
+                if numbers_vary && !shown.is_empty() {
+                    varying.push(output);
+                }
+                Ok(())
             })?;
         }
     }
     ensure!(reader.console.is_some(), "{page} starts no cluster");
-    Ok(())
+    Ok(varying)
 }
 
 /// Returns the command of a line such as `node 1> status`.
@@ -61,14 +69,19 @@ struct Reader {
 }
 
 impl Reader {
-    fn check(&mut self, line: &str, shown: &[String]) -> anyhow::Result<()> {
+    fn check(
+        &mut self,
+        line: &str,
+        shown: &[String],
+        numbers_vary: bool,
+    ) -> anyhow::Result<String> {
         let output = match line.strip_prefix(HOST_PROMPT) {
             Some(command) => self.run_on_host(command)?,
             None => self.console.as_mut().context("no cluster")?.run(line)?,
         };
-        let is_expected = shown.is_empty() || is_terminal_match(shown, &output, false);
+        let is_expected = shown.is_empty() || is_terminal_match(shown, &output, numbers_vary);
         ensure!(is_expected, "{output}");
-        Ok(())
+        Ok(output)
     }
 
     fn run_on_host(&mut self, command: &str) -> anyhow::Result<String> {
