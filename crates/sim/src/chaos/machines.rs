@@ -1,16 +1,19 @@
 //! The machines of a run, and how they become a cluster: installed from a stick and admitted, as users do it.
 
-use super::{Sim, TOKEN, Task, join_all, rows};
+use super::{Setting, Sim, TOKEN, Task, join_all, rows};
 use crate::boot::{make_stick, update_key_setting};
+use crate::dhcp::{DhcpHost, DhcpServer};
 use crate::guest::Witness;
 use crate::segment::Segment;
 use crate::{DiskModel, DiskSettings, Settings, SimDisk, SimTpm, TpmSettings};
+use rayos_base::network_port::NetworkPort;
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_kernel::cluster::Cluster;
 use rayos_kernel::registry::Lookup;
 use serde_json::Value;
+use std::net::Ipv4Addr;
 
 /// One is enough, because a machine that was removed becomes a spare.
 const SPARES: usize = 1;
@@ -20,6 +23,10 @@ pub(super) const CLOCK_ORIGIN: WallTime =
 /// How long a person takes between two steps of an installation.
 const STEP_PAUSE: Duration = Duration::from_secs(1);
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The kind with which a home gets its addresses by DHCP.
+pub(super) const EXPIRED_LEASES: &str = "expired-leases";
+pub(super) const LEASE_SECONDS: u32 = 60;
+const DHCP_SERVER_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 96);
 
 /// Settings that must not change what clients see.
 const OPTIONAL_SETTINGS: [&str; 5] = [
@@ -101,7 +108,31 @@ fn pick<T: Copy>(prng: &mut Prng, of: &[T]) -> T {
     of[prng.below(of.len() as u64) as usize]
 }
 
+/// Has the machines lease their addresses from their next boot on.
+fn use_dhcp(sim: &Sim) {
+    let mut server = DhcpServer::new(1, sim.below(u64::MAX));
+    server.address = DHCP_SERVER_ADDRESS;
+    server.lease_seconds = LEASE_SECONDS;
+
+    for node in sim.spares() {
+        let address = sim.address(node);
+        let mut world = sim.world();
+        let machine = world.machine(node);
+        let mac = machine.ports[0].info().hardware_address;
+        server.reservations.insert(mac, address);
+
+        let line = &mut machine.settings.command_line;
+        *line = line.replace(&format!("ip={address}/24"), "ip=dhcp");
+    }
+    sim.dhcp_host
+        .replace(Some(DhcpHost::new(sim.lan(), server)));
+}
+
 pub(super) async fn form_cluster(sim: &Sim) -> Result<(), String> {
+    if sim.options.setting == Setting::Home && sim.is_enabled(EXPIRED_LEASES) {
+        use_dhcp(sim);
+    }
+
     let members = sim.world().node_count() - SPARES;
     (members..members + SPARES).for_each(|spare| sim.crash(spare));
     let mut installations: Vec<Task<'_, Result<(), String>>> = Vec::new();

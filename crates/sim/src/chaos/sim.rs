@@ -8,6 +8,7 @@ use super::console::Console;
 use super::executor::Timers;
 use super::{Options, Outcome, Setting, machines};
 use crate::World;
+use crate::dhcp::DhcpHost;
 use crate::guest::Witness;
 use crate::segment::Segment;
 use rayos_base::digest::sha256;
@@ -35,6 +36,8 @@ pub(crate) struct Sim {
     prng: RefCell<Prng>,
     pub(super) timers: Rc<Timers>,
     pub(super) client: Rc<RefCell<ClientHost>>,
+    /// Without a DHCP server, the machines have fixed addresses.
+    pub(super) dhcp_host: RefCell<Option<DhcpHost>>,
     pub(super) consoles: Vec<RefCell<Console>>,
     pub(super) outcome: RefCell<Outcome>,
     /// The end of the span of load and faults.
@@ -76,6 +79,7 @@ impl Sim {
             prng: RefCell::new(prng),
             timers: Rc::default(),
             client: Rc::new(RefCell::new(client)),
+            dhcp_host: RefCell::default(),
             consoles: (0..count).map(|_| RefCell::default()).collect(),
             outcome: RefCell::default(),
             running_until: Cell::new(Instant::FAR_FUTURE),

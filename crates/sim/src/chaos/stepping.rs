@@ -2,7 +2,7 @@
 
 use super::{Sim, Task};
 use crate::heap::uncharged;
-use crate::{InjectedPanic, World};
+use crate::{Host, InjectedPanic, World};
 use rayos_base::machine::PowerAction;
 use rayos_base::time::{Duration, Instant};
 use std::cell::RefCell;
@@ -75,6 +75,9 @@ impl Stepper<'_> {
         sim.timers.advance_to(sim.world().now());
 
         sim.client.borrow_mut().poll(sim.now());
+        if let Some(host) = sim.dhcp_host.borrow_mut().as_mut() {
+            host.poll(sim.now());
+        }
         for node in machines {
             sim.read_console(node);
             self.apply_power_action(node);

@@ -21,6 +21,8 @@ pub struct DhcpServer {
     pub mtu: Option<u16>,
     /// Whether the server advertises itself as a time server.
     pub has_time: bool,
+    /// The fixed addresses of clients, by their MAC addresses.
+    pub reservations: BTreeMap<[u8; 6], Ipv4Addr>,
     /// Last octets of the addresses to lease. The others are those of `address`.
     pool: std::ops::Range<u8>,
     bindings: BTreeMap<Vec<u8>, Binding>,
@@ -56,6 +58,7 @@ impl DhcpServer {
             lease_seconds: 3600,
             mtu: None,
             has_time: false,
+            reservations: BTreeMap::new(),
             pool: number * 20..number * 20 + 20,
             bindings: BTreeMap::new(),
             declined: BTreeSet::new(),
@@ -230,9 +233,12 @@ impl DhcpServer {
         repr
     }
 
-    /// Chooses the address to offer. Prefers the client's previous address, then the requested address, and then any
-    /// free address.
+    /// Chooses the address to offer. Prefers a reservation, then the client's previous address, then the requested
+    /// address, and then any free address.
     fn pick(&mut self, now: Instant, request: &DhcpMessage) -> Option<Ipv4Addr> {
+        if let Some(address) = self.reservations.get(&request.hardware_address) {
+            return Some(*address);
+        }
         if let Some(binding) = self.bindings.get(&request.client_id[..]) {
             return Some(binding.address);
         }

@@ -21,6 +21,7 @@ mod vcpu;
 mod virtio;
 mod vsock;
 
+pub(crate) use share::NasFiles;
 pub(crate) use vcpu::{SimVcpu, VcpuClock};
 
 use rayos_base::digest::{Hex, sha256};

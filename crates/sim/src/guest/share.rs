@@ -173,3 +173,23 @@ pub(super) fn serve(network: &mut Namespace, disk: &mut Disk) {
         }
     }
 }
+
+/// The files of a NAS, which never loses a write.
+#[derive(Default)]
+pub(crate) struct NasFiles(BTreeMap<u8, Vec<Record>>);
+
+impl NasFiles {
+    /// Takes a request out of `received`, and returns the answer.
+    pub fn serve(&mut self, received: &mut Vec<u8>) -> Option<Vec<u8>> {
+        let answer = match take_message(received)? {
+            Request::Read(number) => self.0.entry(number).or_default().clone(),
+            Request::Append(number, mut records) => {
+                let file = self.0.entry(number).or_default();
+                records.retain(|it| !file.contains(it));
+                file.extend(records);
+                Vec::new()
+            }
+        };
+        Some(encode(&answer))
+    }
+}

@@ -12,17 +12,20 @@
 //! 7. The rehearsal of a restore changes no real file.
 
 mod history;
+mod nas;
 mod neighbour;
 mod owner;
 mod project;
 mod rules;
 
-use self::history::History;
+use self::history::{History, RunState};
+use self::nas::Nas;
 use self::neighbour::Neighbour;
 use self::project::Project;
 use super::backups::offsite::Offsite;
 use super::executor::with_background;
 use super::{Sim, TOKEN, Task, Workload, backups, join_all, nemesis};
+use crate::dhcp::Fault;
 use crate::guest;
 use rayos_base::time::Duration;
 use std::cell::RefCell;
@@ -30,6 +33,11 @@ use std::net::Ipv4Addr;
 
 const CLUSTER_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 50);
 const SHARED_PATH: &str = "/mnt/media";
+const NAS_PATH: &str = "/mnt/nas";
+/// The kind with which a home has a NAS.
+const MOVE_NAS: &str = "move-nas";
+/// A container that runs reports something more often than this.
+const ACTIVE_WITHIN: Duration = Duration::from_secs(10);
 const BACKUP_TARGET: &str = "vault";
 const PROJECT_NAMES: [&str; 3] = ["blog", "films", "shop"];
 /// The name of the project that rehearses a restore, and the host name of its container.
@@ -53,6 +61,7 @@ struct Home {
     saved: RefCell<Vec<owner::SavedProject>>,
     offsite: RefCell<Option<Offsite>>,
     neighbour: RefCell<Option<Neighbour>>,
+    nas: RefCell<Option<Nas>>,
 }
 
 pub(super) fn workload() -> Box<dyn Workload> {
@@ -72,6 +81,11 @@ impl Workload for Home {
                 format!("project shared add {SHARED_PATH}"),
             ] {
                 sim.exec(sim.any_member(), &line).await?;
+            }
+
+            if sim.is_enabled(MOVE_NAS) {
+                self.nas.replace(Some(Nas::new(sim)));
+                self.share_nas(sim).await?;
             }
 
             let mut offsite = Offsite::start(sim).await?;
@@ -125,6 +139,12 @@ impl Workload for Home {
         if let Some(neighbour) = self.neighbour.borrow_mut().as_mut() {
             neighbour.poll(sim.now());
         }
+        if let Some(nas) = self.nas.borrow_mut().as_mut() {
+            nas.poll(sim.now());
+        }
+        if let Some(host) = sim.dhcp_host.borrow_mut().as_mut() {
+            host.server.fault = self.is_dhcp_down(sim).then_some(Fault::Silent);
+        }
         for observation in sim.witness.take() {
             self.history.borrow_mut().on_observation(sim, observation);
         }
@@ -132,6 +152,22 @@ impl Workload for Home {
 }
 
 impl Home {
+    /// The DHCP server is the first project's hub. The simulated guest has none, so a host answers while that container
+    /// runs. The owner lets the router stand in while the project is not up, and while a new PC needs its first lease.
+    fn is_dhcp_down(&self, sim: &Sim) -> bool {
+        let (project, intent) = &self.projects.borrow()[0];
+        let has_new_pc = sim.spares().into_iter().any(|it| sim.is_up(it));
+        if *intent != Intent::Up || has_new_pc {
+            return false;
+        }
+
+        let history = self.history.borrow();
+        let run = project.hub().and_then(|it| history.latest_run(&it.name));
+        run.is_none_or(|it| {
+            it.state != RunState::Running || sim.now().since(it.active_at) > ACTIVE_WITHIN
+        })
+    }
+
     /// Returns whether all rules have held. A home that has broken one would only repeat that finding.
     async fn run_episode(&self, sim: &Sim, operation: owner::Operation, is_calm: bool) -> bool {
         let weather = if is_calm { "calm" } else { "with faults" };

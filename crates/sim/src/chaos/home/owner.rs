@@ -3,7 +3,8 @@
 use super::history::{Maintenance, Records, RunState};
 use super::project::Project;
 use super::rules::Rule;
-use super::{BACKUP_TARGET, Home, Intent, REHEARSAL};
+use super::{BACKUP_TARGET, Home, Intent, MOVE_NAS, NAS_PATH, REHEARSAL};
+use crate::chaos::machines::{EXPIRED_LEASES, LEASE_SECONDS};
 use crate::chaos::{Failure, Sim, Task, admin, backups, nemesis, rows};
 use rayos_base::time::Duration;
 use std::collections::BTreeMap;
@@ -81,7 +82,7 @@ pub(super) const RESTART_ALL: Operation =
     Operation::new("restart-all", |home, sim| Box::pin(home.restart_all(sim)));
 const WAIT: Operation = Operation::new("wait", |_, _| Box::pin(async { Ok(()) })).with_faults();
 
-const OPERATIONS: [Operation; 16] = [
+const OPERATIONS: [Operation; 18] = [
     Operation::new("up", |home, sim| Box::pin(home.update_project(sim))),
     Operation::new("bad-update", |home, sim| Box::pin(home.break_project(sim))),
     Operation::new("down", |home, sim| Box::pin(home.take_down(sim))),
@@ -98,6 +99,11 @@ const OPERATIONS: [Operation; 16] = [
         Box::pin(nemesis::rot_store_log(sim))
     })
     .with_own_fault(),
+    Operation::new(EXPIRED_LEASES, |home, sim| {
+        Box::pin(home.outlast_leases(sim))
+    })
+    .with_own_fault(),
+    Operation::new(MOVE_NAS, |home, sim| Box::pin(home.move_nas(sim))).with_faults(),
     Operation::new("remove-node", |_, sim| Box::pin(exchange_node(sim))),
     Operation::new("replace-node", |_, sim| Box::pin(admin::replace_node(sim))).with_faults(),
     WAIT,
@@ -429,6 +435,33 @@ impl Home {
         exec(sim, "schedule rebalance").await?;
         self.history.borrow_mut().episode.maintenance = Some(Maintenance::Rebalance);
         Ok(())
+    }
+
+    /// Cuts the power for longer than the leases last, while the DHCP server is a container.
+    async fn outlast_leases(&self, sim: &Sim) -> Outcome {
+        self.up(sim, 0).await?;
+        sim.members().into_iter().for_each(|it| sim.crash(it));
+        sim.sleep(Duration::from_secs(LEASE_SECONDS.into())).await;
+        switch_on(sim, sim.members()).await;
+        Ok(())
+    }
+
+    /// The NAS is gone from its old address before the owner tells the cluster.
+    async fn move_nas(&self, sim: &Sim) -> Outcome {
+        if let Some(nas) = self.nas.borrow_mut().as_mut() {
+            nas.change_address(sim);
+        }
+        sim.sleep_up_to(TEND_INTERVAL).await;
+        self.share_nas(sim).await
+    }
+
+    pub(super) async fn share_nas(&self, sim: &Sim) -> Outcome {
+        let export = self.nas.borrow().as_ref().ok_or("no NAS")?.export();
+        exec(
+            sim,
+            &format!("project shared add {NAS_PATH} --from {export}"),
+        )
+        .await
     }
 
     async fn update_cluster(&self, sim: &Sim) -> Outcome {

@@ -1,6 +1,6 @@
 //! Random Compose projects.
 
-use super::{CLUSTER_ADDRESS, IMAGE_VERSIONS, REHEARSAL, SHARED_PATH};
+use super::{CLUSTER_ADDRESS, IMAGE_VERSIONS, MOVE_NAS, NAS_PATH, REHEARSAL, SHARED_PATH};
 use crate::chaos::Sim;
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -31,6 +31,7 @@ pub(super) struct Service {
     /// The numbers of its files, on its volume and on the shared path. No other service has them.
     pub file: u8,
     pub shared_file: Option<u8>,
+    pub shared_path: &'static str,
     pub memory_mebibytes: u64,
     has_memory_limit: bool,
     /// Without a policy, the container is started again only if its node has failed.
@@ -44,7 +45,8 @@ impl Project {
     pub fn choose(sim: &Sim, name: &'static str, index: usize) -> Self {
         let mut services = Vec::new();
         for (position, role) in ROLES.into_iter().enumerate() {
-            if position < 2 || sim.one_in(3) {
+            let is_dhcp_server = index == 0 && role == "hub" && sim.dhcp_host.borrow().is_some();
+            if position < 2 || is_dhcp_server || sim.one_in(3) {
                 let number = (index * ROLES.len() + position) as u8;
                 services.push(Service::choose(sim, name, role, number));
             }
@@ -98,6 +100,10 @@ impl Project {
         on_lan.map(|it| *it.address.ip())
     }
 
+    pub fn hub(&self) -> Option<&Service> {
+        self.services.iter().find(|it| it.is_on_lan())
+    }
+
     /// What the service answers to a client.
     pub fn answer_of(&self, service: &Service) -> String {
         format!("{}:{}", service.name, self.version)
@@ -106,7 +112,7 @@ impl Project {
     fn describe(&self, service: &Service) -> Value {
         let mut volumes = vec![format!("{}:/data", service.volume)];
         if service.shared_file.is_some() {
-            volumes.push(format!("{SHARED_PATH}:/media"));
+            volumes.push(format!("{}:/media", service.shared_path));
         }
         let mut entry = json!({
             "image": format!("app:{}", 1 + self.version % IMAGE_VERSIONS),
@@ -173,7 +179,10 @@ impl Service {
             "hub" => ("hub", SocketAddrV4::new(lan_address, INNER_PORT)),
             _ => ("files", SocketAddrV4::new(CLUSTER_ADDRESS, port)),
         };
-        let uses_shared_path = role != "db" && sim.one_in(2);
+        let may_use_nas = role != "db" && sim.is_enabled(MOVE_NAS);
+        // A NAS has at least one client: the first service that is no database.
+        let uses_nas = may_use_nas && (number == 1 || sim.one_in(3));
+        let uses_shared_path = uses_nas || role != "db" && sim.one_in(2);
         Self {
             role,
             name: format!("{project}-{role}-1"),
@@ -181,6 +190,7 @@ impl Service {
             volume,
             file: 2 * number + 1,
             shared_file: uses_shared_path.then_some(2 * number + 2),
+            shared_path: if uses_nas { NAS_PATH } else { SHARED_PATH },
             memory_mebibytes: 1 + sim.below(16),
             has_memory_limit: sim.one_in(5),
             has_restart_policy: sim.one_in(2),

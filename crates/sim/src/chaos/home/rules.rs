@@ -2,7 +2,7 @@
 
 use super::history::RunState;
 use super::project::{Project, Service};
-use super::{Home, Intent};
+use super::{Home, Intent, NAS_PATH};
 use crate::chaos::{Sim, rows};
 use rayos_base::time::{Duration, Instant};
 use serde_json::Value;
@@ -147,6 +147,12 @@ impl Home {
         stalled
     }
 
+    fn uses_nas(&self, container: &str) -> bool {
+        let projects = self.projects.borrow();
+        let mut services = projects.iter().flat_map(|it| &it.0.services);
+        services.any(|it| it.name == container && it.shared_path == NAS_PATH)
+    }
+
     pub(super) async fn check_timeline(&self, sim: &Sim) {
         sim.sleep(EVENT_DELAY).await;
         let restarts = std::mem::take(&mut self.history.borrow_mut().episode.restarts);
@@ -166,7 +172,8 @@ impl Home {
         }
         for (name, machine) in restarts {
             let node = format!("node {}", sim.node_id(machine));
-            if !events.iter().any(|it| is_cause(it, &name, &node)) {
+            let uses_nas = self.uses_nas(&name);
+            if !events.iter().any(|it| is_cause(it, &name, &node, uses_nas)) {
                 let text = format!("{name} has started again, but no event names it or its {node}");
                 Rule::RestartsHaveCauses.fail(sim, text);
             }
@@ -175,13 +182,14 @@ impl Home {
 }
 
 /// Whether the event can be why the container, which was on that node, has started again.
-fn is_cause(event: &Value, container: &str, node: &str) -> bool {
+fn is_cause(event: &Value, container: &str, node: &str, uses_nas: bool) -> bool {
     let kind = event["kind"].as_str().unwrap_or_default();
     let text = event["text"].as_str().unwrap_or_default();
     let names = |name: &str| text.contains(name);
     match kind {
         "paused" | "resumed" | "alert-fired" | "alert-resolved" => false,
         "restore-done" => true,
+        "configured" if uses_nas && names(NAS_PATH) => true,
         _ if NODE_CAUSES.contains(&kind) => names(node),
         _ => names(container),
     }
