@@ -3,6 +3,7 @@
 //! The limits are in simulated time, so they do not depend on the host. The guest's boot takes 2.2 s of it.
 
 mod expired_leases;
+mod layers;
 mod moves;
 mod nas;
 mod network;
@@ -94,9 +95,14 @@ volumes:
 
     #[track_caller]
     fn wait_for(&mut self, line: &str, text: &str) {
+        self.wait_on_node(0, line, text);
+    }
+
+    #[track_caller]
+    fn wait_on_node(&mut self, node: usize, line: &str, text: &str) {
         let deadline = self.now() + WITHIN;
         loop {
-            let answer = self.site.world.exec(0, line).text;
+            let answer = self.site.world.exec(node, line).text;
             if answer.contains(text) {
                 return;
             }
