@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        workspace: [., crates/compiler, crates/guest]
+        workspace: [., crates/compiler, crates/test-guest]
     steps:
       - uses: actions/checkout@v4
       - uses: taiki-e/install-action@v2

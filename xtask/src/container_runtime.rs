@@ -13,7 +13,7 @@ use crate::workspace::{self, TempDir};
 use crate::{linux, progress};
 
 pub const FILE: &str = "linux-runtime";
-/// `rayos_oci::RUNTIME_SIGNATURE`; that crate would add serde's macros to the first build of xtask.
+/// `rayos_init_protocol::RUNTIME_SIGNATURE`; that crate would add serde's macros to the first build of xtask.
 const SIGNATURE: &[u8] = b"RAYLINUX";
 const TARGET: &str = "x86_64-unknown-linux-gnu";
 /// They need the same libraries.

@@ -76,7 +76,7 @@ pub enum GuestOs {
     Debian,
     /// The same with Debian's generic kernel, which has drivers for screen and keyboard
     Graphical,
-    /// The guest program of crates/guest, which runs in 8 MiB
+    /// The guest program of crates/test-guest, which runs in 8 MiB
     Small,
 }
 
@@ -151,7 +151,7 @@ fn make_ram_disk(version: &str, modules: &[&str]) -> anyhow::Result<PathBuf> {
 pub fn build_small_guest() -> anyhow::Result<PathBuf> {
     let mut cargo = toolchain::cargo("build");
     cargo
-        .current_dir(workspace::root().join("crates/guest"))
+        .current_dir(workspace::root().join("crates/test-guest"))
         .args(["--locked", "--profile", "guest"]);
     progress::run(
         "building the small guest",
@@ -160,7 +160,7 @@ pub fn build_small_guest() -> anyhow::Result<PathBuf> {
     )?;
     Ok(workspace::target_dir()
         .join(toolchain::TARGET)
-        .join("guest/rayos-guest"))
+        .join("guest/rayos-test-guest"))
 }
 
 /// Creates a disk for a node and copies the guest files from `directory` to it. Then runs `commands` on the node.

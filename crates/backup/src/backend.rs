@@ -8,8 +8,8 @@ use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::job::JobResult;
 use rayos_base::task::LocalBoxFuture;
-use rayos_objects::s3::S3Client;
-pub use rayos_objects::s3::S3Listing as Listing;
+use rayos_diststore::s3::S3Client;
+pub use rayos_diststore::s3::S3Listing as Listing;
 
 /// The result of a request. The request should run before this is awaited, and ends if this is dropped.
 pub type Pending<T = ()> = LocalBoxFuture<'static, Result<T>>;

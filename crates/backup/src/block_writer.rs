@@ -20,7 +20,7 @@ use core::mem::take;
 use core::ops::Range;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
-use rayos_objects::volume::{ChangeList, ChangedExtent};
+use rayos_diststore::volume::{ChangeList, ChangedExtent};
 
 /// A snapshot of a volume.
 pub trait SnapshotSource {

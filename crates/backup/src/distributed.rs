@@ -15,10 +15,10 @@ use alloc::vec::Vec;
 use core::mem::take;
 use core::ops::Range;
 use rayos_base::failure::Failure;
-use rayos_objects::catalog::decode;
-use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
-use rayos_objects::node::ObjectNode;
-use rayos_objects::objects::{ObjectName, ObjectReader, ObjectRecord, ObjectWriter};
+use rayos_diststore::catalog::decode;
+use rayos_diststore::error::{ObjectStoreError, ObjectStoreResult};
+use rayos_diststore::node::ObjectNode;
+use rayos_diststore::objects::{ObjectName, ObjectReader, ObjectRecord, ObjectWriter};
 
 /// The most data of one object in a chunk, and the weight at which a group of objects is full.
 const PIECE_BYTES: u64 = 256 * 1024;

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const BLOCK_BYTES: usize = if cfg!(test) {
     2
 } else {
-    rayos_objects::chunk::BLOCK_BYTES
+    rayos_diststore::chunk::BLOCK_BYTES
 };
 pub(crate) const CHUNK_BLOCKS: u64 = BlockMask::BITS as u64;
 pub(crate) const PAGE_CHUNKS: u64 = 1 << u8::BITS;

@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::{vec, vec::Vec};
 use rayos_base::digest::{Digest, parse_hex, sha256};
 use rayos_config::{Kind, Resource};
-use rayos_peer::cipher;
+use rayos_transport::cipher;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const VERSION: u8 = 7;

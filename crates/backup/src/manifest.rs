@@ -9,7 +9,7 @@ use core::fmt;
 use core::mem::discriminant;
 use rayos_base::digest::{Digest, Hex};
 use rayos_base::sorted::SortedMap;
-use rayos_objects::map::Consistency;
+use rayos_diststore::map::Consistency;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -13,9 +13,9 @@ use core::ops::Range;
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedMap;
-use rayos_objects::error::ObjectStoreError;
-use rayos_objects::node::ObjectNode;
-use rayos_objects::volume::{
+use rayos_diststore::error::ObjectStoreError;
+use rayos_diststore::node::ObjectNode;
+use rayos_diststore::volume::{
     BACKUP_SNAPSHOT_PREFIX, ChangeList, SNAPSHOT_VOLUMES_MAX, VolumeRecord,
 };
 

@@ -28,7 +28,7 @@ extern crate alloc;
 
 // It has no code, and only sets the features of dependencies.
 #[cfg(not(target_os = "none"))]
-use rayos_features as _;
+use rayos_workspace_hack as _;
 
 #[macro_use]
 pub mod limits;

@@ -37,7 +37,7 @@ fn split_decimal(text: &str) -> Option<(f64, &str)> {
 }
 
 pub fn size(text: &str) -> Parsed<u64> {
-    rayos_oci::binary_size(text).ok_or("expected a size, such as 512m")
+    rayos_init_protocol::binary_size(text).ok_or("expected a size, such as 512m")
 }
 
 /// Parses a duration such as `10s` or `1m30s`.

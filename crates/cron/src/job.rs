@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use rayos_base::options::OptionSpec;
 use rayos_base::quantity::parse_duration;
 use rayos_base::time::Duration;
-use rayos_service::name::NAME_BYTES_MAX;
+use rayos_service_spec::name::NAME_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 /// `Job::new` checks the values.

@@ -7,8 +7,8 @@ use crate::job::{Job, Overlap};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_workloads::run::RunStatus;
-use rayos_workloads::state::{NodeNumber, ReplicaId};
+use rayos_planner::run::RunStatus;
+use rayos_planner::state::{NodeNumber, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 const HISTORY_MAX: usize = 20;

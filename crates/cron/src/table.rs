@@ -9,12 +9,12 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
+use rayos_planner::progress::{RolloutProgress, rollout_progress};
+use rayos_planner::retained::RetainedReplica;
+use rayos_planner::run::{RunRequest, RunState, RunStatus};
+use rayos_planner::state::{DesiredState, Plan, ScheduleState, decode, encode};
 use rayos_redis::state::system::{FieldCondition, TableUpdate};
 use rayos_redis::state::value::Hash;
-use rayos_workloads::progress::{RolloutProgress, rollout_progress};
-use rayos_workloads::retained::RetainedReplica;
-use rayos_workloads::run::{RunRequest, RunState, RunStatus};
-use rayos_workloads::state::{DesiredState, Plan, ScheduleState, decode, encode};
 
 /// The system table with a record for each job.
 pub const JOB_TABLE: &str = "schedule:jobs";

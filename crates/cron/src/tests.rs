@@ -2,7 +2,7 @@
 
 use crate::RunResult::*;
 use crate::{Calendar, ClusterTime, Job, JobRecord, JobSettings, RunResult};
-use rayos_workloads::run::RunStatus;
+use rayos_planner::run::RunStatus;
 
 const YEAR: i64 = 365 * 86_400;
 

@@ -4,7 +4,7 @@ use crate::time::rfc3339;
 use alloc::string::{String, ToString};
 use base64ct::{Base64, Encoding};
 use rayos_base::wall_time::WallTime;
-use rayos_oci::archive::EntryStat;
+use rayos_init_protocol::archive::EntryStat;
 use serde_json::json;
 
 pub const STAT_HEADER: &str = "X-Docker-Container-Path-Stat";

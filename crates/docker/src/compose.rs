@@ -32,7 +32,7 @@ use rayos_base::time::Duration;
 use rayos_compose::model::{DependsOn, Project, Service};
 use rayos_compose::{ComposeErrors, check_support};
 use rayos_cron::JobSettings;
-use rayos_service::project::ProjectName;
+use rayos_service_spec::project::ProjectName;
 use serde_json::Value;
 
 pub const SERVICE_LABEL: &str = "com.docker.compose.service";

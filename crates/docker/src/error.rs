@@ -4,7 +4,7 @@ use alloc::string::String;
 use rayos_base::failure::Failure;
 use rayos_base::verdict::Verdict;
 use rayos_http::{HttpError, StatusCode};
-use rayos_service::SpecError;
+use rayos_service_spec::SpecError;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ApiError {

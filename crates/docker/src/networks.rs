@@ -8,8 +8,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::failure::excerpt;
-use rayos_service::TextForm;
-use rayos_service::network::MacAddress;
+use rayos_service_spec::TextForm;
+use rayos_service_spec::network::MacAddress;
 use serde_json::{Map, Value, json};
 
 /// Each takes a search among all networks.

@@ -7,7 +7,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::excerpt;
 use rayos_base::wall_time::WallTime;
-use rayos_oci::{ExecSpec, ProcessEntry, ProcessIo, UsageSample, WindowSize};
+use rayos_init_protocol::{ExecSpec, ProcessEntry, ProcessIo, UsageSample, WindowSize};
 use serde_json::{Value, json};
 
 const STDOUT: u8 = 1;
@@ -283,7 +283,7 @@ fn cpu_json(sample: Option<&UsageSample>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_oci::ContainerUsage;
+    use rayos_init_protocol::ContainerUsage;
 
     #[test]
     fn logs_are_selected_and_framed_and_each_line_has_one_timestamp() {

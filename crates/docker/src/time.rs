@@ -3,7 +3,7 @@
 use alloc::format;
 use alloc::string::String;
 use rayos_base::wall_time::WallTime;
-pub use rayos_chunks::parse_time;
+pub use rayos_history::parse_time;
 
 /// Formats a time with all nine digits of its fraction. `None` is Go's zero time.
 pub fn rfc3339(time: Option<WallTime>) -> String {

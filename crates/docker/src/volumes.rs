@@ -4,8 +4,8 @@ use crate::ApiError;
 use alloc::format;
 use alloc::string::String;
 use rayos_base::sorted::SortedMap;
-use rayos_oci::{NetworkFileSystem, NetworkMount};
-use rayos_service::TextForm;
+use rayos_init_protocol::{NetworkFileSystem, NetworkMount};
+use rayos_service_spec::TextForm;
 
 pub const DRIVER: &str = "local";
 const OPTION_BYTES_MAX: usize = 512;

@@ -11,7 +11,7 @@
 
 use crate::{SEPARATOR, Target, messages};
 use rayos_base::digest::parse_hex;
-use rayos_service::ServiceSpec;
+use rayos_service_spec::ServiceSpec;
 
 pub struct Entry {
     pub is_accepted: bool,

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use rayos_oci::REPORT_INTERVAL_SECONDS_MAX;
+use rayos_init_protocol::REPORT_INTERVAL_SECONDS_MAX;
 use rustix::fs::OFlags;
 use rustix::time::{ClockId, clock_gettime};
 

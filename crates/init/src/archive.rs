@@ -11,7 +11,9 @@ use std::os::unix::fs::{DirEntryExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use rayos_oci::archive::{ArchiveEvent, ArchiveOperation, ArchiveSpec, ChangeKind, EntryStat};
+use rayos_init_protocol::archive::{
+    ArchiveEvent, ArchiveOperation, ArchiveSpec, ChangeKind, EntryStat,
+};
 use rustix::fs::{major, minor};
 use rustix::thread::UnshareFlags;
 use tar::{Builder, EntryType, Header};

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
-use rayos_oci::{ContainerResources, ContainerUsage};
+use rayos_init_protocol::{ContainerResources, ContainerUsage};
 use rustix::fs::{AtFlags, Mode, OFlags, mkdirat, openat, unlinkat};
 use rustix::mount::{MountFlags, mount};
 

@@ -16,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use rayos_oci::{
+use rayos_init_protocol::{
     ContainerCommand, ContainerSpec, Event, ExecSpec, NO_SUCH_FILE, NOT_IN_PATH, PERMISSION_DENIED,
     UnixUser, signal_number,
 };

@@ -15,8 +15,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use rayos_oci::archive::ROOT_DAMAGED;
-use rayos_oci::{Event, VolumeSpace};
+use rayos_init_protocol::archive::ROOT_DAMAGED;
+use rayos_init_protocol::{Event, VolumeSpace};
 use rustix::fs::{ext4_ioc_resize_fs, fstatvfs};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::thread;
 
 use anyhow::{Context, Result};
-use rayos_oci::Event;
+use rayos_init_protocol::Event;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::retry_on_intr;
 use rustix::mount::mount_bind;

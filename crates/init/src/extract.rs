@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, lchown};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use rayos_oci::archive::ExtractSpec;
+use rayos_init_protocol::archive::ExtractSpec;
 use tar::Entry;
 
 use crate::entries::{WorkBudget, kind_of, visit_entries};

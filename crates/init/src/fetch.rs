@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use rayos_oci::archive::{ArchiveEvent, FetchOperation, FetchSpec};
+use rayos_init_protocol::archive::{ArchiveEvent, FetchOperation, FetchSpec};
 use rustix::thread::UnshareFlags;
 
 use crate::archive::{DataSender, TreeWriter, look_up, stat_of};

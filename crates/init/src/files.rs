@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use rayos_oci::Event;
-use rayos_oci::files::{
+use rayos_init_protocol::Event;
+use rayos_init_protocol::files::{
     CHUNK_BYTES, ENTRIES_PER_RESPONSE, PARTIAL_SUFFIX, PathError, PathOperation, PathRequest,
     PathResponse, PathStat, StatChange,
 };

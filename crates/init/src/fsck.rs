@@ -6,8 +6,8 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use rayos_oci::Event;
-use rayos_oci::fsck::{ERRORS_CORRECTED, FsckMode, FsckProgress, OPERATIONAL_ERROR};
+use rayos_init_protocol::Event;
+use rayos_init_protocol::fsck::{ERRORS_CORRECTED, FsckMode, FsckProgress, OPERATIONAL_ERROR};
 
 use crate::disk::{BACKUP_GROUPS, BLOCK_BYTES, Disk, GROUP_BYTES};
 use crate::spawn;

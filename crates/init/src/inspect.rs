@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Read;
 
 use anyhow::Result;
-use rayos_oci::{ContainerUsage, Event, ProcessEntry, TransferredBytes, proc_field};
+use rayos_init_protocol::{ContainerUsage, Event, ProcessEntry, TransferredBytes, proc_field};
 
 use crate::container;
 use crate::stream::NodeStream;

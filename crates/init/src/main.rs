@@ -39,7 +39,7 @@ use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
-use rayos_oci::{Event, GuestRequest, HostRequest, INIT_FAILED, OPEN_FILES_MAX, VERSION};
+use rayos_init_protocol::{Event, GuestRequest, HostRequest, INIT_FAILED, OPEN_FILES_MAX, VERSION};
 use rustix::mount::{MountFlags, mount};
 use rustix::net::{SocketFlags, accept_with};
 use rustix::process::{Resource, Rlimit, setrlimit};

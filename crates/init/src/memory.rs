@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use rayos_oci::{CacheAllowance, Event, INIT_CACHE_BYTES_MAX};
+use rayos_init_protocol::{CacheAllowance, Event, INIT_CACHE_BYTES_MAX};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Advice, OFlags, fadvise};
 use rustix::io::retry_on_intr;

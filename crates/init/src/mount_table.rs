@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
-use rayos_oci::archive::{AbsentMount, ArchiveSpec};
+use rayos_init_protocol::archive::{AbsentMount, ArchiveSpec};
 
 /// The resolved targets of all mounts, outer ones first.
 #[derive(Default)]

@@ -16,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use rayos_oci::{ContainerSpec, HostPort, LanSpec, NetworkSpec};
+use rayos_init_protocol::{ContainerSpec, HostPort, LanSpec, NetworkSpec};
 use rustix::net::netdevice::name_to_index;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};

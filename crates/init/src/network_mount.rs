@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use rayos_oci::{ContainerSpec, NetworkMount};
+use rayos_init_protocol::{ContainerSpec, NetworkMount};
 use rustix::fs::CWD;
 use rustix::io::Errno;
 use rustix::mount::{

@@ -61,7 +61,10 @@ pub fn run(directory: &str) -> Result<()> {
     control("versions", "-2 -3")?;
     // No record of the last node's clients is kept, so none can reclaim a lock. This is the shortest grace period.
     control("nfsv4gracetime", "10")?;
-    control("portlist", &format!("tcp {}", rayos_oci::NFS_PORT))?;
+    control(
+        "portlist",
+        &format!("tcp {}", rayos_init_protocol::NFS_PORT),
+    )?;
     control("threads", THREAD_COUNT)?;
     println!("serving {directory}");
 

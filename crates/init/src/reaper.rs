@@ -4,7 +4,7 @@ use std::env;
 use std::process::{self, Command};
 
 use anyhow::{Context, Result};
-use rayos_oci::{SERVE_NFS_OPTION, start_failure_code};
+use rayos_init_protocol::{SERVE_NFS_OPTION, start_failure_code};
 use rustix::process::{Pid, PidfdFlags, WaitOptions, pidfd_open, wait};
 
 use crate::container::spawn_error;

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::{Context, Result, bail, ensure};
-use rayos_oci::archive::{ArchiveOperation, ArchiveSpec, RootSpec};
-use rayos_oci::{ContainerSpec, LinuxOptions, MountSpec, TmpfsMount, VIRTUAL_DEVICES};
+use rayos_init_protocol::archive::{ArchiveOperation, ArchiveSpec, RootSpec};
+use rayos_init_protocol::{ContainerSpec, LinuxOptions, MountSpec, TmpfsMount, VIRTUAL_DEVICES};
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Mode, OFlags, RenameFlags, ResolveFlags, Timespec, Timestamps,
     XattrFlags, chmod, fstat, getxattr, makedev, mkdirat, mknodat, openat, openat2, renameat_with,

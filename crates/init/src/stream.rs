@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 
 use anyhow::{Context, Result};
-use rayos_oci::{Event, GuestRequest, MESSAGE_BYTES_MAX};
+use rayos_init_protocol::{Event, GuestRequest, MESSAGE_BYTES_MAX};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::retry_on_intr;
 use rustix::net::{SendFlags, Shutdown, send, shutdown};
@@ -30,12 +30,12 @@ impl NodeStream {
     }
 
     pub fn send(&self, message: &impl Serialize) -> Result<()> {
-        Ok((&self.0).write_all(&rayos_oci::encode(message))?)
+        Ok((&self.0).write_all(&rayos_init_protocol::encode(message))?)
     }
 
     /// Sends the events in one packet.
     pub fn send_all(&self, events: &[Event]) -> Result<()> {
-        let bytes = Vec::from_iter(events.iter().flat_map(rayos_oci::encode));
+        let bytes = Vec::from_iter(events.iter().flat_map(rayos_init_protocol::encode));
         Ok((&self.0).write_all(&bytes)?)
     }
 

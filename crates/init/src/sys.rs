@@ -7,7 +7,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use rayos_oci::{LinuxOptions, Ulimit, UnixUser};
+use rayos_init_protocol::{LinuxOptions, Ulimit, UnixUser};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawDir, statat};
 use rustix::mount::{MountFlags, mount, mount_bind, mount_remount};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, listen, socket_with};
@@ -38,7 +38,7 @@ fn vsock(call: AddressCall, cid: u32) -> io::Result<OwnedFd> {
     let address = libc::sockaddr_vm {
         svm_family: libc::AF_VSOCK as u16,
         svm_reserved1: 0,
-        svm_port: rayos_oci::PORT,
+        svm_port: rayos_init_protocol::PORT,
         svm_cid: cid,
         svm_zero: [0; 4],
     };

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::Result;
-use rayos_oci::UnixUser;
+use rayos_init_protocol::UnixUser;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 

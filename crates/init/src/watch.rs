@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use rayos_oci::{Event, NetworkFaults, listening_address};
+use rayos_init_protocol::{Event, NetworkFaults, listening_address};
 use rustix::process::Pid;
 
 use crate::activity::Activity;

@@ -4,7 +4,7 @@
 //! screen, and into memory where the next boot finds it. A shorter one goes into a firmware variable.
 //! Nothing here allocates, waits for a lock or relies on what may be broken.
 
-use crate::config::{OnPanic, VERSION};
+use crate::cmdline::{OnPanic, VERSION};
 use crate::records::{CRASH_GUARD, LOG, TRACE};
 use crate::sched::{self, ThreadId};
 use core::fmt::{self, Write};

@@ -6,7 +6,7 @@
 
 use crate::api::web::limits::API_WORKERS_MAX;
 use crate::api::web::{Api, Web};
-use crate::config::ShellMode;
+use crate::cmdline::ShellMode;
 use crate::registry::{PROVIDERS, REGISTRY};
 use crate::shell::CATALOG;
 use crate::shell::session::{RemoteSession, ShellSession};

@@ -17,7 +17,7 @@ pub mod boot;
 pub mod certificates;
 pub mod clients;
 pub mod cluster;
-pub mod config;
+pub mod cmdline;
 mod encryption;
 #[cfg(target_os = "none")]
 pub mod failure;

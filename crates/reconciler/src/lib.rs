@@ -9,7 +9,7 @@
 //! ```
 //! use rayos_base::time::{Duration, Instant};
 //! use rayos_reconciler::{Exit, Lifecycle, State};
-//! use rayos_service::lifecycle::RestartPolicy;
+//! use rayos_service_spec::lifecycle::RestartPolicy;
 //!
 //! let now = Instant::ZERO;
 //! let mut lifecycle = Lifecycle::new(now);

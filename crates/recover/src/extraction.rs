@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use rayos_base::disk::BLOCK_BYTES;
 use rayos_base::failure::Failure;
 use rayos_base::report::ByteSize;
-use rayos_objects::space::RangeSet;
+use rayos_diststore::space::RangeSet;
 
 use crate::Result;
 use crate::output::{Output, at_path};

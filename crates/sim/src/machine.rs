@@ -34,7 +34,7 @@ use rayos_drivers::devices::ResetError;
 use rayos_drivers::devices::entry::{DeviceStatus, DeviceView, DevicesView, PortView, UnitView};
 use rayos_drivers::devices::health::DiskHealth;
 use rayos_drivers::pci::config::PciAddress;
-use rayos_kernel::config::{BootView, Config};
+use rayos_kernel::cmdline::{BootView, Config};
 use rayos_kernel::sched::view::{ThreadView, ThreadsView};
 use rayos_kernel::subsystem::Machine;
 use rayos_platform::arch::view::{CoreView, CpuView, FeatureView, InterruptView, InterruptsView};

@@ -2,7 +2,7 @@
 
 use rayos_base::report::Report;
 use rayos_block::schedulers::IoPolicy;
-use rayos_editor::render::{RenderMode, ReportRenderer};
+use rayos_shell::render::{RenderMode, ReportRenderer};
 use rayos_sim::schedulers::{self, Workload};
 use rayos_sim::{chaos, drill, operations, packing};
 use std::io::{self, Write};

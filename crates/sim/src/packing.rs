@@ -7,9 +7,9 @@ use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_base::{cells, columns};
-use rayos_workloads::REPLICAS_MAX;
-use rayos_workloads::placement::PlacementRequest;
-use rayos_workloads::state::{PlacementStrategy, Replica, Requirements, Resources, ScheduleState};
+use rayos_planner::REPLICAS_MAX;
+use rayos_planner::placement::PlacementRequest;
+use rayos_planner::state::{PlacementStrategy, Replica, Requirements, Resources, ScheduleState};
 use std::time::Instant;
 
 const NODE: Resources = Resources {

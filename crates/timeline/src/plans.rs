@@ -7,7 +7,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
-use rayos_workloads::state::{NodeNumber, Replica, ReplicaId, ReplicaPhase, ScheduleState};
+use rayos_planner::state::{NodeNumber, Replica, ReplicaId, ReplicaPhase, ScheduleState};
 
 struct KnownReplica {
     service: String,

@@ -6,8 +6,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
-use rayos_workloads::progress::{RolloutProgress, rollout_progress};
-use rayos_workloads::state::{Replica, ReplicaStatus, ScheduleState};
+use rayos_planner::progress::{RolloutProgress, rollout_progress};
+use rayos_planner::state::{Replica, ReplicaStatus, ScheduleState};
 
 /// A problem counts once two checks in a row have seen it, because any failover has some for a moment.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

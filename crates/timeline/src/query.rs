@@ -9,7 +9,7 @@ use core::task::{Poll, ready};
 use rayos_base::limits::REPORT_TEXT_BYTES;
 use rayos_base::report::Report;
 use rayos_base::wall_time::WallTime;
-use rayos_chunks::{Chunk, ChunkStore, Cursor, Direction, TimeRange};
+use rayos_history::{Chunk, ChunkStore, Cursor, Direction, TimeRange};
 use serde::{Deserialize, Serialize};
 
 /// So many rows fit into the cells of a report.

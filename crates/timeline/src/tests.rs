@@ -2,9 +2,9 @@
 
 use crate::*;
 use rayos_base::time::{Duration, Instant};
-use rayos_chunks::{Testbed, TimeRange};
-use rayos_workloads::planner::bound_plan;
-use rayos_workloads::state::{
+use rayos_history::{Testbed, TimeRange};
+use rayos_planner::planner::bound_plan;
+use rayos_planner::state::{
     ProbeStatus, Readiness, ReplicaCrash, ReplicaPhase, ReplicaStatus, ScheduleState,
 };
 
@@ -101,7 +101,7 @@ fn a_flood_of_failures_evicts_no_deployment() {
     let mut node = Node::new();
     node.record(NOW_NS, event(EventKind::Deployed, "deployed"));
     let mut random = rayos_base::prng::Prng::new(1);
-    let budget = node.disk.store.budget(rayos_chunks::StreamClass::Events);
+    let budget = node.disk.store.budget(rayos_history::StreamClass::Events);
     for _ in 0..budget / 200 {
         let noise = [(); 20].map(|()| format!("{:016x}", random.next_u64()));
         node.record(NOW_NS, event(EventKind::JobFailed, noise.concat()));

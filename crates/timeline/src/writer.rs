@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
-use rayos_chunks::{AppendError, ChunkStore};
+use rayos_history::{AppendError, ChunkStore};
 
 const RETENTION: Duration = Duration::from_secs(366 * 24 * 3600);
 const URGENT_FLUSH: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use rayos_base::trace::TraceEventKind;
-use rayos_kernel::config::Config;
+use rayos_kernel::cmdline::Config;
 use rayos_sim::scenario::{Scenario, SimTarget};
 use rayos_tests::book::{self, CodeBlock, Document};
 use rayos_tests::xtask_binary;
@@ -315,7 +315,7 @@ fn rows(document: &Document, heading: &str) -> Vec<Vec<String>> {
 fn the_documented_dependencies_match_the_manifests() {
     let page = Document::read("docs/contributing/dependencies.md");
     let mut problems = Vec::new();
-    let folders = ". crates/allocators crates/backup crates/compiler crates/guest crates/init crates/loader crates/sim \
+    let folders = ". crates/allocators crates/backup crates/compiler crates/test-guest crates/init crates/loader crates/sim \
         crates/fuzz crates/recover crates/symbols crates/tls xtask xtask/attest xtask/bench xtask/lint xtask/symbols xtask/verify \
         tests tests/loom";
 
@@ -371,7 +371,7 @@ fn external_crates(manifest: &str) -> BTreeSet<String> {
 fn the_documented_settings_match_the_parser() {
     let page = Document::read("docs/reference/configuration.md");
     let rows = rows(&page, "# Configuration");
-    let parser = Document::read("crates/kernel/src/config/mod.rs").text;
+    let parser = Document::read("crates/kernel/src/cmdline/mod.rs").text;
     let arms = parser
         .lines()
         .take_while(|line| *line != "impl BootView {")

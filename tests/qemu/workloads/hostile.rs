@@ -70,7 +70,7 @@ fn interpreted_programs_end_with_a_reason_and_a_handler_survives() {
 mod interop {
     use std::collections::BTreeMap;
 
-    use rayos_kernel::config::limits::NATIVE_PROGRAMS_MAX;
+    use rayos_kernel::cmdline::limits::NATIVE_PROGRAMS_MAX;
     use rayos_kernel::workloads::containers::wasm::program::WasmProgram;
     use rayos_tests::form;
     use rayos_tests::lab::containers::compile_module;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, SocketAddrV4, TcpStream, 
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_kernel::config::values::TestService;
+use rayos_kernel::cmdline::values::TestService;
 use rayos_kernel::net::services::{ChargenPattern, StreamChecksum};
 use rayos_socket::checksum::checksum;
 use rustix::io::Errno;

@@ -42,7 +42,7 @@ pub(crate) fn command(should_record: bool) -> anyhow::Result<ExitCode> {
     let mut measured = BTreeMap::new();
     let mut total = LineCounts::default();
     for name in kernel::crates() {
-        let file = files.get(&format!("rayos_{name}"));
+        let file = files.get(&format!("rayos_{}", name.replace('-', "_")));
         let file = file.with_context(|| format!("the build left no IR of rayos-{name}"))?;
         let counts = count(BufReader::new(File::open(file)?))?;
         table.add_row(row(&name, &counts, recorded.get(&name).copied()));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use rayos_base::digest::sha256;
 use rayos_base::wall_time::WallTime;
-use rayos_objects::s3::{S3Client, TLS_PORT};
+use rayos_diststore::s3::{S3Client, TLS_PORT};
 use xtask::deadline::Deadline;
 use xtask::process::{self, KillOnDrop};
 

@@ -11,7 +11,7 @@ pub const NAME: &str = "layers";
 
 /// The layers of `crates/kernel/src`, lowest first, as drawn in `docs/design/architecture.md`.
 const LAYERS: [(&str, &[&str]); 14] = [
-    ("1", &["config", "sched", "handlers"]),
+    ("1", &["cmdline", "sched", "handlers"]),
     ("2", &["subsystem"]),
     ("3", &["net", "storage", "security"]),
     ("3b", &["clients"]),
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn a_module_may_use_itself_and_lower_layers() {
-        let net = "use crate::{config::Config, sched::{jobs, park}};\nuse super::ip::Header;\n\
+        let net = "use crate::{cmdline::Config, sched::{jobs, park}};\nuse super::ip::Header;\n\
                    fn f() { crate::net::ip::run(); crate::actions!(); }\n";
         let boot = "use crate::kernel::Kernel;\nuse rayos_kernel::shell;\n";
         let macros = "macro_rules! actions { () => {} }\n";
@@ -203,7 +203,7 @@ mod tests {
     fn using_a_higher_layer_is_found_in_any_syntax() {
         for text in [
             "use crate::shell::Session;",
-            "use crate::{config::Config, shell::{self, Session}};",
+            "use crate::{cmdline::Config, shell::{self, Session}};",
             "fn f() { crate::shell::run() }",
             "use super::super::shell::Session;",
             "mod inner { use super::super::super::shell::Session; }",

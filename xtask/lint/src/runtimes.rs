@@ -89,7 +89,7 @@ mod tests {
     use super::*;
     use crate::tests::{findings, tree};
 
-    const PLANNER: &str = "crates/workloads/src/a.rs";
+    const PLANNER: &str = "crates/planner/src/a.rs";
     const QUESTIONS: [&str; 4] = [
         "fn f() { kind == RuntimeKind::Linux }",
         "use a::RuntimeKind::*;",

@@ -11,11 +11,11 @@ pub const NAME: &str = "unsafe";
 const FOLDERS: [&str; 8] = [
     "crates/allocators/src/",
     "crates/compiler/src/",
-    "crates/guest/src/arch.rs",
     "crates/init/src/sys.rs",
     "crates/loader/src/",
     "crates/platform/src/",
     "crates/sim/src/heap.rs",
+    "crates/test-guest/src/arch.rs",
     "examples/",
 ];
 

@@ -216,7 +216,7 @@ mod tests {
         let different: Vec<_> = alone.difference(&together).collect();
         assert!(
             different.is_empty(),
-            "crates/features must add the workspace's features to {different:?}"
+            "crates/workspace-hack must add the workspace's features to {different:?}"
         );
     }
 

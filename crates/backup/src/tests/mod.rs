@@ -10,7 +10,7 @@ use crate::*;
 use rayos_base::job::JobResult;
 use rayos_base::prng::Prng;
 use rayos_base::task::poll_once;
-use rayos_objects::volume::{ChangeList, ChangedExtent};
+use rayos_diststore::volume::{ChangeList, ChangedExtent};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;

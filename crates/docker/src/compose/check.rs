@@ -12,9 +12,9 @@ use alloc::format;
 use alloc::vec::Vec;
 use rayos_compose::ComposeErrors;
 use rayos_compose::model::{Located, MountSource, Project, Service};
-use rayos_oci::TmpfsMount;
-use rayos_service::SpecError;
-use rayos_service::project::ProjectName;
+use rayos_init_protocol::TmpfsMount;
+use rayos_service_spec::SpecError;
+use rayos_service_spec::project::ProjectName;
 use serde_json::Value;
 
 /// The most parts of all bodies that are parsed alone, in search of the lines of errors.

@@ -11,7 +11,7 @@ use rayos_base::time::Duration;
 use rayos_compose::model::{Located, Service};
 use rayos_compose::{ComposeErrors, parse_duration};
 use rayos_cron::{Job, JobSettings};
-use rayos_service::name::NAME_BYTES_MAX;
+use rayos_service_spec::name::NAME_BYTES_MAX;
 use serde_json::json;
 
 const RESTART_POLICY: &str = "deploy.restart_policy.";

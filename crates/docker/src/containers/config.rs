@@ -13,10 +13,10 @@ use alloc::vec::Vec;
 use core::mem::discriminant;
 use rayos_base::failure::excerpt;
 use rayos_compose::{is_default, log_bytes};
-use rayos_service::lifecycle::RestartPolicy;
-use rayos_service::options::OptionSet;
-use rayos_service::process::variable_name;
-use rayos_service::{ServiceSpec, SpecError};
+use rayos_service_spec::lifecycle::RestartPolicy;
+use rayos_service_spec::options::OptionSet;
+use rayos_service_spec::process::variable_name;
+use rayos_service_spec::{ServiceSpec, SpecError};
 use serde_json::{Value, json};
 
 const OTHER_LOG_DRIVERS: &str = "syslog journald gelf fluentd awslogs splunk gcplogs";

@@ -6,9 +6,9 @@ use alloc::string::String;
 use rayos_base::digest::Hex;
 use rayos_base::failure::excerpt;
 use rayos_base::sorted::SortedMap;
-use rayos_service::network::MetricsEndpoint;
-use rayos_service::options::OptionSet;
-use rayos_service::{ServiceSpec, SpecError, TextForm};
+use rayos_service_spec::network::MetricsEndpoint;
+use rayos_service_spec::options::OptionSet;
+use rayos_service_spec::{ServiceSpec, SpecError, TextForm};
 use serde_json::Value;
 
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";

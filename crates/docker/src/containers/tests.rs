@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{ApiError, Filters, RequestedSettings, json};
-use rayos_service::ServiceSpec;
-use rayos_service::lifecycle::RestartPolicy;
+use rayos_service_spec::ServiceSpec;
+use rayos_service_spec::lifecycle::RestartPolicy;
 use serde_json::{Value, json};
 
 fn value(text: &str) -> Value {

@@ -10,7 +10,7 @@ use rayos_backup::{
 };
 use rayos_base::job::JobResult;
 use rayos_base::task::poll_once;
-use rayos_objects::volume::ChangeList;
+use rayos_diststore::volume::ChangeList;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -2,21 +2,21 @@
 
 use crate::{Harness, accepted, messages, text};
 use rayos_base::time::{Duration, Instant};
+use rayos_diststore::catalog;
 use rayos_kernel::cluster::{fetch, kv, notary, overlays, traces};
 use rayos_kernel::workloads::containers::wasm::migration::saved::SavedContainer;
 use rayos_kernel::workloads::containers::wasm::migration::wire;
 use rayos_kernel::workloads::remote::{ContainerFrame, ContainerRequest};
 use rayos_kernel::workloads::volumes::directory::{DirectoryReply, DirectoryRequest};
-use rayos_objects::catalog;
-use rayos_peer::session::SessionPayload;
-use rayos_peer::{bulk, datagram, link, mux};
+use rayos_planner::{address, state, update};
 use rayos_proxy::gateway::message::MeshRequest;
 use rayos_proxy::gateway::registry::MeshRegistry;
 use rayos_raft::{Member, NodeId, Raft, RaftRecovery, RaftStartup};
 use rayos_redis::state::value::Hash;
 use rayos_tcp::Tcp;
+use rayos_transport::session::SessionPayload;
+use rayos_transport::{bulk, datagram, link, mux};
 use rayos_wal::LogModel;
-use rayos_workloads::{address, state, update};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("datagram", |it| {
@@ -25,10 +25,10 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         ))
     }),
     ("admission-code", |it| {
-        let probe = [rayos_peer::BEACON, it].concat();
-        let answer = rayos_peer::AdmissionCode::new([1; 16]).answer(&probe);
+        let probe = [rayos_transport::BEACON, it].concat();
+        let answer = rayos_transport::AdmissionCode::new([1; 16]).answer(&probe);
         assert!(answer.is_none(), "forged probe");
-        rayos_peer::AdmissionCode::parse(&format!("token={}", String::from_utf8_lossy(it)))
+        rayos_transport::AdmissionCode::parse(&format!("token={}", String::from_utf8_lossy(it)))
             .map(drop)
     }),
     ("content", |it| accepted(SessionPayload::parse(it))),
@@ -87,7 +87,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
     ("mesh", mesh),
     ("diststore-volume", |it| {
-        catalog::decode::<rayos_objects::volume::VolumeRecord>(it)
+        catalog::decode::<rayos_diststore::volume::VolumeRecord>(it)
             .ok()
             .map(drop)
     }),
@@ -97,7 +97,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         page.rows_from(b"o/b/k").last().map(drop)
     }),
     ("diststore-chunk", |it| {
-        rayos_objects::StampedBlocks::parse(it).map(drop)
+        rayos_diststore::StampedBlocks::parse(it).map(drop)
     }),
 ];
 
@@ -150,7 +150,7 @@ fn pbft(input: &[u8]) -> Option<()> {
 }
 
 fn diststore_peer(input: &[u8]) -> Option<()> {
-    let mut peer = rayos_objects::peer::ReplicaPeer::new(Instant::ZERO);
+    let mut peer = rayos_diststore::peer::ReplicaPeer::new(Instant::ZERO);
     accepted(
         messages(input)
             .filter_map(|it| peer.receive(it, true))
@@ -234,10 +234,10 @@ fn diststore_catalog(input: &[u8]) -> Option<()> {
     let table = table(input, "");
     for (_, record) in catalog::records_with_prefix(&table, "o/") {
         accepted(
-            catalog::decode::<rayos_objects::ObjectRecord>(record).map(|it| it.0.size_bytes()),
+            catalog::decode::<rayos_diststore::ObjectRecord>(record).map(|it| it.0.size_bytes()),
         );
     }
-    let mut space = rayos_objects::space::SpaceMap::default();
+    let mut space = rayos_diststore::space::SpaceMap::default();
     while !space.has_scanned_table() {
         space.update(&table, Some(catalog::CatalogChanges::new()));
     }
@@ -248,7 +248,7 @@ fn diststore_catalog(input: &[u8]) -> Option<()> {
             .ok()?;
     }
     accepted(space.epoch_at(1));
-    let mut map: rayos_objects::PlacementMap =
+    let mut map: rayos_diststore::PlacementMap =
         catalog::get_record(&table, catalog::MAP_FIELD).ok()??;
     map.plan_moves();
     accepted(space.largest_free())

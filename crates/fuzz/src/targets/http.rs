@@ -3,7 +3,7 @@
 use crate::{Harness, accepted, messages, text};
 use rayos_base::fixed::Queue;
 use rayos_base::span::TraceContext;
-use rayos_editor::parse::{ParsedLine, TokenBuffer};
+use rayos_diststore::s3;
 use rayos_http::http1::read_head;
 use rayos_http::message::HeadReader;
 use rayos_http::virtual_hosts::HostSet;
@@ -13,9 +13,9 @@ use rayos_http::{
 use rayos_kernel::api::web::line;
 use rayos_kernel::shell::CATALOG;
 use rayos_kernel::workloads::containers::wasm::handler::cgi;
-use rayos_objects::s3;
 use rayos_proxy::gateway::message::{MeshRequest, MeshResponse};
 use rayos_proxy::proxy_protocol::{encode_header, parse_header};
+use rayos_shell::parse::{ParsedLine, TokenBuffer};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("request", request),

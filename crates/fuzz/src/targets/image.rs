@@ -5,6 +5,8 @@ use crate::{Harness, accepted, messages, text};
 use rayos_base::crc32c::crc32c;
 use rayos_base::digest::sha256;
 use rayos_base::virtual_processor::{VcpuMode, VcpuState};
+use rayos_init_protocol::fsck::{FsckProgress, OutputSummary};
+use rayos_init_protocol::{Event, ProcessEntry, UnixUser, listening_address};
 use rayos_ip::forwarding::RoutedPacket;
 use rayos_kernel::workloads::containers::images::archive::{ArchiveIndex, TarHeader};
 use rayos_kernel::workloads::containers::images::image_name::parse_name;
@@ -14,8 +16,6 @@ use rayos_kernel::workloads::containers::images::tar::TarReader;
 use rayos_kernel::workloads::containers::images::transport;
 use rayos_kernel::workloads::containers::wasm::program::WasmProgram;
 use rayos_kernel::workloads::containers::wasm::sizing::ProgramShape;
-use rayos_oci::fsck::{FsckProgress, OutputSummary};
-use rayos_oci::{Event, ProcessEntry, UnixUser, listening_address};
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_socket::checksum::checksum;
 use rayos_vmm::devices::vsock::Vsock;
@@ -205,8 +205,10 @@ fn vsock(input: &[u8]) -> Option<()> {
         streams.extend(vsock.accept());
         streams.retain(|stream| {
             stream.read(|bytes| {
-                let _ = rayos_oci::decode::<rayos_oci::archive::ArchiveEvent>(bytes);
-                rayos_oci::decode::<Event>(bytes)
+                let _ = rayos_init_protocol::decode::<rayos_init_protocol::archive::ArchiveEvent>(
+                    bytes,
+                );
+                rayos_init_protocol::decode::<Event>(bytes)
                     .iter()
                     .flatten()
                     .map(|it| it.1)

@@ -14,7 +14,7 @@ use rayos_ip::forwarding::{NatTuple, PacketHook, RoutedPacket};
 use rayos_ip::mdns;
 use rayos_ip::nics::Nics;
 use rayos_ip::rx::Rx;
-use rayos_kernel::config::Config;
+use rayos_kernel::cmdline::Config;
 use rayos_kernel::handlers::DeviceHandlers;
 use rayos_kernel::net::network::{Network, NetworkConfig};
 use rayos_ntp::NtpKey;

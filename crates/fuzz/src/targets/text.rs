@@ -5,20 +5,20 @@ use rayos_base::time::Instant;
 use rayos_base::wall_time::WallTime;
 use rayos_compose::{ComposeInput, NeededFiles};
 use rayos_config::ConfigFile;
-use rayos_editor::keys::KeyDecoder;
-use rayos_editor::parse::{ParsedLine, TokenBuffer};
-use rayos_editor::plain_text::PlainTextFilter;
+use rayos_diststore::s3::S3Client;
 use rayos_kernel::api::agent::{AGENT_REQUEST_BYTES_MAX, GuestAgent};
 use rayos_kernel::boot::cloud;
-use rayos_kernel::config::Config;
+use rayos_kernel::cmdline::Config;
 use rayos_kernel::subsystem::ConfigState;
 use rayos_kernel::workloads::vm;
 use rayos_monitoring::alert::rule::AlertRule;
 use rayos_notify::smtp::{SmtpEvent, SmtpSession};
 use rayos_notify::{AlertReceiver, Notification, ReceiverConfig, ReceiverSecrets};
-use rayos_objects::s3::S3Client;
-use rayos_service::ServiceSpec;
-use rayos_service::options::{CommandLine, OptionSet};
+use rayos_service_spec::ServiceSpec;
+use rayos_service_spec::options::{CommandLine, OptionSet};
+use rayos_shell::keys::KeyDecoder;
+use rayos_shell::parse::{ParsedLine, TokenBuffer};
+use rayos_shell::plain_text::PlainTextFilter;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("settings", |it| {
@@ -34,7 +34,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("yaml", |it| rayos_yaml::parse(text(it)?).ok().map(drop)),
     ("cloud-init", cloud_init),
     ("time-range", |it| {
-        accepted(rayos_chunks::TimeRange::parse(Some(text(it)?), None, 0))
+        accepted(rayos_history::TimeRange::parse(Some(text(it)?), None, 0))
     }),
     ("compose", |it| {
         // The files that it asks for follow the Compose file, starting with `.env`.

@@ -4,7 +4,7 @@
 //!
 //! Limits: `AGENT_REQUEST_BYTES_MAX`; one request per tick, and none while a response is unsent.
 
-use crate::config::VERSION;
+use crate::cmdline::VERSION;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};

@@ -23,10 +23,10 @@ use rayos_base::job::{JobOptions, JobResult};
 use rayos_base::oneshot::channel;
 use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
+use rayos_diststore::s3::S3Client;
 use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, listing};
 use rayos_http::{Fetch, PostBody};
-use rayos_objects::s3::S3Client;
 
 /// How long a request is repeated while a person waits for the answer.
 pub(super) const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(15);

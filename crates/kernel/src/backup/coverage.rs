@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use rayos_backup::{Manifest, SectionKind};
 use rayos_base::sort::IndirectSort;
-use rayos_workloads::state::{NodeNumber, decode, encode};
+use rayos_planner::state::{NodeNumber, decode, encode};
 use serde::{Deserialize, Serialize};
 
 const TABLE: &str = "backup-contents";

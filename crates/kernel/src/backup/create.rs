@@ -33,7 +33,7 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
 use rayos_config::Visibility;
-use rayos_objects::node::ObjectNode;
+use rayos_diststore::node::ObjectNode;
 
 const NEVER_SAVED: [&str; 2] = [
     "boot settings, node keys, membership, logs, the audit trail and the notary's ledger",

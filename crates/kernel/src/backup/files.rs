@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_backup::{Manifest, Repository, Result, Section, SectionKind, VolumeImage};
 use rayos_base::time::Duration;
-use rayos_oci::archive::FetchOperation;
+use rayos_init_protocol::archive::FetchOperation;
 
 /// Outlasts a reboot of the router. A read is tried twice within `FETCH_TIMEOUT`.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15 * 60);

@@ -47,7 +47,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
 use rayos_config::{Configuration, ResourceError, Schema};
 use rayos_cron::Calendar;
-use rayos_objects::node::ObjectNode;
+use rayos_diststore::node::ObjectNode;
 
 uses!(Backups: Storage, NetClients, Containers, Guests, Cluster, Database, ObjectStore);
 

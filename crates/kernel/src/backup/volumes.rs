@@ -17,8 +17,8 @@ use rayos_backup::{
 };
 use rayos_base::subject::UserId;
 use rayos_base::tenant::Tenant;
+use rayos_diststore::volume::ChangeList;
 use rayos_fat::files::{FileAction, listing};
-use rayos_objects::volume::ChangeList;
 use rayos_volumes::{
     BLOCK_BYTES, ChangeBase, RawVolume, VolumeChange, VolumeCommand, VolumeError, VolumeId,
     VolumeKind, VolumeLimits, VolumeName, VolumeOperation, VolumeOwner,

@@ -151,7 +151,7 @@ mod tests {
             description.settings.as_str(),
             "# mine\nkeymap=de\nkeymap=fr debug=1"
         );
-        let config = crate::config::Config::parse(&description.settings);
+        let config = crate::cmdline::Config::parse(&description.settings);
         assert_eq!(config.keymap, rayos_base::input::Keymap::Fr);
         let measured = [Some(description.command_line), description.ramdisk];
         let texts = ["keymap=fr debug=1", "# mine\nkeymap=de\0\0"];

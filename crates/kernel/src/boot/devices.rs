@@ -2,7 +2,7 @@
 
 use super::control;
 use super::notes::{MissingDevices, note_missing};
-use crate::config::Config;
+use crate::cmdline::Config;
 use crate::records::LOG;
 use alloc::boxed::Box;
 use alloc::sync::Arc;

@@ -4,7 +4,7 @@ use super::notes::note_missing;
 use super::screen::{self, ScreenHandle};
 use super::uefi::{FirmwareVariables, delete_panic_variable};
 use super::{cloud, power, progress};
-use crate::config::BootView;
+use crate::cmdline::BootView;
 use crate::records::{CRASH_GUARD, LOG, TRACE};
 use crate::sched;
 use crate::sched::view::ThreadsView;

@@ -10,8 +10,8 @@ use core::fmt::{self, Write};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use rayos_base::log::{Level, Record};
 use rayos_base::trace::TraceEventKind;
-use rayos_editor::render::EscapedText;
 use rayos_platform::arch::clock;
+use rayos_shell::render::EscapedText;
 
 static IS_VERBOSE: AtomicBool = AtomicBool::new(false);
 /// The number of the next record to print on each console.

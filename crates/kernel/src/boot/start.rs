@@ -7,7 +7,7 @@ use super::machine::Metal;
 use super::notes::{MissingDevices, log, note_missing};
 use super::progress::{self, stage};
 use super::{control, cores, devices, loader, power, pvh, screen, tpm, uefi, watchdog};
-use crate::config::{BootView, Config};
+use crate::cmdline::{BootView, Config};
 use crate::records::{CRASH_GUARD, LOG, TRACE};
 use crate::{failure, sched};
 use bootloader_api::BootInfo;

@@ -1,7 +1,7 @@
 //! Finds the TPM that the ACPI tables describe.
 
 use super::notes::{MissingDevices, note_missing};
-use crate::config::Config;
+use crate::cmdline::Config;
 use alloc::boxed::Box;
 use rayos_drivers::acpi::Acpi;
 use rayos_platform::memory::DeviceRegisters;

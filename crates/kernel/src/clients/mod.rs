@@ -13,7 +13,7 @@ mod subsystem;
 pub use subsystem::ENTRY;
 
 use crate::clients::limits::HTTP_FETCHES_MAX;
-use crate::config::BootView;
+use crate::cmdline::BootView;
 use crate::net::Network;
 use crate::security::Security;
 use crate::storage::Storage;

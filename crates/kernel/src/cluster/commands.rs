@@ -5,7 +5,7 @@ use super::{Cluster, Lookup};
 use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
-use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PORT};
+use rayos_transport::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PORT};
 
 const NODE: ArgumentKind = ArgumentKind::Number { min: 1, max: 254 };
 

@@ -6,7 +6,7 @@ use rayos_base::fixed::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::{CLUSTER_ECHOES_MAX, ClusterChannel, ClusterSendError, ClusterTransport};
+use rayos_transport::{CLUSTER_ECHOES_MAX, ClusterChannel, ClusterSendError, ClusterTransport};
 
 /// The timeout of an echo request. The transport allows one second for delivering the request, and one for the reply.
 pub(super) const ECHO_TIMEOUT: Duration = Duration::from_secs(2);

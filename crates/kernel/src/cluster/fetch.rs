@@ -14,7 +14,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hasher};
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::bulk::{BulkError, BulkService, BulkStreamId, BulkStreams};
+use rayos_transport::bulk::{BulkError, BulkService, BulkStreamId, BulkStreams};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use alloc::rc::Rc;
 use alloc::vec::Vec;
-use rayos_peer::bulk::{BulkStreamId, BulkStreams};
+use rayos_transport::bulk::{BulkStreamId, BulkStreams};
 
 /// A cancelled task cannot end its stream itself.
 #[derive(Default)]

@@ -8,8 +8,8 @@ use rayos_base::oneshot::Sender;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_ip::udp::UdpSocket;
-use rayos_peer::{CLUSTER_PORT, JoinHandshake, JoinOutcome};
 use rayos_socket::packet::Endpoint;
+use rayos_transport::{CLUSTER_PORT, JoinHandshake, JoinOutcome};
 
 pub(super) struct JoinClient {
     joiner: JoinHandshake,

@@ -5,11 +5,11 @@ use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use rayos_base::log::Level;
 use rayos_base::time::Duration;
-use rayos_peer::bulk::BulkStreams;
-use rayos_peer::link::DataLinks;
-use rayos_peer::{CLUSTER_PORT, ClusterTransport};
 use rayos_socket::stream::Streams;
 use rayos_tcp::ServicePorts;
+use rayos_transport::bulk::BulkStreams;
+use rayos_transport::link::DataLinks;
+use rayos_transport::{CLUSTER_PORT, ClusterTransport};
 
 /// How long a new connection may be silent.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);

@@ -23,14 +23,14 @@ use crate::net::Network;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, SubsystemEntry, uses};
 use alloc::boxed::Box;
-use rayos_peer::bulk;
+use rayos_transport::bulk;
 
 uses!(Cluster: Network);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
     controllers: &[subsystem::CONTROLLER],
-    limits: &[rayos_peer::LIMITS, traces::LIMITS, bulk::LIMITS],
+    limits: &[rayos_transport::LIMITS, traces::LIMITS, bulk::LIMITS],
     ..SubsystemEntry::with_constructor(|cx| Box::new(Cluster::new(cx)))
 };
 

@@ -19,9 +19,9 @@ use rayos_base::time::{Duration, Instant};
 use rayos_fabric::containers::TunnelPeer;
 use rayos_fabric::queues::PORT_QUEUES;
 use rayos_fabric::tunnel::{CIPHER_TRAILER_BYTES, OverlayHost, TunnelCipher};
-use rayos_peer::ClusterChannel;
-use rayos_peer::cipher::{self, Key, TAG_BYTES};
-use rayos_peer::session::ReplayWindow;
+use rayos_transport::ClusterChannel;
+use rayos_transport::cipher::{self, Key, TAG_BYTES};
+use rayos_transport::session::ReplayWindow;
 use serde::{Deserialize, Serialize};
 
 uses!(Overlays: Network, Cluster);

@@ -20,9 +20,9 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_config::Configuration;
-use rayos_objects::DISTSTORE_SHARDS;
-use rayos_objects::node::ObjectNode;
-use rayos_peer::{ClusterKeyring, ClusterSendError, PeerAuth, RotationReason};
+use rayos_diststore::DISTSTORE_SHARDS;
+use rayos_diststore::node::ObjectNode;
+use rayos_transport::{ClusterKeyring, ClusterSendError, PeerAuth, RotationReason};
 
 uses!(Rescue: Cluster, Database, Notary, ObjectStore);
 

@@ -11,11 +11,11 @@ use core::net::IpAddr;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::Instant;
 use rayos_ip::udp::UdpSocket;
-use rayos_peer::{
+use rayos_socket::packet::Endpoint;
+use rayos_transport::{
     AdmissionCode, BEACON, BEACON_INTERVAL, BlankNodes, CLUSTER_PORT, CodeProbe, JoinHandshake,
     JoinOutcome,
 };
-use rayos_socket::packet::Endpoint;
 
 pub(super) struct Standby {
     pub socket: UdpSocket,

@@ -1,7 +1,7 @@
 //! Streams of typed messages to a service of a node, which may be this one.
 //!
 //! A stream begins with the service's number and a request, which a task on that node serves. The node that opens it has
-//! authorised the request. All streams that one node opens to another share one bulk stream (`rayos_peer::mux`).
+//! authorised the request. All streams that one node opens to another share one bulk stream (`rayos_transport::mux`).
 //!
 //! Limits: a stream belongs to a command or a connection, and those count towards their user's share. So a handler
 //! that only reads must end when its stream is closed.
@@ -18,10 +18,10 @@ use rayos_base::report::Report;
 use rayos_base::sort::IndirectSort;
 use rayos_base::task::LocalBoxFuture;
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::PeerState;
-use rayos_peer::bulk::{BulkService, BulkStreamId, BulkStreams};
-use rayos_peer::mux::{Multiplexer, MuxActivity, MuxError, MuxStream};
-use rayos_workloads::state::{NodeNumber, decode, encode};
+use rayos_planner::state::{NodeNumber, decode, encode};
+use rayos_transport::PeerState;
+use rayos_transport::bulk::{BulkService, BulkStreamId, BulkStreams};
+use rayos_transport::mux::{Multiplexer, MuxActivity, MuxError, MuxStream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -27,15 +27,15 @@ use rayos_base::time::{Duration, Instant};
 use rayos_config::Schema;
 use rayos_ip::stack::Stack;
 use rayos_ip::udp::UdpSocket;
-use rayos_peer::bulk::BulkStreams;
-use rayos_peer::link::DataLinks;
-use rayos_peer::{
+use rayos_socket::stream::Streams;
+use rayos_tcp::segment::SendError;
+use rayos_transport::bulk::BulkStreams;
+use rayos_transport::link::DataLinks;
+use rayos_transport::{
     AdmissionCode, BEACON, BlankNodes, CLUSTER_PORT, ClusterChannel, ClusterKeyring,
     ClusterPeerStatus, ClusterSendError, ClusterTransport, JoinHandshake, JoinOutcome, JoinToken,
     Key, LanAddresses, PeerState, TransportConfig,
 };
-use rayos_socket::stream::Streams;
-use rayos_tcp::segment::SendError;
 
 pub(super) const CONTROLLER: Controller = Controller {
     kinds: &[Schema::of::<ClusterKeyring>()],

@@ -3,7 +3,7 @@
 //! An update is sealed for by the kernel before it, so `PCRS` and `slot_secret` are part of the disk's format.
 
 use super::Lookup;
-use crate::config::Config;
+use crate::cmdline::Config;
 use crate::security::measured::boot::RootOfTrust;
 use crate::security::measured::request::TpmRequest;
 use crate::security::{Security, request_tpm};

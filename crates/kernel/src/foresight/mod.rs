@@ -12,7 +12,7 @@ pub(crate) mod recover;
 use self::predict::history::HistoryReader;
 use self::recover::Recovery;
 use crate::clients::NetClients;
-use crate::config::foresight::ReservePolicy;
+use crate::cmdline::foresight::ReservePolicy;
 use crate::mesh::gateway::Mesh;
 use crate::net::network::Network;
 use crate::observe::archive::MetricArchiver;

@@ -30,7 +30,7 @@ use rayos_base::time::Instant;
 use rayos_base::token::redacted;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_drivers::limits::INPUT_TENANT_EVENTS_MAX;
-use rayos_editor::parse::redact_environment;
+use rayos_shell::parse::redact_environment;
 
 pub struct DeviceHandlers {
     tenants: SparseTable<TenantState>,

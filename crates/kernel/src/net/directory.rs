@@ -5,10 +5,10 @@ use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
+use rayos_planner::peers::PeerScope;
+use rayos_planner::state::PROXY_PORTS;
+use rayos_planner::virtual_address::{AddressBlock, service_address};
 use rayos_socket::packet::{EPHEMERAL_PORT_FIRST, Endpoint};
-use rayos_workloads::peers::PeerScope;
-use rayos_workloads::state::PROXY_PORTS;
-use rayos_workloads::virtual_address::{AddressBlock, service_address};
 
 /// How long a connection to a container may wait for its first byte.
 pub(crate) const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);

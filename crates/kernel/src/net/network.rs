@@ -11,7 +11,7 @@ use super::netio::pool::FabricPool;
 use super::quic_sockets::QuicSockets;
 use super::services::TestServiceHost;
 use super::tls::Tls;
-use crate::config::values::{TestService, TestServiceSet};
+use crate::cmdline::values::{TestService, TestServiceSet};
 use crate::handlers::DeviceHandlers;
 use alloc::boxed::Box;
 use alloc::rc::Rc;

@@ -2,7 +2,7 @@
 
 use super::Lookup;
 use super::network::Network;
-use crate::config::values::TestServiceSet;
+use crate::cmdline::values::TestServiceSet;
 use crate::subsystem::{Controller, KernelContext};
 use alloc::string::String;
 use alloc::vec::Vec;

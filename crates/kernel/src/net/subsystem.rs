@@ -1,7 +1,7 @@
 //! The network's `Subsystem` implementation and registry entry.
 
 use super::network::{Network, NetworkConfig};
-use crate::config::capacity::Capacity;
+use crate::cmdline::capacity::Capacity;
 use crate::subsystem::{ConfigDisk, KernelContext, SavedSettings, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;

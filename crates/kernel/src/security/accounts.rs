@@ -9,7 +9,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::digest::{Hex, sha256};
 use rayos_config::{Configuration, Schema};
-use rayos_objects::s3::{AccessKey, AccessKeys};
+use rayos_diststore::s3::{AccessKey, AccessKeys};
 use rayos_redis::acl::{StoreUser, StoreUsers};
 
 pub(super) const CONTROLLER: Controller = Controller {

@@ -11,8 +11,8 @@ use rayos_base::capability::{
 };
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
-use rayos_editor::parse::redact_environment;
 use rayos_policy::{Decision, Effect, Name, Object, Verb};
+use rayos_shell::parse::redact_environment;
 
 /// A command to authorise.
 pub struct GateRequest<'a> {

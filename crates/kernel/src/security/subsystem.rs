@@ -27,9 +27,9 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::token::Secret;
 use rayos_base::tpm::TpmPort;
 use rayos_base::verdict::Verdict;
-use rayos_editor::parse::redact_environment;
 use rayos_policy::limits::POLICY_NAME_MAX;
 use rayos_policy::{Effect, command_name};
+use rayos_shell::parse::redact_environment;
 use rayos_tpm::client::TpmError;
 use rayos_tpm::event_log::{MeasureError, MeasuredPhase, Measurement};
 

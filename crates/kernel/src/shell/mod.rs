@@ -1,6 +1,6 @@
 //! The shell: sessions, the command table, and command dispatch.
 //!
-//! Line editing, parsing, paging and report rendering are in `rayos_editor`.
+//! Line editing, parsing, paging and report rendering are in `rayos_shell`.
 
 mod arguments;
 pub mod catalog;

@@ -13,7 +13,7 @@ use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
-use rayos_chunks::{
+use rayos_history::{
     Chunk, ChunkIoError, ChunkIoResult, ChunkOperation, ChunkStore, Cursor, PoolSpace, VOLUME_BYTES,
 };
 use rayos_volumes::{

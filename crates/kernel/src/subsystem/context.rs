@@ -15,8 +15,8 @@ use super::{
     CommandRoute, ConfigState, Login, Providers, Registered, SavedSettings, Subsystem,
     SubsystemEntry, Task,
 };
-use crate::config::BootView;
-use crate::config::capacity::Capacity;
+use crate::cmdline::BootView;
+use crate::cmdline::capacity::Capacity;
 use crate::handlers::DeviceHandlers;
 use crate::sched::view::ThreadsView;
 use alloc::boxed::Box;
@@ -49,8 +49,8 @@ const CORE_LIMITS: &[&[Limit]] = &[
     rayos_platform::limits::LIMITS,
     rayos_drivers::limits::LIMITS,
     rayos_console::limits::LIMITS,
-    rayos_editor::limits::LIMITS,
-    crate::config::limits::LIMITS,
+    rayos_shell::limits::LIMITS,
+    crate::cmdline::limits::LIMITS,
     crate::handlers::limits::LIMITS,
     super::user_commands::LIMITS,
 ];

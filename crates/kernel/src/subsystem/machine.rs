@@ -1,6 +1,6 @@
 //! The machine as subsystems see it: bare metal, or a simulated one.
 
-use crate::config::{BootView, ShellMode};
+use crate::cmdline::{BootView, ShellMode};
 use crate::sched::view::ThreadsView;
 use alloc::boxed::Box;
 use alloc::vec::Vec;

@@ -1,7 +1,7 @@
 //! The usage of the kernel's bounded resources.
 
 use super::KernelContext;
-use crate::config::limits::CONFIG_PROBLEMS_MAX;
+use crate::cmdline::limits::CONFIG_PROBLEMS_MAX;
 use alloc::vec::Vec;
 use rayos_base::limits::{
     COMMAND_LINE_MAX, CONSOLES_MAX, CORES_MAX, DISKS_MAX, LOG_RECORDS_MAX, THREADS_MAX,

@@ -2,7 +2,7 @@
 
 use super::checks::{Check, CheckResult, MachineState};
 use super::{Lookup, System, device_report, hardware_test, stick};
-use crate::config::VERSION;
+use crate::cmdline::VERSION;
 use crate::net::network::Network;
 use crate::observe::commands::log::{text_line, visit};
 use crate::storage::Storage;

@@ -3,7 +3,7 @@
 //! The report is meant to be published, so it has no serial numbers, network addresses or settings.
 
 use super::Lookup;
-use crate::config::VERSION;
+use crate::cmdline::VERSION;
 use crate::security::Security;
 use crate::storage::commands::files::write_file;
 use crate::subsystem::*;

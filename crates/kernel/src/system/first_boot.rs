@@ -3,7 +3,7 @@
 //! Invariant: a cluster takes such a file once, so a node that boots from an old stick cannot bring back a removed user.
 
 use super::Lookup;
-use crate::config::FirstBootFile;
+use crate::cmdline::FirstBootFile;
 use crate::storage::{Storage, boot_volume};
 use crate::subsystem::*;
 use rayos_base::digest::sha256;

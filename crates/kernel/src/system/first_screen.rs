@@ -9,7 +9,7 @@ use crate::subsystem::KernelContext;
 use alloc::string::{String, ToString};
 use core::fmt;
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::AdmissionCode;
+use rayos_transport::AdmissionCode;
 
 /// How long the checks wait for the network, so that they show no remedy for a link that is still being negotiated.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(12);

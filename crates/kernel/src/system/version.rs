@@ -1,6 +1,6 @@
 //! `version`: the version and how the kernel was built.
 
-use crate::config::VERSION;
+use crate::cmdline::VERSION;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 

@@ -18,8 +18,8 @@ use rayos_base::machine::PowerAction;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
-use rayos_peer::PeerState;
 use rayos_socket::address::network_of;
+use rayos_transport::PeerState;
 
 /// How long a response against an address stays in force. It expires because the address may be reassigned, or the
 /// detection may be wrong.

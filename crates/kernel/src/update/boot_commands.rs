@@ -4,7 +4,7 @@ use super::commands::IN_PROGRESS;
 use super::settings::{NOT_INSTALLED, ON_TRIAL, StoredSettings};
 use super::slot::{Slots, find_area};
 use super::{Lookup, Updates};
-use crate::config::Config;
+use crate::cmdline::Config;
 use crate::encryption::sealing;
 use crate::storage::Storage;
 use crate::subsystem::*;

@@ -13,8 +13,8 @@ use alloc::string::String;
 use rayos_base::digest::Hex;
 use rayos_base::report::Report;
 use rayos_boot::{BootState, TrialState, UpdatePackage};
-use rayos_workloads::state::NodeNumber;
-use rayos_workloads::update::{ClusterUpdate, NodeProgress, TurnStage, UpdateDecision};
+use rayos_planner::state::NodeNumber;
+use rayos_planner::update::{ClusterUpdate, NodeProgress, TurnStage, UpdateDecision};
 
 const FILE: Argument = required("FILE", ArgumentKind::Text);
 const FORCE: Argument = flag("--force");

@@ -36,7 +36,7 @@ use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 use rayos_boot::TrialState;
-use rayos_workloads::update::{NodeProgress, TurnStage, UpdateDecision};
+use rayos_planner::update::{NodeProgress, TurnStage, UpdateDecision};
 
 uses!(Updates: Storage, Network, Cluster, Database, ObjectStore, Scheduler);
 

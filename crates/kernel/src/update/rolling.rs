@@ -1,6 +1,6 @@
 //! This node's part in an update of the cluster.
 //!
-//! `rayos_workloads::update` has the rules.
+//! `rayos_planner::update` has the rules.
 
 use super::slot::{Slots, find_area};
 use super::{Lookup, RunningKernel, TASK_TIMEOUT, Updates, log, reboot};
@@ -24,11 +24,11 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_boot::{BootState, TrialState, UpdatePackage};
-use rayos_objects::DISTSTORE_SHARDS;
-use rayos_objects::node::ReplicaState;
-use rayos_peer::bulk::BulkService;
-use rayos_workloads::state::{self, NodeNumber};
-use rayos_workloads::update::{ClusterUpdate, SlotState, TurnStage, UpdateStep, UpdateView};
+use rayos_diststore::DISTSTORE_SHARDS;
+use rayos_diststore::node::ReplicaState;
+use rayos_planner::state::{self, NodeNumber};
+use rayos_planner::update::{ClusterUpdate, SlotState, TurnStage, UpdateStep, UpdateView};
+use rayos_transport::bulk::BulkService;
 
 /// Besides `RECORD`, the table has a field for each node, which says what that node is waiting for.
 const TABLE: &str = "cluster-update";

@@ -3,7 +3,7 @@
 use crate::storage::bundle;
 use crate::subsystem::KernelContext;
 use rayos_config::{Claim, Configuration, ResourceKey};
-use rayos_service::runtime::RuntimeKind;
+use rayos_service_spec::runtime::RuntimeKind;
 
 /// An amount of each resource that workloads compete for. Tenant numbers are limited too, but need no field, because
 /// each container and each virtual machine takes exactly one.

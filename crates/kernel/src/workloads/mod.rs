@@ -29,4 +29,4 @@ pub(crate) mod support_files;
 pub mod vm;
 pub mod volumes;
 
-pub(crate) use rayos_service::name;
+pub(crate) use rayos_service_spec::name;

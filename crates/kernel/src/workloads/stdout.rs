@@ -10,8 +10,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::heap::{RESERVE_BYTES, can_allocate};
-use rayos_editor::plain_text::PlainTextFilter;
 use rayos_monitoring::logs::{LogHandle, LogOrigin, RecordKind};
+use rayos_shell::plain_text::PlainTextFilter;
 
 /// The output that is retained, which is enough for a few hundred lines.
 const RETAINED_BYTES: usize = 16 << 10;

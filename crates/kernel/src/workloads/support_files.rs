@@ -2,7 +2,7 @@
 
 use super::loading::{code_bytes_max, read_file, run_job};
 use crate::clients::{NetClients, report};
-use crate::config::CompileService;
+use crate::cmdline::CompileService;
 use crate::net::network::Network;
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::{Storage, boot_volume, bundle};
@@ -15,8 +15,8 @@ use rayos_base::digest::{Digest, HashedBytes, Hasher};
 use rayos_base::time::Duration;
 use rayos_block::region::DiskRegion;
 use rayos_boot::{BundledFile, CodeSignature};
-use rayos_editor::plain_text::PlainTextFilter;
 use rayos_http::{Fetch, PostBody, Url};
+use rayos_shell::plain_text::PlainTextFilter;
 
 uses!(NetClients: Storage, Network);
 

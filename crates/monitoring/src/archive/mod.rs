@@ -30,7 +30,7 @@ use rayos_base::metric::Usage;
 use rayos_base::sorted::SortedMap;
 use rayos_base::task::LocalBoxFuture;
 use rayos_base::time::Instant;
-use rayos_chunks::{Chunk, ChunkStore, Cursor, TimeRange};
+use rayos_history::{Chunk, ChunkStore, Cursor, TimeRange};
 use row::Row;
 use summary::Interval;
 

@@ -14,7 +14,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::Duration;
-use rayos_chunks::{Chunk, Cursor, Direction, TimeRange};
+use rayos_history::{Chunk, Cursor, Direction, TimeRange};
 use serde::{Deserialize, Serialize};
 
 const POINTS_MAX: u64 = 500;

@@ -10,7 +10,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use rayos_base::codec::WireReader;
 use rayos_base::sorted::SortedMap;
-use rayos_chunks::{CHUNK_BYTES_MAX, Chunk, TimeRange};
+use rayos_history::{CHUNK_BYTES_MAX, Chunk, TimeRange};
 
 const VERSION: u8 = 1;
 const SUBJECT_BYTES_MAX: usize = 48;

@@ -1,7 +1,7 @@
 //! The samples of one series during one step, and how they are merged.
 
 use super::{Metric, NANOS_PER_SEC};
-use rayos_chunks::TimeRange;
+use rayos_history::TimeRange;
 
 /// A summary knows in which of this many slices of its interval the series was measured.
 const SLICES: u64 = 60;

@@ -5,7 +5,7 @@ use rayos_base::prng::Prng;
 use rayos_base::report::Report;
 use rayos_base::task::poll_once;
 use rayos_base::time::Duration;
-use rayos_chunks::{StreamClass, Testbed};
+use rayos_history::{StreamClass, Testbed};
 
 /// A midnight in 2030.
 const START: u64 = 22_000 * DAY;

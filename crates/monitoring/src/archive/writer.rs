@@ -9,7 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
-use rayos_chunks::{Chunk, ChunkStore, Cursor, Direction, StreamClass, TimeRange};
+use rayos_history::{Chunk, ChunkStore, Cursor, Direction, StreamClass, TimeRange};
 
 /// A flush rewrites several blocks of each group, however little is new. So more groups are flushed less often.
 const FLUSH_SECS_PER_GROUP: u64 = 90;

@@ -8,7 +8,7 @@ use super::record::LogLine;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::limits::REPORT_TEXT_BYTES;
-use rayos_chunks::TimeRange;
+use rayos_history::TimeRange;
 
 const PAGE_BYTES: usize = REPORT_TEXT_BYTES - (4 << 10);
 /// A report shows a tab or an invalid byte as at most this many bytes.

@@ -4,7 +4,7 @@ use super::record::{LogOrigin, RecordKind};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_chunks::{ChunkStore, StreamInfo, TimeRange};
+use rayos_history::{ChunkStore, StreamInfo, TimeRange};
 use serde::{Deserialize, Serialize};
 
 /// `project` is empty outside of projects.

@@ -10,7 +10,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::Range;
 use core::task::{Poll, ready};
-use rayos_chunks::{Chunk, ChunkStore, Cursor, Direction, StreamInfo, TimeRange};
+use rayos_history::{Chunk, ChunkStore, Cursor, Direction, StreamInfo, TimeRange};
 use serde::{Deserialize, Serialize};
 
 pub(super) const POLL_BYTES: u64 = 128 << 10;

@@ -3,7 +3,7 @@
 use super::reader::POLL_BYTES;
 use super::*;
 use rayos_base::time::{Duration, Instant};
-use rayos_chunks::{CHUNK_BYTES_MAX, Testbed};
+use rayos_history::{CHUNK_BYTES_MAX, Testbed};
 
 const HOUR_NS: u64 = 3_600_000_000_000;
 const TICK: Duration = Duration::from_millis(10);

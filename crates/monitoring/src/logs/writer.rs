@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use core::cell::RefCell;
 use rayos_base::heap::{RESERVE_BYTES, can_allocate};
 use rayos_base::time::{Duration, Instant};
-use rayos_chunks::{ChunkStore, TimeRange};
+use rayos_history::{ChunkStore, TimeRange};
 
 /// A chunk is sealed once it has this size.
 const CHUNK_BYTES: usize = 16 << 10;

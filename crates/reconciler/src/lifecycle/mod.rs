@@ -31,8 +31,8 @@ use core::mem::replace;
 use core::ops::RangeInclusive;
 use rayos_base::fixed::Text;
 use rayos_base::time::{Duration, Instant};
-use rayos_service::lifecycle::RestartPolicy;
-use rayos_workloads::run::{RunState, RunStatus, StopOptions};
+use rayos_planner::run::{RunState, RunStatus, StopOptions};
+use rayos_service_spec::lifecycle::RestartPolicy;
 use serde::{Deserialize, Serialize};
 
 pub const NOT_RUNNING: &str = "the container is not running";

@@ -3,7 +3,7 @@ use super::*;
 use Event::*;
 use RestartPolicy::{Always, Never, OnFailure, OnNodeFailure};
 use core::num::NonZeroU32;
-use rayos_service::runtime::RuntimeKind::{Linux, Wasm};
+use rayos_service_spec::runtime::RuntimeKind::{Linux, Wasm};
 
 #[derive(Clone, Copy, Debug)]
 enum Event {

@@ -17,12 +17,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
-use rayos_service::ServiceSpec;
-use rayos_workloads::dependency::{awaited_on_resume, awaited_service, is_on_late_node};
-use rayos_workloads::lease::{NodeLeases, ReplicaAction};
-use rayos_workloads::retained::{RetainedReplica, RunAction};
-use rayos_workloads::run::StopOptions;
-use rayos_workloads::state::{Binding, NodeNumber, Replica, ScheduleState, replica_name};
+use rayos_planner::dependency::{awaited_on_resume, awaited_service, is_on_late_node};
+use rayos_planner::lease::{NodeLeases, ReplicaAction};
+use rayos_planner::retained::{RetainedReplica, RunAction};
+use rayos_planner::run::StopOptions;
+use rayos_planner::state::{Binding, NodeNumber, Replica, ScheduleState, replica_name};
+use rayos_service_spec::ServiceSpec;
 
 /// The minimum time for which a replica keeps serving after the plan has removed it. Other nodes may still send it
 /// requests until they have seen that plan.

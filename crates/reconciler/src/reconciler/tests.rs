@@ -4,12 +4,12 @@ use super::*;
 use crate::Exit;
 use Event::*;
 use Kind::*;
-use rayos_service::lifecycle::{Dependency, DependencyCondition, RestartPolicy};
-use rayos_service::mounts::VolumeMount;
-use rayos_service::network::PublishedPort;
-use rayos_service::project::ProjectName;
-use rayos_workloads::dependency::{ComposeContainer, resume_order};
-use rayos_workloads::state::{PlannedMigration, ReplicaPhase, Service, ServiceTemplate};
+use rayos_planner::dependency::{ComposeContainer, resume_order};
+use rayos_planner::state::{PlannedMigration, ReplicaPhase, Service, ServiceTemplate};
+use rayos_service_spec::lifecycle::{Dependency, DependencyCondition, RestartPolicy};
+use rayos_service_spec::mounts::VolumeMount;
+use rayos_service_spec::network::PublishedPort;
+use rayos_service_spec::project::ProjectName;
 
 const PASSES_MAX: usize = 8;
 
@@ -549,7 +549,7 @@ fn a_successor_waits_for_a_predecessor_with_which_it_shares_something() {
         is_udp: false,
     }];
     volume.mounts.volumes = Vec::from_iter(VolumeMount::parse("data:/data"));
-    pod.placement.pod = rayos_service::name::parse("shop");
+    pod.placement.pod = rayos_service_spec::name::parse("shop");
     project.project = ProjectName::parse("shop");
 
     let waits = ("retire create stop enable", "remove start");

@@ -18,7 +18,7 @@ use rayos_base::digest::{Digest, sha256};
 use rayos_base::job::JobResult;
 use rayos_base::verdict::Verdict;
 use rayos_base::wall_time::WallTime;
-use rayos_objects::s3::S3Client;
+use rayos_diststore::s3::S3Client;
 
 use super::http::{HttpClient, unix_secs};
 use crate::Result;

@@ -17,7 +17,7 @@ use rayos_base::failure::Failure;
 use rayos_base::report::ByteSize;
 use rayos_base::task::poll_once;
 use rayos_base::wall_time::WallTime;
-use rayos_objects::space::RangeSet;
+use rayos_diststore::space::RangeSet;
 use rayos_volumes::VolumeKind;
 
 use crate::Result;

@@ -20,7 +20,7 @@ use rayos_backup::{
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::job::JobResult;
 use rayos_base::prng::Prng;
-use rayos_objects::volume::ChangeList;
+use rayos_diststore::volume::ChangeList;
 use rayos_testkit::scratch::ScratchDir;
 use rayos_tls::{Alpn, Authority, Config, Provider, Role, TlsBuffers, TrustedRoots};
 

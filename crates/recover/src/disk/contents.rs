@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rayos_objects::PlacementMap;
-use rayos_objects::catalog::{CatalogTable, MAP_FIELD, decode, get_record, records_with_prefix};
-use rayos_objects::map::ShardMember;
-use rayos_objects::volume::{ReplicaState, VOLUME_BYTES_MAX, VOLUME_FOLDER, VolumeRecord};
+use rayos_diststore::PlacementMap;
+use rayos_diststore::catalog::{CatalogTable, MAP_FIELD, decode, get_record, records_with_prefix};
+use rayos_diststore::map::ShardMember;
+use rayos_diststore::volume::{ReplicaState, VOLUME_BYTES_MAX, VOLUME_FOLDER, VolumeRecord};
 use rayos_volumes::{VolumeKind, VolumeName, VolumeOwner, Volumes};
 
 use crate::Result;

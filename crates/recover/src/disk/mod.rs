@@ -10,7 +10,7 @@ mod store;
 use std::path::Path;
 
 use rayos_base::report::ByteSize;
-use rayos_objects::CATALOG_TABLE;
+use rayos_diststore::CATALOG_TABLE;
 use rayos_volumes::BLOCK_BYTES;
 
 use crate::Result;

@@ -10,7 +10,7 @@ use super::share::{self, ShareClient};
 use super::vcpu::Cpu;
 use super::vsock::StreamId;
 use super::{Action, Observation};
-use rayos_oci::{
+use rayos_init_protocol::{
     ContainerCommand, ContainerResources, ContainerSpec, ContainerUsage, Event, NFS_PORT,
     NetworkFaults, SIGKILL, SIGTERM, signal_exit_code,
 };

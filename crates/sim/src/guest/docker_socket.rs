@@ -1,7 +1,7 @@
 //! A container's Docker socket, and its HTTP clients. This follows `crates/init/src/docker_socket.rs`.
 
 use super::vsock::{Stream, StreamId, Vsock};
-use rayos_oci::Event;
+use rayos_init_protocol::Event;
 use serde::{Deserialize, Serialize};
 
 pub(super) const STATUS_OK: u16 = 200;

@@ -10,7 +10,7 @@ use super::script::IMAGE_RECORD;
 use super::vcpu::{Cpu, Instruction};
 use super::vsock::{StreamId, Vsock};
 use rayos_base::prng::Prng;
-use rayos_oci::{CacheAllowance, Event, GuestRequest, HostRequest, VERSION};
+use rayos_init_protocol::{CacheAllowance, Event, GuestRequest, HostRequest, VERSION};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;

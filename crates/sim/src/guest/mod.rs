@@ -25,8 +25,8 @@ pub(crate) use share::NasFiles;
 pub(crate) use vcpu::{SimVcpu, VcpuClock};
 
 use rayos_base::digest::{Hex, sha256};
+use rayos_init_protocol::RUNTIME_SIGNATURE;
 use rayos_kernel::workloads::containers::images::archive::{HEADER_BYTES, TarHeader};
-use rayos_oci::RUNTIME_SIGNATURE;
 use serde_json::json;
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -6,7 +6,7 @@
 use super::tcp::{Connection, TcpState, reset_for};
 use super::vcpu::Cpu;
 use super::virtio::{Device, Queue};
-use rayos_oci::NetworkSpec;
+use rayos_init_protocol::NetworkSpec;
 use rayos_vmm::devices::VmDeviceKind;
 use serde::{Deserialize, Serialize};
 use smoltcp::phy::ChecksumCapabilities;

@@ -8,7 +8,7 @@
 
 use super::docker_socket::request_text;
 use super::{FILES_MAX, Record};
-use rayos_oci::{NO_SUCH_FILE, SERVE_NFS_OPTION};
+use rayos_init_protocol::{NO_SUCH_FILE, SERVE_NFS_OPTION};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use super::network::{Namespace, SocketId};
 use super::tcp::TcpState;
 use super::vcpu::Cpu;
 use super::vsock::take_message;
-use rayos_oci::{NFS_PORT, encode};
+use rayos_init_protocol::{NFS_PORT, encode};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};

@@ -121,7 +121,10 @@ impl Cpu<'_> {
 
         init.step(self);
 
-        self.execute(Instruction::Store(STATE_ADDRESS, rayos_oci::encode(&init)));
+        self.execute(Instruction::Store(
+            STATE_ADDRESS,
+            rayos_init_protocol::encode(&init),
+        ));
         self.set_timer(self.wake_at.unwrap_or_default());
         Some(())
     }

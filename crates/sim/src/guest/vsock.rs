@@ -2,7 +2,7 @@
 
 use super::vcpu::Cpu;
 use super::virtio::{BUFFER_BYTES, Device, Queue};
-use rayos_oci::{PORT, decode_within, encode};
+use rayos_init_protocol::{PORT, decode_within, encode};
 use rayos_vmm::devices::VmDeviceKind;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

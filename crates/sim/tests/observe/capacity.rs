@@ -3,8 +3,8 @@
 use rayos_base::limits::{LINE_MAX, TRACE_EVENTS_MAX};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::trace::TraceEventKind;
-use rayos_kernel::config::capacity::Capacity;
-use rayos_kernel::config::limits::CONFIG_PROBLEMS_MAX;
+use rayos_kernel::cmdline::capacity::Capacity;
+use rayos_kernel::cmdline::limits::CONFIG_PROBLEMS_MAX;
 use rayos_kernel::subsystem::Machine;
 use rayos_sim::framed::Answer;
 use rayos_sim::{Settings, World};

@@ -13,7 +13,7 @@ use rayos_ip::interface::AddressSource;
 use rayos_ip::nics::Nics;
 use rayos_ip::udp::UdpSocket;
 use rayos_ip::uplink::UplinkChoice;
-use rayos_kernel::config::values::TestServiceSet;
+use rayos_kernel::cmdline::values::TestServiceSet;
 use rayos_kernel::handlers::{DeviceClass, DeviceHandlers, Resource};
 use rayos_kernel::net::network::{Network, NetworkConfig};
 use rayos_kernel::workloads::load::{LoadContext, LoadKind, LoadSpec, LoadView, Loads};

@@ -2,7 +2,7 @@
 
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
-use rayos_editor::render::{RenderMode, ReportRenderer};
+use rayos_shell::render::{RenderMode, ReportRenderer};
 use rayos_sim::World;
 use rayos_sim::scenario::{self, Item, Scenario};
 use std::path::Path;

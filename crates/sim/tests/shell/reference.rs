@@ -5,10 +5,10 @@
 use std::fs;
 use std::path::Path;
 
-use rayos_editor::filter::FILTER_USAGE;
 use rayos_kernel::shell::catalog::aliases::subcommands;
 use rayos_kernel::shell::catalog::commands;
 use rayos_kernel::subsystem::Command;
+use rayos_shell::filter::FILTER_USAGE;
 use rayos_sim::scenario;
 
 const PAGE: &str = "../../docs/reference/COMMANDS.md";

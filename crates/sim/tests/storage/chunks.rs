@@ -4,7 +4,7 @@ use crate::api::lab::Lab;
 use crate::assert_contains;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Duration;
-use rayos_chunks::{ChunkStore, Cursor, Direction, TimeRange};
+use rayos_history::{ChunkStore, Cursor, Direction, TimeRange};
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::chunks::Chunks;
 use rayos_sim::{DiskFaults, DiskMode};

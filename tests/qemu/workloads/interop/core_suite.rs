@@ -8,7 +8,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use anyhow::{bail, ensure};
-use rayos_kernel::config::limits::NATIVE_PROGRAMS_MAX;
+use rayos_kernel::cmdline::limits::NATIVE_PROGRAMS_MAX;
 use rayos_tests::form;
 use rayos_tests::lab::GUEST;
 use rayos_tests::lab::containers::{ContainerNode, TIMEOUT, compile_module};

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use rayos_kernel::config::limits::NATIVE_PROGRAMS_MAX;
+use rayos_kernel::cmdline::limits::NATIVE_PROGRAMS_MAX;
 use rayos_tests::lab::containers::ContainerNode;
 use serde_json::Value;
 use xtask::public_suite;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, anyhow, ensure};
 use rayos_base::digest::sha256;
 use rayos_base::wall_time::WallTime;
-use rayos_objects::s3::S3Client;
+use rayos_diststore::s3::S3Client;
 use xtask::serve_once::read_message;
 
 pub const BUCKET: &str = "bench";

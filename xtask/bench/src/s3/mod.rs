@@ -26,7 +26,7 @@ const SHAPE: GuestShape = GuestShape {
     disk_mib: 16 << 10,
     is_sparse: true,
 };
-const PORT: u16 = rayos_objects::s3::PORT;
+const PORT: u16 = rayos_diststore::s3::PORT;
 const SMALL_BYTES: usize = 4 << 10;
 const LARGE_BYTES: usize = 64 << 20;
 /// Clients start no request after this time.

@@ -16,8 +16,8 @@ use rayos_compose::join_path;
 use rayos_docker::archive::{STAT_HEADER, stat_header};
 use rayos_docker::{ApiError, ArchiveRoute, StatusCode};
 use rayos_http::JSON_CONTENT_TYPE;
-use rayos_oci::archive::{ArchiveEvent, ArchiveOperation, ExtractSpec};
-use rayos_service::mounts::relative_to;
+use rayos_init_protocol::archive::{ArchiveEvent, ArchiveOperation, ExtractSpec};
+use rayos_service_spec::mounts::relative_to;
 use serde_json::json;
 
 const TAR_CONTENT_TYPE: &str = "application/x-tar";

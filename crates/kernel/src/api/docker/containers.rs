@@ -19,9 +19,9 @@ use rayos_docker::containers::{
 };
 use rayos_docker::mounts::RequestedMounts;
 use rayos_docker::{ApiError, ContainerRoute, SHORT_ID_DIGITS, StatusCode, json};
-use rayos_service::lifecycle::RestartPolicy;
-use rayos_service::project::ProjectName;
-use rayos_service::runtime::RuntimeKind;
+use rayos_service_spec::lifecycle::RestartPolicy;
+use rayos_service_spec::project::ProjectName;
+use rayos_service_spec::runtime::RuntimeKind;
 use serde_json::{Value, json};
 
 pub(super) async fn handle(

@@ -22,7 +22,7 @@ use rayos_docker::containers::{
 use rayos_docker::time::rfc3339;
 use rayos_docker::{ApiError, Filters, StatusCode, UNKNOWN};
 use rayos_http::JSON_CONTENT_TYPE;
-use rayos_workloads::run::{Health, RunState};
+use rayos_planner::run::{Health, RunState};
 use serde_json::{Value, json};
 
 fn visible_config(exchange: &Exchange, view: &ContainerView) -> ContainerConfig {

@@ -17,9 +17,9 @@ use rayos_base::time::Duration;
 use rayos_docker::lifecycle::{EVENT_FILTERS, EventMessage};
 use rayos_docker::{ApiError, LifecycleRoute, Query, StatusCode};
 use rayos_http::JSON_CONTENT_TYPE;
-use rayos_oci::signal_number;
-use rayos_service::process::GRACE_SECONDS_MAX;
-use rayos_workloads::run::{RunState, StopOptions};
+use rayos_init_protocol::signal_number;
+use rayos_planner::run::{RunState, StopOptions};
+use rayos_service_spec::process::GRACE_SECONDS_MAX;
 use serde_json::json;
 
 /// The longest time that `events` sleeps without reading the wall clock. The clock may be adjusted while a client waits

@@ -35,7 +35,7 @@ mod tls;
 mod volumes;
 
 use crate::cluster::Cluster;
-use crate::config::capacity::Capacity;
+use crate::cmdline::capacity::Capacity;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::users::Authenticator;

@@ -38,12 +38,12 @@ use rayos_docker::archive::PROJECT_MOUNT;
 use rayos_docker::json::pairs;
 use rayos_docker::mounts::{MountRequest, MountRequests, client_path};
 use rayos_docker::volumes::{DRIVER, DriverOptions, VolumeBackend};
-use rayos_oci::TmpfsMount;
-use rayos_oci::files::{PathError, PathOperation, PathResponse, PathResult};
-use rayos_service::SpecError;
-use rayos_service::mounts::{Mounts, SharedMount, VolumeMount, relative_to};
-use rayos_service::project::DEFAULT_PROJECT;
-use rayos_service::project::{ProjectName, is_directory_volume};
+use rayos_init_protocol::TmpfsMount;
+use rayos_init_protocol::files::{PathError, PathOperation, PathResponse, PathResult};
+use rayos_service_spec::SpecError;
+use rayos_service_spec::mounts::{Mounts, SharedMount, VolumeMount, relative_to};
+use rayos_service_spec::project::DEFAULT_PROJECT;
+use rayos_service_spec::project::{ProjectName, is_directory_volume};
 use serde_json::{Value, json};
 
 const BLANK_DIRECTORIES_MAX: usize = 64;

@@ -31,11 +31,11 @@ use rayos_docker::ports::PortBinding;
 use rayos_docker::ports::{ContainerPort, PortMapping, PortsRequest, port_list, port_map};
 use rayos_docker::{ApiError, RequestedSettings, json};
 use rayos_fabric::containers::replica_address;
-use rayos_service::TextForm;
-use rayos_service::network::{LanMode, MacAddress, PublishedPort};
-use rayos_service::network::{NETWORKS_MAX, NetworkMembership};
-use rayos_workloads::state::slot_of;
-use rayos_workloads::virtual_address::service_address;
+use rayos_planner::state::slot_of;
+use rayos_planner::virtual_address::service_address;
+use rayos_service_spec::TextForm;
+use rayos_service_spec::network::{LanMode, MacAddress, PublishedPort};
+use rayos_service_spec::network::{NETWORKS_MAX, NetworkMembership};
 use serde_json::{Value, json};
 
 const HOST_IS_EXCLUSIVE: &str = "a container cannot be in the network host and in another";

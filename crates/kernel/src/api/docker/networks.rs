@@ -20,7 +20,7 @@ use rayos_docker::containers::PROJECT_LABEL;
 use rayos_docker::networks::{EndpointRequest, NetworkRequest, network_defaults};
 use rayos_docker::time::rfc3339;
 use rayos_docker::{ApiError, NetworkRoute, StatusCode, json};
-use rayos_service::project::ProjectName;
+use rayos_service_spec::project::ProjectName;
 use serde_json::{Value, json};
 
 pub(super) async fn handle(

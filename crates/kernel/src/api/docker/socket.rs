@@ -5,7 +5,7 @@
 //! `security/users/socket.rs` says why a project with a limited operator has no such user.
 
 use super::{CONNECTIONS, Docker, Lookup};
-use crate::config::capacity::Capacity;
+use crate::cmdline::capacity::Capacity;
 use crate::security::users::{
     Authenticator, ClosedSocket, Role, User, is_limited_operator, limited_operators, own_user_name,
     record_revocations, socket_holder, withdraw_socket,
@@ -23,7 +23,7 @@ use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, Resource};
 use rayos_docker::system::refusal;
-use rayos_service::project::{DEFAULT_PROJECT, ProjectName};
+use rayos_service_spec::project::{DEFAULT_PROJECT, ProjectName};
 use rayos_vmm::devices::vsock::VsockStream;
 
 /// How long `status` warns of a socket that has no user.

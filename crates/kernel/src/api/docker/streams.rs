@@ -24,10 +24,10 @@ use rayos_base::verdict::Verdict;
 use rayos_docker::streams::{self, DetachKeys, OutputEncoder};
 use rayos_docker::{ApiError, SHORT_ID_DIGITS, StatusCode, StreamRoute, json as fields};
 use rayos_http::JSON_CONTENT_TYPE;
+use rayos_init_protocol::{SIGKILL, UsageSample, signal_number};
 use rayos_monitoring::logs::RecordKind;
-use rayos_oci::{SIGKILL, UsageSample, signal_number};
-use rayos_workloads::run::{RunState, StopOptions};
-use rayos_workloads::state::NodeNumber;
+use rayos_planner::run::{RunState, StopOptions};
+use rayos_planner::state::NodeNumber;
 use serde_json::json;
 
 const STATS_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,7 +4,7 @@ use super::exchange::Exchange;
 use super::volumes::{self, VolumeTable};
 use super::{Lookup, images, inspect};
 use crate::cluster::Cluster;
-use crate::config::VERSION;
+use crate::cmdline::VERSION;
 use crate::security::users::Scope;
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::containers::images::catalog::ImageCatalog;
@@ -18,7 +18,7 @@ use rayos_base::subject::Subject;
 use rayos_docker::system::{EngineInfo, version};
 use rayos_docker::{ApiError, StatusCode, SystemRoute};
 use rayos_http::JSON_CONTENT_TYPE;
-use rayos_workloads::run::RunState;
+use rayos_planner::run::RunState;
 use serde_json::json;
 
 pub(super) async fn handle(

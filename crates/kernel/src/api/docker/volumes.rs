@@ -27,7 +27,7 @@ use rayos_docker::time::rfc3339;
 use rayos_docker::volumes::{DRIVER, DriverOptions, VolumeBackend};
 use rayos_docker::{ApiError, ApiVersion, Filters, StatusCode, UNKNOWN, VolumeRoute};
 use rayos_http::JSON_CONTENT_TYPE;
-use rayos_service::project::ProjectName;
+use rayos_service_spec::project::ProjectName;
 use serde_json::{Value, json};
 
 /// How many bytes of a volume list are built in one step of the control loop.

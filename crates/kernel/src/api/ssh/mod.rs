@@ -9,7 +9,7 @@ mod sftp;
 
 use crate::api::docker::Docker;
 use crate::cluster::Cluster;
-use crate::config::capacity::Capacity;
+use crate::cmdline::capacity::Capacity;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::users::Authenticator;
@@ -35,7 +35,7 @@ use rayos_base::offenders::client_prefix;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 use rayos_docker::system::is_dial_stdio;
-use rayos_editor::parse::redact_environment;
+use rayos_shell::parse::redact_environment;
 use rayos_ssh::{Fingerprint, HostKey, Program};
 use rayos_tcp::ServicePorts;
 use server::{SharedHostKey, SshNotice, SshServer};

@@ -3,7 +3,7 @@
 //! A hostile page may resolve its own name to our address (DNS rebinding), which the `Host` header reveals. It may also
 //! post across sites, which the `Origin` header reveals. Only browsers are affected.
 
-use crate::config::HostNames;
+use crate::cmdline::HostNames;
 use core::net::IpAddr;
 use rayos_http::HttpRequest;
 

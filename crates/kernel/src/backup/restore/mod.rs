@@ -44,10 +44,10 @@ use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
 use rayos_base::wall_time::WallTime;
 use rayos_config::{CONFIG_BYTES_MAX, Configuration, Resource};
+use rayos_diststore::node::ObjectNode;
 use rayos_fat::files::FileAction;
-use rayos_objects::node::ObjectNode;
+use rayos_planner::state::{Binding, encode};
 use rayos_volumes::DistributedAction;
-use rayos_workloads::state::{Binding, encode};
 
 const INCOMPLETE: &str = "the backup is incomplete";
 /// The record is updated after 1/`RECORD_DIVISOR` of the data so far, but at least and at most the size of so many packs.

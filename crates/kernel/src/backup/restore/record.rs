@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use rayos_backup::volumes::staging_volumes;
 use rayos_backup::{KeyFile, Result, StreamPosition};
 use rayos_base::digest::Digest;
-use rayos_workloads::state::{decode, encode};
+use rayos_planner::state::{decode, encode};
 use serde::{Deserialize, Serialize};
 
 const TABLE: &str = "restores";

@@ -14,8 +14,8 @@ use rayos_backup::{Manifest, Repository, Result, SectionKind, StreamEntry, Strea
 use rayos_base::digest::Digest;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::Configuration;
-use rayos_objects::node::ObjectNode;
-use rayos_service::project::ProjectName;
+use rayos_diststore::node::ObjectNode;
+use rayos_service_spec::project::ProjectName;
 use rayos_volumes::{VolumeError, is_valid_name};
 use serde::{Deserialize, Serialize};
 

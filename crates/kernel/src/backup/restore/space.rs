@@ -8,8 +8,8 @@ use alloc::format;
 use rayos_backup::{LocalVolume, Result};
 use rayos_base::report::ByteSize;
 use rayos_base::sorted::SortedMap;
-use rayos_objects::node::ObjectNode;
-use rayos_objects::volume::VolumeRecord;
+use rayos_diststore::node::ObjectNode;
+use rayos_diststore::volume::VolumeRecord;
 use rayos_volumes::BLOCK_BYTES;
 
 /// A pool's maps take less than 1/`OVERHEAD_DIVISOR` of the data.

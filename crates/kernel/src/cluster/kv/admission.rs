@@ -16,7 +16,7 @@ use rayos_base::digest::Hex;
 use rayos_base::oneshot::channel;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
-use rayos_peer::{AdmissionCode, ClusterSendError, TokenId};
+use rayos_transport::{AdmissionCode, ClusterSendError, TokenId};
 
 const INVITATIONS: usize = 60;
 const INVITATION_INTERVAL: Duration = Duration::from_millis(250);

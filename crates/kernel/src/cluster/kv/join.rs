@@ -20,7 +20,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::report::Report;
 use rayos_base::sort::IndirectSort;
 use rayos_base::time::Duration;
-use rayos_peer::{
+use rayos_transport::{
     CLUSTER_PORT, ClusterSendError, JoinId, JoinOutcome, JoinToken, Key, PeerRejection, TokenId,
 };
 use serde::{Deserialize, Serialize};

@@ -14,8 +14,8 @@ use rayos_base::report::Report;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Configuration;
-use rayos_peer::{ClusterKeyring, ClusterSendError, Key, RotationReason};
 use rayos_tls::{AuthorityOrigin, AuthoritySecret};
+use rayos_transport::{ClusterKeyring, ClusterSendError, Key, RotationReason};
 
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
 /// The pause after the store has refused a change.

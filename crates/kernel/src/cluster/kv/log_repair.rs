@@ -11,8 +11,8 @@ use crate::cluster::Cluster;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::ClusterChannel;
 use rayos_raft::{RaftMessage, RaftMessageBody, Term};
+use rayos_transport::ClusterChannel;
 use rayos_wal::LogArea;
 
 /// A leader without a majority, or without its data, steps down within two election timeouts, of at most 3 s each.

@@ -33,7 +33,6 @@ use rayos_base::prng::Prng;
 use rayos_base::sorted::SortedMap;
 use rayos_base::span::{SpanRecorder, TraceContext};
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::ClusterChannel;
 use rayos_raft::{
     LogPosition, Member, NodeId, Raft, RaftPeerStatus, RaftStartup, ReadState, ReadTicket,
 };
@@ -42,6 +41,7 @@ use rayos_redis::entry::{self, EntryStamp};
 use rayos_redis::session::BatchFailure;
 use rayos_redis::sharding::{FIRST_SHARD, ShardId};
 use rayos_socket::stream::Streams;
+use rayos_transport::ClusterChannel;
 use rayos_wal::Log;
 
 const EXPIRE_PERIOD: Duration = Duration::from_millis(100);

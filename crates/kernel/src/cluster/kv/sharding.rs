@@ -11,9 +11,11 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::oneshot::Sender;
 use rayos_base::sorted::SortedMap;
-use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterSendError, FRAGMENT_BYTES};
 use rayos_raft::SnapshotFiles;
 use rayos_redis::session::BatchFailure;
+use rayos_transport::{
+    CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterSendError, FRAGMENT_BYTES,
+};
 
 pub(super) struct Sharding {
     setup: ShardsConfig,

@@ -38,7 +38,7 @@ use rayos_pbft::{
     BftConfig, BftNode, BftRecovery, BftStartup, Ed25519Keyring, EntryCertificate, Keyring,
     LedgerMember, LedgerMembers, NotaryDocument, PublicKey, Sequence, Signer, VerifiedMessages,
 };
-use rayos_peer::ClusterChannel;
+use rayos_transport::ClusterChannel;
 use rayos_wal::{Log, Lsn};
 use sealing::NotaryKey;
 use subsystem::NotaryReplay;

@@ -20,7 +20,7 @@ use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::pause::PauseCursor;
 use rayos_base::time::Instant;
 use rayos_pbft::{BFT_BATCH_BYTES, BftRecovery, LedgerMember, LedgerMembers};
-use rayos_peer::ClusterChannel;
+use rayos_transport::ClusterChannel;
 use rayos_wal::limits::LOG_SMALL_BATCH_BYTES;
 use rayos_wal::{Log, LogArea, Lsn};
 

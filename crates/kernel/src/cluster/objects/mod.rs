@@ -1,6 +1,6 @@
 //! The distributed storage subsystem.
 //!
-//! Connects the engine in `rayos_objects` to its peers, pool, catalog and clients in each tick.
+//! Connects the engine in `rayos_diststore` to its peers, pool, catalog and clients in each tick.
 
 mod commands;
 mod replicas;
@@ -10,7 +10,7 @@ pub(crate) use commands::{DEFAULT_REPLICAS, start_storage};
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, FieldCondition, SystemError, SystemResult, TableUpdate};
-use crate::config::capacity::Capacity;
+use crate::cmdline::capacity::Capacity;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::security::Security;
@@ -32,16 +32,16 @@ use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
-use rayos_objects::catalog::{CatalogSwap, CatalogTable};
-use rayos_objects::chunk::BLOCK_BYTES;
-use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
-use rayos_objects::map::DrainState;
-use rayos_objects::node::{ObjectNode, ObjectStoreEngine};
-use rayos_objects::volume::{SuspendedWrites, VolumeList, WriteKind};
-use rayos_objects::*;
-use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, CLUSTER_SHORT_MESSAGES, ClusterChannel};
+use rayos_diststore::catalog::{CatalogSwap, CatalogTable};
+use rayos_diststore::chunk::BLOCK_BYTES;
+use rayos_diststore::error::{ObjectStoreError, ObjectStoreResult};
+use rayos_diststore::map::DrainState;
+use rayos_diststore::node::{ObjectNode, ObjectStoreEngine};
+use rayos_diststore::volume::{SuspendedWrites, VolumeList, WriteKind};
+use rayos_diststore::*;
 use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
+use rayos_transport::{CLUSTER_PEER_MESSAGES_MAX, CLUSTER_SHORT_MESSAGES, ClusterChannel};
 use rayos_volumes::{
     DistributedAction, DistributedChange, DistributedVolume, VolumeCaller, VolumeCompletion,
     VolumeError, VolumeName, VolumeOperation, VolumeRequest, Volumes,
@@ -106,7 +106,7 @@ pub(crate) fn catalog_of(cx: &KernelContext) -> Option<&CatalogTable> {
 
 /// Whether distributed storage has been started in this cluster.
 pub(crate) fn has_placement_map(cx: &KernelContext) -> bool {
-    catalog_of(cx).is_some_and(|it| it.contains(rayos_objects::catalog::MAP_FIELD.as_bytes()))
+    catalog_of(cx).is_some_and(|it| it.contains(rayos_diststore::catalog::MAP_FIELD.as_bytes()))
 }
 
 /// Refuses the kernel's temporary volumes, as of a restore or a check. Only their names have a colon.

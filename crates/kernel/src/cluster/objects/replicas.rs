@@ -14,16 +14,16 @@ use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 use rayos_block::retry::DiskBackoff;
-use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
-use rayos_objects::map::{ShardMember, ShardSet};
-use rayos_objects::node::{ObjectNode, ReplicaIo, ReplicaIoKind, ReplicaIoSender};
-use rayos_objects::peer::{ChunkError, ReplicaDiskStatus};
-use rayos_objects::replica::{CHUNK_LOCKS_MAX, ChunkMapState};
-use rayos_objects::volume::{
+use rayos_diststore::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
+use rayos_diststore::map::{ShardMember, ShardSet};
+use rayos_diststore::node::{ObjectNode, ReplicaIo, ReplicaIoKind, ReplicaIoSender};
+use rayos_diststore::peer::{ChunkError, ReplicaDiskStatus};
+use rayos_diststore::replica::{CHUNK_LOCKS_MAX, ChunkMapState};
+use rayos_diststore::volume::{
     ChangeBase, ChangeList, ImageIo, ImageOperation, VOLUME_BYTES_MAX, VolumeFault, VolumeReply,
     VolumeResponse, WriteKind,
 };
-use rayos_objects::{PlacementMap, StampedBlocks};
+use rayos_diststore::{PlacementMap, StampedBlocks};
 use rayos_volumes::limits::VOLUME_CHANGES_MAX;
 use rayos_volumes::{
     ChangeId, VolumeCaller, VolumeChange, VolumeCompletion, VolumeError, VolumeId, VolumeKind,

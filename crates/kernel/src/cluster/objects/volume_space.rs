@@ -3,7 +3,7 @@
 use rayos_base::failure::Failure;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::subject::UserId;
-use rayos_objects::node::ObjectNode;
+use rayos_diststore::node::ObjectNode;
 use rayos_volumes::{DistributedSpace, room_for_files};
 
 pub(super) fn list(node: &ObjectNode) -> SortedMap<u32, DistributedSpace> {

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
-use rayos_chunks::TimeRange;
+use rayos_history::TimeRange;
 use rayos_timeline::{
     EventKind, QUERY_COUNT_MAX, TimelinePage, TimelineQuery, TimelineRequest, TimelineWriter,
 };

@@ -7,7 +7,7 @@ mod commands;
 
 use super::Cluster;
 use super::streams::{self, NodeStream, NodeStreams, StreamService};
-use crate::config::VERSION;
+use crate::cmdline::VERSION;
 use crate::storage::chunks::Chunks;
 use crate::subsystem::{
     ConfigDisk, Failure, KernelContext, SavedSettings, Subsystem, SubsystemEntry, TaskContext, uses,

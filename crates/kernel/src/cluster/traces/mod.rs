@@ -12,8 +12,8 @@ use rayos_base::span::{
     AttributeValue, Span, SpanId, SpanKind, SpanRecorder, TraceContext, TraceId, TraceShare,
 };
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, ClusterChannel, ClusterTransport};
 use rayos_raft::LogPosition;
+use rayos_transport::{CLUSTER_MESSAGE_BYTES_MAX, ClusterChannel, ClusterTransport};
 
 const VERSION: u8 = 1;
 

@@ -1,7 +1,7 @@
 //! The `predict` command, which shows forecasts and their accuracy.
 
 use super::history::POOL;
-use crate::config::foresight::ReservePolicy;
+use crate::cmdline::foresight::ReservePolicy;
 use crate::foresight::{Foresight, Lookup};
 use crate::observe::archive::archive_time_ns;
 use crate::security::users::Scope;

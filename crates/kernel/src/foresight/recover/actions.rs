@@ -1,7 +1,7 @@
 //! The strategies: their preconditions, actions and verified effects.
 
 use crate::clients::NetClients;
-use crate::config::foresight::RecoveryStrategy::{self, *};
+use crate::cmdline::foresight::RecoveryStrategy::{self, *};
 use crate::foresight::Lookup;
 use crate::mesh::gateway::Mesh;
 use crate::net::network::Network;

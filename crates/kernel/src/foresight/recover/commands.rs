@@ -1,8 +1,8 @@
 //! `recover`: lists, runs and enables recovery strategies.
 
 use super::{AttemptOutcome, actions, cool_down, describe_effect, remedies};
-use crate::config::foresight::RecoveryStrategy::{Degrade, Drain, ShedLoad, Throttle};
-use crate::config::foresight::{RecoveryStrategy, StrategySet};
+use crate::cmdline::foresight::RecoveryStrategy::{Degrade, Drain, ShedLoad, Throttle};
+use crate::cmdline::foresight::{RecoveryStrategy, StrategySet};
 use crate::foresight::{Foresight, Lookup};
 use crate::subsystem::*;
 use crate::workloads::containers::Containers;

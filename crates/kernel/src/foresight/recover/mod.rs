@@ -8,8 +8,8 @@ pub(crate) mod commands;
 mod threats;
 
 use super::Lookup;
-use crate::config::foresight::RecoveryStrategy::*;
-use crate::config::foresight::{RecoveryStrategy, StrategySet};
+use crate::cmdline::foresight::RecoveryStrategy::*;
+use crate::cmdline::foresight::{RecoveryStrategy, StrategySet};
 use crate::foresight::Foresight;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;

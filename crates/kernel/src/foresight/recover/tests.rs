@@ -1,7 +1,7 @@
 //! Tests each row of the decision table against persistent faults.
 
 use super::{AttemptOutcome, Recovery, RecoveryDecision};
-use crate::config::foresight::StrategySet;
+use crate::cmdline::foresight::StrategySet;
 use rayos_anomaly::health::Health;
 use rayos_anomaly::health::signals::Signal::{self, *};
 use rayos_anomaly::health::watch::{SignalKey, SignalReading};

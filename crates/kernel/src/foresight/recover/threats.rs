@@ -4,7 +4,7 @@
 //! strategy that restarts containers.
 
 use super::{RecoveryDecision, actions};
-use crate::config::foresight::RecoveryStrategy::RestartContainer;
+use crate::cmdline::foresight::RecoveryStrategy::RestartContainer;
 use crate::foresight::{Foresight, Lookup};
 use crate::subsystem::KernelContext;
 use crate::threats::ThreatMonitor;

@@ -25,7 +25,6 @@ use rayos_dns::{DnsQuestion, DnsVerdict};
 use rayos_http::http2::HTTP2_STREAMS_MAX;
 use rayos_http::virtual_hosts::{Handover, HostSet};
 use rayos_ip::udp::UdpSocket;
-use rayos_peer::ClusterKeyring;
 use rayos_proxy::gateway::registry::MeshRegistry;
 use rayos_proxy::gateway::routes::MESH_DOMAIN_SUFFIX;
 use rayos_proxy::gateway::{Gateway, MESH_PORT, MESH_TLS_PORT};
@@ -34,6 +33,7 @@ use rayos_proxy::resources::{MeshResource, MeshRouteResource, mesh_fields};
 use rayos_socket::stream::{Alpn, SocketOwner};
 use rayos_tcp::ServicePorts;
 use rayos_tls::is_valid_server_name;
+use rayos_transport::ClusterKeyring;
 
 uses!(Mesh: Network, Cluster, Certificates);
 

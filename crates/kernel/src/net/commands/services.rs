@@ -1,6 +1,6 @@
 //! `net services` and `net serve`: the services for tests and benchmarks.
 
-use crate::config::values::TestService;
+use crate::cmdline::values::TestService;
 use crate::net::Lookup;
 use crate::net::network::Network;
 use crate::net::resources::TestServicesResource;

@@ -9,7 +9,7 @@ mod pattern;
 pub use pattern::ChargenPattern;
 pub use pattern::StreamChecksum;
 
-use crate::config::values::{TestService, TestServiceSet};
+use crate::cmdline::values::{TestService, TestServiceSet};
 use rayos_base::fixed::{Full, Map, Table, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;

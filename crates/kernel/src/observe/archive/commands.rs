@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use rayos_base::failure::excerpt;
 use rayos_base::report::Report;
-use rayos_chunks::TimeRange;
+use rayos_history::TimeRange;
 use rayos_monitoring::archive::{
     Chart, Metric, MetricQuery, NO_PROJECT_GROUP, NodeRows, SubjectKind,
 };

@@ -23,7 +23,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::report::{Report, Value};
 use rayos_base::task::{LocalBoxFuture, LocalSemaphore};
 use rayos_base::time::{Duration, Instant};
-use rayos_chunks::{Chunk, ChunkStore, Cursor, StreamClass};
+use rayos_history::{Chunk, ChunkStore, Cursor, StreamClass};
 use rayos_monitoring::archive::{
     ArchiveHost, LIMITS, MetricArchive, MetricQuery, NodeRows, read_rows, write_rows,
 };

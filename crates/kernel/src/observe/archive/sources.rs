@@ -16,10 +16,10 @@ use rayos_base::measurement::Value::{Counter, Distribution, Gauge};
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource};
 use rayos_monitoring::archive::{Metric, MetricArchive, Source, SubjectKind};
+use rayos_planner::state::Binding;
 use rayos_proxy::gateway::routes::MeshRoute;
-use rayos_service::project::ProjectName;
+use rayos_service_spec::project::ProjectName;
 use rayos_volumes::{BLOCK_BYTES, VolumeCounters, VolumeOwner};
-use rayos_workloads::state::Binding;
 
 /// The services or the volumes of the configuration.
 #[derive(Default)]

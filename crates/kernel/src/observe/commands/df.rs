@@ -7,8 +7,8 @@ use crate::storage::chunks::Chunks;
 use crate::storage::commands::files::{file_request, report_file_request};
 use crate::subsystem::*;
 use rayos_base::report::Report;
-use rayos_chunks::StreamClass;
 use rayos_fat::files::{FILE_COMMAND_TIMEOUT, FileAction};
+use rayos_history::StreamClass;
 
 pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Storage,

@@ -1,6 +1,6 @@
 //! `limits`: the capacity of every table, and how much is in use.
 
-use crate::config::capacity::Capacity;
+use crate::cmdline::capacity::Capacity;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 

@@ -14,7 +14,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::report::{LazyLines, Report};
-use rayos_service::project::ProjectName;
+use rayos_service_spec::project::ProjectName;
 use rayos_socket::packet::Endpoint;
 use serde_json::json;
 

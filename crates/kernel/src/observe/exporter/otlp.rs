@@ -3,7 +3,7 @@
 //! Field numbers are from `trace.proto`, `common.proto` and `resource.proto` in
 //! <https://github.com/open-telemetry/opentelemetry-proto>.
 
-use crate::config::VERSION;
+use crate::cmdline::VERSION;
 use crate::observe::protobuf::Writer;
 use rayos_base::fixed::Full;
 use rayos_base::span::{AttributeValue, Span, SpanKind};

@@ -18,7 +18,7 @@ use rayos_base::fixed::Text;
 use rayos_base::quantity::parse_duration;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
-use rayos_chunks::TimeRange;
+use rayos_history::TimeRange;
 use rayos_monitoring::alert::rule::AlertRule;
 use rayos_monitoring::alert::{AlertReading, RuleOrigin};
 use rayos_notify::{ActiveAlert, AlertAnswer, AlertRequest, PROBLEM_PREFIX, report_alerts};

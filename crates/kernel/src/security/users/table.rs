@@ -24,7 +24,7 @@ use rayos_base::sorted::SortedMap;
 use rayos_base::subject::{Subject, UserId};
 use rayos_base::wall_time::WallTime;
 use rayos_config::{Configuration, ResourceError};
-use rayos_service::name::NAME_BYTES_MAX;
+use rayos_service_spec::name::NAME_BYTES_MAX;
 use rayos_ssh::Fingerprint;
 
 const INVALID_NAME: &str =

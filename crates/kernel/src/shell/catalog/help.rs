@@ -9,7 +9,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_base::sort::IndirectSort;
-use rayos_editor::filter::FILTER_USAGE;
+use rayos_shell::filter::FILTER_USAGE;
 
 pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Shell,

@@ -2,7 +2,7 @@
 
 use crate::subsystem::*;
 use rayos_base::report::Report;
-use rayos_editor::history::History;
+use rayos_shell::history::History;
 
 pub(crate) const COMMANDS: CommandTable = &[
     command(

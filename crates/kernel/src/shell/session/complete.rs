@@ -10,7 +10,7 @@ use alloc::string::String;
 use core::cell::RefCell;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
-use rayos_editor::line::{Candidates, Complete};
+use rayos_shell::line::{Candidates, Complete};
 
 /// Provides tab completions for one key press. It borrows the session's report, which is unused while the user types.
 pub(super) struct SessionCompleter<'a> {

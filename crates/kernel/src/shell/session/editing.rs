@@ -13,9 +13,9 @@ use alloc::string::String;
 use rayos_base::limits::LINE_MAX;
 use rayos_base::report::Value;
 use rayos_base::time::{Duration, Instant};
-use rayos_editor::line::TerminalWriter;
-use rayos_editor::text_editor::{EditorAction, TextEditor};
 use rayos_fat::files::{FileAction, FileRequest};
+use rayos_shell::line::TerminalWriter;
+use rayos_shell::text_editor::{EditorAction, TextEditor};
 
 /// The timeout for listing a directory. It is short, because the user cannot type while a completion is pending.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,17 +2,17 @@
 
 use super::framed::{self, FramedLine};
 use super::output::SessionOutput;
-use crate::config::ShellMode;
+use crate::cmdline::ShellMode;
 use crate::subsystem::Failure;
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;
 use rayos_base::limits::LINE_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
-use rayos_editor::history::History;
-use rayos_editor::keys::Key;
-use rayos_editor::limits::HISTORY_MAX;
-use rayos_editor::line::{Complete, EditorEvent, LineEditor, STEP_OUTPUT_MAX, TerminalSize};
+use rayos_shell::history::History;
+use rayos_shell::keys::Key;
+use rayos_shell::limits::HISTORY_MAX;
+use rayos_shell::line::{Complete, EditorEvent, LineEditor, STEP_OUTPUT_MAX, TerminalSize};
 
 pub(super) const PROMPT: &str = "rayos> ";
 pub(super) const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J\x1b[3J";

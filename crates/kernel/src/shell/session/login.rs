@@ -16,7 +16,7 @@ use rayos_base::limits::TOKEN_BYTES_MAX;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
-use rayos_editor::keys::Key;
+use rayos_shell::keys::Key;
 
 pub(super) const PROMPT: &[u8] = b"token: ";
 /// How long a console reads nothing after a wrong token.

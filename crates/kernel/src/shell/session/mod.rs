@@ -16,7 +16,7 @@ mod typing;
 
 pub(crate) use remote::RemoteSession;
 
-use crate::config::ShellMode;
+use crate::cmdline::ShellMode;
 use crate::subsystem::{ContextOwner, DeferredAction, Task, TaskPurpose, Terminal};
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -33,13 +33,13 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
-use rayos_editor::filter::{self, OutputFormat};
-use rayos_editor::keys::Key;
-use rayos_editor::limits::{SESSION_INPUT_BYTES, SESSION_OUTPUT_BYTES};
-use rayos_editor::line::TerminalSize;
-use rayos_editor::pager::Pager;
-use rayos_editor::parse::{ParsedLine, TokenBuffer};
-use rayos_editor::render::{RenderMode, ReportRenderer};
+use rayos_shell::filter::{self, OutputFormat};
+use rayos_shell::keys::Key;
+use rayos_shell::limits::{SESSION_INPUT_BYTES, SESSION_OUTPUT_BYTES};
+use rayos_shell::line::TerminalSize;
+use rayos_shell::pager::Pager;
+use rayos_shell::parse::{ParsedLine, TokenBuffer};
+use rayos_shell::render::{RenderMode, ReportRenderer};
 use run::{CommandExecution, CommandInvocation, Script, audit_failure};
 
 const CTRL_C: u8 = 0x03;
@@ -161,7 +161,7 @@ impl ShellSession {
             has_more_input: false,
             line: Box::default(),
             scratch: Box::default(),
-            report: rayos_editor::filter::prefiltered_report(),
+            report: rayos_shell::filter::prefiltered_report(),
             renderer: ReportRenderer::new(RenderMode::Json),
             output: SessionOutput::new(mode == ShellMode::Interactive),
             is_paging: true,

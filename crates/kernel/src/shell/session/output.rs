@@ -3,7 +3,7 @@
 use super::frontend::CLEAR_SCREEN;
 use super::run::CommandExecution;
 use super::{CHUNK, DRAIN_TIMEOUT, ERASE_BELOW, OUTPUT_RESERVE, Progress, ShellSession, State};
-use crate::config::{BootView, VERSION};
+use crate::cmdline::{BootView, VERSION};
 use alloc::boxed::Box;
 use core::fmt::{self, Write};
 use rayos_base::console::Console;
@@ -13,11 +13,11 @@ use rayos_base::log::{Level, Log};
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_base::verdict::Verdict;
-use rayos_editor::keys::Key;
-use rayos_editor::limits::SESSION_OUTPUT_BYTES;
-use rayos_editor::line::TerminalWriter;
-use rayos_editor::pager::{Pager, PagerOutcome, STEP_OUTPUT_MAX};
-use rayos_editor::render::{EscapedText, RenderMode};
+use rayos_shell::keys::Key;
+use rayos_shell::limits::SESSION_OUTPUT_BYTES;
+use rayos_shell::line::TerminalWriter;
+use rayos_shell::pager::{Pager, PagerOutcome, STEP_OUTPUT_MAX};
+use rayos_shell::render::{EscapedText, RenderMode};
 
 /// Erases the rest of the row.
 const ERASE_REST: &str = "\x1b[K";

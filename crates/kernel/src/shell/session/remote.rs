@@ -8,7 +8,7 @@ use super::frontend::InputOutcome;
 use super::output::LogNotices;
 use super::run::CommandExecution;
 use super::{OUTPUT_RESERVE, Progress, ShellSession, State};
-use crate::config::ShellMode;
+use crate::cmdline::ShellMode;
 use crate::subsystem::{ContextOwner, KernelContext, Login, SharedPipe};
 use alloc::boxed::Box;
 use alloc::format;
@@ -17,7 +17,7 @@ use rayos_base::console::Console;
 use rayos_base::limits::LINE_MAX;
 use rayos_base::time::Instant;
 use rayos_base::verdict::Verdict;
-use rayos_editor::render::EscapedText;
+use rayos_shell::render::EscapedText;
 
 /// State specific to remote sessions.
 pub(super) struct Remote {

@@ -24,10 +24,10 @@ use rayos_base::report::{Report, Value};
 use rayos_base::span::OpenSpan;
 use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
-use rayos_editor::filter::{self, OutputFormat};
-use rayos_editor::history::History;
-use rayos_editor::limits::SCRIPT_DEPTH_MAX;
-use rayos_editor::parse::{ParsedCommand, ParsedLine, TokenBuffer};
+use rayos_shell::filter::{self, OutputFormat};
+use rayos_shell::history::History;
+use rayos_shell::limits::SCRIPT_DEPTH_MAX;
+use rayos_shell::parse::{ParsedCommand, ParsedLine, TokenBuffer};
 
 // The commands of users fill none of the tables that they reach.
 const _: () = assert!(USER_COMMANDS_MAX <= rayos_ip::limits::PINGS_MAX);

@@ -8,7 +8,7 @@ use super::{Progress, ShellSession, State, framed};
 use crate::subsystem::KernelContext;
 use rayos_base::time::Instant;
 use rayos_base::verdict::Verdict;
-use rayos_editor::limits::SESSION_OUTPUT_BYTES;
+use rayos_shell::limits::SESSION_OUTPUT_BYTES;
 
 impl ShellSession {
     pub(super) fn start_editing(&mut self) {

@@ -20,10 +20,10 @@ use rayos_base::report::{Report, Value};
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
 use rayos_base::wall_time::WallTime;
+use rayos_planner::run::RunState;
 use rayos_proxy::gateway::MESH_PORT;
-use rayos_service::project::ProjectName;
+use rayos_service_spec::project::ProjectName;
 use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
-use rayos_workloads::run::RunState;
 
 const PROJECT: Argument = required("PROJECT", ArgumentKind::Text);
 const NO_PROJECT: &str = "no such project; see project list";

@@ -18,9 +18,9 @@ use alloc::vec::Vec;
 use rayos_base::report::{BlockKind, Report, Value};
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
-use rayos_service::project::ProjectName;
+use rayos_planner::state::NodeNumber;
+use rayos_service_spec::project::ProjectName;
 use rayos_volumes::VolumeOwner;
-use rayos_workloads::state::NodeNumber;
 use serde::{Deserialize, Serialize};
 
 /// For commands that call `gather`. The wait for the nodes does not count.

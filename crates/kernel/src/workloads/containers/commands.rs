@@ -29,11 +29,11 @@ use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
 use rayos_config::Configuration;
 use rayos_fat::files::is_program_file;
+use rayos_planner::state::Binding;
 use rayos_reconciler::{Cleanup, PauseCause};
-use rayos_service::network::ipv4_only_warning;
-use rayos_service::options::{CommandLine, OptionSet};
-use rayos_service::runtime::VolumeFormat;
-use rayos_workloads::state::Binding;
+use rayos_service_spec::network::ipv4_only_warning;
+use rayos_service_spec::options::{CommandLine, OptionSet};
+use rayos_service_spec::runtime::VolumeFormat;
 
 /// The default memory limit of a container that is created by a user with a quota. It applies if the image has no
 /// default of its own, as is the case for a small WebAssembly module. 3 MiB is enough for a small Rust program, whose

@@ -21,15 +21,15 @@ use alloc::vec::Vec;
 use core::any::Any;
 use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
-use rayos_objects::volume::VolumeAttachment;
-use rayos_oci::{SIGTERM, signal_exit_code, start_failure_code};
+use rayos_diststore::volume::VolumeAttachment;
+use rayos_init_protocol::{SIGTERM, signal_exit_code, start_failure_code};
+use rayos_planner::run::StopOptions;
 use rayos_reconciler::{
     Cleanup, Exit, Lifecycle, NOT_RUNNING, Outcome, PauseCause, State, StopCause, Wait,
 };
-use rayos_service::lifecycle::RestartPolicy;
-use rayos_service::mounts::VolumeMount;
-use rayos_service::runtime::RuntimeFeatures;
-use rayos_workloads::run::StopOptions;
+use rayos_service_spec::lifecycle::RestartPolicy;
+use rayos_service_spec::mounts::VolumeMount;
+use rayos_service_spec::runtime::RuntimeFeatures;
 
 pub(crate) enum Role {
     /// The container has its own process on this node.

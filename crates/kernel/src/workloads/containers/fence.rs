@@ -15,8 +15,8 @@ use crate::subsystem::KernelContext;
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
-use rayos_objects::catalog::CatalogTable;
-use rayos_objects::volume::VolumeAttachment;
+use rayos_diststore::catalog::CatalogTable;
+use rayos_diststore::volume::VolumeAttachment;
 use rayos_reconciler::{Exit, State};
 
 /// The ends of the sentences with which the timeline records a pause and a kill.

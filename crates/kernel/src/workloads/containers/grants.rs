@@ -9,8 +9,8 @@ use crate::security::users::{ClosedSocket, limited_operators};
 use alloc::format;
 use alloc::string::String;
 use rayos_config::Configuration;
-use rayos_oci::NetworkFileSystem;
-use rayos_service::ServiceSpec;
+use rayos_init_protocol::NetworkFileSystem;
+use rayos_service_spec::ServiceSpec;
 
 /// Whether the result of `check` can depend on the configuration.
 pub(super) const fn may_need_grant(spec: &ServiceSpec) -> bool {

@@ -12,8 +12,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
 use rayos_monitoring::logs::{LogRetention, LogSelector, RecordKind, stream_name};
-use rayos_service::project::ProjectName;
-use rayos_workloads::state::Binding;
+use rayos_planner::state::Binding;
+use rayos_service_spec::project::ProjectName;
 
 impl ContainerSettings {
     pub(crate) fn log_retention(&self) -> LogRetention {

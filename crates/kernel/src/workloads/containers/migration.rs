@@ -17,8 +17,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::time::Instant;
-use rayos_service::runtime::RuntimeKind;
-use rayos_workloads::state::MigrationOutcome;
+use rayos_planner::state::MigrationOutcome;
+use rayos_service_spec::runtime::RuntimeKind;
 
 /// What the scheduler tells one of the two nodes about a migration.
 #[derive(Clone)]

@@ -104,7 +104,7 @@ use rayos_base::failure::Failure;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 use rayos_monitoring::logs::LogWriters;
-use rayos_workloads::state::Binding;
+use rayos_planner::state::Binding;
 
 uses!(Containers: Security, Storage, Chunks, Network, NetClients, Cluster, Guests);
 

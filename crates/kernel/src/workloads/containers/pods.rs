@@ -18,7 +18,7 @@ use rayos_base::report::Report;
 use rayos_base::sorted::SortedSet;
 use rayos_base::tenant::Tenant;
 use rayos_reconciler::State;
-use rayos_service::mounts::VolumeMount;
+use rayos_service_spec::mounts::VolumeMount;
 
 limits! {
     /// The maximum number of containers in a pod. It is enough for a VPN client and all the applications behind it.

@@ -22,8 +22,8 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_http::probe::{HealthThresholds, ProbeError, ProbeExchange, ProbeIo, ServerHealth};
 use rayos_reconciler::{Exit, State};
-use rayos_service::health::{self, Health, ProbeAction};
-use rayos_service::runtime::RuntimeFeatures;
+use rayos_service_spec::health::{self, Health, ProbeAction};
+use rayos_service_spec::runtime::RuntimeFeatures;
 use rayos_socket::stream::StreamState;
 use serde::{Deserialize, Serialize};
 
@@ -617,8 +617,8 @@ impl Container {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_service::TextForm;
-    use rayos_service::runtime::RuntimeKind;
+    use rayos_service_spec::TextForm;
+    use rayos_service_spec::runtime::RuntimeKind;
 
     fn at(seconds: u64) -> Instant {
         Instant::ZERO + Duration::from_secs(seconds)

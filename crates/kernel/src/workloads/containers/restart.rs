@@ -7,7 +7,7 @@
 use super::ContainerTable;
 use rayos_base::time::Instant;
 use rayos_reconciler::{State, StopCause};
-use rayos_service::lifecycle::RestartPolicy;
+use rayos_service_spec::lifecycle::RestartPolicy;
 
 impl ContainerTable {
     /// Checks that recovery may restart this container without being asked.

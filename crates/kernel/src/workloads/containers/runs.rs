@@ -6,9 +6,9 @@
 use super::{Container, ContainerTable};
 use alloc::string::String;
 use rayos_base::sort::IndirectSort;
+use rayos_planner::state::Binding;
 use rayos_reconciler::{Assignment, State};
-use rayos_service::lifecycle::RestartPolicy;
-use rayos_workloads::state::Binding;
+use rayos_service_spec::lifecycle::RestartPolicy;
 
 /// The maximum total size of the saved exit reasons of all containers. It is small because the reasons are saved in the
 /// same disk space as the configuration.

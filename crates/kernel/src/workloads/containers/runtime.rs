@@ -21,11 +21,11 @@ use alloc::vec::Vec;
 use core::any::Any;
 use rayos_base::digest::Digest;
 use rayos_base::time::{Duration, Instant};
-use rayos_oci::{ContainerUsage, ExecSpec, NetworkFaults, ProcessEntry};
+use rayos_init_protocol::{ContainerUsage, ExecSpec, NetworkFaults, ProcessEntry};
+use rayos_planner::run::StopOptions;
+use rayos_planner::state::MigrationOutcome;
 use rayos_reconciler::{Exit, NOT_RUNNING};
-use rayos_service::runtime::RuntimeKind;
-use rayos_workloads::run::StopOptions;
-use rayos_workloads::state::MigrationOutcome;
+use rayos_service_spec::runtime::RuntimeKind;
 
 /// Why a program cannot start, or has failed.
 pub(crate) type ProgramError = String;

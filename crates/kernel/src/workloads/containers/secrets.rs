@@ -24,8 +24,8 @@ use rayos_base::metric::Usage;
 use rayos_base::report::Report;
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Base64Bytes, Claim, Configuration, Kind, Resource, ResourceError};
-use rayos_service::mounts::SecretMount;
-use rayos_service::project::ProjectName;
+use rayos_service_spec::mounts::SecretMount;
+use rayos_service_spec::project::ProjectName;
 use rayos_wasi::{InodeContent, InodeId, WasiContext};
 use serde::{Deserialize, Serialize};
 

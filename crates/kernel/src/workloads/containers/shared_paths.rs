@@ -13,12 +13,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{Configuration, Kind, Resource, ResourceError};
-use rayos_oci::{NetworkFileSystem, NetworkMount};
-use rayos_service::TextForm;
-use rayos_service::mounts::{SharedMount, is_absolute_path, relative_to};
-use rayos_service::name::Name;
-use rayos_service::project::ProjectName;
-use rayos_workloads::shared_path::FileServers;
+use rayos_init_protocol::{NetworkFileSystem, NetworkMount};
+use rayos_planner::shared_path::FileServers;
+use rayos_service_spec::TextForm;
+use rayos_service_spec::mounts::{SharedMount, is_absolute_path, relative_to};
+use rayos_service_spec::name::Name;
+use rayos_service_spec::project::ProjectName;
 use serde::{Deserialize, Serialize};
 
 const SHARED_PATHS_MAX: usize = 64;

@@ -11,9 +11,9 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use core::fmt::Arguments;
 use rayos_base::time::Instant;
+use rayos_planner::run::{Health, RunStatus};
+use rayos_planner::state::{ProbeStatus, Readiness, ReplicaCrash, ReplicaStatus};
 use rayos_reconciler::{Outcome, State};
-use rayos_workloads::run::{Health, RunStatus};
-use rayos_workloads::state::{ProbeStatus, Readiness, ReplicaCrash, ReplicaStatus};
 
 /// The maximum number of lines of a failed program's output that a report includes.
 pub(super) const OUTPUT_LINES: usize = 4;

@@ -8,8 +8,8 @@ use alloc::string::String;
 use rayos_base::report::Report;
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use rayos_cron::time_zone_file;
-use rayos_oci::TimeZone;
-use rayos_service::mounts::CLUSTER_TIME_ZONE;
+use rayos_init_protocol::TimeZone;
+use rayos_service_spec::mounts::CLUSTER_TIME_ZONE;
 use serde::{Deserialize, Serialize};
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(

@@ -20,11 +20,11 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
+use rayos_planner::run::StopOptions;
+use rayos_planner::state::{MigrationOutcome, MigrationStats, UNKNOWN_CONNECTIONS};
 use rayos_reconciler::{DRAIN_MAX, Exit};
-use rayos_service::VmSpec;
-use rayos_service::runtime::RuntimeKind;
-use rayos_workloads::run::StopOptions;
-use rayos_workloads::state::{MigrationOutcome, MigrationStats, UNKNOWN_CONNECTIONS};
+use rayos_service_spec::VmSpec;
+use rayos_service_spec::runtime::RuntimeKind;
 
 /// How long a guest must run before it counts as up.
 const UP_AFTER: Duration = Duration::from_secs(1);

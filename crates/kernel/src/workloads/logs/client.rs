@@ -8,7 +8,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::task::Poll;
 use rayos_monitoring::logs::{LogFrame, LogLine, LogMerge, LogSelector};
-use rayos_workloads::state::NodeNumber;
+use rayos_planner::state::NodeNumber;
 
 struct LogSource {
     node: NodeNumber,

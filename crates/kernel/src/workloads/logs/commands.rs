@@ -20,11 +20,11 @@ use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::report::{LazyLines, Report};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
-use rayos_chunks::TimeRange;
 use rayos_docker::time::rfc3339;
-use rayos_editor::plain_text::PlainTextFilter;
+use rayos_history::TimeRange;
 use rayos_monitoring::logs::{LogLine, LogPage, LogSelector, RecordKind};
-use rayos_workloads::state::{NodeNumber, replica_name};
+use rayos_planner::state::{NodeNumber, replica_name};
+use rayos_shell::plain_text::PlainTextFilter;
 
 const CTRL_C: u8 = 0x03;
 const CONTAINER_LINES: usize = 20;

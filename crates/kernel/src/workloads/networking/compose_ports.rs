@@ -12,9 +12,9 @@ use core::ops::RangeInclusive;
 use rayos_base::failure::Failure;
 use rayos_base::sorted::SortedSet;
 use rayos_config::Configuration;
+use rayos_planner::state::Binding;
 use rayos_proxy::resources::BalancerResource;
-use rayos_service::network::PublishedPort;
-use rayos_workloads::state::Binding;
+use rayos_service_spec::network::PublishedPort;
 
 /// The host ports for Docker containers that ask for any port. The range is below the source ports of NAT and of the
 /// nodes' own connections, so they cannot collide.

@@ -11,7 +11,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_config::{Configuration, ResourceError};
-use rayos_workloads::state::Binding;
+use rayos_planner::state::Binding;
 
 const USER: Argument = required("USER", ArgumentKind::Text);
 

@@ -17,7 +17,7 @@ use crate::net::directory::KnownProjects;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
 use alloc::boxed::Box;
 use rayos_base::sorted::SortedSet;
-use rayos_workloads::state::{NodeNumber, ScheduleState};
+use rayos_planner::state::{NodeNumber, ScheduleState};
 
 uses!(Networking: Network, Cluster, Database);
 

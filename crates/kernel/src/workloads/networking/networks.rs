@@ -22,8 +22,8 @@ use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, ResourceError};
 use rayos_docker::containers::PROJECT_LABEL;
 use rayos_docker::networks::subnets;
-use rayos_service::network::NetworkMembership;
-use rayos_service::project::ProjectName;
+use rayos_service_spec::network::NetworkMembership;
+use rayos_service_spec::project::ProjectName;
 use rayos_socket::address::Prefix;
 
 /// Docker's host network. A container that joins it gets an address of its own on the LAN.

@@ -15,7 +15,7 @@
 use super::address::AddressResource;
 use super::{Lookup, udp_ports};
 use crate::cluster::kv::{REDIS_PORT, REDIS_TLS_PORT};
-use crate::config::values::TestService;
+use crate::cmdline::values::TestService;
 use crate::net::directory::{
     DirectoryEntries, KnownProjects, PeerService, PublishedPort, ScrapeTarget, ServiceListings,
 };
@@ -34,25 +34,25 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{Claim, Configuration, ResourceError};
+use rayos_diststore::s3;
 use rayos_docker::SHORT_ID_DIGITS;
 use rayos_fabric::containers::{
     ClusterRoutes, FixedSource, SourceRules, TUNNEL_PORT, replica_address,
 };
 use rayos_fabric::router::ipv4;
 use rayos_http::virtual_hosts::is_web_port;
-use rayos_objects::s3;
-use rayos_peer::CLUSTER_PORT;
-use rayos_proxy::gateway::{MESH_PORT, MESH_TLS_PORT};
-use rayos_proxy::resources::BalancerResource;
-use rayos_service::network::{PublishedPort as PortMapping, ipv4_only_warning};
-use rayos_socket::packet::Endpoint;
-use rayos_socket::packet::protocol::{TCP, UDP};
-use rayos_workloads::retained::project_of;
-use rayos_workloads::state::{
+use rayos_planner::retained::project_of;
+use rayos_planner::state::{
     Binding, MESH_PORTS, NodeNumber, PROXY_PORTS, Replica, ReplicaId, ScheduleState,
     ServiceTemplate, address_of, port_of, proxy_port_of, slot_of,
 };
-use rayos_workloads::{BALANCED_PORTS_MAX, PUBLISHED_PORTS_MAX};
+use rayos_planner::{BALANCED_PORTS_MAX, PUBLISHED_PORTS_MAX};
+use rayos_proxy::gateway::{MESH_PORT, MESH_TLS_PORT};
+use rayos_proxy::resources::BalancerResource;
+use rayos_service_spec::network::{PublishedPort as PortMapping, ipv4_only_warning};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::packet::protocol::{TCP, UDP};
+use rayos_transport::CLUSTER_PORT;
 
 /// IPv6 clients reach only the first ports of a Linux service, because each such port needs a load balancer.
 const BALANCED_LINUX_PORTS_MAX: usize = 4;

@@ -1,7 +1,7 @@
 //! Which UDP ports services may publish.
 
 use super::ports::{conflict, port_holders, reserved_error, user_name};
-use crate::config::values::TestService;
+use crate::cmdline::values::TestService;
 use crate::workloads::containers::service::ServiceResource;
 use alloc::format;
 use alloc::string::String;
@@ -9,11 +9,11 @@ use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Configuration, ResourceError};
 use rayos_fabric::containers::TUNNEL_PORT;
 use rayos_http::virtual_hosts::HTTPS_PORT;
-use rayos_peer::CLUSTER_PORT;
+use rayos_planner::PUBLISHED_PORTS_MAX;
+use rayos_planner::state::Binding;
 use rayos_proxy::gateway::MESH_TLS_PORT;
 use rayos_proxy::resources::BalancerResource;
-use rayos_workloads::PUBLISHED_PORTS_MAX;
-use rayos_workloads::state::Binding;
+use rayos_transport::CLUSTER_PORT;
 
 /// Returns what a node needs this UDP port for. Port 53 is not reserved, so that a service may replace the cluster's
 /// name server.

@@ -10,7 +10,7 @@ use crate::workloads::schedule::changes::commit;
 use crate::workloads::schedule::resource::SchedulerResource;
 use crate::workloads::schedule::{self, Scheduler};
 use alloc::string::String;
-use rayos_workloads::state::Binding;
+use rayos_planner::state::Binding;
 
 const ALREADY_DRAINED: &str = "a node is drained already; see schedule nodes";
 

@@ -10,10 +10,10 @@ use crate::workloads::containers::Containers;
 use crate::workloads::schedule::{Scheduler, node};
 use alloc::format;
 use alloc::string::String;
-use rayos_service::lifecycle::RestartPolicy;
-use rayos_workloads::placement::PlacementRequest;
-use rayos_workloads::state::{Binding, Replica, ScheduleState};
-use rayos_workloads::update::ReadyCounts;
+use rayos_planner::placement::PlacementRequest;
+use rayos_planner::state::{Binding, Replica, ScheduleState};
+use rayos_planner::update::ReadyCounts;
+use rayos_service_spec::lifecycle::RestartPolicy;
 
 const BINDINGS: [Binding; 2] = [Binding::Cluster, Binding::Node];
 

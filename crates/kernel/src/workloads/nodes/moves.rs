@@ -19,10 +19,10 @@ use rayos_base::oneshot::channel;
 use rayos_base::report::{Report, Value};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
-use rayos_workloads::placement::PlacementRequest;
-use rayos_workloads::planner::evacuation_blocker;
-use rayos_workloads::rebalance::{UnitMove, plan_moves};
-use rayos_workloads::state::{
+use rayos_planner::placement::PlacementRequest;
+use rayos_planner::planner::evacuation_blocker;
+use rayos_planner::rebalance::{UnitMove, plan_moves};
+use rayos_planner::state::{
     Binding, DesiredEntry, MigrationResult, NodeNumber, Replica, ReplicaId, ScheduleState,
     UNKNOWN_CONNECTIONS,
 };

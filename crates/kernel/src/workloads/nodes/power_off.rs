@@ -1,6 +1,6 @@
 //! `poweroff --cluster`: stops all workloads in order, then every node.
 //!
-//! The command only writes a request for each node; see `rayos_workloads::power_off`. Each node then goes through the
+//! The command only writes a request for each node; see `rayos_planner::power_off`. Each node then goes through the
 //! stages by itself, so nothing depends on the command's node or client. Every wait is bounded, because the power may be
 //! about to fail.
 
@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 use rayos_base::machine::PowerAction;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::Duration;
-use rayos_workloads::state::{Binding, DesiredEntry, NodeNumber};
+use rayos_planner::state::{Binding, DesiredEntry, NodeNumber};
 
 /// How long after the command has asked for its boot a node follows the request. A node that was cut off in between
 /// would otherwise power off when the others are switched on again.

@@ -31,14 +31,14 @@ use alloc::vec::Vec;
 use rayos_base::report::{ByteCount, Report};
 use rayos_base::time::Duration;
 use rayos_config::Configuration;
-use rayos_objects::DISTSTORE_SHARDS;
-use rayos_objects::error::ObjectStoreResult;
-use rayos_objects::map::DrainState;
-use rayos_objects::node::ObjectNode;
-use rayos_objects::removal::{RemainingReplicas, RemovalLosses, RemovalObstacle};
+use rayos_diststore::DISTSTORE_SHARDS;
+use rayos_diststore::error::ObjectStoreResult;
+use rayos_diststore::map::DrainState;
+use rayos_diststore::node::ObjectNode;
+use rayos_diststore::removal::{RemainingReplicas, RemovalLosses, RemovalObstacle};
+use rayos_planner::state::{Binding, NodeNumber};
 use rayos_raft::MemberRole;
 use rayos_volumes::VolumeOwner;
-use rayos_workloads::state::{Binding, NodeNumber};
 
 const FORCE: Argument = flag("--force");
 /// The timeout of each step that waits for the store.

@@ -21,10 +21,10 @@ use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::report::Report;
-use rayos_service::ServiceSpec;
-use rayos_service::options::{CommandLine, OptionSet};
-use rayos_workloads::run::StopOptions;
-use rayos_workloads::state::Binding;
+use rayos_planner::run::StopOptions;
+use rayos_planner::state::Binding;
+use rayos_service_spec::ServiceSpec;
+use rayos_service_spec::options::{CommandLine, OptionSet};
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",

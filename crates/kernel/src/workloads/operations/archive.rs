@@ -15,9 +15,9 @@ use alloc::vec::Vec;
 use core::future::poll_fn;
 use rayos_base::time::Duration;
 use rayos_docker::archive::PROJECT_MOUNT;
-use rayos_oci::archive::{AbsentMount, ArchiveEvent, ArchiveOperation};
-use rayos_service::project::{directory_volume, is_directory_volume};
-use rayos_workloads::state::DESIRED_STATE;
+use rayos_init_protocol::archive::{AbsentMount, ArchiveEvent, ArchiveOperation};
+use rayos_planner::state::DESIRED_STATE;
+use rayos_service_spec::project::{directory_volume, is_directory_volume};
 
 /// How long a copy may go without progress before it fails. A copy occupies a Linux virtual machine and the container's
 /// volumes, so neither the client nor that machine may stall it for ever.

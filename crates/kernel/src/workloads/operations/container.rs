@@ -32,9 +32,9 @@ use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::time::Duration;
 use rayos_config::Configuration;
-use rayos_workloads::progress::{RolloutProgress, rollout_progress};
-use rayos_workloads::run::{RunState, RunStatus, StopOptions};
-use rayos_workloads::state::{Binding, ReplicaPhase, ScheduleState, Service};
+use rayos_planner::progress::{RolloutProgress, rollout_progress};
+use rayos_planner::run::{RunState, RunStatus, StopOptions};
+use rayos_planner::state::{Binding, ReplicaPhase, ScheduleState, Service};
 
 /// How long an operation keeps waiting while this node has no lease from the cluster. This is long enough for a leader
 /// election.

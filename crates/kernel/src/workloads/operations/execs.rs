@@ -26,8 +26,8 @@ use alloc::vec::Vec;
 use core::cell::Cell;
 use rayos_base::digest::Hex;
 use rayos_base::time::{Duration, Instant};
-use rayos_oci::WindowSize;
-use rayos_workloads::state::{NodeNumber, encode};
+use rayos_init_protocol::WindowSize;
+use rayos_planner::state::{NodeNumber, encode};
 
 const OWNER_BYTES_MAX: usize = 256 << 10;
 /// The fixed overhead that each instance counts towards `OWNER_BYTES_MAX`, in addition to the size of its `ExecConfig`.

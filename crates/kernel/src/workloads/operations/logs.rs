@@ -11,7 +11,7 @@ use crate::workloads::schedule::inventory::{self, ContainerKind};
 use alloc::format;
 use rayos_base::report::Report;
 use rayos_monitoring::logs::LogSelector;
-use rayos_service::project::ProjectName;
+use rayos_service_spec::project::ProjectName;
 
 pub(super) const COMMANDS: CommandTable = &[
     extend_command(

@@ -13,10 +13,10 @@ use crate::workloads::vm::sandbox::worker_count;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::time::Duration;
+use rayos_init_protocol::{SIGKILL, UsageSample, signal_exit_code};
 use rayos_monitoring::logs::{LogFrame, RecordKind};
-use rayos_oci::{SIGKILL, UsageSample, signal_exit_code};
 use rayos_reconciler::PauseCause;
-use rayos_service::project::ProjectName;
+use rayos_service_spec::project::ProjectName;
 
 const START_SECONDS_MAX: u64 = 120;
 

@@ -34,11 +34,11 @@ use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::Configuration;
 use rayos_monitoring::logs::LogSelector;
-use rayos_service::lifecycle::Dependency;
-use rayos_service::project::{ProjectName, is_directory_volume};
+use rayos_planner::dependency::start_order;
+use rayos_planner::state::{Binding, ScheduleState};
+use rayos_service_spec::lifecycle::Dependency;
+use rayos_service_spec::project::{ProjectName, is_directory_volume};
 use rayos_volumes::{VolumeError, VolumeOwner};
-use rayos_workloads::dependency::start_order;
-use rayos_workloads::state::{Binding, ScheduleState};
 
 pub(super) const NO_PROJECT: &str = "no such project; see project list";
 /// The order in which commands look for a project. If the cluster and this node both have one of that name, the

@@ -14,7 +14,7 @@ use rayos_base::time::Duration;
 use rayos_realtime::CORE_TASKS_MAX;
 use rayos_realtime::analysis::SchedulabilityCheck;
 use rayos_realtime::spec::{RealTimeSpec, RealTimeWork, SchedulingAlgorithm, Strictness};
-use rayos_service::resources::CpuReservation;
+use rayos_service_spec::resources::CpuReservation;
 
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 /// The share of each core that the scheduler may promise to containers. The rest serves the other containers, and

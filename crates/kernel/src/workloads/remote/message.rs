@@ -8,8 +8,8 @@ use crate::workloads::vm::scheduled::MigrationProgress;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_oci::archive::{ArchiveEvent, ArchiveOperation};
-use rayos_oci::{ExecSpec, ProcessEntry, UsageSample, WindowSize};
+use rayos_init_protocol::archive::{ArchiveEvent, ArchiveOperation};
+use rayos_init_protocol::{ExecSpec, ProcessEntry, UsageSample, WindowSize};
 use serde::{Deserialize, Serialize};
 
 /// The first message of a stream. The sending node has already authorised the request.

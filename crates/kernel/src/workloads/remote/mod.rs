@@ -18,7 +18,7 @@ pub use message::{
 use crate::cluster::streams::{self, NodeStream, StreamService};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use rayos_base::time::Duration;
-use rayos_workloads::state::NodeNumber;
+use rayos_planner::state::NodeNumber;
 
 /// The timeout of `call_briefly`. It is short, so that a node that has just died does not hold up `docker compose ps`.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use crate::workloads::schedule::node;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
-use rayos_workloads::state::NodeNumber;
+use rayos_planner::state::NodeNumber;
 
 /// The disk space that each container takes beyond its image. The sizes are cached by node, so that each node is asked
 /// only once.

@@ -8,8 +8,8 @@ use crate::workloads::containers::ContainerTable;
 use alloc::string::String;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
-use rayos_workloads::planner::bound_plan;
-use rayos_workloads::state::{Binding, NodeNumber, ScheduleState, Service};
+use rayos_planner::planner::bound_plan;
+use rayos_planner::state::{Binding, NodeNumber, ScheduleState, Service};
 
 #[derive(Clone, Default)]
 pub(super) struct BoundServices {

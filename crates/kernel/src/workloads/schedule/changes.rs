@@ -34,12 +34,12 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 use rayos_config::Configuration;
-use rayos_service::network::ipv4_only_warning;
-use rayos_service::options::OptionSet;
-use rayos_workloads::REPLICAS_MAX;
-use rayos_workloads::state::{
+use rayos_planner::REPLICAS_MAX;
+use rayos_planner::state::{
     Binding, DESIRED_STATE, PlacementStrategy, ScheduleState, Service, ServiceTemplate,
 };
+use rayos_service_spec::network::ipv4_only_warning;
+use rayos_service_spec::options::OptionSet;
 
 pub(super) const RUN_OPTIONS: Argument = options_of!(run_options());
 

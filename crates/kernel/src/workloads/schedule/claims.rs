@@ -21,9 +21,9 @@ use crate::workloads::vm::{GUESTS_MAX, Guests};
 use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Claims, Configuration, Resource, ResourceKey};
+use rayos_planner::state::{Binding, LinuxMemory, NodeNumber, NodeReport, ServiceTemplate};
 use rayos_proxy::BALANCERS_MAX;
 use rayos_tcp::limits::TCP_LISTENERS_MAX;
-use rayos_workloads::state::{Binding, LinuxMemory, NodeNumber, NodeReport, ServiceTemplate};
 
 /// The number of TCP listeners that remain for workloads after the load balancers have taken theirs.
 const WORKLOAD_PORTS_MAX: usize = TCP_LISTENERS_MAX - BALANCERS_MAX;

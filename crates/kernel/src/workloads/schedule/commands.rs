@@ -16,12 +16,12 @@ use alloc::vec::Vec;
 use rayos_base::report::{Report, Value};
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
-use rayos_workloads::placement::{CandidateNode, PlacementRequest};
-use rayos_workloads::planner::restarted_by_drain;
-use rayos_workloads::progress::placement_problem;
-use rayos_workloads::retained::project_of;
-use rayos_workloads::run::{RunState, RunStatus};
-use rayos_workloads::state::{
+use rayos_planner::placement::{CandidateNode, PlacementRequest};
+use rayos_planner::planner::restarted_by_drain;
+use rayos_planner::progress::placement_problem;
+use rayos_planner::retained::project_of;
+use rayos_planner::run::{RunState, RunStatus};
+use rayos_planner::state::{
     Binding, NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service, replica_name,
 };
 

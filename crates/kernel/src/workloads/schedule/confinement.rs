@@ -36,13 +36,13 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_config::{Configuration, Resource, ResourceKey};
-use rayos_oci::NetworkFileSystem;
-use rayos_service::ServiceSpec;
-use rayos_service::network::PublishedPort;
-use rayos_service::project::ProjectName;
-use rayos_workloads::peers::PeerScope;
-use rayos_workloads::state::Binding;
-use rayos_workloads::virtual_address::AddressBlock;
+use rayos_init_protocol::NetworkFileSystem;
+use rayos_planner::peers::PeerScope;
+use rayos_planner::state::Binding;
+use rayos_planner::virtual_address::AddressBlock;
+use rayos_service_spec::ServiceSpec;
+use rayos_service_spec::network::PublishedPort;
+use rayos_service_spec::project::ProjectName;
 
 pub(super) fn project_of(config: &Configuration, service: &str) -> Option<String> {
     let key = ServiceResource::key(config, Binding::Cluster, service);

@@ -18,7 +18,7 @@ use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::string::String;
 use rayos_config::Configuration;
-use rayos_workloads::run::{Health, RunState, RunStatus};
+use rayos_planner::run::{Health, RunState, RunStatus};
 use serde_json::Value;
 
 const HEAP_DIVISOR: usize = 128;

@@ -13,9 +13,9 @@ use crate::workloads::vm::sandbox::worker_count;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_drivers::devices::entry::DeviceStatus;
+use rayos_planner::memory::MemoryMeter;
+use rayos_planner::state::{LinuxMemory, Resources, ScheduleState};
 use rayos_platform::memory::guest::METADATA_DIVISOR;
-use rayos_workloads::memory::MemoryMeter;
-use rayos_workloads::state::{LinuxMemory, Resources, ScheduleState};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The reported load and capacity are rounded to these steps, so that noise neither decides where a replica is placed

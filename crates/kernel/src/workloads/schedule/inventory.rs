@@ -25,10 +25,10 @@ use rayos_base::digest::{Digest, sha256};
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource};
 use rayos_monitoring::logs::{LogRetention, LogSelector};
-use rayos_service::project::ProjectName;
+pub(crate) use rayos_planner::run::RunStatus;
+use rayos_planner::state::{Binding, NodeNumber, ScheduleState};
+use rayos_service_spec::project::ProjectName;
 use rayos_timeline::{ContainerIdentity, lasting_name};
-pub(crate) use rayos_workloads::run::RunStatus;
-use rayos_workloads::state::{Binding, NodeNumber, ScheduleState};
 
 #[derive(Default)]
 pub(crate) struct Inventory {

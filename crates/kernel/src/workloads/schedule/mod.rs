@@ -3,7 +3,7 @@
 //! The configuration holds the desired state. The Raft leader turns it into a plan, and each node's `Reconciler`
 //! follows the plan and reports back. The plan and the reports are in the replicated store, so any node can become the
 //! leader and go on. The hard case is a node that is cut off: the leader cannot see whether its containers still run,
-//! yet must not start a second copy that writes to the same volume. The planner and the state are in `rayos_workloads`.
+//! yet must not start a second copy that writes to the same volume. The planner and the state are in `rayos_planner`.
 //!
 //! - A *service* is like a Kubernetes Deployment, and a *replica* is one of its containers or virtual machines.
 //! - A *template* is one version of a service: its image and options. Its *revision* is a hash of those.

@@ -1,6 +1,6 @@
 //! Waits for the nodes that are late after an outage of the whole cluster.
 //!
-//! `rayos_workloads::outage` decides which nodes are awaited. The scheduler, distributed storage and the store's shards
+//! `rayos_planner::outage` decides which nodes are awaited. The scheduler, distributed storage and the store's shards
 //! all follow that one decision.
 
 use super::{Lookup, subsystem};
@@ -12,10 +12,10 @@ use crate::subsystem::KernelContext;
 use core::fmt::Arguments;
 use core::net::IpAddr;
 use rayos_base::sorted::SortedSet;
+use rayos_planner::lease::NodeLeases;
+use rayos_planner::outage::{AWAIT_TIMEOUT, Contact, OutageWatch};
+use rayos_planner::state::{NodeNumber, ScheduleState};
 use rayos_raft::MemberRole;
-use rayos_workloads::lease::NodeLeases;
-use rayos_workloads::outage::{AWAIT_TIMEOUT, Contact, OutageWatch};
-use rayos_workloads::state::{NodeNumber, ScheduleState};
 
 #[derive(Default)]
 pub(super) struct OutageAgent {

@@ -17,11 +17,11 @@ use core::net::IpAddr;
 use rayos_base::report::{Report, Value};
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
-use rayos_peer::PeerState;
+use rayos_planner::planner;
+use rayos_planner::rebalance;
+use rayos_planner::state::{NodeNumber, ReplicaStatus, Resources, ScheduleState};
 use rayos_raft::MemberRole;
-use rayos_workloads::planner;
-use rayos_workloads::rebalance;
-use rayos_workloads::state::{NodeNumber, ReplicaStatus, Resources, ScheduleState};
+use rayos_transport::PeerState;
 
 /// These commands need no special rights, so even users who are limited to certain projects can run them. The commands
 /// must therefore not show a workload's options, environment variables or output.

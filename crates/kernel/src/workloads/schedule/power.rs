@@ -7,7 +7,7 @@ use super::Lookup;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use rayos_base::time::Instant;
-use rayos_workloads::state::{Binding, NodeReport, ReplicaStatus};
+use rayos_planner::state::{Binding, NodeReport, ReplicaStatus};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) enum PowerStage {

@@ -18,17 +18,17 @@ use rayos_base::digest::{Digest, sha256};
 use rayos_base::failure::Failure;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Instant;
-use rayos_objects::catalog::CatalogTable;
-use rayos_oci::start_failure_code;
-use rayos_reconciler::{Action, Assignment, Cleanup, Reconciler, StopCause, Workload};
-use rayos_service::ServiceSpec;
-use rayos_service::lifecycle::RestartPolicy;
-use rayos_workloads::migrator::WorkloadMigration;
-use rayos_workloads::run::{RunState, RunStatus};
-use rayos_workloads::state::{
+use rayos_diststore::catalog::CatalogTable;
+use rayos_init_protocol::start_failure_code;
+use rayos_planner::migrator::WorkloadMigration;
+use rayos_planner::run::{RunState, RunStatus};
+use rayos_planner::state::{
     Binding, MigrationOutcome, NodeNumber, Plan, PlannedMigration, Replica, ReplicaCrash,
     ReplicaId, ReplicaStatus, ScheduleState, ServiceTemplate, address_of,
 };
+use rayos_reconciler::{Action, Assignment, Cleanup, Reconciler, StopCause, Workload};
+use rayos_service_spec::ServiceSpec;
+use rayos_service_spec::lifecycle::RestartPolicy;
 
 /// How often one round asks the reconciler. Replacing an ended container takes the most steps: update, retire, remove,
 /// create, enable, start.

@@ -11,7 +11,7 @@ use crate::workloads::containers::service::record::listed_name;
 use crate::workloads::vm::Guests;
 use alloc::format;
 use alloc::string::String;
-use rayos_workloads::state::ScheduleState;
+use rayos_planner::state::ScheduleState;
 
 /// Returns the error for a command that names a service, or a replica on another node.
 pub(super) fn refer(

@@ -35,17 +35,17 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Instant;
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use rayos_cron::Job;
-use rayos_proxy::resources::BalancerResource;
-use rayos_service::ServiceSpec;
-use rayos_service::lifecycle::RestartPolicy;
-use rayos_workloads::dependency::{ComposeContainer, ResumeWait, resume_order, start_order};
-use rayos_workloads::run::RunRequest;
-use rayos_workloads::state::{
+use rayos_planner::dependency::{ComposeContainer, ResumeWait, resume_order, start_order};
+use rayos_planner::run::RunRequest;
+use rayos_planner::state::{
     Binding, DesiredState, NodeNumber, PlacementPolicy, PlacementStrategy, Service,
     ServiceTemplate, encode,
 };
-use rayos_workloads::update::{TurnStage, UpdateTurn};
-use rayos_workloads::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX};
+use rayos_planner::update::{TurnStage, UpdateTurn};
+use rayos_planner::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX};
+use rayos_proxy::resources::BalancerResource;
+use rayos_service_spec::ServiceSpec;
+use rayos_service_spec::lifecycle::RestartPolicy;
 use serde::{Deserialize, Serialize};
 
 pub(super) const CONTROLLER: Controller = Controller {
@@ -606,7 +606,7 @@ impl Scheduler {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_service::runtime::RuntimeKind;
+    use rayos_service_spec::runtime::RuntimeKind;
 
     #[test]
     fn a_volume_puts_no_other_project_or_tenant_into_a_machine() {

@@ -11,8 +11,8 @@ use crate::workloads::containers::Containers;
 use alloc::format;
 use alloc::string::String;
 use rayos_base::time::Duration;
-use rayos_workloads::progress::{RolloutProgress, RunGoal, rollout_progress, run_progress};
-use rayos_workloads::state::{Binding, ScheduleState};
+use rayos_planner::progress::{RolloutProgress, RunGoal, rollout_progress, run_progress};
+use rayos_planner::state::{Binding, ScheduleState};
 
 /// How long a rollout may make no progress before a wait gives up. This is long enough for a leader election and
 /// the first reports of the nodes.

@@ -8,8 +8,8 @@ use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use alloc::string::{String, ToString};
 use rayos_base::sorted::SortedMap;
-use rayos_workloads::run::RunStatus;
-use rayos_workloads::state::{Binding, Plan, ReplicaId};
+use rayos_planner::run::RunStatus;
+use rayos_planner::state::{Binding, Plan, ReplicaId};
 
 pub(super) fn bound_runs(cx: &KernelContext) -> SortedMap<String, RunStatus> {
     // Round the times to seconds. A node writes a new report whenever a status changes, and the exact times change with

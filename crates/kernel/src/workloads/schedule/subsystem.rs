@@ -52,16 +52,16 @@ use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Claims, Configuration, ResourceKey};
-use rayos_reconciler::Reconciler;
-use rayos_timeline::{PlanObserver, ProblemObserver, TimelineEvent};
-use rayos_workloads::lease::{HEARTBEAT_INTERVAL, NodeLeases};
-use rayos_workloads::migrator::Migrator;
-use rayos_workloads::state::{
+use rayos_planner::lease::{HEARTBEAT_INTERVAL, NodeLeases};
+use rayos_planner::migrator::Migrator;
+use rayos_planner::state::{
     self, Binding, MigrationOutcome, NodeNumber, NodeReport, Plan, PlannedMigration,
     ScheduleReader, ScheduleState,
 };
-use rayos_workloads::update::UpdateTurn;
-use rayos_workloads::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
+use rayos_planner::update::UpdateTurn;
+use rayos_planner::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
+use rayos_reconciler::Reconciler;
+use rayos_timeline::{PlanObserver, ProblemObserver, TimelineEvent};
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
@@ -70,7 +70,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::overview::COMMANDS,
     ],
     controllers: &[resource::CONTROLLER],
-    limits: &[rayos_workloads::LIMITS],
+    limits: &[rayos_planner::LIMITS],
     ..SubsystemEntry::with_constructor(|cx| {
         timeline::identify_containers_with(cx, identify_container);
         Box::<Scheduler>::default()

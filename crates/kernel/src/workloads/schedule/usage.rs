@@ -10,8 +10,8 @@ use rayos_base::measurement::Value::{Counter, Gauge, TimeCounter};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_monitoring::archive::{Metric, MetricArchive, Source, TOTAL};
-use rayos_service::lifecycle::RestartPolicy;
-use rayos_service::project::ProjectName;
+use rayos_service_spec::lifecycle::RestartPolicy;
+use rayos_service_spec::project::ProjectName;
 
 /// The age at which a container of `docker run` gets its own metric series. The many short-lived containers of a CI
 /// server thus get none.

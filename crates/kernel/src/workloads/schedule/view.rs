@@ -16,9 +16,9 @@ use rayos_base::digest::{Hex, sha256};
 use rayos_base::sorted::SortedMap;
 use rayos_config::Configuration;
 use rayos_docker::RequestedSettings;
-use rayos_service::runtime::RuntimeKind;
-use rayos_workloads::run::{RunState, RunStatus};
-use rayos_workloads::state::{Binding, NodeNumber, ReplicaId, ScheduleState, replica_name};
+use rayos_planner::run::{RunState, RunStatus};
+use rayos_planner::state::{Binding, NodeNumber, ReplicaId, ScheduleState, replica_name};
+use rayos_service_spec::runtime::RuntimeKind;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ContainerKind {

@@ -18,9 +18,9 @@ use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
-use rayos_objects::node::ObjectNode;
-use rayos_objects::volume::BACKUP_SNAPSHOT_PREFIX as BACKUP_PREFIX;
-use rayos_objects::volume::{SNAPSHOT_VOLUMES_MAX, VolumeRecord, VolumeSnapshot};
+use rayos_diststore::node::ObjectNode;
+use rayos_diststore::volume::BACKUP_SNAPSHOT_PREFIX as BACKUP_PREFIX;
+use rayos_diststore::volume::{SNAPSHOT_VOLUMES_MAX, VolumeRecord, VolumeSnapshot};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after each search for a snapshot to delete. It gives the nodes that stored a deleted snapshot time to

@@ -28,9 +28,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::capability::Capability;
 use rayos_base::report::Report;
-use rayos_objects::volume::BACKUP_SNAPSHOT_PREFIX as BACKUP_PREFIX;
-use rayos_objects::volume::SnapshotRequest;
-use rayos_service::project::ProjectName;
+use rayos_diststore::volume::BACKUP_SNAPSHOT_PREFIX as BACKUP_PREFIX;
+use rayos_diststore::volume::SnapshotRequest;
+use rayos_service_spec::project::ProjectName;
 use rayos_volumes::commands::TIMEOUT;
 use rayos_volumes::{
     DistributedAction, VolumeChange, VolumeCommand, VolumeError, VolumeName, VolumeOwner,

@@ -8,8 +8,8 @@ use crate::subsystem::{Failure, KernelContext};
 use alloc::format;
 use alloc::string::String;
 use rayos_base::sorted::{SortedMap, SortedSet};
-use rayos_objects::node::ObjectNode;
-use rayos_objects::volume::{SnapshotCounts, SnapshotShortage};
+use rayos_diststore::node::ObjectNode;
+use rayos_diststore::volume::{SnapshotCounts, SnapshotShortage};
 
 /// Schedules stay within the shares of their volumes' users, whoever has added them.
 pub(super) const SCHEDULES_HAVE_QUOTA: bool = true;

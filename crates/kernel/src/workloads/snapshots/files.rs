@@ -20,8 +20,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::subject::UserId;
-use rayos_objects::node::ObjectNode;
-use rayos_oci::archive::FetchOperation;
+use rayos_diststore::node::ObjectNode;
+use rayos_init_protocol::archive::FetchOperation;
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeName, VolumeOwner};
 
 const PATH: Argument = required("PATH", ArgumentKind::Text);

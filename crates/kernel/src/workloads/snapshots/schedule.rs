@@ -25,10 +25,10 @@ use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
 use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError, Schema};
-use rayos_objects::DISTSTORE_VOLUMES_MAX;
-use rayos_objects::error::ObjectStoreResult;
-use rayos_objects::node::ObjectNode;
-use rayos_objects::volume::{SnapshotRequest, SnapshotSet};
+use rayos_diststore::DISTSTORE_VOLUMES_MAX;
+use rayos_diststore::error::ObjectStoreResult;
+use rayos_diststore::node::ObjectNode;
+use rayos_diststore::volume::{SnapshotRequest, SnapshotSet};
 use serde::{Deserialize, Serialize};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -14,9 +14,9 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cell::OnceCell;
 use rayos_base::sorted::{SortedMap, SortedSet};
-use rayos_objects::node::ObjectNode;
-use rayos_objects::volume::SNAPSHOT_VOLUMES_MAX;
-use rayos_service::project::ProjectName;
+use rayos_diststore::node::ObjectNode;
+use rayos_diststore::volume::SNAPSHOT_VOLUMES_MAX;
+use rayos_service_spec::project::ProjectName;
 use rayos_volumes::{VolumeError, is_valid_name};
 
 /// The name prefix of scheduled snapshots.

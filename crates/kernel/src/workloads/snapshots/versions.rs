@@ -18,7 +18,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Configuration;
-use rayos_objects::node::ObjectNode;
+use rayos_diststore::node::ObjectNode;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -20,7 +20,7 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, ResourceKey, Schema};
-use rayos_service::VmSpec;
+use rayos_service_spec::VmSpec;
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]

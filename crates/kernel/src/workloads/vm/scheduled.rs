@@ -14,7 +14,7 @@ use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
-use rayos_service::VmSpec;
+use rayos_service_spec::VmSpec;
 use rayos_vmm::SliceOutcome;
 use serde::{Deserialize, Serialize};
 

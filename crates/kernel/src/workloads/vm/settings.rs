@@ -8,7 +8,7 @@ use rayos_base::failure::{Failure, excerpt};
 use rayos_base::options::{self, OptionSpec};
 use rayos_base::quantity::parse_size;
 use rayos_platform::memory::guest::{BYTES_MAX, PAGE_BYTES};
-use rayos_service::VmSpec;
+use rayos_service_spec::VmSpec;
 use rayos_vmm::COMMAND_LINE_MAX;
 use rayos_vmm::devices::VmDeviceKind;
 use rayos_vmm::devices::disk_request::SECTOR_BYTES;

@@ -26,7 +26,7 @@ use rayos_base::options;
 use rayos_base::report::Report;
 use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::Duration;
-use rayos_service::VmSpec;
+use rayos_service_spec::VmSpec;
 use rayos_vmm::{STATE_DAMAGED, VmParts};
 use rayos_volumes::{DistributedAction, VolumeChange, VolumeName, VolumeOwner};
 

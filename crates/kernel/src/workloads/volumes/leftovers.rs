@@ -21,8 +21,8 @@ use alloc::vec::Vec;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, Resource};
+use rayos_planner::state::Binding;
 use rayos_volumes::{VolumeChange, VolumeName};
-use rayos_workloads::state::Binding;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(600);

@@ -32,8 +32,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::time::Duration;
 use rayos_config::Configuration;
+use rayos_planner::state::{Binding, DESIRED_STATE, NodeNumber};
 use rayos_volumes::{DistributedAction, VolumeChange, VolumeError, VolumeName, VolumeOwner};
-use rayos_workloads::state::{Binding, DESIRED_STATE, NodeNumber};
 pub use subsystem::{ENTRY, VolumeServices};
 
 uses!(VolumeServices: Storage, Cluster, Containers, Guests, ObjectStore, Scheduler);

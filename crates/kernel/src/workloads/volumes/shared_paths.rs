@@ -17,10 +17,12 @@ use rayos_base::report::Report;
 use rayos_base::sorted::SortedSet;
 use rayos_compose::project_path;
 use rayos_config::Configuration;
-use rayos_oci::{NFS_PORT, SERVE_NFS_OPTION};
-use rayos_service::mounts::relative_to;
-use rayos_service::project::{DEFAULT_PROJECT, ProjectName, directory_volume, is_directory_volume};
-use rayos_workloads::state::{Binding, ScheduleState};
+use rayos_init_protocol::{NFS_PORT, SERVE_NFS_OPTION};
+use rayos_planner::state::{Binding, ScheduleState};
+use rayos_service_spec::mounts::relative_to;
+use rayos_service_spec::project::{
+    DEFAULT_PROJECT, ProjectName, directory_volume, is_directory_volume,
+};
 
 /// The server's image has no files, because its program is the init.
 const SERVER_IMAGE: &str = "rayos-nfs:1";

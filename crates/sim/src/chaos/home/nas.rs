@@ -5,7 +5,7 @@ use crate::chaos::Sim;
 use crate::guest::NasFiles;
 use crate::peer::Peer;
 use rayos_base::time::Instant;
-use rayos_oci::NFS_PORT;
+use rayos_init_protocol::NFS_PORT;
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer, State};
 use smoltcp::time::Duration;

@@ -3,7 +3,7 @@
 use crate::net::tcp_peer::lab::{Lab, socket};
 use crate::net::tcp_peer::stream::PatternStream;
 use rayos_base::time::Duration;
-use rayos_kernel::config::values::TestService;
+use rayos_kernel::cmdline::values::TestService;
 use smoltcp::socket::tcp::State;
 use std::net::SocketAddr;
 

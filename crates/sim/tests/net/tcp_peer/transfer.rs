@@ -4,7 +4,7 @@ use crate::net::tcp_peer::lab::{LOSSES, Lab, SEEDS};
 use crate::net::tcp_peer::stream::PatternStream;
 use rayos_base::seeds::seeds;
 use rayos_base::time::Duration;
-use rayos_kernel::config::values::TestService;
+use rayos_kernel::cmdline::values::TestService;
 
 const BYTES_MAX: u64 = 100_000;
 

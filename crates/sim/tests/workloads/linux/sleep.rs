@@ -6,7 +6,10 @@ use rayos_base::time::Duration;
 impl Home {
     /// The number of turns that the node has given to its containers.
     fn steps(&mut self) -> u64 {
-        let answer = self.site.world.exec_ok(0, "observe metrics containers_steps");
+        let answer = self
+            .site
+            .world
+            .exec_ok(0, "observe metrics containers_steps");
         let mut words = answer.split_whitespace();
         words.find_map(|it| it.parse().ok()).unwrap()
     }

@@ -4,7 +4,7 @@ use super::ports::{GET, Site};
 use crate::api::docker_client::DockerClient;
 use crate::assert_contains;
 use rayos_kernel::security::users::Authenticator;
-use rayos_workloads::virtual_address::service_address;
+use rayos_planner::virtual_address::service_address;
 use serde_json::{Value, json};
 
 impl Site {

@@ -32,10 +32,10 @@ use rayos_docker::{
     ApiError, ArchiveRoute, ContainerRoute, LifecycleRoute, NetworkRoute, Query, Route, StatusCode,
     VolumeRoute,
 };
-use rayos_oci::archive::ExtractSpec;
-use rayos_service::mounts::VolumeMount;
-use rayos_service::project::ProjectName;
-use rayos_workloads::progress::RunGoal;
+use rayos_init_protocol::archive::ExtractSpec;
+use rayos_planner::progress::RunGoal;
+use rayos_service_spec::mounts::VolumeMount;
+use rayos_service_spec::project::ProjectName;
 use serde_json::Value;
 
 /// The most warnings that one command prints.

@@ -24,8 +24,8 @@ use rayos_cron::JobSettings;
 use rayos_docker::containers::ContainerConfig;
 use rayos_docker::mounts::MountRequests;
 use rayos_docker::{ApiError, ContainerRoute, LifecycleRoute, Route, SHORT_ID_DIGITS, StreamRoute};
-use rayos_service::project::ProjectName;
-use rayos_workloads::state::Binding;
+use rayos_planner::state::Binding;
+use rayos_service_spec::project::ProjectName;
 use serde_json::Value;
 
 /// Creates or updates a job.

@@ -43,8 +43,8 @@ use rayos_docker::compose::{
 use rayos_docker::mounts::MountRequests;
 use rayos_docker::networks::{NetworkingRequest, network_owner};
 use rayos_fat::files::is_program_file;
-use rayos_service::project::ProjectName;
-use rayos_workloads::progress::RunGoal;
+use rayos_planner::progress::RunGoal;
+use rayos_service_spec::project::ProjectName;
 use serde_json::Value;
 use service::ServiceUpdate;
 use source::ComposeSource;

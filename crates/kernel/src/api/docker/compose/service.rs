@@ -32,8 +32,8 @@ use rayos_base::time::Duration;
 use rayos_compose::model::StartCondition;
 use rayos_docker::SHORT_ID_DIGITS;
 use rayos_docker::compose::{FailureAction, ServiceFile, inherit_volumes};
-use rayos_workloads::progress::RunGoal;
-use rayos_workloads::run::RunState;
+use rayos_planner::progress::RunGoal;
+use rayos_planner::run::RunState;
 use serde_json::Value;
 
 /// The longest pause between two replacements, whatever `update_config.delay` says.

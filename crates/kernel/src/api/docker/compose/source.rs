@@ -17,8 +17,8 @@ use rayos_base::sorted::SortedSet;
 use rayos_compose::{ComposeInput, NeededFiles, load};
 use rayos_docker::compose::{ComposeRequests, Translation};
 use rayos_fat::files::FileAction;
-use rayos_oci::files::PathError;
-use rayos_service::project::ProjectName;
+use rayos_init_protocol::files::PathError;
+use rayos_service_spec::project::ProjectName;
 
 /// The maximum size of a Compose file together with the files that it names.
 const FILES_BYTES_MAX: usize = 256 << 10;

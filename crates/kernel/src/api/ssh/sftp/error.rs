@@ -6,7 +6,7 @@ use rayos_base::oneshot::Cancelled;
 use rayos_base::verdict::Verdict;
 use rayos_fat::FatError;
 use rayos_fat::files::FileError;
-use rayos_oci::files::PathError;
+use rayos_init_protocol::files::PathError;
 use rayos_ssh::sftp::Status;
 use rayos_volumes::VolumeError;
 

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use rayos_base::subject::Subject;
 use rayos_fat::FatError;
 use rayos_fat::files::FileAction;
-use rayos_oci::files::PathOperation;
+use rayos_init_protocol::files::PathOperation;
 use rayos_ssh::sftp::{Attributes, DirEntry};
 use rayos_volumes::{self as pool, KeyOperation, VolumeKey};
 

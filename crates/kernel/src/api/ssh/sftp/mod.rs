@@ -34,7 +34,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
 use rayos_base::wall_time::WallTime;
 use rayos_fat::files::FileAction;
-use rayos_oci::files::PathOperation;
+use rayos_init_protocol::files::PathOperation;
 use rayos_ssh::sftp::{
     Attributes, DirEntry, OpenFlags, REQUEST_BYTES_MAX, Request, Response, Status,
 };

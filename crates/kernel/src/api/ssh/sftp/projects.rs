@@ -7,7 +7,7 @@ use crate::subsystem::TaskContext;
 use crate::workloads::volumes::directory::client::{FILE_MODE, ProjectFile};
 use alloc::vec::Vec;
 use rayos_fat::FatError;
-use rayos_oci::files::{PathOperation, PathStat, StatChange};
+use rayos_init_protocol::files::{PathOperation, PathStat, StatChange};
 use rayos_ssh::sftp::{AttributeChange, Attributes, DirEntry, OpenFlags};
 
 pub(super) struct OpenProjectFile {

@@ -15,7 +15,7 @@ use super::route::{self, ApiRoute};
 use super::worker::{ApiWorker, WorkerOutcome};
 use crate::api::web::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
 use crate::certificates::Certificates;
-use crate::config::HostNames;
+use crate::cmdline::HostNames;
 use crate::subsystem::{self, CommandCatalog, OCTET_STREAM, SharedPipe};
 use crate::workloads::containers::{
     Containers, IMAGE_TIMEOUT, MANIFEST_MEDIA_TYPE, SECRET_BYTES_MAX,

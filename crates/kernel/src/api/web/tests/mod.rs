@@ -7,7 +7,7 @@ mod terminal;
 use crate::api::web::Api;
 use crate::api::web::limits::API_WORKERS_MAX;
 use crate::api::web::{HTTP_PORT, PORTS};
-use crate::config::HostNames;
+use crate::cmdline::HostNames;
 use crate::subsystem::CommandRoute;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::caller::Caller;

@@ -4,7 +4,7 @@ pub(crate) mod netio;
 pub(crate) mod network;
 mod tables;
 
-use crate::config::capacity::Capacity;
+use crate::cmdline::capacity::Capacity;
 use crate::net::Lookup;
 use crate::net::netio::Netio;
 use crate::net::netio::cores::ForwardingCore;

@@ -1,7 +1,7 @@
 //! `status all`: the state of this node, missing devices, full tables.
 
-use crate::config::ShellMode;
-use crate::config::VERSION;
+use crate::cmdline::ShellMode;
+use crate::cmdline::VERSION;
 use crate::net::network::Network;
 use crate::observe::monitor::add_firing_alerts;
 use crate::observe::problems::{

@@ -27,7 +27,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex};
 use rayos_base::subject::Subject;
 use rayos_config::{Configuration, Resource};
-use rayos_service::runtime::RuntimeKind;
+use rayos_service_spec::runtime::RuntimeKind;
 use serde_json::{Value, json};
 
 const NOT_ARRIVED: &str = "the image has not reached this node; see status";

@@ -30,8 +30,8 @@ use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::sorted::SortedMap;
 use rayos_base::subject::UserId;
 use rayos_boot::BundledFile;
-use rayos_oci::ContainerSpec;
-use rayos_service::health::{Health, Probe};
+use rayos_init_protocol::ContainerSpec;
+use rayos_service_spec::health::{Health, Probe};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 use serde::{Deserialize, Serialize};
 
@@ -370,7 +370,7 @@ mod tests {
     use super::*;
     use crate::workloads::containers::ScheduledReplica;
     use crate::workloads::name::Name;
-    use rayos_service::TextForm;
+    use rayos_service_spec::TextForm;
 
     fn parse(config: &str, options: &str) -> (ImageProcess, ContainerSettings) {
         let process: ImageProcess = serde_json::from_str(config).unwrap();

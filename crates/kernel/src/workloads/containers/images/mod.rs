@@ -59,9 +59,9 @@ use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::Duration;
 use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError, Row};
 use rayos_fat::files::{FileError, append_chunk};
+use rayos_planner::state::Binding;
 use rayos_policy::{Object, Verb};
-use rayos_service::runtime::RuntimeKind;
-use rayos_workloads::state::Binding;
+use rayos_service_spec::runtime::RuntimeKind;
 use serde::{Deserialize, Serialize};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -499,7 +499,7 @@ pub(super) async fn store_image(
                             .into(),
                     );
                 }
-                let skips_validation = bytes.starts_with(rayos_oci::RUNTIME_SIGNATURE)
+                let skips_validation = bytes.starts_with(rayos_init_protocol::RUNTIME_SIGNATURE)
                     || (has_compiler && WasmProgram::can_be_compiled(&bytes));
                 if !skips_validation {
                     WasmProgram::validate(&bytes, budget_bytes)?;

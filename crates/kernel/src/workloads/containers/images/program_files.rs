@@ -31,7 +31,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_config::Configuration;
 use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError, FileOwner, FileTask, listing};
-use rayos_peer::cipher::{self, Key};
+use rayos_transport::cipher::{self, Key};
 
 /// How long an unused program is kept. A `config rollback` within this time can bring back a configuration that needs
 /// the program.

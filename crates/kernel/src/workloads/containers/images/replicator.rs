@@ -18,9 +18,9 @@ use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::bulk::BulkService;
-use rayos_service::lifecycle::RestartPolicy;
-use rayos_workloads::state::{NodeNumber, Plan, ScheduleState, ServiceTemplate, short_id};
+use rayos_planner::state::{NodeNumber, Plan, ScheduleState, ServiceTemplate, short_id};
+use rayos_service_spec::lifecycle::RestartPolicy;
+use rayos_transport::bulk::BulkService;
 
 /// How long a new image is searched for before that counts as a failure. The node that has it may still be starting.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,7 +11,7 @@ use crate::workloads::containers::{Containers, Lookup};
 use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
 use rayos_base::subject::UserId;
-use rayos_service::project::ProjectName;
+use rayos_service_spec::project::ProjectName;
 
 /// The free memory that is needed for a share to have a second task in the queue. The second task is admitted only if
 /// the share's first task is the only one in the queue.

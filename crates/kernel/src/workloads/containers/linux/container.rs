@@ -32,12 +32,14 @@ use rayos_base::digest::Digest;
 use rayos_base::evidence::{Suspect, SuspectAction};
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
-use rayos_oci::{ContainerCommand, ContainerSpec, ContainerUsage, Event, ExecSpec, ProcessEntry};
+use rayos_init_protocol::{
+    ContainerCommand, ContainerSpec, ContainerUsage, Event, ExecSpec, ProcessEntry,
+};
+use rayos_planner::run::StopOptions;
 use rayos_reconciler::{Exit, NOT_RUNNING, Outcome, State};
-use rayos_service::network::LanMode;
-use rayos_service::runtime::RuntimeKind;
+use rayos_service_spec::network::LanMode;
+use rayos_service_spec::runtime::RuntimeKind;
 use rayos_vmm::devices::vsock::VsockStream;
-use rayos_workloads::run::StopOptions;
 
 pub(super) struct LinuxContainer {
     image: Rc<LinuxImage>,

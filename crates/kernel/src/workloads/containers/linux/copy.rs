@@ -19,9 +19,9 @@ use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
-use rayos_oci::HostRequest;
-use rayos_oci::archive::{AbsentMount, ArchiveEvent, ArchiveOperation, ArchiveSpec};
-use rayos_service::project::is_directory_volume;
+use rayos_init_protocol::HostRequest;
+use rayos_init_protocol::archive::{AbsentMount, ArchiveEvent, ArchiveOperation, ArchiveSpec};
+use rayos_service_spec::project::is_directory_volume;
 use rayos_vmm::devices::vsock::VsockStream;
 
 pub(crate) struct FileCopy {

@@ -19,9 +19,9 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::{ByteSize, Report};
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
-use rayos_oci::HostRequest;
-use rayos_oci::archive::{ArchiveEvent, EntryStat, FetchOperation, FetchSpec};
-use rayos_service::project::{ProjectName, VOLUME_BYTES_MAX, abbreviate, directory_volume};
+use rayos_init_protocol::HostRequest;
+use rayos_init_protocol::archive::{ArchiveEvent, EntryStat, FetchOperation, FetchSpec};
+use rayos_service_spec::project::{ProjectName, VOLUME_BYTES_MAX, abbreviate, directory_volume};
 use rayos_vmm::devices::vsock::VsockStream;
 
 /// How long a command waits for one read of the volume. The whole transfer may take any time.

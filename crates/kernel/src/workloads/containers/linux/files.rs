@@ -10,8 +10,8 @@ use crate::workloads::name::Name;
 use alloc::vec::Vec;
 use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
-use rayos_oci::files::{PathRequest, PathResult, RESPONSE_BYTES_MAX};
-use rayos_oci::{Event, HostRequest, decode_within, encode};
+use rayos_init_protocol::files::{PathRequest, PathResult, RESPONSE_BYTES_MAX};
+use rayos_init_protocol::{Event, HostRequest, decode_within, encode};
 use rayos_vmm::devices::vsock::VsockStream;
 use serde::de::DeserializeOwned;
 

@@ -15,8 +15,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::share::has_share_left;
 use rayos_base::subject::UserId;
-use rayos_oci::fsck::{FsckMode, FsckProgress, FsckVerdict, OutputSummary};
-use rayos_oci::{Event, HostRequest};
+use rayos_init_protocol::fsck::{FsckMode, FsckProgress, FsckVerdict, OutputSummary};
+use rayos_init_protocol::{Event, HostRequest};
 use rayos_volumes::VolumeName;
 
 const FSCKS_MAX: usize = 4;

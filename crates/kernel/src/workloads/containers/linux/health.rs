@@ -4,8 +4,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::num::NonZeroU32;
 use rayos_base::time::{Duration, Instant};
-use rayos_oci::REPORT_INTERVAL_SECONDS_MAX;
-use rayos_service::health::{PROBE_SPANS, Probe, ProbeAction};
+use rayos_init_protocol::REPORT_INTERVAL_SECONDS_MAX;
+use rayos_service_spec::health::{PROBE_SPANS, Probe, ProbeAction};
 use serde::{Deserialize, Serialize};
 
 const SILENCE_MAX: Duration = Duration::from_secs(3 * REPORT_INTERVAL_SECONDS_MAX);

@@ -9,7 +9,7 @@ use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
-use rayos_oci::{ContainerUsage, Event, HostRequest, ProcessEntry};
+use rayos_init_protocol::{ContainerUsage, Event, HostRequest, ProcessEntry};
 use rayos_vmm::devices::vsock::VsockStream;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);

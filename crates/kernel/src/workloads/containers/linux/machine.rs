@@ -40,7 +40,7 @@ use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
-use rayos_oci::{Event, HostRequest};
+use rayos_init_protocol::{Event, HostRequest};
 use rayos_vmm::devices::vsock::VsockStream;
 
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);

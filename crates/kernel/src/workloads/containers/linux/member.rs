@@ -25,7 +25,7 @@ use alloc::vec::Vec;
 use core::cell::{Cell, OnceCell};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_oci::{ContainerCommand, Event, HostRequest, PORT, encode};
+use rayos_init_protocol::{ContainerCommand, Event, HostRequest, PORT, encode};
 use rayos_vmm::devices::vsock::{Vsock, VsockStream};
 use rayos_volumes::VolumeName;
 

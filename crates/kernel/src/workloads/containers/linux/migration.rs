@@ -37,12 +37,12 @@ use core::cell::Cell;
 use rayos_base::digest::Digest;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
-use rayos_oci::ContainerResources;
+use rayos_init_protocol::ContainerResources;
+use rayos_planner::state::{MigrationOutcome, MigrationStats};
 use rayos_reconciler::{Exit, Outcome, SavedLifecycle, State};
 use rayos_vmm::STATE_DAMAGED;
 use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{DistributedAction, VolumeChange, VolumeName, VolumeOwner};
-use rayos_workloads::state::{MigrationOutcome, MigrationStats};
 use serde::{Deserialize, Serialize};
 
 /// It is long enough to move gigabytes over a slow network.

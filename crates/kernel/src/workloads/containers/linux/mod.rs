@@ -52,17 +52,17 @@ use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use rayos_base::time::{Duration, Instant};
-use rayos_editor::plain_text::PlainTextFilter;
 use rayos_fabric::containers::{EndpointHandle, MTU};
-use rayos_ip::forwarding::{GATEWAY, PREFIX_LENGTH};
-use rayos_oci::{
+use rayos_init_protocol::{
     ContainerCommand, ContainerResources, ContainerSpec, Event, HostPort, HostRequest,
     NetworkFaults, NetworkSpec, PORT, SIGKILL, decode, encode, signal_number,
 };
-use rayos_service::process::GRACE_SECONDS_MAX;
+use rayos_ip::forwarding::{GATEWAY, PREFIX_LENGTH};
+use rayos_planner::run::StopOptions;
+use rayos_service_spec::process::GRACE_SECONDS_MAX;
+use rayos_shell::plain_text::PlainTextFilter;
 use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{BLOCK_BYTES, VolumeName, VolumeOwner};
-use rayos_workloads::run::StopOptions;
 use serde::de::DeserializeOwned;
 
 /// The memory of a virtual machine that runs no container, and only unpacks layers or serves files.

@@ -9,10 +9,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::report::ByteSize;
 use rayos_base::sorted::SortedMap;
-use rayos_oci::ContainerResources;
+use rayos_init_protocol::ContainerResources;
+use rayos_planner::state::ReplicaId;
 use rayos_reconciler::State;
-use rayos_service::resources::CpuReservation;
-use rayos_workloads::state::ReplicaId;
+use rayos_service_spec::resources::CpuReservation;
 
 /// The smallest memory limit, as in Docker.
 pub(super) const MEMORY_BYTES_MIN: usize = 6 << 20;

@@ -23,10 +23,10 @@ use rayos_base::digest::Digest;
 use rayos_compose::quote_word;
 use rayos_docker::SHORT_ID_DIGITS;
 use rayos_docker::archive::PROJECT_MOUNT;
-use rayos_oci::MountSpec;
-use rayos_oci::archive::{ROOT_DAMAGED, RootSpec};
-use rayos_service::mounts::VolumeMount;
-use rayos_service::project::is_directory_volume;
+use rayos_init_protocol::MountSpec;
+use rayos_init_protocol::archive::{ROOT_DAMAGED, RootSpec};
+use rayos_service_spec::mounts::VolumeMount;
+use rayos_service_spec::project::is_directory_volume;
 use rayos_volumes::VolumeOwner;
 
 /// Returns the Docker container ID of a retained container, or `None` for any other container.

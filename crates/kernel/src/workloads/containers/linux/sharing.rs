@@ -5,7 +5,7 @@ use crate::workloads::containers::service::settings_of;
 use crate::workloads::name::Name;
 use alloc::vec::Vec;
 use rayos_config::Configuration;
-use rayos_workloads::state::Binding;
+use rayos_planner::state::Binding;
 
 /// Returns the name of the container's group. Two services are in one group if they share a pod or a volume, directly
 /// or through other services. A group is named after its alphabetically first service, so the name can change when a

@@ -4,7 +4,7 @@ use crate::workloads::containers::ContainerTable;
 use crate::workloads::containers::shared_paths::file_servers;
 use alloc::vec::Vec;
 use rayos_config::Configuration;
-use rayos_workloads::shared_path::MachineMember;
+use rayos_planner::shared_path::MachineMember;
 
 impl ContainerTable {
     /// Makes the machine of each shared path's server wait for the machines of its clients. No machine starts during a

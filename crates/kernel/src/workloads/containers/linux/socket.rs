@@ -6,7 +6,7 @@ use super::{Init, next_event};
 use alloc::rc::Rc;
 use alloc::string::String;
 use rayos_base::time::{Duration, Instant};
-use rayos_oci::{Event, HostRequest};
+use rayos_init_protocol::{Event, HostRequest};
 use rayos_vmm::devices::vsock::VsockStream;
 
 /// The most clients of a container that the API has not admitted.

@@ -11,7 +11,7 @@ use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::Lookup;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
-use rayos_oci::{HostRequest, VolumeSpace};
+use rayos_init_protocol::{HostRequest, VolumeSpace};
 use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
 

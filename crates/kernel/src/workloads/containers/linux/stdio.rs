@@ -11,7 +11,7 @@ use crate::subsystem::Failure;
 use crate::workloads::containers::process::TOO_MANY_EXECS;
 use crate::workloads::containers::process::attach::{AttachedClients, INPUT_BYTES_MAX};
 use crate::workloads::stdout::OutputStream;
-use rayos_oci::{
+use rayos_init_protocol::{
     ContainerCommand, Event, ExecSpec, HostRequest, SIGKILL, encode, signal_exit_code,
     start_failure_code,
 };

@@ -24,7 +24,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
-use rayos_oci::{Event, HostRequest};
+use rayos_init_protocol::{Event, HostRequest};
 use rayos_volumes::{VolumeChange, VolumeOwner};
 
 /// The base size of a root disk. The full size is this plus `EXPANSION` times the size of the image's compressed

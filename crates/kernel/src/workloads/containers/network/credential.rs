@@ -21,7 +21,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::digest::{Hex, sha256};
-use rayos_objects::s3;
+use rayos_diststore::s3;
 use rayos_socket::packet::Endpoint;
 use rayos_wasi::StoreAccess;
 

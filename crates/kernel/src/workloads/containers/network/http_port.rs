@@ -16,10 +16,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_config::{Configuration, Kind, Resource};
+use rayos_planner::state::Binding;
 use rayos_proxy::gateway::registry::ROUTE_OPTIONS;
 use rayos_proxy::gateway::routes::MeshRoute;
 use rayos_proxy::resources::MeshRouteResource;
-use rayos_workloads::state::Binding;
 use serde::{Deserialize, Serialize};
 
 /// The usual ports of HTTP servers, the likeliest first.

@@ -7,9 +7,9 @@ use alloc::format;
 use alloc::string::String;
 use core::net::IpAddr;
 use rayos_fabric::router::ipv4;
-use rayos_oci::{FixedAddress, LanSpec};
-use rayos_service::network::{LanMode, MacAddress};
-use rayos_service::project::ProjectName;
+use rayos_init_protocol::{FixedAddress, LanSpec};
+use rayos_service_spec::network::{LanMode, MacAddress};
+use rayos_service_spec::project::ProjectName;
 use rayos_socket::address::link_local_address;
 
 impl ContainerSettings {

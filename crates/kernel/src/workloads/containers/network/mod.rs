@@ -52,7 +52,7 @@ use rayos_http::virtual_hosts::is_web_port;
 use rayos_ip::forwarding::GATEWAY;
 use rayos_proxy::proxy_protocol::encode_header;
 use rayos_reconciler::State;
-use rayos_service::network::Destination;
+use rayos_service_spec::network::Destination;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, ConnectError, StreamId, Streams, TlsMode};
 use rayos_tcp::{ServicePorts, TcpOptions};

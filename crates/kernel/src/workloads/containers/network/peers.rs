@@ -31,12 +31,12 @@ use rayos_compose::model::DEFAULT_NETWORK;
 use rayos_config::{Configuration, Kind, Resource};
 use rayos_docker::networks::subnets;
 use rayos_ip::forwarding::is_on_container_network;
-use rayos_service::network::NetworkMembership;
-use rayos_service::project::ProjectName;
+use rayos_planner::peers::PeerScope;
+use rayos_planner::virtual_address::AddressBlock;
+use rayos_service_spec::network::NetworkMembership;
+use rayos_service_spec::project::ProjectName;
 use rayos_socket::address::Prefix;
 use rayos_socket::packet::Endpoint;
-use rayos_workloads::peers::PeerScope;
-use rayos_workloads::virtual_address::AddressBlock;
 use serde::{Deserialize, Serialize};
 
 /// Docker's default network. Each project has its own, and the containers without a project share one.
@@ -479,7 +479,7 @@ impl ContainerSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_workloads::virtual_address::service_address;
+    use rayos_planner::virtual_address::service_address;
 
     /// The index of the service that a client of the project `a` reaches as `db`.
     fn reached(services: [&str; 2]) -> Option<usize> {

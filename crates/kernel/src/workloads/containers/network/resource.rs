@@ -9,8 +9,8 @@ use rayos_base::failure::Failure;
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Kind, Resource};
 use rayos_docker::containers::PROJECT_LABEL;
-use rayos_service::project::ProjectName;
-use rayos_workloads::SCHEDULED_SERVICES_MAX;
+use rayos_planner::SCHEDULED_SERVICES_MAX;
+use rayos_service_spec::project::ProjectName;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const NETWORKS_MAX: usize = SCHEDULED_SERVICES_MAX;

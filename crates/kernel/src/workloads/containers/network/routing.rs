@@ -37,13 +37,13 @@ use rayos_fabric::containers::{
 use rayos_fabric::names::NameQuery;
 use rayos_fabric::router::ipv4;
 use rayos_http::virtual_hosts::{HOSTS_ONLY_ADDRESS, is_web_port};
+use rayos_init_protocol::{NFS_PORT, NetworkFileSystem};
 use rayos_ip::forwarding::{GATEWAY, NatTuple, RoutedPacket};
-use rayos_oci::{NFS_PORT, NetworkFileSystem};
+use rayos_planner::state::{MESH_PORTS, slot_of};
 use rayos_socket::address::is_host_address;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 use rayos_tcp::ServicePorts;
-use rayos_workloads::state::{MESH_PORTS, slot_of};
 
 /// The address of the node's TCP listener to which two kinds of connections from Linux containers are redirected: those
 /// to WebAssembly peers, and those to the name server.

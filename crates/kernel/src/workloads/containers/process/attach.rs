@@ -14,7 +14,7 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
-use rayos_oci::{SIGKILL, WindowSize, signal_exit_code};
+use rayos_init_protocol::{SIGKILL, WindowSize, signal_exit_code};
 
 const CLIENTS_MAX: usize = 8;
 pub(crate) const INPUT_BYTES_MAX: usize = 64 << 10;

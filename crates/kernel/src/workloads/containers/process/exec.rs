@@ -12,7 +12,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::console::Console;
 use rayos_base::report::{Report, Value};
-use rayos_oci::WindowSize;
+use rayos_init_protocol::WindowSize;
 use rayos_reconciler::State;
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(

@@ -16,10 +16,10 @@ use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::name::Name;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
-use rayos_oci::{ContainerUsage, ExecSpec, ProcessEntry, SIGKILL, WindowSize};
+use rayos_init_protocol::{ContainerUsage, ExecSpec, ProcessEntry, SIGKILL, WindowSize};
+use rayos_planner::run::StopOptions;
 use rayos_reconciler::{NOT_RUNNING, State, StopCause};
-use rayos_service::process::variable_name;
-use rayos_workloads::run::StopOptions;
+use rayos_service_spec::process::variable_name;
 
 pub(super) const TOO_MANY_EXECS: &str =
     "too many exec commands are running in that container; try again later";

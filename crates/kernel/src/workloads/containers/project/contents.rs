@@ -20,9 +20,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{Configuration, ResourceKey};
-use rayos_service::project::{ProjectName, directory_volume};
+use rayos_planner::state::Binding;
+use rayos_service_spec::project::{ProjectName, directory_volume};
 use rayos_volumes::VolumeOwner;
-use rayos_workloads::state::Binding;
 
 /// The services and volumes of all projects, parsed from the configuration once for any number of queries.
 #[derive(Default)]

@@ -1,7 +1,7 @@
 //! How services and users relate to projects.
 //!
 //! A *project* is a Compose project. The *full name* of one of its services, volumes or secrets begins with the
-//! project's name, such as `shop-db` for `db`. See `rayos_service::project`.
+//! project's name, such as `shop-db` for `db`. See `rayos_service_spec::project`.
 
 pub(super) mod contents;
 pub(super) mod rehearsal;
@@ -12,7 +12,7 @@ use crate::security::users::User;
 use crate::workloads::name::{NAME_BYTES_MAX, Name};
 use alloc::format;
 use alloc::string::String;
-use rayos_service::project::ProjectName;
+use rayos_service_spec::project::ProjectName;
 
 impl User {
     /// Whether `name` is a full name in one of the user's projects. For example, a user of the project `shop` owns

@@ -23,7 +23,7 @@ use rayos_base::digest::{Hex, sha256};
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Kind, Resource};
 use rayos_docker::compose::{NUMBER_LABEL, SERVICE_LABEL};
-use rayos_service::project::{ProjectName, VOLUME_BYTES_MAX};
+use rayos_service_spec::project::{ProjectName, VOLUME_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 /// Its name is that of the new project.

@@ -27,8 +27,8 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{
     Base64Bytes, CONFIG_BYTES_MAX, Configuration, Kind, Resource, ResourceKey, compress, decompress,
 };
-use rayos_service::project::ProjectName;
-use rayos_workloads::state::Binding;
+use rayos_planner::state::Binding;
+use rayos_service_spec::project::ProjectName;
 use serde::{Deserialize, Serialize};
 
 /// The part of the configuration that versions may take. The rest stays for the services that run.

@@ -3,8 +3,8 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::{Failure, excerpt};
-use rayos_oci::{ExecSpec, WindowSize};
-use rayos_service::options::is_flag;
+use rayos_init_protocol::{ExecSpec, WindowSize};
+use rayos_service_spec::options::is_flag;
 
 /// Splits the arguments of `containers run` into the image name and the other words. The result always has the options
 /// first, and then `--` and the program's arguments.

@@ -20,9 +20,9 @@ use rayos_base::failure::{Failure, excerpt};
 use rayos_base::sorted::SortedMap;
 use rayos_config::Configuration;
 use rayos_docker::RequestedSettings;
-use rayos_service::project::{ProjectName, abbreviate};
-use rayos_workloads::run::StopOptions;
-use rayos_workloads::state::Binding;
+use rayos_planner::run::StopOptions;
+use rayos_planner::state::Binding;
+use rayos_service_spec::project::{ProjectName, abbreviate};
 use serde::{Deserialize, Serialize};
 
 const DOCKER_NAME_BYTES_MAX: usize = 255;

@@ -18,13 +18,13 @@ use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
 use rayos_base::options::{OptionSpec, parse_options};
 use rayos_fat::files::FileOwner;
-use rayos_service::health::Health;
-use rayos_service::lifecycle::RestartPolicy;
-use rayos_service::options::{CommandLine, OptionSet};
-use rayos_service::project::ProjectName;
-use rayos_service::runtime::RuntimeKind;
-use rayos_service::{ServiceSpec, TextForm, VmSpec};
-use rayos_workloads::state::{Binding, ReplicaId};
+use rayos_planner::state::{Binding, ReplicaId};
+use rayos_service_spec::health::Health;
+use rayos_service_spec::lifecycle::RestartPolicy;
+use rayos_service_spec::options::{CommandLine, OptionSet};
+use rayos_service_spec::project::ProjectName;
+use rayos_service_spec::runtime::RuntimeKind;
+use rayos_service_spec::{ServiceSpec, TextForm, VmSpec};
 
 /// How far a program's memory may grow beyond its initial size by default.
 const DEFAULT_GROWTH_BYTES: usize = 4 << 20;

@@ -13,7 +13,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_config::Configuration;
-use rayos_service::mounts::VolumeMount;
+use rayos_service_spec::mounts::VolumeMount;
 
 /// Adds mounts for the anonymous volumes of a service to `definition`. A service that has several replicas or no
 /// project gets no anonymous volumes. In that case, a warning is printed for each path whose files will be lost.
@@ -136,7 +136,7 @@ fn is_within(path: &str, mount_points: &[String]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_workloads::state::Binding;
+    use rayos_planner::state::Binding;
 
     #[test]
     fn an_images_volume_is_kept_for_a_single_replica_of_a_project() {

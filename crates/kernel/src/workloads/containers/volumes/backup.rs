@@ -18,7 +18,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource, ResourceKey};
-use rayos_service::project::ProjectName;
+use rayos_service_spec::project::ProjectName;
 
 /// Maps the name of each block volume that a container may use, such as `fs.data`, to a label for the group that it
 /// belongs to. The group is the volume's project (`project shop`) if it has one, and otherwise the pod or the service

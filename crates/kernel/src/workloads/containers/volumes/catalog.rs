@@ -19,14 +19,14 @@ use alloc::vec::Vec;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError};
+use rayos_diststore::DISTSTORE_VOLUMES_MAX;
 use rayos_docker::containers::PROJECT_LABEL;
 use rayos_docker::mounts::WORKING_DIRECTORY_LABEL;
-use rayos_objects::DISTSTORE_VOLUMES_MAX;
-use rayos_service::project::{
+use rayos_planner::state::Binding;
+use rayos_service_spec::project::{
     ProjectName, VOLUME_BYTES_MAX, abbreviate, directory_volume, is_directory_volume,
 };
 use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
-use rayos_workloads::state::Binding;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";

@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use rayos_base::oneshot::Receiver;
 use rayos_base::subject::UserId;
 use rayos_base::time::{Duration, Instant};
-use rayos_objects::volume::VOLUME_BYTES_MAX;
+use rayos_diststore::volume::VOLUME_BYTES_MAX;
 use rayos_volumes::{
     BLOCK_BYTES, DistributedAction, VolumeChange, VolumeName, VolumeOwner, Volumes,
 };

@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 use rayos_config::{Base64Bytes, Configuration, Kind, Resource};
-use rayos_oci::archive::ExtractSpec;
+use rayos_init_protocol::archive::ExtractSpec;
 use serde::{Deserialize, Serialize};
 
 /// The maximum size of all stored archives of one container together.

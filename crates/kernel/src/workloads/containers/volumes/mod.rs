@@ -47,8 +47,8 @@ use rayos_base::sorted::SortedSet;
 use rayos_base::subject::UserId;
 use rayos_base::time::{Duration, Instant};
 use rayos_reconciler::State;
-use rayos_service::mounts::VolumeMount;
-use rayos_service::runtime::VolumeFormat;
+use rayos_service_spec::mounts::VolumeMount;
+use rayos_service_spec::runtime::VolumeFormat;
 use rayos_volumes::{VolumeCaller, VolumeError, VolumeId, VolumeName, VolumeOperation};
 use rayos_wasi::volume::{
     BlockOperation, BlockRequest, CACHE_BYTES_MIN, FileVolume, PAGE_BYTES, VolumeBudget,

@@ -3,7 +3,7 @@
 //! The boot setting `compile-service` names the server, and the key with which the server's signatures are verified.
 
 use super::program::{ProgramError, WasmProgram};
-use crate::config::CompileService;
+use crate::cmdline::CompileService;
 use crate::security::Security;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::Lookup;

@@ -14,8 +14,8 @@ use hkdf::Hkdf;
 use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
-use rayos_peer::cipher;
 use rayos_tpm::client::TpmError;
+use rayos_transport::cipher;
 use sha2::Sha256;
 
 #[derive(Clone, Copy)]

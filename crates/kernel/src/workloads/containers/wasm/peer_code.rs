@@ -23,7 +23,7 @@ use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::heap::TryGrow;
 use rayos_base::time::Duration;
 use rayos_boot::BundledFile;
-use rayos_peer::cipher::TAG_BYTES;
+use rayos_transport::cipher::TAG_BYTES;
 
 /// How long to wait for another node that is compiling the same program.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3600);

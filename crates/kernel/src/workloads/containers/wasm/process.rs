@@ -25,12 +25,12 @@ use core::mem::replace;
 use rayos_base::digest::Digest;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
-use rayos_oci::{ContainerUsage, ProcessEntry, SIGTERM, signal_exit_code};
+use rayos_init_protocol::{ContainerUsage, ProcessEntry, SIGTERM, signal_exit_code};
+use rayos_planner::run::StopOptions;
 use rayos_reconciler::{Exit, State};
-use rayos_service::runtime::RuntimeKind;
+use rayos_service_spec::runtime::RuntimeKind;
 use rayos_wasi::transit::ASYNCIFY_STATE;
 use rayos_wasi::{ARGUMENT_BYTES_MAX, SliceOutcome, WasiConfig, WasiContext};
-use rayos_workloads::run::StopOptions;
 
 /// The maximum total size of the files that a program keeps in memory, outside its volumes. They do not count towards
 /// the program's memory limit.

@@ -8,7 +8,7 @@
 //! containers do not end at the node, but are flows of its container router, which the predecessor gives to the new
 //! holder.
 //!
-//! `rayos_workloads::address` has the rules of the lease, and `rayos_ip::cluster_address` answers at the address.
+//! `rayos_planner::address` has the rules of the lease, and `rayos_ip::cluster_address` answers at the address.
 
 mod commands;
 
@@ -26,12 +26,12 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::pause::PauseCursor;
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::address::Prefix;
-use rayos_tcp::TcpState;
-use rayos_workloads::address::{
+use rayos_planner::address::{
     AddressClaim, AddressRecord, RENEW_INTERVAL, REVOKE_AFTER, TAKEOVER_DELAY,
 };
-use rayos_workloads::state::{self, NodeNumber};
+use rayos_planner::state::{self, NodeNumber};
+use rayos_socket::address::Prefix;
+use rayos_tcp::TcpState;
 
 const TABLE: &str = "cluster-address";
 const RECORD: &str = "record";

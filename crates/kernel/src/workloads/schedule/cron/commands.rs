@@ -23,8 +23,8 @@ use rayos_base::report::Report;
 use rayos_config::Configuration;
 use rayos_cron::{JOB_OPTIONS, JOB_TABLE, Job, JobSettings, JobTable, NO_JOB};
 use rayos_monitoring::logs::LogSelector;
-use rayos_service::options::CommandLine;
-use rayos_workloads::state::{Binding, ScheduleState};
+use rayos_planner::state::{Binding, ScheduleState};
+use rayos_service_spec::options::CommandLine;
 
 const JOB: Argument = required("JOB", ArgumentKind::Text);
 const SCHEDULE: Argument = required("SCHEDULE", ArgumentKind::Text);

@@ -17,10 +17,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
 use rayos_cron::{ActiveRun, JobTable, NO_JOB};
+use rayos_init_protocol::{ExecSpec, SIGKILL, signal_exit_code};
 use rayos_monitoring::logs::{LogHandle, LogOrigin, RecordKind};
-use rayos_oci::{ExecSpec, SIGKILL, signal_exit_code};
-use rayos_workloads::run::{RunState, RunStatus};
-use rayos_workloads::state::Binding;
+use rayos_planner::run::{RunState, RunStatus};
+use rayos_planner::state::Binding;
 
 #[derive(Default)]
 pub(crate) struct JobExecs(Vec<JobExec>);

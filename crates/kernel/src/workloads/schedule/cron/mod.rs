@@ -21,7 +21,7 @@ use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::oneshot::Receiver;
 use rayos_base::wall_time::WallTime;
 use rayos_cron::{ClusterTime, JOB_TABLE, JobTable, Run, RunResult};
-use rayos_workloads::state::ScheduleState;
+use rayos_planner::state::ScheduleState;
 
 #[derive(Default)]
 pub(crate) struct CronAgent {

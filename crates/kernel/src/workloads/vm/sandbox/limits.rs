@@ -6,7 +6,9 @@
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::settings::PROCESSORS_MAX;
 use rayos_base::time::{Duration, Instant};
-use rayos_oci::{CacheAllowance, Event, HostRequest, INIT_CACHE_BYTES_MAX, PORT, decode, encode};
+use rayos_init_protocol::{
+    CacheAllowance, Event, HostRequest, INIT_CACHE_BYTES_MAX, PORT, decode, encode,
+};
 use rayos_platform::memory::guest::MemoryQuota;
 use rayos_vmm::devices::vsock::{Vsock, VsockStream};
 

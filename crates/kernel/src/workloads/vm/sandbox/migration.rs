@@ -28,9 +28,9 @@ use crate::workloads::vm::{Guests, Lookup};
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::subject::UserId;
-use rayos_peer::bulk::BulkService;
 use rayos_platform::memory::guest::{BYTES_MAX, GuestMemory, NO_MEMORY, PAGE_BYTES};
-use rayos_service::VmSpec;
+use rayos_service_spec::VmSpec;
+use rayos_transport::bulk::BulkService;
 use rayos_vmm::STATE_DAMAGED;
 use rayos_vmm::devices::vsock::{SavedVsock, VsockStream};
 use rayos_vmm::devices::{DISK_SLOTS, DiskAddress};
@@ -105,7 +105,7 @@ impl OutgoingSandbox {
 
         let features = claim.running(cx.get_mut::<Guests>())?.features;
         let offer = SandboxOffer {
-            init_version: rayos_oci::VERSION,
+            init_version: rayos_init_protocol::VERSION,
             migration: number,
             runtime: claim.digest,
             memory_bytes: claim.settings.spec.memory_bytes,
@@ -442,7 +442,7 @@ impl SandboxOffer {
             return Err("its version of RayOS saves machines in another format");
         }
         let offer: Self = postcard::from_bytes(&record.bytes).map_err(|_| STATE_DAMAGED)?;
-        if offer.init_version != rayos_oci::VERSION {
+        if offer.init_version != rayos_init_protocol::VERSION {
             return Err("its version of RayOS needs another Linux runtime");
         }
         if offer.memory_bytes < PAGE_BYTES || !(1..=PROCESSORS_MAX).contains(&offer.processors) {

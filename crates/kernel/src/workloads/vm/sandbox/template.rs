@@ -27,7 +27,7 @@ use core::cell::RefCell;
 use rayos_base::digest::{Digest, Hasher};
 use rayos_base::time::{Duration, Instant};
 use rayos_boot::BundledFile;
-use rayos_oci::{GuestRequest, RUNTIME_SIGNATURE, VERSION, encode};
+use rayos_init_protocol::{GuestRequest, RUNTIME_SIGNATURE, VERSION, encode};
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
 use rayos_vmm::{LinuxLoader, SliceOutcome, VmParts};
 

@@ -13,12 +13,12 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
 use rayos_base::verdict::Verdict;
-use rayos_oci::files::{
+use rayos_init_protocol::files::{
     CHUNK_BYTES, ENTRIES_PER_RESPONSE, PathError, PathOperation, PathRequest, PathResponse,
     PathResult, PathStat,
 };
-use rayos_service::project::ProjectName;
-use rayos_workloads::state::NodeNumber;
+use rayos_planner::state::NodeNumber;
+use rayos_service_spec::project::ProjectName;
 
 pub(crate) const PROJECTS_PATH: &str = "/projects/";
 pub(crate) const FILE_MODE: u32 = 0o644;

@@ -8,7 +8,7 @@ use alloc::string::String;
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::channel;
 use rayos_base::report::Report;
-use rayos_oci::files::{
+use rayos_init_protocol::files::{
     CHUNK_BYTES, PARTIAL_SUFFIX, PathError, PathOperation, PathResult, StatChange,
 };
 

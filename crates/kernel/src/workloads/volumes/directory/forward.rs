@@ -15,7 +15,7 @@ use core::future::poll_fn;
 use core::pin::pin;
 use core::task::Poll;
 use rayos_base::time::Instant;
-use rayos_workloads::state::NodeNumber;
+use rayos_planner::state::NodeNumber;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

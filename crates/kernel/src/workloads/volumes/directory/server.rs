@@ -37,10 +37,10 @@ use rayos_base::share::has_share_left;
 use rayos_base::sorted::SortedSet;
 use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
-use rayos_oci::files::{PathError, PathOperation, PathRequest, PathResponse};
-use rayos_service::project::{ProjectName, directory_volume};
+use rayos_init_protocol::files::{PathError, PathOperation, PathRequest, PathResponse};
+use rayos_planner::state::{DESIRED_STATE, NodeNumber};
+use rayos_service_spec::project::{ProjectName, directory_volume};
 use rayos_volumes::{VolumeError, VolumeId, VolumeOwner};
-use rayos_workloads::state::{DESIRED_STATE, NodeNumber};
 use serde::{Deserialize, Serialize};
 
 /// How long a request may take. This is long enough for the first boot of Linux and for formatting the volume.

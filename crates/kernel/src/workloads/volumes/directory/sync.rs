@@ -19,7 +19,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::log::Level;
-use rayos_workloads::state::NodeNumber;
+use rayos_planner::state::NodeNumber;
 
 /// Another node's reply to a request to sync a volume. On failure, it has that node's error message.
 pub(super) type SyncReply = Result<(), String>;

@@ -16,8 +16,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
-use rayos_objects::error::ObjectStoreResult;
-use rayos_objects::node::ObjectNode;
+use rayos_diststore::error::ObjectStoreResult;
+use rayos_diststore::node::ObjectNode;
 use rayos_volumes::VolumeOwner;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -15,10 +15,10 @@ use crate::workloads::volumes::Lookup;
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
-use rayos_oci::fsck::{FsckMode, FsckProgress, FsckVerdict, PASSES};
+use rayos_init_protocol::fsck::{FsckMode, FsckProgress, FsckVerdict, PASSES};
+use rayos_planner::state::NodeNumber;
 use rayos_volumes::commands::TIMEOUT;
 use rayos_volumes::{VolumeError, VolumeOwner};
-use rayos_workloads::state::NodeNumber;
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "storage",

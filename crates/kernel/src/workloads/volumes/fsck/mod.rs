@@ -18,7 +18,7 @@ pub(super) use server::listen;
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_oci::fsck::{FsckMode, FsckProgress, FsckVerdict};
+use rayos_init_protocol::fsck::{FsckMode, FsckProgress, FsckVerdict};
 use serde::{Deserialize, Serialize};
 
 /// Begins the name of the clone of a distributed volume, and of the snapshot that it is made from. The names that users

@@ -28,13 +28,13 @@ use rayos_base::log::Level;
 use rayos_base::sorted::SortedSet;
 use rayos_base::subject::UserId;
 use rayos_base::wall_time::WallTime;
-use rayos_objects::error::ObjectStoreResult;
-use rayos_objects::node::ObjectNode;
-use rayos_oci::fsck::{FsckMode, FsckProgress, FsckVerdict, OutputSummary};
+use rayos_diststore::error::ObjectStoreResult;
+use rayos_diststore::node::ObjectNode;
+use rayos_init_protocol::fsck::{FsckMode, FsckProgress, FsckVerdict, OutputSummary};
+use rayos_planner::state::DESIRED_STATE;
 use rayos_volumes::{
     BLOCK_BYTES, DistributedAction, VolumeChange, VolumeError, VolumeName, VolumeOwner,
 };
-use rayos_workloads::state::DESIRED_STATE;
 
 type FsckStream = NodeStream<FsckFrame>;
 

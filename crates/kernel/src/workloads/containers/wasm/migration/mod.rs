@@ -37,10 +37,10 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::bulk::BulkService;
+use rayos_planner::state::{MigrationOutcome, MigrationStats};
 use rayos_reconciler::State;
+use rayos_transport::bulk::BulkService;
 use rayos_wasi::transit::{DirtyPageScanner, EngineMigration, MigrationGoal};
-use rayos_workloads::state::{MigrationOutcome, MigrationStats};
 use saved::{SavedContainer, SavedLinks};
 use wire::{UNEXPECTED_MESSAGE, VERSION, bulk_streams, decode};
 

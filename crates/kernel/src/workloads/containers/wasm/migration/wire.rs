@@ -8,7 +8,7 @@ use crate::workloads::containers::Lookup;
 use crate::workloads::containers::wasm::program::ProgramError;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_peer::bulk::{BulkService, BulkStreamId, BulkStreams};
+use rayos_transport::bulk::{BulkService, BulkStreamId, BulkStreams};
 use rayos_wasi::transit::PageBatch;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
