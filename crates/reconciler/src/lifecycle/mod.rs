@@ -101,7 +101,17 @@ pub struct AwaitedService {
     pub since: Option<Instant>,
 }
 
-/// What a start waits for. It passes these in this order.
+/// What a start waits for. It begins as `Program`. Each step then chooses the first that applies, until `Runtime`.
+///
+/// A workload can also wait before its start begins. These are all stages, with the functions that decide:
+///
+/// | stage | waits for | decided by |
+/// |---|---|---|
+/// | not in the plan | a node with room, or a job | `RolloutProgress` in the planner |
+/// | not on the node | the lease, a migration, the image, or its name | `create`, here and in the kernel's `schedule` |
+/// | `Pending` | the lease, a predecessor, a power-off, or an `AwaitedService` | the reconciler's `start` |
+/// | `Starting` | one of these | the kernel's `update_wait`, then the runtime's `poll_start` |
+/// | `Restarting` | the end of its delay | `on_exit` |
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Wait {
     /// The image with this name has not reached the node.

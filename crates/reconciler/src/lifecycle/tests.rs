@@ -1,3 +1,5 @@
+//! The transitions of the life cycle, as tables.
+
 use super::State::*;
 use super::*;
 use Event::*;
@@ -142,7 +144,8 @@ fn each_phase_takes_only_its_own_events() {
 #[test]
 #[rustfmt::skip]
 fn the_policy_decides_which_exits_restart() {
-    let (stopped, recycled) = (Ends(Outcome::Stopped), Ends(Outcome::Recycled));
+    let stopped = Ends(Outcome::Stopped);
+    let recycled = Ends(Outcome::Recycled);
     let events = [Exits(0), Exits(1), Lost, stopped, recycled];
     for (policy, states) in [
         (Never, [Exited, Failed, Failed, Stopped, Restarting]),

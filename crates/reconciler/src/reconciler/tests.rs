@@ -1,4 +1,4 @@
-//! Each row of a table has events, and the actions of the round that follows them.
+//! Each row of a table has events, and the actions of the next round.
 
 use super::*;
 use crate::Exit;
@@ -149,7 +149,9 @@ impl Node {
 
         if matches!(self.kind, Retained | RunsOnce) {
             let mut retained = RetainedReplica::default();
-            (retained.id, retained.node, retained.status.run) = (1, 1, 1);
+            retained.id = 1;
+            retained.node = 1;
+            retained.status.run = 1;
             retained.request.has_restart_policy = self.kind == Retained;
             retained.fails_over_since = (self.kind == Retained).then_some(0);
             self.state.plan.retained.insert("web".into(), retained);

@@ -1,4 +1,7 @@
-//! Freezes containers while the node has no lease from the cluster.
+//! Freezes the containers that must not run twice while the node has no lease.
+//!
+//! These are the exclusive replicas (`NodeLeases::action_for` in `crates/planner`) and the containers of Docker clients
+//! that would fail over (`RetainedReplica::action`). All others keep running.
 //!
 //! The reconciler fences a container, and later either lifts the fence or kills the container. A fence freezes the
 //! container, its `exec` commands, and the other containers in its sandbox.

@@ -7,8 +7,8 @@
 //!   description of a Linux image (its configuration and layers). An *image* is a name for a program.
 //! - A *service* is the desired state in the configuration: an image, options and a number of *replicas*. A replica is
 //!   one copy of the service, placed on a node, whose *reconciler* creates a *container* to run it.
-//! - A *run* of a container lasts from a start to the next exit. `exec` commands and exec probes run in temporary
-//!   containers, which have a `parent`.
+//! - A *run* of a container lasts from a request to start until it has ended for good, and includes its restarts.
+//!   `exec` commands and exec probes run in temporary containers, which have a `parent`.
 //! - A *bound* service belongs to one node, and needs no quorum; `containers run` creates such a service. All other
 //!   services are *scheduled*: the cluster places their replicas.
 //! - A *retained* service stands for one container of the Docker API, which keeps its output and root disk between

@@ -1,11 +1,13 @@
-//! The interface between a container's life cycle and the runtime that executes it.
+//! The interface between a container's life cycle and its runtime.
 //!
 //! It plays the part of Kubernetes' CRI. A runtime implements three traits: `Program` for what it has loaded, `Process`
 //! for one execution of that, and `Migration` for moving a process to another node. The runtimes are `wasm`, `linux`
 //! and `vm`. Each keeps its state in types that are private to its module.
 //!
-//! A new runtime is one more module beside them, and one more `RuntimeKind` with its features. `ProgramLoader` chooses
-//! the runtime from a program's file, and `ActiveMigration::new` from the kind.
+//! A new runtime is one more module beside them, and one more `RuntimeKind` with its features. It must also be added
+//! wherever a runtime is chosen: in `Load::run` of `wasm/loader.rs`, which loads Linux images too, and in the files that
+//! `CHOOSERS` lists in `xtask/lint/src/runtimes.rs`. Most of these fall back to WebAssembly, so the compiler does not
+//! point them out.
 
 use super::container::Container;
 use super::probe::ProbeSettings;

@@ -1,4 +1,4 @@
-//! What the node says about a container: in its report, in the timeline, and in `status`.
+//! What the node's report, the timeline and `status` say about a container.
 
 use super::container::Container;
 use super::fence::KILL_REASON;
