@@ -195,7 +195,11 @@ fn check_loopback_ports(
 
 /// Returns how much a service's published ports count towards the cluster's limits. Each port with a load balancer
 /// takes a TCP listener on every node.
-pub(crate) fn claims(template: &ServiceTemplate, node_count: usize, cluster: Demand) -> Vec<Claim> {
+pub(in crate::workloads) fn claims(
+    template: &ServiceTemplate,
+    node_count: usize,
+    cluster: Demand,
+) -> Vec<Claim> {
     let count = template.ports.len();
     if count == 0 {
         return Vec::new();

@@ -32,7 +32,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 type TaskResult = Receiver<Result<(), Failure>>;
 
 #[derive(Default)]
-pub struct ImageReplicator {
+pub(crate) struct ImageReplicator {
     fetch: Option<(Digest, TaskResult)>,
     uploads: Vec<TaskResult>,
     pub(crate) standby: StandbyImages,
@@ -40,12 +40,12 @@ pub struct ImageReplicator {
     pub failures: SortedMap<Digest, FetchFailure>,
 }
 
-pub struct FetchFailure {
+pub(crate) struct FetchFailure {
     pub reason: String,
     at: Instant,
 }
 
-pub fn nodes_with_image<'a>(
+pub(crate) fn nodes_with_image<'a>(
     state: &'a ScheduleState,
     digest: &Digest,
 ) -> impl Iterator<Item = NodeNumber> + Clone + use<'a> {
@@ -113,7 +113,12 @@ fn uses_layers(plan: &Plan) -> bool {
 
 impl ImageReplicator {
     /// Protects the images of services from deletion, lets unused images expire, and starts fetching a missing one.
-    pub fn reconcile(&mut self, state: &ScheduleState, has_leader: bool, cx: &mut KernelContext) {
+    pub(crate) fn reconcile(
+        &mut self,
+        state: &ScheduleState,
+        has_leader: bool,
+        cx: &mut KernelContext,
+    ) {
         let templates = container_templates(state);
         cx.with(|Containers { programs, .. }: &mut Containers, cx| {
             programs.scheduled = templates.map(|it| it.digest).collect();
@@ -154,11 +159,11 @@ impl ImageReplicator {
         }
     }
 
-    pub const fn is_idle(&self) -> bool {
+    pub(crate) const fn is_idle(&self) -> bool {
         self.fetch.is_none()
     }
 
-    pub fn step(&mut self, cx: &mut KernelContext) {
+    pub(crate) fn step(&mut self, cx: &mut KernelContext) {
         self.uploads.retain(|it| !it.is_ready());
         while let Some(upload) = Upload::accept(cx, BulkService::Files) {
             let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
