@@ -305,6 +305,12 @@ impl<'a> Reconciler<'a> {
         if lacks_lease || workload.is_fenced {
             return Some(Action::Kill);
         }
+
+        // A stop that is under way keeps its timeout, which may be longer.
+        let is_stopping = matches!(lifecycle.stop_cause(), Some(StopCause::Requested(_)));
+        if is_stopping && options != StopOptions::KILL {
+            return None;
+        }
         stop(lifecycle, options)
     }
 

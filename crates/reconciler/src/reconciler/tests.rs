@@ -428,6 +428,11 @@ fn a_replica_drains_for_as_long_as_it_has_clients() {
 }
 
 #[test]
+fn a_stop_that_is_under_way_keeps_its_timeout_when_the_replica_leaves() {
+    Node::running(Exclusive).check(&[(&[StoppedByHand, Leaves], "retire"), (&[LeaseLost], "kill")]);
+}
+
+#[test]
 #[rustfmt::skip]
 fn a_workload_is_replaced_only_once_its_writes_are_durable() {
     Node::running(Ordinary).check(&[
