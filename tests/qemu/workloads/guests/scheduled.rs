@@ -31,8 +31,15 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     nodes[0].expect("schedule show big", "not enough memory")?;
     nodes[0].expect("schedule show odd", "absent: ")?;
     nodes[0].run_all(&["schedule delete big", "schedule delete odd"])?;
-    let second = (hosting_node(&mut nodes[0])? + 1) % 3;
+
+    // The scheduler takes over a machine that a user starts during the restart delay. On a slow host the scheduler may
+    // start it first, so the user's command may fail.
+    let first = hosting_node(&mut nodes[0])?;
+    nodes[first].run("vm kill web-1")?;
+    nodes[first].try_run("vm start web-1")?;
     let mut client = Client::connect(&lab, 9)?;
+
+    let second = (hosting_node(&mut nodes[0])? + 1) % 3;
     client.request_during_migration(
         &mut nodes[0],
         &format!("schedule migrate web {}", second + 1),

@@ -233,9 +233,16 @@ impl Process for VmProcess {
 
     fn set_fenced(&mut self, is_fenced: bool, cx: &mut KernelContext) {
         let guests = cx.get_mut::<Guests>();
+        let name = &self.program.name;
         let is_applied = match self.stage {
-            Stage::Created | Stage::Off | Stage::Deleted => true,
-            Stage::Booting | Stage::On(_) => guests.maybe_set_fenced(&self.program.name, is_fenced),
+            Stage::Deleted => true,
+            // A user may have started the machine during the restart delay.
+            Stage::Created | Stage::Off => {
+                let state = guests.scheduled_state(name);
+                matches!(state, None | Some(MachineState::Off(..)))
+                    || guests.maybe_set_fenced(name, is_fenced)
+            }
+            Stage::Booting | Stage::On(_) => guests.maybe_set_fenced(name, is_fenced),
             Stage::Stopping { .. } => false,
         };
 

@@ -128,7 +128,7 @@ impl Guests {
         Some(state)
     }
 
-    /// Starts the VM, creating it first if necessary. Fails if the VM exists and is not off.
+    /// Starts the VM, creating it first if necessary. Does nothing if a user has started it already.
     pub fn start_scheduled(
         &mut self,
         now: Instant,
@@ -139,8 +139,9 @@ impl Guests {
             self.add(now, VmSettings::scheduled(name, spec)?)?;
         }
         let guest = self.find(name)?;
-        guest.check_off()?;
-        guest.phase = GuestPhase::Starting(VmLaunch::new(Subject::KERNEL, None));
+        if guest.check_off().is_ok() {
+            guest.phase = GuestPhase::Starting(VmLaunch::new(Subject::KERNEL, None));
+        }
         Ok(())
     }
 
