@@ -255,6 +255,20 @@ fn a_program_that_only_claims_to_be_prepared_harms_nothing_else() {
 }
 
 #[test]
+fn a_program_that_traps_as_it_resumes_has_failed_on_the_destination() {
+    let pulse = include_str!("../../../programs/pulse.wat");
+    let entry = r#"(func (export "_start")"#;
+    let trap = format!("{entry} (if (global.get $state) (then unreachable))");
+    let program = wat::parse_str(pulse.replace(entry, &trap)).unwrap();
+    let mut world = cluster_with(&Segment::new(0), &program, "--restart always");
+
+    world.exec(2, "schedule migrate one 2");
+    world.run_for(Duration::from_secs(1));
+    let warnings = world.exec_ok(1, "log warn");
+    assert!(warnings.contains("one-1: "), "{warnings}");
+}
+
+#[test]
 fn poweroff_drains_its_node_if_the_others_have_capacity() {
     let mut world = cluster_with(&Segment::new(0), &programs::compile("pulse").unwrap(), "");
     world.exec_ok(0, "schedule drain 2; schedule drain 3");

@@ -551,6 +551,7 @@ impl MigrationDestination {
                 let broken = container.with_process(restore).ok_or(ENDED)?;
                 container.resume_program(now);
                 transfer.move_address(container, cx);
+                container.role = Role::Own;
                 *self = Self::Resuming { broken };
             }
             _ => return Err(UNEXPECTED_MESSAGE.into()),
