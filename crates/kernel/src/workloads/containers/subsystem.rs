@@ -42,7 +42,10 @@ impl Containers {
         }
         self.table.all[index].report_mining(now, &mut cx.evidence);
 
+        // A right may have been revoked while the start waited for its volumes.
         self.advance_start(index, cx);
+        self.table.all[index].end_if_rights_lost(cx);
+
         self.report_exit(index, cx);
         self.table.all[index].maybe_sleep(now);
         !self.table.maybe_collect(index)
@@ -147,10 +150,14 @@ impl Containers {
             }
         }
 
+        // `Guests` logs the end of a virtual machine.
+        if !container.is_listed() {
+            return;
+        }
         let Some(exit) = container.lifecycle.last_exit() else {
             return;
         };
-        let has_failed = exit.is_failure() && container.is_listed() && !container.is_placeholder();
+        let has_failed = exit.is_failure() && !container.is_placeholder();
         self.failed_runs += u64::from(has_failed);
 
         // If a container of a Docker client (a retained one) ends for good with an error code, that code is just a
@@ -204,6 +211,7 @@ impl Subsystem for Containers {
         self.collect_slices(cx);
         self.volumes.step(&self.table, cx);
         cx.get_mut::<Guests>().pressure.program_bytes = self.unallocated_bytes();
+        self.network.has_pipe_activity = false;
         if self.is_idle(cx) {
             return;
         }
@@ -214,7 +222,6 @@ impl Subsystem for Containers {
         self.table.machines.step(cx);
         self.accept_redirected(cx);
         self.wake_all_on_change(cx);
-        self.network.has_pipe_activity = false;
 
         // A step may add the temporary container of a probe, which then has its turn in this tick too.
         let mut index = 0;
