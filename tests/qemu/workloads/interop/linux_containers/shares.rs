@@ -19,7 +19,8 @@ fn what_follows_the_archive_of_a_layer_is_not_decompressed() -> Result<()> {
 #[ignore = "it fills a user's share of the pool"]
 fn docker_cp_fails_if_its_data_does_not_reach_the_disk() -> Result<()> {
     let mut plan = ClusterConfig::new(1);
-    plan.disk_bytes = 256 << 20;
+    // An eighth of the disk is for files, and must hold both the Linux runtime and the filler.
+    plan.disk_bytes = 384 << 20;
     let mut site = RegistrySite::boot_with(plan, 512)?;
     let key = shell(
         &site.scratch,
@@ -46,7 +47,7 @@ fn docker_cp_fails_if_its_data_does_not_reach_the_disk() -> Result<()> {
 
     // The files are so large that the user runs out of blocks before she runs out of volumes.
     site.run("mkdir apps")?;
-    site.put_file("apps/filler", &"x".repeat(12 << 20))?;
+    site.put_file("apps/filler", &"x".repeat(18 << 20))?;
     let fill = format!("n=0; while {ssh} vm import apps/filler own$n 2>&1; do n=$((n + 1)); done");
     let output = docker.run(&fill)?;
     ensure!(output.contains("share of the blocks"), "{output}");
