@@ -423,7 +423,9 @@ mod tests {
             ..Replica::default()
         });
         state.plan.replicas[0].needs.runtime = RuntimeKind::Linux;
-        state.plan.rollouts.entry("db".into()).or_default().memory = Some(MemoryRecord {
+        let rollout = state.plan.rollouts.entry("db".into()).or_default();
+        rollout.target.needs.runtime = RuntimeKind::Linux;
+        rollout.memory = Some(MemoryRecord {
             revision: 0,
             bytes: 200 * MIB,
             last_node: None,
