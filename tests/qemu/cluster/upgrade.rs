@@ -13,7 +13,7 @@ use xtask::workspace::{self, TempDir};
 use super::client::{self, TIMEOUT};
 
 /// The oldest version from which an update must work.
-const OLD_COMMIT: &str = "11403708";
+const OLD_COMMIT: &str = "c6d3fef4";
 /// A node's disk, as the last release has written it; see `docs/contributing/releasing.md`.
 const RELEASED_DISK: &str = "tests/disks/release.tar.gz";
 const AUTHORITY_FILE: &str = "authority.pem";
