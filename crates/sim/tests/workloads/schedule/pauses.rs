@@ -208,10 +208,9 @@ fn a_start_that_was_paused_during_its_mount_continues_with_the_next_lease() {
 #[test]
 fn a_start_that_loses_a_right_during_its_mount_runs_no_code() {
     let mut site = Site::new(3);
-    let prints_hashes = include_str!("../../../programs/pulse.wat").replace("const 46", "const 35");
-    let program = wat::parse_str(prints_hashes).unwrap();
-    site.world.put_file(0, "pulse.wasm", &program).unwrap();
-    let line = "schedule run pulse.wasm --name db --volume data:/data --memory 256K";
+    let hello = programs::compile("hello").unwrap();
+    site.world.put_file(0, "hello.wasm", &hello).unwrap();
+    let line = "schedule run hello.wasm --name db --volume data:/data --memory 256K";
     site.world.exec_ok(0, line);
     let is_mounting = |world: &mut World| mounting_machine(world).is_some();
     assert!(site.world.run_until(Duration::from_secs(10), is_mounting));
@@ -220,11 +219,11 @@ fn a_start_that_loses_a_right_during_its_mount_runs_no_code() {
     isolate(&site, machine);
     site.world.exec_ok(machine, "cap standing tenant-64 none");
     site.lan.heal();
-    site.wait(3000);
+    site.wait(10_000);
 
-    let logs = site.world.exec_ok(machine, "containers logs db-1");
-    let (first_run, _) = logs.split_once("does not hold").expect(&logs);
-    assert!(!first_run.contains('#'), "{logs}");
+    assert_contains(&site.world.exec_ok(machine, "log warn"), "does not hold");
+    let logs = site.world.exec_ok(machine, "schedule logs db");
+    assert!(!logs.contains("hello from"), "{logs}");
 }
 
 #[test]
