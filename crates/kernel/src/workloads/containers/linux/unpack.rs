@@ -98,8 +98,10 @@ impl LinuxImage {
             volume_client::creation(&volume, bytes.next_multiple_of(1 << 20), user),
         )
         .await?;
+
         init.boot(cx).await?;
         init.sandbox.attach_disk(cx, &volume).await?;
+
         let stream = init.request(&HostRequest::Unpack { layer_sizes });
         for (number, layer) in (1..).zip(&self.layers) {
             if stream.is_peer_finished() {
@@ -120,6 +122,7 @@ impl LinuxImage {
             result.map_err(|why| format!("layer {number}: {}", why.text))?;
         }
         init.expect_event(cx, &stream, Event::Exited(0)).await?;
+
         change_pool(
             cx,
             VolumeChange::Snapshot {
