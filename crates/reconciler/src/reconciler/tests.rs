@@ -169,7 +169,10 @@ impl Node {
             (Leaves, Some(replica), _) => replica.phase = ReplicaPhase::Leaving(1),
             (Stays, Some(replica), _) => replica.phase = ReplicaPhase::Active,
             (Dropped, ..) => plan.replicas.clear(),
-            (Deleted, ..) => (plan.replicas, plan.retained) = Default::default(),
+            (Deleted, ..) => {
+                plan.replicas.clear();
+                plan.retained.clear();
+            }
             (Restored, ..) => self.restore_plan(),
             (Revised(is_updatable), Some(replica), _) => {
                 replica.revision += 1;
@@ -188,7 +191,10 @@ impl Node {
             (FenceEndsMigration, ..) => self.fence_ends_migration = true,
             (LeaseLost, ..) => self.has_lease = false,
             (LeaseBack, ..) => self.has_lease = true,
-            (Rebooted, ..) => (self.boot, self.containers) = (self.boot + 1, Vec::new()),
+            (Rebooted, ..) => {
+                self.boot += 1;
+                self.containers.clear();
+            }
             (PowersOff, ..) => _ = self.state.desired.power_offs.insert(1, self.boot),
             (Clients(has_clients), ..) => self.has_clients = has_clients,
             (StoppedByHand, _, Some(own)) => own.stop(now, StopCause::Requested(StopOptions::KILL)),
