@@ -1,4 +1,4 @@
-//! Derives moves and automatic rollbacks from the scheduler's plans.
+//! Derives moves, restarts and automatic rollbacks from the scheduler's plans.
 //!
 //! A plan does not say which replica replaces which, and the old one may have left it before the new one appears.
 
@@ -9,11 +9,21 @@ use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
 use rayos_planner::state::{NodeNumber, Replica, ReplicaId, ReplicaPhase, ScheduleState};
 
+/// Why a replica must leave its node.
+#[derive(Clone, Copy, PartialEq)]
+enum LeaveReason {
+    NodeLost,
+    Requested,
+    Drained,
+    Preempted,
+    FollowsGroup,
+}
+
 struct KnownReplica {
     service: String,
     node: NodeNumber,
-    /// Why it must leave its node.
-    reason: Option<String>,
+    revision: u32,
+    reason: Option<LeaveReason>,
     has_successor: bool,
 }
 
@@ -42,6 +52,7 @@ impl PlanObserver {
                 KnownReplica {
                     service: replica.service.clone(),
                     node: replica.node,
+                    revision: replica.revision,
                     reason: None,
                     has_successor: false,
                 }
@@ -65,6 +76,10 @@ impl PlanObserver {
                 old.has_successor = true;
                 if old.node != replica.node {
                     events.push(move_event(old, replica, "moved"));
+                } else if old.reason == Some(LeaveReason::Drained)
+                    && old.revision == replica.revision
+                {
+                    events.push(restart_event(replica));
                 }
             }
         }
@@ -100,28 +115,40 @@ impl PlanObserver {
     }
 }
 
+impl LeaveReason {
+    fn describe(self, node: NodeNumber) -> String {
+        match self {
+            Self::NodeLost => format!("node {node} was lost"),
+            Self::Requested => "an operator asked for it".into(),
+            Self::Drained => format!("node {node} was drained"),
+            Self::Preempted => "a service of higher priority needed the room".into(),
+            Self::FollowsGroup => "it must run beside its pod or its volume".into(),
+        }
+    }
+}
+
 impl KnownReplica {
     const fn needs_successor(&self) -> bool {
         self.reason.is_some() && !self.has_successor
     }
 }
 
-fn reason_to_leave(state: &ScheduleState, replica: &Replica) -> Option<String> {
+fn reason_to_leave(state: &ScheduleState, replica: &Replica) -> Option<LeaveReason> {
     let node = replica.node;
     let is_requested = state.desired.moves.contains_key(&replica.id)
         || replica.migration.is_some_and(|it| it.request_id.is_some());
     if replica.phase == ReplicaPhase::Completed {
         None
     } else if state.gone.contains(&node) {
-        Some(format!("node {node} was lost"))
+        Some(LeaveReason::NodeLost)
     } else if is_requested {
-        Some("an operator asked for it".into())
+        Some(LeaveReason::Requested)
     } else if state.desired.drained.contains(&node) {
-        Some(format!("node {node} was drained"))
+        Some(LeaveReason::Drained)
     } else if replica.phase == ReplicaPhase::Yielding || replica.migration.is_some() {
-        Some("a service of higher priority needed the room".into())
+        Some(LeaveReason::Preempted)
     } else if is_following_group(state, replica) {
-        Some("it must run beside its pod or its volume".into())
+        Some(LeaveReason::FollowsGroup)
     } else {
         None
     }
@@ -145,8 +172,17 @@ fn move_event(old: &KnownReplica, new: &Replica, verb: &str) -> TimelineEvent {
         "{verb} {} from node {} to node {}",
         new.service, old.node, new.node
     );
-    if let Some(reason) = &old.reason {
-        text += &format!(" because {reason}");
+    if let Some(reason) = old.reason {
+        text += &format!(" because {}", reason.describe(old.node));
     }
     TimelineEvent::new(EventKind::Moved, &new.service, text)
+}
+
+/// The event for a replica that had stopped in order to move when its node was undrained.
+fn restart_event(new: &Replica) -> TimelineEvent {
+    let text = format!(
+        "restarted {} on node {}, whose drain had stopped it",
+        new.service, new.node
+    );
+    TimelineEvent::new(EventKind::Restarted, &new.service, text)
 }

@@ -204,6 +204,28 @@ fn a_replica_that_follows_its_pod_has_moved() {
 }
 
 #[test]
+fn a_replica_that_has_stopped_for_a_drain_and_returns_to_its_node_has_restarted() {
+    let mut state = pod_on_node_1();
+    let mut observer = PlanObserver::default();
+    let mut successor = state.plan.replicas[0].clone();
+    successor.id += 1;
+
+    state.desired.drained.insert(1);
+    state.plan.number += 1;
+    state.plan.replicas[0].phase = ReplicaPhase::Leaving(1);
+    observer.observe(&state);
+
+    state.desired.drained.clear();
+    state.plan.number += 1;
+    state.plan.replicas = vec![successor];
+    let text = "restarted web on node 1, whose drain had stopped it";
+    assert_eq!(
+        observer.observe(&state),
+        [event(EventKind::Restarted, text)]
+    );
+}
+
+#[test]
 fn a_lasting_problem_is_recorded_once_and_without_output() {
     let crash = ReplicaCrash {
         reason: "why".into(),
