@@ -90,9 +90,15 @@ impl NetworkMount {
 
     /// Adds the options of `old` whose keys this mount lacks, except the address of another server.
     ///
-    /// They come first, because the last of two opposites such as `hard` and `soft` counts.
+    /// They come first, because the last of two opposites such as `hard` and `soft` counts. If all options of this
+    /// mount hold already, the old order stays, because a changed mount restarts its containers.
     pub fn inherit_options(&mut self, old: &Self) {
         let has_moved = self.host_in_device() != old.host_in_device();
+        if !has_moved && self.options.split(',').all(|it| old.is_in_effect(it)) {
+            self.options.clone_from(&old.options);
+            return;
+        }
+
         let is_kept = |option: &&str| {
             let key = option.split_once('=').map_or(*option, |it| it.0);
             let is_replaced = self.parsed_options().any(|it| it.0 == key);
@@ -103,6 +109,12 @@ impl NetworkMount {
             .chain([self.options.as_str()])
             .filter(|it| !it.is_empty());
         self.options = Vec::from_iter(all).join(",");
+    }
+
+    /// Whether the mount has this option, and no later option overrides it.
+    fn is_in_effect(&self, option: &str) -> bool {
+        let mut options = self.options.split(',');
+        options.rfind(|it| setting_of(it) == setting_of(option)) == Some(option)
     }
 
     fn host_in_device(&self) -> Option<&str> {
@@ -167,6 +179,19 @@ impl NetworkMount {
     }
 }
 
+/// Returns a name that an option shares with those that override it; see nfs(5) and mount.cifs(8).
+fn setting_of(option: &str) -> &str {
+    let key = option.split_once('=').map_or(option, |it| it.0);
+    match key.strip_prefix("no").unwrap_or(key) {
+        "rw" => "ro",
+        "soft" | "softerr" => "hard",
+        "async" => "sync",
+        "tcp" | "udp" => "proto",
+        "nfsvers" => "vers",
+        name => name,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -203,6 +228,20 @@ mod tests {
             ("//other/a", "", "user=me,vers=2.0,hard"),
         ] {
             let mut new = mount("cifs", device, options);
+            new.inherit_options(&old);
+            assert_eq!(new.options, merged);
+        }
+    }
+
+    #[test]
+    fn options_that_hold_already_change_nothing() {
+        let old = mount("nfs", "nas:/a", "vers=4,hard,nolock,soft,ro");
+        for (options, merged) in [
+            ("vers=4", "vers=4,hard,nolock,soft,ro"),
+            ("soft,nolock", "vers=4,hard,nolock,soft,ro"),
+            ("hard", "vers=4,nolock,soft,ro,hard"),
+        ] {
+            let mut new = mount("nfs", "nas:/a", options);
             new.inherit_options(&old);
             assert_eq!(new.options, merged);
         }
