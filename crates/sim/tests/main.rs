@@ -17,6 +17,7 @@ mod storage;
 mod workloads;
 mod worlds;
 
+use rayos_base::disk::{BLOCK_BYTES, SECTOR_BYTES};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};
 
@@ -36,6 +37,17 @@ fn world_with_disks(disks: Vec<DiskSettings>) -> World {
         disks,
         ..Settings::default()
     })
+}
+
+/// Damages the chosen pages of the block maps in a node's pool. The node should be off, or it has them in its cache.
+fn damage_map_pages(world: &mut World, node: usize, is_chosen: fn(&[u8]) -> bool) {
+    let disk = &mut world.machine(node).disks[0];
+    let blocks = disk.durable_contents().chunks(BLOCK_BYTES).enumerate();
+    let pages = blocks.filter(|(_, bytes)| bytes.starts_with(b"RMAP") && is_chosen(bytes));
+    for block in Vec::from_iter(pages.map(|(block, _)| block)) {
+        let sector = block * BLOCK_BYTES / SECTOR_BYTES;
+        disk.tamper(sector as u64, |bytes| bytes[0] ^= 1);
+    }
 }
 
 #[track_caller]

@@ -1,26 +1,84 @@
-//! Layers of images on a disk with bad sectors.
+//! Layers and unpacked images on a disk with bad sectors.
 
-use super::{Home, TOKEN};
-use crate::assert_contains;
-use rayos_base::disk::{BLOCK_BYTES, SECTOR_BYTES};
-use rayos_sim::Settings;
+use super::{Home, TOKEN, WITHIN};
+use crate::api::docker_client::DockerClient;
+use crate::{assert_contains, damage_map_pages};
+use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
+use rayos_kernel::storage::Storage;
 use rayos_sim::guest::Action;
 use rayos_sim::segment::Segment;
+use rayos_sim::{Settings, World};
+use rayos_volumes::{BLOCK_SECTORS, VolumeOwner, Volumes};
+use serde_json::json;
+
+const REPAIRED_WITHIN: Duration = Duration::from_secs(15);
+
+fn pool(world: &mut World) -> &Volumes {
+    &world.kernel(0).cx().get::<Storage>().volumes
+}
+
+/// Whether a map page is of level 1, and has only its first entry. An unpacked image has such a page, because it uses
+/// only block 0. A root disk shares that page until its container writes a file.
+fn is_page_of_unpacked_image(page: &[u8]) -> bool {
+    const LEVEL_OFFSET: usize = 4;
+    const SECOND_ENTRY_OFFSET: usize = 80;
+    page[LEVEL_OFFSET] == 1 && page[SECOND_ENTRY_OFFSET..].iter().all(|it| *it == 0)
+}
 
 impl Home {
     /// Damages every page of a node's block maps while that node is off.
     fn damage_maps(&mut self, node: usize) {
         let world = &mut self.site.world;
         world.crash(node);
-
-        let disk = &mut world.machine(node).disks[0];
-        let blocks = disk.durable_contents().chunks(BLOCK_BYTES).enumerate();
-        let pages = blocks.filter(|(_, bytes)| bytes.starts_with(b"RMAP"));
-        for block in Vec::from_iter(pages.map(|(block, _)| block)) {
-            let sector = block * BLOCK_BYTES / SECTOR_BYTES;
-            disk.tamper(sector as u64, |bytes| bytes[0] ^= 1);
-        }
+        damage_map_pages(world, node, |_| true);
         world.restart(node);
+    }
+
+    /// Reboots the first node with damaged map pages, and waits until its pool has met one of them.
+    fn boot_with_lost_pages(&mut self, is_chosen: fn(&[u8]) -> bool) {
+        // A change of the pool commits all maps.
+        let world = &mut self.site.world;
+        world.exec_ok(0, "storage create empty --size 1M");
+        let region = pool(world).members().next().unwrap().region.unwrap();
+        world.crash(0);
+        damage_map_pages(world, 0, is_chosen);
+
+        // Without the root of its space map, which is in one of these blocks, the pool walks all block maps.
+        for block in [1, 2] {
+            let sector = region.first + block * BLOCK_SECTORS;
+            world.machine(0).disks[0].tamper(sector, |bytes| bytes[0] ^= 1);
+        }
+        world.restart(0);
+        assert!(world.run_until(WITHIN, |it| pool(it).view().lost_pages > 0));
+    }
+
+    #[track_caller]
+    fn wait_for_writable_pool(&mut self) {
+        let world = &mut self.site.world;
+        let is_writable = world.run_until(REPAIRED_WITHIN, |it| pool(it).view().state == "ready");
+        assert!(is_writable, "{}", world.exec(0, "status problems").text);
+    }
+
+    #[track_caller]
+    fn wait_for_action(&mut self, action: &Action, count: usize) {
+        let deadline = self.now() + WITHIN;
+        while self.count(action) < count {
+            assert!(self.now() < deadline, "no {action:?}");
+            self.site.wait(100);
+        }
+    }
+
+    fn unpacked_count(&mut self) -> usize {
+        let mut count = 0;
+        pool(&mut self.site.world).visit_snapshots(VolumeOwner::Containers, &mut |_| count += 1);
+        count
+    }
+
+    #[track_caller]
+    fn call_docker(&mut self, line: &str, body: &str, status: u16) {
+        let world = &mut self.site.world;
+        DockerClient::connect(world, 0).expect(world, line, body, status);
     }
 }
 
@@ -54,4 +112,46 @@ fn a_layer_that_keeps_the_pool_read_only_is_deleted_once_another_node_has_its_im
     home.site.world.exec_ok(node, line);
     home.site.wait(1000);
     assert_eq!(home.count(&Action::Started), 1);
+}
+
+#[test]
+fn an_unpacked_image_with_a_damaged_map_is_unpacked_again_and_its_container_keeps_its_files() {
+    let mut home = Home::with_one_node();
+    let body = json!({ "Image": "busybox:1", "Cmd": ["open /root/1; append; sync"] });
+    home.call_docker("POST /containers/create?name=box", &body.to_string(), 201);
+    home.call_docker("POST /containers/box/start", "", 204);
+    home.wait_for_action(&Action::Synced { file: 1 }, 1);
+    home.site.wait(2000);
+
+    home.boot_with_lost_pages(is_page_of_unpacked_image);
+    home.wait_for_writable_pool();
+    home.site.wait(3000);
+    let log = home.site.world.exec_ok(0, "log");
+    assert_contains(&log, "repaired");
+    assert!(!log.contains("volume is lost"), "{log}");
+
+    home.call_docker("POST /containers/box/start", "", 204);
+    home.wait_for_action(&Action::Synced { file: 1 }, 2);
+    let found_count = home.actions().rev().find_map(|action| match action {
+        Action::Opened { records, .. } => Some(records.len()),
+        _ => None,
+    });
+    assert_eq!(found_count, Some(1));
+    assert_eq!(home.unpacked_count(), 1);
+}
+
+#[test]
+fn a_root_disk_that_a_power_cut_has_left_behind_does_not_delay_the_repair_of_its_image() {
+    let mut home = Home::with_one_node();
+    let run = |name| format!("containers run busybox:1 --name {name} --restart no -- 'sleep 99'");
+    home.site.world.exec_ok(0, &run("first"));
+    home.wait_for_action(&Action::Started, 1);
+
+    home.boot_with_lost_pages(is_page_of_unpacked_image);
+    home.wait_for_writable_pool();
+    home.site.wait(3000);
+
+    let started_count = home.count(&Action::Started);
+    home.site.world.exec_ok(0, &run("second"));
+    home.wait_for_action(&Action::Started, started_count + 1);
 }
