@@ -1,13 +1,15 @@
 //! The store of logs, metrics and events on a real pool.
 
 use crate::api::lab::Lab;
-use crate::assert_contains;
+use crate::{assert_contains, damage_map_pages};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Duration;
 use rayos_history::{ChunkStore, Cursor, Direction, TimeRange};
 use rayos_kernel::registry::Lookup;
+use rayos_kernel::storage::Storage;
 use rayos_kernel::storage::chunks::Chunks;
 use rayos_sim::{DiskFaults, DiskMode};
+use rayos_volumes::VolumeOwner;
 use std::task::Poll;
 
 const STREAM: &str = "logs/test/raw";
@@ -128,6 +130,34 @@ fn history_starts_anew_after_its_volume_is_deleted() {
     append(&mut lab, "old", 1);
     lab.wait_ms(1000);
     lab.run("storage system delete history rayos.history --force");
+    append(&mut lab, "new", 1);
+    lab.wait_ms(1000);
+    assert_eq!(read_after_power_cycle(&mut lab), ["new"]);
+}
+
+#[test]
+fn a_damaged_block_map_costs_few_requests_and_status_names_the_remedy() {
+    const REMEDY: &str = "storage system delete history rayos.history";
+    let mut lab = Lab::boot(&["observe=off"]);
+    append(&mut lab, "old", 1);
+    lab.wait_ms(1000);
+    // A change of the pool commits all maps.
+    lab.run("storage create empty --size 1M");
+
+    lab.world.crash(0);
+    damage_map_pages(&mut lab.world, 0, |_| true);
+    lab.world.restart(0);
+    lab.wait_ms(2000);
+
+    let mut failed_count = 0;
+    let volumes = &lab.world.kernel(0).cx().get::<Storage>().volumes;
+    volumes.visit_volumes(VolumeOwner::History, &mut |it| {
+        failed_count = it.counters.failed;
+    });
+    assert!((1..10).contains(&failed_count), "{failed_count} requests");
+    assert_contains(&lab.world.exec(0, "status problems").text, REMEDY);
+
+    lab.run(&format!("{REMEDY} --force"));
     append(&mut lab, "new", 1);
     lab.wait_ms(1000);
     assert_eq!(read_after_power_cycle(&mut lab), ["new"]);
