@@ -53,6 +53,9 @@ pub(crate) struct MountProgress {
     /// Index of the next root to walk.
     root: usize,
     walk: TreeWalk,
+    /// The ids of the snapshots in whose maps the last count has met a lost page. A page that several trees share is
+    /// blamed on the first one, and volumes come before snapshots.
+    pub damaged_snapshots: Vec<u32>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -289,6 +292,7 @@ impl MountProgress {
             Stage::Draining if !pool.transfers.is_idle() => false,
             Stage::Draining => {
                 self.stage = Stage::Counting;
+                self.damaged_snapshots.clear();
                 match pool.grown_layout() {
                     None if pool.counts.is_valid() => self.stage = Stage::Replaying,
                     layout => pool.begin_counting(layout.unwrap_or(pool.counts.layout()), scrub),
@@ -466,6 +470,13 @@ impl MountProgress {
             live.is_damaged = true;
             live.last_damage = Some(damage);
             pool.open.changed_flags.insert(slot);
+        }
+
+        if let Some(TreeRoot::Snapshot(slot)) = root
+            && let Some(row) = pool.table.snapshot(slot)
+            && !self.damaged_snapshots.contains(&row.id)
+        {
+            self.damaged_snapshots.push(row.id);
         }
     }
 

@@ -129,10 +129,15 @@ impl Volumes {
         }
     }
 
-    /// Reports the damaged volumes that their owners repair from other copies, for `status`.
+    /// Reports the damaged volumes and snapshots that their owners repair from other copies, for `status`.
     pub fn visit_repairs(&self, visit: &mut dyn FnMut(&str, &'static str)) {
         for live in self.damaged().filter(|it| it.owner.repairs_damage()) {
             visit(&live.name, COPY_DAMAGED);
+        }
+
+        // These are unpacked images, which are made from layers.
+        for name in self.blocking_snapshots(VolumeOwner::Containers) {
+            visit(name, COPY_DAMAGED);
         }
     }
 
@@ -233,6 +238,14 @@ impl Volumes {
     pub fn has_damaged_map(&self, volume: VolumeId) -> bool {
         let live = self.pool.live_of(volume);
         live.is_some_and(LiveVolume::has_damaged_map)
+    }
+
+    /// The snapshots of `owner` whose damaged block maps keep the pool read-only.
+    pub fn blocking_snapshots(&self, owner: VolumeOwner) -> impl Iterator<Item = &VolumeName> {
+        let ids = self.mount.damaged_snapshots.iter();
+        let rows = ids.filter_map(|id| self.pool.table.snapshot_with_id(*id));
+        rows.filter(move |row| row.owner == owner)
+            .map(|row| &row.name)
     }
 
     pub fn visit_snapshots(&self, owner: VolumeOwner, visit: &mut dyn FnMut(&SnapshotView<'_>)) {

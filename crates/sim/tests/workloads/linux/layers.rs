@@ -155,3 +155,13 @@ fn a_root_disk_that_a_power_cut_has_left_behind_does_not_delay_the_repair_of_its
     home.site.world.exec_ok(0, &run("second"));
     home.wait_for_action(&Action::Started, started_count + 1);
 }
+
+#[test]
+fn an_unpacked_image_with_a_damaged_map_is_kept_if_no_node_can_read_its_layers() {
+    let mut home = Home::with_one_node();
+    home.boot_with_lost_pages(|_| true);
+    home.site.wait(5000);
+
+    assert_eq!(home.unpacked_count(), 1);
+    assert_contains(&home.site.world.exec(0, "status problems").text, "image.");
+}

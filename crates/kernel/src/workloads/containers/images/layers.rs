@@ -12,7 +12,7 @@
 //! Limits: layers count towards a user's disk quota like any volume, and must leave an eighth of the pool free.
 //! Invariant: a volume gets a layer's name only once it is durable, and that name is computed from what was written.
 
-use super::linux_image::LinuxImage;
+use super::linux_image::{LinuxImage, delete_unused_snapshots, snapshot_of};
 use super::program_files;
 use super::pull::Blob;
 use super::replication;
@@ -20,6 +20,7 @@ use crate::storage::Storage;
 use crate::storage::volume_client::{self, CHUNK_BYTES};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::{Containers, Lookup};
+use crate::workloads::vm::sandbox::{RootDisk, change_pool};
 use crate::workloads::vm::{ChunkCursor, change_volumes};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,7 @@ use alloc::rc::{Rc, Weak};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hasher, Hex, sha256};
+use rayos_base::log::Level;
 use rayos_base::subject::UserId;
 use rayos_base::time::{Duration, Instant};
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeName, VolumeOwner};
@@ -337,52 +339,123 @@ pub(crate) async fn stored_bytes(cx: &mut TaskContext) -> u64 {
     })
 }
 
-/// Deletes abandoned partial layers, and the layers that no image on this node has referred to for `retention`.
+/// Deletes abandoned partial layers, and the layers that no image on this node has referred to for `retention`. If the
+/// pool is read-only, this first deletes the damaged parts of images that the node can get again.
 pub(crate) async fn collect(cx: &mut TaskContext, retention: Duration) {
+    if cx.with(|cx, _| is_pool_read_only(cx)) {
+        Box::pin(delete_blocking(cx)).await;
+    }
+
     if cx.with(|cx, _| volume_names(cx).is_empty()) {
         return;
     }
     read_programs(cx).await;
-    while let Some(name) = next_blocking(cx)
-        .await
-        .or_else(|| cx.with(|cx, _| next_unused(cx, retention)))
-    {
-        let _lock = lock(cx, &name).await;
-        let name = VolumeName::truncated(&name);
-        if change_layers(cx, VolumeChange::Delete { name })
-            .await
-            .is_err()
-        {
+    while let Some(name) = cx.with(|cx, _| next_unused(cx, retention)) {
+        if delete_layer(cx, &name).await.is_err() {
             // The next collection tries again.
             return;
         }
     }
 }
 
-/// A layer that keeps the pool read-only, and so must go before its replacement is fetched from another node.
-async fn next_blocking(cx: &mut TaskContext) -> Option<String> {
-    for (name, image) in cx.with(|cx, _| blocking_layers(cx)) {
-        if Box::pin(replication::count_other_copies(cx, image, 1)).await > 0 {
-            return Some(name);
+async fn delete_layer(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
+    let _lock = lock(cx, name).await;
+    let name = VolumeName::truncated(name);
+    change_layers(cx, VolumeChange::Delete { name }).await
+}
+
+pub(super) fn is_pool_read_only(cx: &KernelContext) -> bool {
+    cx.get::<Storage>().volumes.view().lost_pages > 0
+}
+
+/// A part of an image whose damaged block map keeps the pool read-only. It must go before it can be replaced.
+enum BlockingPart {
+    /// The name of the layer's volume.
+    Layer(String),
+    /// The unpacked image.
+    Snapshot,
+}
+
+/// Deletes the parts of images that keep the pool read-only, unless they are the only copy.
+async fn delete_blocking(cx: &mut TaskContext) {
+    // The pool blames a page that an unpacked image shares with a root disk on that disk. Leftovers would thus hide the
+    // image's damage, and no container can start and clean them up.
+    RootDisk::delete_unused(cx).await;
+    delete_unused_snapshots(cx).await;
+
+    read_programs(cx).await;
+    while let Some((part, image)) = next_blocking(cx).await {
+        let result = match part {
+            BlockingPart::Layer(name) => delete_layer(cx, &name).await,
+            BlockingPart::Snapshot => delete_damaged_snapshot(cx, &image).await,
+        };
+        if result.is_err() {
+            // The next collection tries again.
+            return;
+        }
+    }
+}
+
+/// Deletes an unpacked image. The root disks that are its clones keep their blocks, including those that they share.
+async fn delete_damaged_snapshot(cx: &mut TaskContext, image: &Digest) -> Result<(), Failure> {
+    let name = snapshot_of(image);
+    let _lock = lock(cx, &name).await;
+    change_pool(cx, VolumeChange::Delete { name: name.clone() }).await?;
+
+    cx.with(|cx, _| {
+        let text = format_args!("{name}: repaired; the image is unpacked again when it is needed");
+        cx.write_log(Level::Info, "containers", text);
+    });
+    Ok(())
+}
+
+/// Returns a blocking part that this node can get again, and its image.
+async fn next_blocking(cx: &mut TaskContext) -> Option<(BlockingPart, Digest)> {
+    for (part, image) in cx.with(|cx, _| blocking_parts(cx)) {
+        let has_other_copy = replication::count_other_copies(cx, image, 1).await > 0;
+        if has_other_copy || are_layers_readable(cx, &image).await {
+            return Some((part, image));
         }
     }
     None
 }
 
-/// The layers that keep the pool read-only, each with an image that has it.
-fn blocking_layers(cx: &KernelContext) -> Vec<(String, Digest)> {
+/// Whether this node can unpack an image from its own layers. This reads them, because a disk that has lost a map page
+/// may have bad sectors that nothing has met yet.
+async fn are_layers_readable(cx: &mut TaskContext, image: &Digest) -> bool {
+    let known = with_store(cx, |store| store.of_program.get(image).cloned());
+    let layers = known.unwrap_or_default();
+    if layers.is_empty() || !cx.with(|cx, _| layers.iter().all(|it| is_stored(cx, it))) {
+        return false;
+    }
+
+    for layer in &layers {
+        let discard = async |_: &mut TaskContext, _: &[u8]| Ok(());
+        if read(cx, layer, 0, discard).await.is_err() {
+            return false;
+        }
+    }
+    true
+}
+
+/// The parts that keep the pool read-only, each with an image that has it.
+fn blocking_parts(cx: &KernelContext) -> Vec<(BlockingPart, Digest)> {
     let volumes = &cx.get::<Storage>().volumes;
     let mut blocking = Vec::new();
-    if volumes.view().lost_pages == 0 {
+    if !is_pool_read_only(cx) {
         return blocking;
     }
 
+    let snapshots = Vec::from_iter(volumes.blocking_snapshots(VolumeOwner::Containers));
     for (image, layers) in &cx.get::<Containers>().layers.of_program {
         for name in layers.iter().map(volume_of) {
             let volume = volumes.volume_named(OWNER, &name);
             if volume.is_ok_and(|it| volumes.has_damaged_map(it)) {
-                blocking.push((name, *image));
+                blocking.push((BlockingPart::Layer(name), *image));
             }
+        }
+        if snapshots.contains(&&snapshot_of(image)) {
+            blocking.push((BlockingPart::Snapshot, *image));
         }
     }
     blocking

@@ -77,6 +77,7 @@ pub(crate) fn reconcile(cx: &mut KernelContext, has_linux_service: bool) {
         || has_linux_service
         || !layers::volume_names(cx).is_empty()
         || has_linux_image(cx)
+        || layers::is_pool_read_only(cx)
     {
         let round = cx.start_task(LOAD_TIMEOUT, async |mut cx| run_round(&mut cx).await);
         cx.get_mut::<Containers>().replicator.round = Some(round);

@@ -32,8 +32,8 @@ const DAMAGED_ROOTS_MAX: usize = 128;
 /// A handle to a container's root disk. Creating a handle does not create the volume; `prepare` does that.
 ///
 /// A temporary root disk is deleted once all its handles are dropped and no sandbox has it attached. If a power cut
-/// leaves one behind, it is deleted when the next root disk comes into use. A retained root disk is deleted only by the
-/// scheduler, or by `prepare` if the disk is damaged.
+/// leaves one behind, it is deleted when the next root disk comes into use, or when the pool is read-only. A retained
+/// root disk is deleted only by the scheduler, or by `prepare` if the disk is damaged.
 pub struct RootDisk(Rc<VolumeName>);
 
 #[derive(Default)]
@@ -81,6 +81,16 @@ impl RootDisk {
         let mut names = unheld_roots(cx);
         names.retain(|it| Self::is_retained(it));
         names
+    }
+
+    /// Deletes the temporary root disks that are not in use.
+    pub async fn delete_unused(cx: &mut TaskContext) {
+        let mut unused = cx.with(|cx, _| unheld_roots(cx));
+        unused.retain(|it| !Self::is_retained(it));
+        for name in unused {
+            // Ignore errors, because an earlier cleanup task may already be deleting the volume.
+            let _ = change_pool(cx, VolumeChange::Delete { name }).await;
+        }
     }
 
     /// Creates the disk as a clone of the image's `snapshot`. An existing disk is kept, unless it is marked as damaged.
@@ -165,12 +175,7 @@ fn unheld_roots(cx: &KernelContext) -> Vec<VolumeName> {
 }
 
 async fn delete_unused_roots(mut cx: TaskContext) -> Result<(), Failure> {
-    let mut unused = cx.with(|cx, _| unheld_roots(cx));
-    unused.retain(|it| !RootDisk::is_retained(it));
-    for name in unused {
-        // Ignore errors, because an earlier cleanup task may already be deleting the volume.
-        let _ = change_pool(&mut cx, VolumeChange::Delete { name }).await;
-    }
+    RootDisk::delete_unused(&mut cx).await;
     Ok(())
 }
 
