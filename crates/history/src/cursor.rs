@@ -67,7 +67,7 @@ impl ChunkStore {
         match read.pending.take_result() {
             None => self.stalled_read = Some(read),
             Some(Err(error))
-                if error.is_damage && self.index.has_segment(read.slot, read.segment_id) =>
+                if error.is_damage() && self.index.has_segment(read.slot, read.segment_id) =>
             {
                 read.drop_segment(self);
             }
@@ -195,7 +195,7 @@ impl Cursor {
                 self.records = [&blocks[read.wanted], self.records.as_slice()].concat();
                 self.find_records(store);
             }
-            Err(error) if error.is_damage => read.drop_segment(store),
+            Err(error) if error.is_damage() => read.drop_segment(store),
             Err(_) => self.skip_written(store, read.queued_bytes),
         }
     }

@@ -27,7 +27,7 @@ mod writeback;
 
 pub use cursor::{Cursor, Direction};
 pub use format::{CHUNK_BYTES_MAX, Chunk, STREAM_NAME_BYTES_MAX, StreamClass, VOLUME_BYTES};
-pub use request::{ChunkIoError, ChunkIoResult, ChunkOperation, ChunkRequest};
+pub use request::{ChunkFault, ChunkIoError, ChunkIoResult, ChunkOperation, ChunkRequest};
 pub use store::{AppendError, ChunkCounters, ChunkStore, PoolSpace, StreamInfo};
 #[cfg(not(target_os = "none"))]
 pub use testbed::Testbed;

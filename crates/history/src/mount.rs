@@ -5,7 +5,7 @@ use crate::format::{
     SegmentRow, StreamRow, TableLayout,
 };
 use crate::index::Index;
-use crate::request::{ChunkIoError, ChunkOperation, ChunkRequest, PendingIo};
+use crate::request::{ChunkFault, ChunkIoError, ChunkOperation, ChunkRequest, PendingIo};
 use alloc::collections::VecDeque;
 use rayos_base::sorted::SortedMap;
 
@@ -86,10 +86,13 @@ impl IndexLoader {
     fn on_error(&mut self, error: ChunkIoError) -> Result<(), ChunkIoError> {
         if !self.is_careful() {
             self.careful_until = self.block + SEGMENT_BLOCKS;
+        } else if error.fault == ChunkFault::LostMap {
+            // The next blocks would fail too, possibly to the end of both tables, and no write could replace them.
+            return Err(error);
         } else if self.block.is_multiple_of(PAGE_COPIES) {
-            self.is_first_copy_lost = error.is_damage;
+            self.is_first_copy_lost = error.is_damage();
             self.block += 1;
-        } else if self.is_first_copy_lost && error.is_damage {
+        } else if self.is_first_copy_lost && error.is_damage() {
             self.load_page(&[0; BLOCK_BYTES]);
         } else {
             return Err(error);

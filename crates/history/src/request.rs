@@ -16,10 +16,26 @@ pub enum ChunkOperation {
     Flush,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ChunkFault {
+    /// Another attempt may succeed.
+    Transient,
+    /// The data of a block is lost. A write replaces the block.
+    LostBlock,
+    /// A page of the volume's block map is lost. The many blocks that it covers can be neither read nor written.
+    LostMap,
+}
+
 pub struct ChunkIoError {
-    /// Whether the data is lost, so that it is useless to try again.
-    pub is_damage: bool,
+    pub fault: ChunkFault,
     pub text: String,
+}
+
+impl ChunkIoError {
+    /// Whether the data is lost, so that it is useless to try again.
+    pub(crate) fn is_damage(&self) -> bool {
+        self.fault != ChunkFault::Transient
+    }
 }
 
 /// Only a read returns bytes.
@@ -42,7 +58,7 @@ impl PendingIo {
         let result = self.0.try_recv()?;
         Some(result.unwrap_or_else(|_| {
             Err(ChunkIoError {
-                is_damage: false,
+                fault: ChunkFault::Transient,
                 text: "the volume is gone".into(),
             })
         }))

@@ -2,7 +2,7 @@
 
 use crate::cursor::Cursor;
 use crate::format::{BLOCK_BYTES, Chunk};
-use crate::request::{ChunkIoError, ChunkIoResult, ChunkOperation};
+use crate::request::{ChunkFault, ChunkIoError, ChunkIoResult, ChunkOperation};
 use crate::store::{ChunkStore, PoolSpace};
 use core::task::Poll;
 use rayos_base::time::{Duration, Instant};
@@ -125,13 +125,13 @@ impl Testbed {
             ChunkOperation::Read(blocks) => {
                 if self.bad_block.is_some_and(|bad| blocks.contains(&bad)) {
                     return Err(ChunkIoError {
-                        is_damage: true,
+                        fault: ChunkFault::LostBlock,
                         text: "damaged".into(),
                     });
                 }
                 if self.unreadable_block.is_some_and(|it| blocks.contains(&it)) {
                     return Err(ChunkIoError {
-                        is_damage: false,
+                        fault: ChunkFault::Transient,
                         text: "unreadable".into(),
                     });
                 }
@@ -148,7 +148,7 @@ impl Testbed {
             ChunkOperation::Write(blocks, bytes) => {
                 if self.free_bytes() < bytes.len() as u64 {
                     return Err(ChunkIoError {
-                        is_damage: false,
+                        fault: ChunkFault::Transient,
                         text: "full".into(),
                     });
                 }

@@ -4,6 +4,7 @@ use super::Storage;
 use super::volume_client::{VolumeClient, VolumeTransfer, VolumeTransferResult, WRITE, creation};
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, TaskContext, uses};
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -14,7 +15,8 @@ use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 use rayos_history::{
-    Chunk, ChunkIoError, ChunkIoResult, ChunkOperation, ChunkStore, Cursor, PoolSpace, VOLUME_BYTES,
+    Chunk, ChunkFault, ChunkIoError, ChunkIoResult, ChunkOperation, ChunkStore, Cursor, PoolSpace,
+    VOLUME_BYTES,
 };
 use rayos_volumes::{
     BLOCK_BYTES, DamageKind, VolumeCaller, VolumeError, VolumeId, VolumeOperation, VolumeOwner,
@@ -124,6 +126,24 @@ impl UnreadableBlocks {
         error.is_probed = true;
         Some(block)
     }
+}
+
+fn to_chunk_error(error: &VolumeError, is_lost: bool) -> ChunkIoError {
+    let fault = match error {
+        _ if !is_lost => ChunkFault::Transient,
+        VolumeError::Damaged { damage } if damage.is_in_map() => ChunkFault::LostMap,
+        _ => ChunkFault::LostBlock,
+    };
+
+    // The node has the only copy of its history, so it leaves the deletion to an admin.
+    let text = if fault == ChunkFault::LostMap {
+        format!(
+            "the history's block map is damaged; to give up the old history, run storage system delete history {VOLUME_NAME}"
+        )
+    } else {
+        error.to_string()
+    };
+    ChunkIoError { fault, text }
 }
 
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
@@ -269,9 +289,9 @@ impl Subsystem for Chunks {
             if result.is_ok() {
                 self.unreadable.on_success(&request.blocks);
             }
-            let result = result.map_err(|error| ChunkIoError {
-                is_damage: self.unreadable.on_error(cx.now(), &error),
-                text: error.to_string(),
+            let result = result.map_err(|error| {
+                let is_lost = self.unreadable.on_error(cx.now(), &error);
+                to_chunk_error(&error, is_lost)
             });
             if let Some(sender) = &request.sender {
                 sender.send_replace(result);
