@@ -8,12 +8,13 @@ use super::machine::{Machine, MachineSnapshot};
 use super::measurements::CollectionStats;
 use super::sampling::SamplingGate;
 use super::shares::ShareRefusals;
+use super::task::BackgroundTask;
 use super::tick::TickView;
 use super::user_commands::UserCommands;
 use super::wake_set::WakeSet;
 use super::{
     CommandRoute, ConfigState, Login, Providers, Registered, SavedSettings, Subsystem,
-    SubsystemEntry, Task,
+    SubsystemEntry,
 };
 use crate::cmdline::BootView;
 use crate::cmdline::capacity::Capacity;
@@ -27,12 +28,10 @@ use core::cell::Cell;
 use core::fmt;
 use rayos_base::entropy::{SeedSource, SystemRng};
 use rayos_base::evidence::EvidenceQueue;
-use rayos_base::failure::Failure;
 use rayos_base::heap;
 use rayos_base::limits::Limit;
 use rayos_base::log::{Level, Log};
 use rayos_base::machine::PowerAction;
-use rayos_base::oneshot::Sender;
 use rayos_base::pause::{PauseCursor, PauseDetector};
 use rayos_base::span::SpanRecorder;
 use rayos_base::time::{Duration, Instant};
@@ -95,7 +94,7 @@ pub struct KernelContext {
     pub(crate) console_hint: Option<String>,
     pub catalog: CommandCatalog,
     pub(super) providers: Providers,
-    pub(super) background: Vec<(Task, Sender<Result<(), Failure>>)>,
+    pub(super) background: Vec<BackgroundTask>,
     pub(super) collection_stats: Cell<CollectionStats>,
     pub(super) share_refusals: ShareRefusals,
     registry: &'static [SubsystemEntry],

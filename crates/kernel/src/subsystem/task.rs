@@ -138,6 +138,46 @@ impl ProgressLine {
     }
 }
 
+/// A task that belongs to no session.
+pub(super) struct BackgroundTask {
+    task: Task,
+    reply: Rc<dyn TaskReply>,
+}
+
+/// The sender of a background task's result, without the type of its value. The task itself sends the value.
+trait TaskReply {
+    fn is_cancelled(&self) -> bool;
+    fn fail(&self, failure: Failure);
+}
+
+impl<T> TaskReply for Sender<Result<T, Failure>> {
+    fn is_cancelled(&self) -> bool {
+        self.is_closed()
+    }
+
+    fn fail(&self, failure: Failure) {
+        self.send_replace(Err(failure));
+    }
+}
+
+impl BackgroundTask {
+    fn new<T: 'static, W>(
+        timeout: Duration,
+        progress: ProgressLine,
+        work: W,
+        sender: Sender<Result<T, Failure>>,
+    ) -> Self
+    where
+        W: AsyncFnOnce(TaskContext) -> Result<T, Failure> + 'static,
+    {
+        let sender = Rc::new(sender);
+        let reply = sender.clone();
+        let deliver = move |value: T| sender.send_replace(Ok(value));
+        let task = Task::with_progress(timeout, TaskPurpose::Show, progress, work, deliver);
+        Self { task, reply }
+    }
+}
+
 struct WakeFlag(AtomicBool);
 
 impl Wake for WakeFlag {
@@ -193,17 +233,19 @@ impl Task {
     where
         W: AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
     {
-        Self::with_progress(timeout, purpose, ProgressLine::default(), work)
+        Self::with_progress(timeout, purpose, ProgressLine::default(), work, drop)
     }
 
-    fn with_progress<W>(
+    /// `deliver` gets the value of `work`.
+    fn with_progress<T, W>(
         timeout: Duration,
         purpose: TaskPurpose,
         progress: ProgressLine,
         work: W,
+        deliver: impl FnOnce(T) + 'static,
     ) -> Self
     where
-        W: AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
+        W: AsyncFnOnce(TaskContext) -> Result<T, Failure> + 'static,
     {
         let shared = Rc::new(Shared {
             lent: RefCell::new((ContextOwner(None), Box::new(Report::placeholder()))),
@@ -221,7 +263,7 @@ impl Task {
             pause_cursor: PauseCursor::default(),
             shared,
             wake_flag: Arc::new(WakeFlag(AtomicBool::new(true))),
-            work: Box::pin(async move { work(cx).await }),
+            work: Box::pin(async move { work(cx).await.map(deliver) }),
             handler: None,
         }
     }
@@ -393,19 +435,19 @@ impl TaskContext {
     }
 
     /// Like `start_task`, with the caller, the share and the line of progress of this task.
-    pub(crate) fn start_subtask<W>(
+    pub(crate) fn start_subtask<T: 'static, W>(
         &mut self,
         timeout: Duration,
         work: W,
-    ) -> Receiver<Result<(), Failure>>
+    ) -> Receiver<Result<T, Failure>>
     where
-        W: AsyncFnOnce(Self) -> Result<(), Failure> + 'static,
+        W: AsyncFnOnce(Self) -> Result<T, Failure> + 'static,
     {
-        let mut task = Task::with_progress(timeout, TaskPurpose::Show, self.progress_line(), work);
-        task.set_caller(self.caller());
-        task.slot = self.with(|cx, _| cx.user_commands.current.clone());
         let (sender, receiver) = channel();
-        self.with(|cx, _| cx.background.push((task, sender)));
+        let mut subtask = BackgroundTask::new(timeout, self.progress_line(), work, sender);
+        subtask.task.set_caller(self.caller());
+        subtask.task.slot = self.with(|cx, _| cx.user_commands.current.clone());
+        self.with(|cx, _| cx.background.push(subtask));
         receiver
     }
 
@@ -519,20 +561,24 @@ impl TaskContext {
 
 impl KernelContext {
     /// Starts a background task. Dropping the receiver cancels it.
-    pub fn start_task<W>(&mut self, timeout: Duration, work: W) -> Receiver<Result<(), Failure>>
+    pub fn start_task<T: 'static, W>(
+        &mut self,
+        timeout: Duration,
+        work: W,
+    ) -> Receiver<Result<T, Failure>>
     where
-        W: AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
+        W: AsyncFnOnce(TaskContext) -> Result<T, Failure> + 'static,
     {
         let (sender, receiver) = channel();
-        self.background
-            .push((Task::new(timeout, TaskPurpose::Show, work), sender));
+        let task = BackgroundTask::new(timeout, ProgressLine::default(), work, sender);
+        self.background.push(task);
         receiver
     }
 
     pub fn background_deadline(&self, now: Instant) -> Option<Instant> {
         self.background
             .iter()
-            .filter_map(|(task, _)| task.next_deadline(now))
+            .filter_map(|it| it.task.next_deadline(now))
             .min()
     }
 }
@@ -546,13 +592,14 @@ impl ContextOwner {
     }
 
     pub fn poll_background_tasks(&mut self) {
-        for (mut task, sender) in core::mem::take(&mut self.background) {
-            if sender.is_closed() {
+        for BackgroundTask { mut task, reply } in core::mem::take(&mut self.background) {
+            if reply.is_cancelled() {
                 continue;
             }
             match task.advance(self, &mut Box::new(Report::placeholder())) {
-                Some(result) => sender.send(result),
-                None => self.background.push((task, sender)),
+                Some(Ok(())) => {}
+                Some(Err(failure)) => reply.fail(failure),
+                None => self.background.push(BackgroundTask { task, reply }),
             }
         }
     }

@@ -4,18 +4,18 @@ use super::{ImageAuthor, invalid_reference, wait_for_copy, write_status};
 use crate::api::docker::exchange::Exchange;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::IMAGE_TIMEOUT;
-use crate::workloads::containers::images;
 use crate::workloads::containers::images::catalog::{image_id, namespace_of};
 use crate::workloads::containers::images::pull::{
     Blob, ImageReference, ManifestTarget, ReceivedBytes, RegistryClient, RemoteManifest,
     parse_manifest,
 };
 use crate::workloads::containers::images::scratch::is_wasm;
+use crate::workloads::containers::images::{self, Image};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::digest::sha256;
-use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::oneshot::Receiver;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_docker::images::{
@@ -140,7 +140,6 @@ pub(super) async fn pull(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
     exchange.write_json(cx, &pull_heading(&text)).await?;
 
     let received = client.received.clone();
-    let (sender, stored) = channel();
     let task = cx.start_subtask(IMAGE_TIMEOUT, async move |mut cx: TaskContext| {
         let storing = client.store(
             &mut cx,
@@ -150,12 +149,10 @@ pub(super) async fn pull(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
             target,
             author.user,
         );
-        sender.send(Box::pin(storing).await?);
-        Ok(())
+        Box::pin(storing).await
     });
-    follow(cx, exchange, task, &layers, &received).await?;
+    let image = follow(cx, exchange, task, &layers, &received).await?;
 
-    let image = stored.await.map_err(Failure::from)?;
     let status = if old_id == Some(cx.with(|cx, _| image_id(cx, &image.digest))) {
         UP_TO_DATE
     } else {
@@ -181,10 +178,10 @@ async fn write_result(
 async fn follow(
     cx: &mut TaskContext,
     exchange: &mut Exchange,
-    task: Receiver<Result<(), Failure>>,
+    task: Receiver<Result<Image, Failure>>,
     layers: &[Blob],
     received: &ReceivedBytes,
-) -> Result<(), ApiError> {
+) -> Result<Image, ApiError> {
     let mut reported = alloc::vec![0; layers.len()];
     let mut is_done = false;
     while !is_done {
@@ -201,7 +198,7 @@ async fn follow(
         }
     }
 
-    task.await.map_err(Failure::from)??;
+    let image = task.await.map_err(Failure::from)??;
     for (layer, bytes) in layers.iter().zip(reported) {
         let status = if bytes == 0 {
             "Already exists"
@@ -212,7 +209,7 @@ async fn follow(
             .write_json(cx, &layer_status(&layer.digest, status))
             .await?;
     }
-    Ok(())
+    Ok(image)
 }
 
 /// Handles `docker login` by checking the password with the registry. Nothing is stored: the client keeps the password,

@@ -9,7 +9,7 @@ use super::{IMAGE_TIMEOUT, Image};
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::oneshot::Receiver;
 use rayos_base::subject::Subject;
 use rayos_fat::files::is_program_file;
 
@@ -21,8 +21,7 @@ pub(crate) struct PulledImages(Vec<(String, Result<Image, Failure>)>);
 
 struct RunningPull {
     name: String,
-    task: Receiver<Result<(), Failure>>,
-    image: Receiver<Image>,
+    task: Receiver<Result<Image, Failure>>,
 }
 
 impl PulledImages {
@@ -68,7 +67,14 @@ impl PulledImages {
             if pulled.0.iter().any(|(_, result)| result.is_err()) {
                 continue;
             }
-            running.push(RunningPull::start(cx, subject, change.clone(), name));
+
+            let source = String::from(*name);
+            let change = change.clone();
+            let task = cx.start_subtask(IMAGE_TIMEOUT, async move |mut cx: TaskContext| {
+                pull_by_name(&mut cx, subject, &change, &source).await
+            });
+            let name = String::from(*name);
+            running.push(RunningPull { name, task });
         }
 
         while !running.is_empty() {
@@ -81,15 +87,16 @@ impl PulledImages {
     }
 
     async fn join_next(&mut self, cx: &mut TaskContext, running: &mut Vec<RunningPull>) {
-        let index = loop {
-            match running.iter().position(|it| it.task.is_ready()) {
-                Some(index) => break index,
-                None => cx.sleep(POLL_INTERVAL).await,
+        loop {
+            for (index, pull) in running.iter().enumerate() {
+                if let Some(result) = pull.task.try_recv() {
+                    let result = result.unwrap_or_else(|cancelled| Err(cancelled.into()));
+                    self.0.push((running.remove(index).name, result));
+                    return;
+                }
             }
-        };
-        let pull = running.remove(index);
-        let name = pull.name.clone();
-        self.0.push((name, pull.join().await));
+            cx.sleep(POLL_INTERVAL).await;
+        }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Result<Image, Failure>> {
@@ -98,26 +105,5 @@ impl PulledImages {
             verdict: why.verdict,
             text: why.text.clone(),
         }))
-    }
-}
-
-impl RunningPull {
-    fn start(cx: &mut TaskContext, subject: Subject, change: ConfigChange, name: &str) -> Self {
-        let (sender, image) = channel();
-        let source = String::from(name);
-        let task = cx.start_subtask(IMAGE_TIMEOUT, async move |mut cx: TaskContext| {
-            sender.send(pull_by_name(&mut cx, subject, &change, &source).await?);
-            Ok(())
-        });
-        Self {
-            name: name.into(),
-            task,
-            image,
-        }
-    }
-
-    async fn join(self) -> Result<Image, Failure> {
-        self.task.await??;
-        Ok(self.image.await?)
     }
 }

@@ -30,7 +30,7 @@ use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::evidence::{Suspect, SuspectAction};
-use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 use rayos_init_protocol::{
     ContainerCommand, ContainerSpec, ContainerUsage, Event, ExecSpec, ProcessEntry,
@@ -56,10 +56,7 @@ pub(super) struct LinuxContainer {
 pub(super) enum Stage {
     Created,
     /// A task attaches the disks, and has the init spawn the process.
-    Starting {
-        process: Receiver<LinuxProcess>,
-        task: Receiver<Result<(), Failure>>,
-    },
+    Starting(Receiver<Result<LinuxProcess, Failure>>),
     /// The container is a placeholder that waits for its process to migrate to this node.
     Arriving,
     Running(Box<LinuxProcess>),
@@ -217,14 +214,10 @@ impl LinuxContainer {
         self.member = Rc::downgrade(&member);
 
         let image = self.image.clone();
-        let (sender, process) = channel();
         let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
-            let process =
-                LinuxProcess::start(&mut cx, image, settings, spec, member, endpoint).await?;
-            sender.send(process);
-            Ok(())
+            LinuxProcess::start(&mut cx, image, settings, spec, member, endpoint).await
         });
-        Ok(Stage::Starting { process, task })
+        Ok(Stage::Starting(task))
     }
 
     /// Returns what the init is told about the container, without its environment, secrets and disks.
@@ -468,17 +461,13 @@ impl Process for LinuxContainer {
             Stage::Created if self.member.strong_count() == 0 => {
                 self.stage = self.prepare(host, cx)?
             }
-            Stage::Starting { process, task } if task.is_ready() => {
-                if let Some(Ok(Err(failure))) = task.try_recv() {
-                    return Err(failure.text);
-                }
-                let Some(Ok(process)) = process.try_recv() else {
-                    return Err("the start was cancelled".into());
-                };
+            Stage::Starting(task) if let Some(result) = task.try_recv() => {
+                let result = result.map_err(|_| "the start was cancelled")?;
+                let process = result.map_err(|it| it.text)?;
                 self.stage = Stage::Running(Box::new(process));
             }
             // Linux cannot move a mount to another server, so the start begins again.
-            Stage::Starting { .. } if self.shares.is_outdated(cx, shared) => {
+            Stage::Starting(_) if self.shares.is_outdated(cx, shared) => {
                 self.leave_network(container);
                 self.stage = Stage::Created;
             }
@@ -525,7 +514,7 @@ impl Process for LinuxContainer {
         });
         let own = match &self.stage {
             _ if container.lifecycle.is_frozen() => [None, None],
-            Stage::Starting { task, .. } => [task.is_ready().then_some(Instant::ZERO), None],
+            Stage::Starting(task) => [task.is_ready().then_some(Instant::ZERO), None],
             // The container has been resumed, and the init has yet to be told.
             Stage::Running(process) if process.is_frozen && container.state() != State::Paused => {
                 [Some(Instant::ZERO), None]

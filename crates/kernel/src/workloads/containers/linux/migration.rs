@@ -56,10 +56,12 @@ const ENDED: &str = "the container has stopped";
 const NO_LEASE: &str = "the node has lost its lease";
 const CHANGED: &str = "its service has changed since the container started";
 
+type MigrationTask = Receiver<Result<MigrationOutcome, Failure>>;
+
 /// This node's side of a migration.
 struct MachineMigration {
     transfer: Rc<MachineTransfer>,
-    task: Option<Receiver<Result<(), Failure>>>,
+    task: Option<MigrationTask>,
     cancellation: Option<String>,
     has_lost_lease: bool,
 }
@@ -71,7 +73,6 @@ pub(super) struct MachineTransfer {
     pub paused_at: Cell<Option<Instant>>,
     /// Whether the source has given the machine up, as far as this node knows.
     is_committed: Cell<bool>,
-    success: Cell<Option<MigrationOutcome>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -108,7 +109,6 @@ pub(in crate::workloads::containers) fn begin(ticket: MigrationTicket) -> Box<dy
         ticket,
         paused_at: Cell::new(None),
         is_committed: Cell::new(false),
-        success: Cell::new(None),
     };
     Box::new(MachineMigration {
         transfer: Rc::new(transfer),
@@ -141,11 +141,10 @@ impl Migration for MachineMigration {
         table: &mut ContainerTable,
         cx: &mut KernelContext,
     ) -> Option<MigrationOutcome> {
-        if let Some(success) = self.transfer.success.take() {
-            return Some(success);
-        }
-
-        let why = self.advance(table, cx).err()?.text;
+        let why = match self.advance(table, cx) {
+            Ok(outcome) => return outcome,
+            Err(failure) => failure.text,
+        };
         Some(if !self.transfer.ticket.is_source {
             MigrationOutcome::Missed(why)
         } else if self.transfer.is_committed.get() {
@@ -176,10 +175,15 @@ impl Migration for MachineMigration {
 }
 
 impl MachineMigration {
-    fn advance(&mut self, table: &ContainerTable, cx: &mut KernelContext) -> Result<(), Failure> {
+    /// Returns the outcome once the migration has succeeded.
+    fn advance(
+        &mut self,
+        table: &ContainerTable,
+        cx: &mut KernelContext,
+    ) -> Result<Option<MigrationOutcome>, Failure> {
         let transfer = self.transfer.clone();
         if let Some(result) = self.task.as_ref().and_then(Receiver::try_recv) {
-            result??;
+            return result?.map(Some);
         }
         let is_committed = transfer.is_committed.get();
         let accepted_at = transfer.accepted_at();
@@ -214,7 +218,7 @@ impl MachineMigration {
                 self.task = maybe_begin_sending(cx, transfer, init, &members)?;
             }
         }
-        Ok(())
+        Ok(None)
     }
 }
 
@@ -257,7 +261,7 @@ fn maybe_begin_sending(
     transfer: Rc<MachineTransfer>,
     init: Rc<Init>,
     members: &[Rc<Member>],
-) -> Result<Option<Receiver<Result<(), Failure>>>, Failure> {
+) -> Result<Option<MigrationTask>, Failure> {
     let mut root_slots = Vec::new();
     for member in members {
         root_slots.push(member.slot_of(&DiskName::Root(member.root()?.clone()))?);
@@ -281,7 +285,7 @@ async fn send(
     transfer: &MachineTransfer,
     init: &Rc<Init>,
     mut outgoing: OutgoingSandbox,
-) -> Result<(), Failure> {
+) -> Result<MigrationOutcome, Failure> {
     let ticket = &transfer.ticket;
     outgoing.pre_copy(cx).await?;
     failpoint::pass(cx, MigrationStep::Copied).await;
@@ -316,13 +320,11 @@ async fn send(
     failpoint::pass(cx, MigrationStep::GivenUp).await;
     let stats = outgoing.commit(cx, connections.reset).await?;
 
-    let outcome = MigrationOutcome::Left(Some(MigrationStats {
+    Ok(MigrationOutcome::Left(Some(MigrationStats {
         pause_ns: stats.downtime.as_nanos(),
         sent_bytes: stats.sent_bytes as u64,
         connections: connections.moved,
-    }));
-    transfer.success.set(Some(outcome));
-    Ok(())
+    })))
 }
 
 fn save(
@@ -427,7 +429,10 @@ struct ArrivingMachine {
     volumes: Vec<String>,
 }
 
-async fn receive(cx: &mut TaskContext, transfer: &MachineTransfer) -> Result<(), Failure> {
+async fn receive(
+    cx: &mut TaskContext,
+    transfer: &MachineTransfer,
+) -> Result<MigrationOutcome, Failure> {
     let ticket = &transfer.ticket;
     let runtime = Box::pin(linux_image::runtime(cx)).await?;
     let mut users = Vec::new();
@@ -483,10 +488,7 @@ async fn receive(cx: &mut TaskContext, transfer: &MachineTransfer) -> Result<(),
             let container = table.find(&saved.name)?;
             container.on_arrived(kernel.now(), process, &saved);
         }
-        transfer
-            .success
-            .set(Some(MigrationOutcome::Arrived { broken }));
-        Ok(())
+        Ok(MigrationOutcome::Arrived { broken })
     })
 }
 

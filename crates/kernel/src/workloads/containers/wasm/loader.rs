@@ -31,7 +31,7 @@ use rayos_base::digest::{Digest, HashedBytes, Hex};
 use rayos_base::failure::Failure;
 use rayos_base::heap::TryGrow;
 use rayos_base::log::Level;
-use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::oneshot::Receiver;
 use rayos_base::time::Instant;
 use rayos_boot::BundledFile;
 
@@ -99,8 +99,7 @@ pub(crate) async fn preload(
 struct RunningLoad {
     digest: Digest,
     stage: Rc<Cell<LoadStage>>,
-    result: Receiver<LoadResult>,
-    _task: Receiver<Result<(), Failure>>,
+    result: Receiver<Result<LoadResult, Failure>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -201,7 +200,7 @@ impl ProgramLoader {
         if let Some(index) = self.loads.iter().position(|it| it.result.is_ready()) {
             let load = self.loads.remove(index);
             let mut result = match load.result.try_recv() {
-                Some(Ok(result)) => result,
+                Some(Ok(Ok(result))) => result,
                 _ => Err(CHECK_FAILED.into()),
             };
 
@@ -232,17 +231,13 @@ impl ProgramLoader {
                 key: self.cache_key(key, &digest, cx),
             };
 
-            let (sender, result) = channel();
-            let _task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
-                sender.send(load.run(&mut cx).await);
-                Ok(())
+            let result = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
+                Ok(load.run(&mut cx).await)
             });
-
             self.loads.push(RunningLoad {
                 digest,
                 stage,
                 result,
-                _task,
             });
         }
     }
