@@ -181,7 +181,7 @@ pub struct Containers {
     pub table: ContainerTable,
     pub(crate) logs: LogWriters,
     pub(super) programs: images::program_files::ProgramFiles,
-    disk_key: wasm::disk_key::DiskKeyLookup,
+    disk_keys: wasm::disk_key::DiskKeys,
     tenants: tenants::TemporaryTenants,
     /// Responses to requests for the node's image registry API: the URL path after `/v2/`, and the response body. The
     /// command `containers serve` adds them, and the web server takes them out to send them.

@@ -10,14 +10,12 @@ use super::secrets::{self, Secret};
 use super::{CONTAINERS_MAX, Containers, Lookup, images, wasm};
 use crate::cluster::timeline;
 use crate::security::Security;
-use crate::storage::bundle;
 use crate::subsystem::{HeapReserve, KernelContext, SavedSettings, Subsystem};
 use crate::workloads::vm::Guests;
 use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
-use rayos_boot::BundledFile;
 use rayos_reconciler::Wait;
 
 /// The keys under which the containers' states and log IDs are saved across reboots.
@@ -200,12 +198,6 @@ impl Subsystem for Containers {
             cx.is_unsaved = true;
         }
 
-        let has_programs = self.programs.needed().next().is_some();
-        if has_programs && bundle::trusted_digest(cx, BundledFile::Compiler).is_some() {
-            self.disk_key.begin(cx);
-        }
-        self.disk_key.step(cx);
-
         // A slice borrows the volumes of its program, so they have their turn between two slices.
         self.tenants.release_unused(cx);
         self.collect_slices(cx);
@@ -232,7 +224,7 @@ impl Subsystem for Containers {
             }
         }
 
-        self.loader.step(&mut self.table, &self.disk_key, cx);
+        self.loader.step(&mut self.table, cx);
         if let Some(migration) = &mut self.migration {
             migration.step(&mut self.table, cx);
         }
@@ -260,8 +252,7 @@ impl Subsystem for Containers {
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        if self.loader.is_due(&self.table, &self.disk_key, cx)
-            || self.disk_key.is_due()
+        if self.loader.is_due(&self.table, cx)
             || self.table.is_dirty
             || self.network.has_pipe_activity
         {

@@ -8,12 +8,13 @@
 use crate::security::measured::boot::RootOfTrust;
 use crate::security::measured::request::{KeySlot, TpmExchange, TpmRequest};
 use crate::security::{Security, request_tpm};
-use crate::subsystem::KernelContext;
-use crate::workloads::containers::Lookup;
+use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::containers::images::layers;
+use crate::workloads::containers::{Containers, Lookup};
 use hkdf::Hkdf;
 use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::log::Level;
-use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::oneshot::channel;
 use rayos_tpm::client::TpmError;
 use rayos_transport::cipher;
 use sha2::Sha256;
@@ -22,7 +23,7 @@ use sha2::Sha256;
 pub(crate) struct DiskKey(Digest);
 
 impl DiskKey {
-    pub(crate) fn random(cx: &mut KernelContext) -> Self {
+    fn random(cx: &mut KernelContext) -> Self {
         Self(cx.random_bytes())
     }
 
@@ -48,103 +49,95 @@ impl DiskKey {
 }
 
 #[derive(Default)]
-pub(crate) enum DiskKeyLookup {
-    #[default]
-    Unneeded,
-    /// Waiting for TPM detection, or for the TPM to accept a request.
-    Needed,
-    /// A TPM request is in flight. The second field is the new key if the request stores one, and `None` if the request
-    /// reads the key.
-    Requested(Receiver<TpmExchange>, Option<DiskKey>),
-    /// The TPM has failed. The key is requested again when the TPM has recovered.
-    Unavailable,
-    /// The lookup has finished. The key is `None` if the node has neither the setting nor a TPM, or if the TPM has
-    /// refused to store or to return the key.
-    Done(Option<DiskKey>),
+pub(crate) struct DiskKeys {
+    /// The key to use, once a lookup has finished.
+    settled: Option<DiskKey>,
+    /// A random key that is used in place of the disk key if the node has no disk key. It lets the node still cache
+    /// code, and send cached code to other nodes. The key is lost at the next boot, and the cached code then becomes
+    /// invalid.
+    boot_key: Option<DiskKey>,
 }
 
-impl DiskKeyLookup {
-    pub(crate) fn begin(&mut self, cx: &mut KernelContext) {
-        if matches!(self, Self::Unneeded) {
-            *self = Self::Needed;
-            self.step(cx);
+/// The TPM has failed, but may recover.
+struct TpmUnavailable;
+
+/// Returns the key that authenticates the machine code which `compiler` has produced for `module`.
+pub(super) async fn cache_key(cx: &mut TaskContext, compiler: &Digest, module: &Digest) -> DiskKey {
+    let key = disk_key(cx).await;
+    key.derive(b"code").derive(compiler).derive(module)
+}
+
+async fn disk_key(cx: &mut TaskContext) -> DiskKey {
+    // Without the lock, two tasks could each find no key in the TPM, and store different ones.
+    let _lock = layers::lock(cx, "disk key").await;
+    if let Some(key) = cx.with(|cx, _| cx.get::<Containers>().disk_keys.settled) {
+        return key;
+    }
+
+    let found = look_up(cx).await;
+    cx.with(|cx, _| {
+        let random = DiskKey::random(cx);
+        let keys = &mut cx.get_mut::<Containers>().disk_keys;
+        let boot_key = *keys.boot_key.get_or_insert(random);
+        match found {
+            Ok(key) => *keys.settled.insert(key.unwrap_or(boot_key)),
+            Err(TpmUnavailable) => boot_key,
+        }
+    })
+}
+
+/// Returns `None` if the node has neither the setting nor a TPM, or if the TPM refuses to store or to return the key.
+async fn look_up(cx: &mut TaskContext) -> Result<Option<DiskKey>, TpmUnavailable> {
+    if let Some(secret) = cx.with(|cx, _| cx.boot_view().config.disk_key.clone()) {
+        // Derive the key from both the secret and its fingerprint. The fingerprint is a slow hash of the secret, so it
+        // makes guessing the secret slow. But the fingerprint alone might be public: the node publishes the fingerprint
+        // of its access token, and the user may have chosen the same secret for both.
+        return Ok(Some(DiskKey(secret.fingerprint()).derive(secret.expose())));
+    }
+
+    let Some(mut exchange) = ask_tpm(cx, TpmRequest::LoadKey(KeySlot::Disk)).await? else {
+        return Ok(None);
+    };
+    let mut key = exchange.key().map(DiskKey);
+    if let Some(Err(TpmError::NotStored { .. })) = exchange.outcome() {
+        let new = cx.with(|cx, _| DiskKey::random(cx));
+        let stored = ask_tpm(cx, TpmRequest::StoreKey(KeySlot::Disk, new.0)).await?;
+        exchange = stored.ok_or(TpmUnavailable)?;
+        key = Some(new);
+    }
+
+    match exchange.outcome().ok_or(TpmUnavailable)? {
+        Ok(_) => Ok(key),
+        Err(error) if error.is_transient() => Err(TpmUnavailable),
+        Err(error) => {
+            let text = format_args!("no disk key from the TPM: {error}");
+            cx.with(|cx, _| cx.write_log(Level::Error, "containers", text));
+            Ok(None)
         }
     }
+}
 
-    pub(crate) const fn is_pending(&self) -> bool {
-        matches!(self, Self::Needed | Self::Requested(..))
-    }
-
-    pub(crate) fn is_due(&self) -> bool {
-        matches!(self, Self::Requested(receiver, _) if receiver.is_ready())
-    }
-
-    pub(crate) const fn key(&self) -> Option<DiskKey> {
-        match self {
-            Self::Done(key) => *key,
-            _ => None,
-        }
-    }
-
-    pub(crate) fn step(&mut self, cx: &mut KernelContext) {
-        *self = match self {
-            Self::Needed | Self::Unavailable => Self::locate(cx),
-            Self::Requested(receiver, new) => match receiver.try_recv() {
-                Some(request) => Self::on_response(cx, request.ok(), *new),
-                None => return,
-            },
-            Self::Unneeded | Self::Done(_) => return,
-        };
-    }
-
-    fn locate(cx: &mut KernelContext) -> Self {
-        if let Some(secret) = &cx.boot_view().config.disk_key {
-            // Derive the key from both the secret and its fingerprint. The fingerprint is a slow hash of the secret, so
-            // it makes guessing the secret slow. But the fingerprint alone might be public: the node publishes the
-            // fingerprint of its access token, and the user may have chosen the same secret for both.
-            return Self::Done(Some(DiskKey(secret.fingerprint()).derive(secret.expose())));
-        }
+/// Waits until the TPM has been detected and has room for `request`. Returns its answer, or `None` if there is no TPM.
+async fn ask_tpm(
+    cx: &mut TaskContext,
+    request: TpmRequest,
+) -> Result<Option<TpmExchange>, TpmUnavailable> {
+    let submitted = cx.poll_each_tick(|cx| {
         let measured = &cx.get::<Security>().measured;
         match measured.root_of_trust() {
-            RootOfTrust::Unknown => Self::Needed,
-            RootOfTrust::Software(_) if measured.has_tpm_failed() => Self::Unavailable,
-            RootOfTrust::Software(_) => Self::Done(None),
-            RootOfTrust::Tpm => Self::send_request(cx, None),
-        }
-    }
-
-    fn send_request(cx: &mut KernelContext, new: Option<DiskKey>) -> Self {
-        let request = match new {
-            Some(key) => TpmRequest::StoreKey(KeySlot::Disk, key.0),
-            None => TpmRequest::LoadKey(KeySlot::Disk),
-        };
-        let (sender, receiver) = channel();
-        match request_tpm(cx, request, sender) {
-            Ok(()) => Self::Requested(receiver, new),
-            Err(_) => Self::Needed,
-        }
-    }
-
-    fn on_response(
-        cx: &mut KernelContext,
-        request: Option<TpmExchange>,
-        new: Option<DiskKey>,
-    ) -> Self {
-        let loaded = request.as_ref().and_then(TpmExchange::key).map(DiskKey);
-        match request.as_ref().and_then(TpmExchange::outcome) {
-            Some(Ok(_)) => Self::Done(new.or(loaded)),
-            Some(Err(error)) if error.is_transient() => Self::Unavailable,
-            Some(Err(TpmError::NotStored { .. })) if new.is_none() => {
-                let key = DiskKey::random(cx);
-                Self::send_request(cx, Some(key))
+            RootOfTrust::Unknown => None,
+            RootOfTrust::Software(_) if measured.has_tpm_failed() => Some(Err(TpmUnavailable)),
+            RootOfTrust::Software(_) => Some(Ok(None)),
+            RootOfTrust::Tpm => {
+                let (sender, receiver) = channel();
+                request_tpm(cx, request.clone(), sender).ok()?;
+                Some(Ok(Some(receiver)))
             }
-            Some(Err(error)) => {
-                let text = format_args!("no disk key from the TPM: {error}");
-                cx.write_log(Level::Error, "containers", text);
-                Self::Done(None)
-            }
-            None => Self::Needed,
         }
+    });
+    match submitted.await? {
+        Some(receiver) => receiver.await.map(Some).map_err(|_| TpmUnavailable),
+        None => Ok(None),
     }
 }
 

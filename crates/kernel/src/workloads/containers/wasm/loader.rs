@@ -8,7 +8,7 @@
 //! that this node wrote the file for this module and this compiler. The tag's key is derived from the *disk key*, a
 //! secret that the node gets from a boot setting or from its TPM.
 
-use super::disk_key::{DiskKey, DiskKeyLookup};
+use super::disk_key::{DiskKey, cache_key};
 use super::program::{ProgramError, WasmProgram, install_compiler};
 use super::{compile_service, peer_code, sections};
 use crate::cluster::Cluster;
@@ -55,10 +55,6 @@ pub(crate) struct ProgramLoader {
     loads: Vec<RunningLoad>,
     preloads: Vec<Weak<Preload>>,
     compiler: CompilerState,
-    /// A random key that is used in place of the disk key if the node has no disk key. It lets the node still cache
-    /// code, and send cached code to other nodes. The key is lost at the next boot, and the cached code then becomes
-    /// invalid.
-    boot_key: Option<DiskKey>,
 }
 
 #[derive(Default)]
@@ -150,24 +146,13 @@ impl ProgramLoader {
     }
 
     /// Returns whether a load has finished or a new one can start.
-    pub(crate) fn is_due(
-        &self,
-        table: &ContainerTable,
-        key: &DiskKeyLookup,
-        cx: &KernelContext,
-    ) -> bool {
-        self.loads.iter().any(|it| it.result.is_ready()) || self.next(table, key, cx).is_some()
+    pub(crate) fn is_due(&self, table: &ContainerTable, cx: &KernelContext) -> bool {
+        self.loads.iter().any(|it| it.result.is_ready()) || self.next(table, cx).is_some()
     }
 
     /// Returns the digest of the next program to load, or `None` if no load can start now. No load starts until the
-    /// devices have started, the lookup of the disk key has finished, and the node has located the files that come with
-    /// the kernel, such as the compiler.
-    fn next(
-        &self,
-        table: &ContainerTable,
-        key: &DiskKeyLookup,
-        cx: &KernelContext,
-    ) -> Option<Digest> {
+    /// devices have started, and the node has located the files that come with the kernel, such as the compiler.
+    fn next(&self, table: &ContainerTable, cx: &KernelContext) -> Option<Digest> {
         let waiting = table.all.iter().filter(|it| it.is_awaiting_program());
         let wanted = self.preloads().filter(|it| it.result.get().is_none());
         let digest = waiting
@@ -180,20 +165,14 @@ impl ProgramLoader {
                 .loads
                 .iter()
                 .all(|it| it.stage.get() != LoadStage::Reading);
-        let is_ready =
-            cx.machine.are_devices_started() && !key.is_pending() && !bundle::is_pending(cx);
+        let is_ready = cx.machine.are_devices_started() && !bundle::is_pending(cx);
         if !has_room || !is_ready {
             return None;
         }
         Some(digest)
     }
 
-    pub(crate) fn step(
-        &mut self,
-        table: &mut ContainerTable,
-        key: &DiskKeyLookup,
-        cx: &mut KernelContext,
-    ) {
+    pub(crate) fn step(&mut self, table: &mut ContainerTable, cx: &mut KernelContext) {
         let now = cx.now();
         self.preloads.retain(|it| it.strong_count() > 0);
 
@@ -214,7 +193,7 @@ impl ProgramLoader {
             }
 
             self.deliver(table, load.digest, &result, cx);
-        } else if let Some(digest) = self.next(table, key, cx) {
+        } else if let Some(digest) = self.next(table, cx) {
             let mut users = table.all.iter().filter(|it| it.settings.digest == digest);
             let preloaded = self
                 .preloads()
@@ -228,7 +207,6 @@ impl ProgramLoader {
             let load = Load {
                 digest,
                 stage: stage.clone(),
-                key: self.cache_key(key, &digest, cx),
             };
 
             let result = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
@@ -240,23 +218,6 @@ impl ProgramLoader {
                 result,
             });
         }
-    }
-
-    /// Returns the key that authenticates the cached machine code of `module`. Returns `None` if the node has no
-    /// compiler of its own, and then nothing is cached. Such a node may get code from a compile service, but that
-    /// service has its own cache.
-    pub(super) fn cache_key(
-        &mut self,
-        key: &DiskKeyLookup,
-        module: &Digest,
-        cx: &mut KernelContext,
-    ) -> Option<DiskKey> {
-        let compiler = bundle::trusted_digest(cx, BundledFile::Compiler)?;
-        let key = match key.key() {
-            Some(key) => key,
-            None => *self.boot_key.get_or_insert_with(|| DiskKey::random(cx)),
-        };
-        Some(key.derive(b"code").derive(&compiler).derive(module))
     }
 }
 
@@ -277,8 +238,6 @@ impl ContainerTable {
 struct Load {
     digest: Digest,
     stage: Rc<Cell<LoadStage>>,
-    /// The key that authenticates cached code, if code is cached.
-    key: Option<DiskKey>,
 }
 
 impl Load {
@@ -297,12 +256,18 @@ impl Load {
     }
 
     async fn load_wasm(&self, cx: &mut TaskContext) -> Result<WasmProgram, ProgramError> {
-        if let Some(program) = self.load_cached(cx).await {
+        // A node without a compiler of its own caches nothing. It may get code from a compile service, but that service
+        // has its own cache.
+        let compiler = cx.with(|kernel, _| bundle::trusted_digest(kernel, BundledFile::Compiler));
+        let mut key = None;
+        if let Some(compiler) = &compiler {
+            key = Some(cache_key(cx, compiler, &self.digest).await);
+        }
+        if let Some(program) = self.load_cached(cx, key).await {
             return Ok(program);
         }
 
         let service = cx.with(|kernel, _| kernel.boot_view().config.compile_service);
-        let compiler = cx.with(|kernel, _| bundle::trusted_digest(kernel, BundledFile::Compiler));
         let mut problem = None;
         if let Some(service) = service {
             let module = self.read_module(cx).await?;
@@ -320,7 +285,7 @@ impl Load {
         }
 
         if let Some(compiler) = compiler {
-            if let Some(program) = self.load_from_peers(cx, compiler).await {
+            if let Some(program) = self.load_from_peers(cx, compiler, key).await {
                 return Ok(program);
             }
             self.stage.set(LoadStage::Reading);
@@ -330,7 +295,7 @@ impl Load {
             self.stage.set(LoadStage::Compiling);
         }
 
-        let result = self.load_module(cx).await;
+        let result = self.load_module(cx, key).await;
         let Some(problem) = problem else {
             return result;
         };
@@ -341,8 +306,8 @@ impl Load {
         })
     }
 
-    async fn load_cached(&self, cx: &mut TaskContext) -> Option<WasmProgram> {
-        let key = self.key?;
+    async fn load_cached(&self, cx: &mut TaskContext, key: Option<DiskKey>) -> Option<WasmProgram> {
+        let key = key?;
         let file = read_cached(cx, &self.digest).await.ok()?;
         let load = move || WasmProgram::from_trusted_code(key.verify(&file).ok_or(FOREIGN_CODE)?);
         let result = run_job(cx, load).await;
@@ -352,7 +317,12 @@ impl Load {
         result.ok()
     }
 
-    async fn load_from_peers(&self, cx: &mut TaskContext, compiler: Digest) -> Option<WasmProgram> {
+    async fn load_from_peers(
+        &self,
+        cx: &mut TaskContext,
+        compiler: Digest,
+        key: Option<DiskKey>,
+    ) -> Option<WasmProgram> {
         // Machine code runs in the kernel, so a node that supplies the code could steal this node's signing key for the
         // notary. The notary is the cluster's ledger, which is meant to withstand dishonest nodes. A ledger with fewer
         // than four members cannot do that anyway, and then `trusts_members` is set. By default, accept code from other
@@ -372,12 +342,16 @@ impl Load {
             Level::Info,
             format_args!("got the code from node {node}"),
         );
-        self.cache(cx, &program, code).await;
+        self.cache(cx, key, &program, code).await;
         Some(program)
     }
 
     /// Compiles the module if the compiler is installed, and otherwise gives it to the interpreter.
-    async fn load_module(&self, cx: &mut TaskContext) -> Result<WasmProgram, ProgramError> {
+    async fn load_module(
+        &self,
+        cx: &mut TaskContext,
+        key: Option<DiskKey>,
+    ) -> Result<WasmProgram, ProgramError> {
         let budget_bytes =
             cx.with(|kernel, _| kernel.get::<Containers>().table.load_budget_bytes(kernel));
         let module = self.read_module(cx).await?;
@@ -393,7 +367,7 @@ impl Load {
                 Level::Info,
                 format_args!("compiled to {} bytes", code.len()),
             );
-            self.cache(cx, &program, code).await;
+            self.cache(cx, key, &program, code).await;
         }
         Ok(program)
     }
@@ -445,8 +419,14 @@ impl Load {
 
     /// Writes the machine code and its authentication tag to the cache on disk. A failure is not returned, because the
     /// program can run without being cached.
-    async fn cache(&self, cx: &mut TaskContext, program: &WasmProgram, mut code: Vec<u8>) {
-        let (Some(key), Some(digest)) = (self.key, program.code_digest()) else {
+    async fn cache(
+        &self,
+        cx: &mut TaskContext,
+        key: Option<DiskKey>,
+        program: &WasmProgram,
+        mut code: Vec<u8>,
+    ) {
+        let (Some(key), Some(digest)) = (key, program.code_digest()) else {
             return;
         };
         let tag = key.tag(&digest);

@@ -9,7 +9,7 @@
 //! Invariant: a node verifies the authentication tag of code from its disk cache before it sends the code. So an
 //! attacker who can write to one node's disk cannot make other nodes run forged code.
 
-use super::disk_key::DiskKey;
+use super::disk_key::cache_key;
 use super::loader::{FOREIGN_CODE, LoadStage, read_cached};
 use super::program::WasmProgram;
 use crate::cluster::Cluster;
@@ -31,8 +31,8 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(3600);
 enum CodeOffer {
     Missing,
     Busy,
-    /// The disk cache may have the code. This key verifies its authentication tag.
-    Cached(DiskKey),
+    /// The disk cache may have the code.
+    Cached,
 }
 
 impl Containers {
@@ -42,48 +42,38 @@ impl Containers {
         compiler: Digest,
         module: Digest,
     ) -> Result<(), Failure> {
-        let offer = |containers: &mut Self, kernel: &mut KernelContext| {
-            containers.code_offer(upload.node(), compiler, &module, kernel)
-        };
-        let offer = cx.with(|kernel, _| kernel.with(offer));
+        let offer = cx.with(|kernel, _| code_offer(kernel, upload.node(), compiler, &module));
         let sent = match offer {
             CodeOffer::Busy => return Ok(()),
             CodeOffer::Missing => Ok(()),
-            CodeOffer::Cached(key) => send_verified(cx, &mut upload, &module, key).await,
+            CodeOffer::Cached => send_verified(cx, &mut upload, &compiler, &module).await,
         };
         upload.finish(cx, sent).await
     }
+}
 
-    fn code_offer(
-        &mut self,
-        client: u8,
-        compiler: Digest,
-        module: &Digest,
-        cx: &mut KernelContext,
-    ) -> CodeOffer {
-        if bundle::trusted_digest(cx, BundledFile::Compiler) != Some(compiler) {
-            return CodeOffer::Missing;
-        }
-        match self.loader.stage(module) {
-            Some(LoadStage::AskingPeers) if client < cx.config.current().node() => {
-                CodeOffer::Missing
-            }
-            Some(_) => CodeOffer::Busy,
-            None => match self.loader.cache_key(&self.disk_key, module, cx) {
-                Some(key) if self.programs.contains(module) => CodeOffer::Cached(key),
-                _ => CodeOffer::Missing,
-            },
-        }
+fn code_offer(cx: &KernelContext, client: u8, compiler: Digest, module: &Digest) -> CodeOffer {
+    if bundle::trusted_digest(cx, BundledFile::Compiler) != Some(compiler) {
+        return CodeOffer::Missing;
+    }
+
+    let containers = cx.get::<Containers>();
+    match containers.loader.stage(module) {
+        Some(LoadStage::AskingPeers) if client < cx.config.current().node() => CodeOffer::Missing,
+        Some(_) => CodeOffer::Busy,
+        None if containers.programs.contains(module) => CodeOffer::Cached,
+        None => CodeOffer::Missing,
     }
 }
 
 async fn send_verified(
     cx: &mut TaskContext,
     upload: &mut Upload,
+    compiler: &Digest,
     module: &Digest,
-    key: DiskKey,
 ) -> Result<(), Failure> {
     let file = read_cached(cx, module).await?;
+    let key = cache_key(cx, compiler, module).await;
     let (header, file) = run_job(cx, move || {
         let code = key.verify(&file).ok_or(FOREIGN_CODE)?;
         let header = FileHeader {
