@@ -196,9 +196,6 @@ pub struct Containers {
     downloading: Rc<()>,
     unpacking: images::unpack_queue::UnpackQueue,
     pub(super) fscks: linux::fsck::FsckTable,
-    /// The tasks that want to read a program's file, oldest first. They take turns: each task owns the `Rc` of its
-    /// entry, and may read once all earlier tasks have dropped theirs.
-    program_readers: Vec<Weak<()>>,
     pub(super) migration: Option<migration::ActiveMigration>,
     /// The step at which `debug migration` stalls the next migration.
     failpoint: Option<linux::failpoint::MigrationStep>,

@@ -11,7 +11,7 @@
 //! Invariant: a limited user changes only private names, and sees them without their prefix.
 
 use super::image_name::{NameParts, digest_of};
-use super::layers::POLL_INTERVAL;
+use super::layers;
 use super::linux_image::{LinuxImage, RUNTIME_IMAGE};
 use super::{DecodedImage, Image, ImageResource};
 use crate::security::users::{Scope, outside_limits};
@@ -21,7 +21,6 @@ use crate::workloads::containers::service::{all_containers, all_services};
 use crate::workloads::containers::{Containers, Lookup};
 use alloc::boxed::Box;
 use alloc::format;
-use alloc::rc::{Rc, Weak};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex};
@@ -323,35 +322,13 @@ impl ImageContents {
     }
 }
 
-/// Waits until it is this task's turn to read a program's file. The turn lasts until the returned ticket is dropped.
-/// Tasks read one at a time, because hundreds of Docker requests may want to read at once.
-async fn wait_for_turn(cx: &mut TaskContext) -> Rc<()> {
-    let ticket = Rc::new(());
-    cx.with(|cx, _| {
-        let queue = &mut cx.get_mut::<Containers>().program_readers;
-        queue.retain(|it| it.strong_count() > 0);
-        queue.push(Rc::downgrade(&ticket));
-    });
-
-    let is_first = |cx: &KernelContext| {
-        let queue = &cx.get::<Containers>().program_readers;
-        let first = queue.iter().find_map(Weak::upgrade);
-        first.is_some_and(|it| Rc::ptr_eq(&it, &ticket))
-    };
-    while !cx.with(|cx, _| is_first(cx)) {
-        // Check again after `POLL_INTERVAL` at the latest. If the task ahead in the queue is cancelled, nothing wakes
-        // this one.
-        cx.wait_at_most(POLL_INTERVAL, &is_first).await;
-    }
-    ticket
-}
-
 /// Reads a program's file, without checking the caller's permissions.
 pub(crate) async fn read_program(
     cx: &mut TaskContext,
     digest: &Digest,
 ) -> Result<Vec<u8>, Failure> {
-    let _turn = wait_for_turn(cx).await;
+    // Tasks read one at a time, because hundreds of Docker requests may want to read at once.
+    let _lock = layers::lock(cx, "reading a program").await;
     let bytes_max = cx.with(|cx, _| Containers::program_bytes_max(cx));
     let file = super::program_files::read(cx, digest, bytes_max).await?;
     cx.with(|cx, _| cx.request_tick());

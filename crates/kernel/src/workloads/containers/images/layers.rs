@@ -52,8 +52,8 @@ pub(crate) struct LayerStore {
     pub(crate) pull_secrets: BTreeMap<Digest, String>,
     /// The volumes of layers that must not be deleted, although no stored image may refer to them yet.
     pins: HeldNames,
-    /// Volumes and snapshots that a task is creating or deleting.
-    locks: HeldNames,
+    /// The tasks that hold or want a lock, oldest first. The first live entry with a name holds that lock.
+    locks: Vec<(String, Weak<()>)>,
     unused_since: BTreeMap<String, Instant>,
 }
 
@@ -62,6 +62,11 @@ impl LayerStore {
     /// replace a damaged copy, for which an empty list was cached.
     pub(crate) fn forget_program(&mut self, digest: &Digest) {
         self.of_program.remove(digest);
+    }
+
+    fn lock_holder(&self, name: &str) -> Option<NameGuard> {
+        let mut tickets = self.locks.iter().filter(|(other, _)| other == name);
+        tickets.find_map(|(_, ticket)| ticket.upgrade())
     }
 }
 
@@ -118,11 +123,23 @@ pub(super) fn pin(cx: &mut TaskContext, layer: &Blob) -> NameGuard {
     with_store(cx, |store| store.pins.hold(&volume_of(layer)))
 }
 
+/// Waits for the lock with this name. Tasks get it in the order in which they have asked.
 pub(crate) async fn lock(cx: &mut TaskContext, name: &str) -> NameGuard {
-    while with_store(cx, |store| store.locks.contains(name)) {
-        cx.sleep(POLL_INTERVAL).await;
+    let ticket = NameGuard::default();
+    with_store(cx, |store| {
+        store.locks.retain(|(_, it)| it.strong_count() > 0);
+        store.locks.push((name.into(), Rc::downgrade(&ticket)));
+    });
+
+    let is_holder = |cx: &KernelContext| {
+        let holder = cx.get::<Containers>().layers.lock_holder(name);
+        holder.is_some_and(|it| Rc::ptr_eq(&it, &ticket))
+    };
+    while !cx.with(|cx, _| is_holder(cx)) {
+        // Check again after `POLL_INTERVAL` at the latest, because dropping a guard wakes no task.
+        cx.wait_at_most(POLL_INTERVAL, &is_holder).await;
     }
-    with_store(cx, |store| store.locks.hold(name))
+    ticket
 }
 
 async fn change_layers(cx: &mut TaskContext, change: VolumeChange) -> Result<(), Failure> {
@@ -473,7 +490,7 @@ fn next_unused(cx: &mut KernelContext, retention: Duration) -> Option<String> {
     for layer in store.of_program.values().flatten() {
         unused.remove(&volume_of(layer));
     }
-    unused.retain(|name| !store.pins.contains(name) && !store.locks.contains(name));
+    unused.retain(|name| !store.pins.contains(name) && store.lock_holder(name).is_none());
     store.unused_since.retain(|name, _| unused.contains(name));
     for name in unused {
         let since = *store.unused_since.entry(name.clone()).or_insert(now);
